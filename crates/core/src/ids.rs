@@ -196,7 +196,8 @@ fn topic_scoped_id(topic: TopicId, parts: &[&str]) -> u64 {
 impl ConsumerId {
     /// The one consumer that all pulls of a subscription are. No derived id is as large.
     pub const PULL: ConsumerId = ConsumerId(u64::MAX);
-    /// Stands for the consumers whose key filters the catalog had no room for. It never connects.
+    /// A placeholder for the consumers whose key filters did not fit into the catalog. It never
+    /// connects.
     pub const UNRECORDED: ConsumerId = ConsumerId(u64::MAX - 1);
 
     /// Derives the stable id of `consumer` on `subscription` of `topic`.

@@ -97,8 +97,8 @@ pub fn step(state: LifecycleState, event: LifecycleEvent) -> (LifecycleState, Li
     match (state, event) {
         (Absent, LifecycleEvent::Needed) => (Loading, Load),
         (Absent, LifecycleEvent::Assigned(Some(node))) => (Elsewhere(node), Nothing),
-        // Keep the topic held for deletion: its move to another broker may fail, and it may then
-        // still be deleted.
+        // The topic stays unloaded while the broker decides whether to delete it. Its move to
+        // another broker may fail, and it may then still be deleted.
         (Held, LifecycleEvent::Assigned(Some(_))) => (Held, Nothing),
 
         (Absent, LifecycleEvent::Hold) => (Held, Nothing),

@@ -13,7 +13,7 @@ pub enum Reason {
     OutcomeUnknown,
     /// The request has run, but its response was dropped.
     ResponseDropped,
-    /// The topic is writing earlier acks to its journal again.
+    /// Writing earlier acks to the journal has failed, and the topic is retrying that write.
     JournalBehind,
     /// A limit on the publish rate is reached.
     RateLimited,

@@ -3,7 +3,8 @@
 //!
 //! A message is *finished* once a subscription has acknowledged, dead-lettered or skipped it. A
 //! message that any subscription has not finished is kept regardless of its age, unless the policy
-//! sets `past_unfinished`. It keeps only itself, unless the policy sets `is_contiguous`.
+//! sets `past_unfinished`. Finished messages after it can still be deleted, unless the policy sets
+//! `is_contiguous`.
 //!
 //! | topic | finished messages | age limit | size limit |
 //! |---|---|---|---|

@@ -17,7 +17,8 @@ use crate::task::DiscardReason;
 use std::collections::{BTreeMap, BTreeSet};
 
 const NOT_STARTED: EndReason = EndReason::Discarded(DiscardReason::NotStartedInTime);
-/// Number of expiry times that one step handles, which bounds the size of its journal record.
+/// Maximum number of expired tasks that one engine step handles, which bounds the size of its
+/// journal record.
 const EXPIRIES_PER_STEP: usize = 1_024;
 
 /// The expiry times of the unfinished tasks that have been read from the log.
@@ -27,7 +28,7 @@ pub(super) struct Expiries {
     /// The expiry times that have not been handled yet, earliest first.
     pending: BTreeSet<(WallMs, Offset)>,
     pub timer: Option<Tick>,
-    /// Whether tasks that are due to be discarded are left for the next step.
+    /// Whether more tasks have expired than the last engine step could discard.
     is_behind: bool,
     /// Whether a task has expired that may still be in a send queue.
     pub needs_withdrawal: bool,
@@ -75,8 +76,8 @@ impl DeliveryEngine {
         is_expired
     }
 
-    /// Discards the tasks whose time has come, and sets the timer for the next. Call it before
-    /// dispatching.
+    /// Discards the tasks that have expired without starting, and sets the timer for the next
+    /// expiry. Call it before dispatching.
     pub(super) fn discard_expired(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         let Some(mut expiries) = self.expiries.take() else { return };
         let wall = self.clock.wall_at(now);
@@ -110,7 +111,8 @@ impl DeliveryEngine {
     }
 
     /// Returns the current time if the task has neither started nor been read from the log. The
-    /// engine then does not know its expiry time, which is in its message.
+    /// caller can compare it with the expiry time in the message, which the engine does not know
+    /// yet.
     pub(super) fn unread_at(&self, offset: Offset) -> Option<WallMs> {
         let is_unread = self.reader.next() <= offset && !self.progress.is_finished(offset);
         (is_unread && self.is_unstarted(offset)).then_some(self.clock.wall())
@@ -130,7 +132,8 @@ impl DeliveryEngine {
     /// Journals that a task has started, if it may have an expiry time.
     pub(super) fn record_started(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
         let Some(expiries) = &self.expiries else { return };
-        // After a restart, a lease or a failure is known before its message is read.
+        // An unread task may have an expiry time too. After a restart, the engine knows of a task's
+        // lease or failure before it has read the message.
         let may_expire = expiries.times.contains_key(&offset) || self.reader.next() <= offset;
         if may_expire && !self.progress.tasks().started.contains_key(&offset) {
             self.record(TaskStep::Started(offset).into(), out);

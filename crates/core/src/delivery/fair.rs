@@ -316,7 +316,8 @@ impl FairDispatcher {
         (self.now < at).then(|| KeyLimit::Rate { in_ms: at.0 - self.now.0 })
     }
 
-    /// Returns the limit for which a ready message waits, if any.
+    /// Returns the concurrency or rate limit of its fairness key that holds up a ready message, if
+    /// any.
     pub fn limit_of(&self, slots: &Slots, id: SlotId) -> Option<KeyLimit> {
         let needs_token = !self.ranks[id as usize].is_continuation;
         self.limit(slots.get(id).key)

@@ -129,9 +129,9 @@ impl DeliveryEngine {
         capacity < self.fetch_len_min() && u64::from(capacity) < unread
     }
 
-    /// Returns whether the key filters of the disconnected consumers `absent` keep a connected one
-    /// from its messages: reading has stopped, mostly for messages of disconnected consumers, and
-    /// would resume without those that only `absent` accept.
+    /// Returns whether the disconnected consumers `absent` starve a connected one. That is so if
+    /// messages for disconnected consumers have stalled reading, and it would resume without those
+    /// that only the key filters of `absent` accept.
     pub fn is_stalled_by(&self, absent: &[ConsumerId]) -> bool {
         let Dispatcher::PerKey(dispatcher) = &self.dispatcher else { return false };
         let unread = self.tail.0.saturating_sub(self.progress.first_unfinished(self.reader.next).0);
@@ -297,8 +297,8 @@ impl DeliveryEngine {
             self.update_schedule_key(id, item);
             return false;
         }
-        // A blocked task bypasses the rate limit for overdue tasks. While it waited for that limit,
-        // it would not block the tasks behind it.
+        // A poison task that blocks its queue is exempt from the pacing of overdue tasks. If pacing
+        // delayed it, the tasks behind it could overtake it.
         let is_unpaced = is_recalled
             || task
                 .and_then(|_| self.progress.attempts(offset))

@@ -18,8 +18,8 @@ const FIRST_TURN: KeyTurn = 1 << 63;
 pub(super) struct FifoGroups {
     turns: BTreeMap<KeyId, KeyTurn>,
     next_turn: KeyTurn,
-    /// Whether a key's oldest message may be redelivered while later ones are leased, as the latest
-    /// pull has [requested](super::PullDemand::allows_overlap).
+    /// Whether a message group's oldest message may be redelivered while later ones are leased. The
+    /// latest receive request [sets this](super::PullDemand::allows_overlap).
     pub allows_overlap: bool,
     /// The messages that are dispatched, waiting for redelivery or poison.
     out: BTreeSet<(KeyId, Offset)>,

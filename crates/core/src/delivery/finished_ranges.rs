@@ -40,7 +40,7 @@ impl FinishedRanges {
         self.gaps.insert(end, first).is_none()
     }
 
-    /// Returns the steps that finish the offsets of all known gaps.
+    /// Returns the journal records that mark all known gaps in the log as finished.
     pub fn gap_steps(&self) -> impl Iterator<Item = ProgressStep> {
         self.gaps.iter().map(|(end, first)| ProgressStep::Finished { first: *first, end: *end })
     }

@@ -20,12 +20,12 @@ pub struct HistoryEntry {
     pub lease: Option<Lease>,
     /// The worker's last status report, and its time.
     pub status: Option<(Arc<str>, WallMs)>,
-    /// The records of who parked, answered or unblocked the task. Empty if the task is retried,
-    /// because it then keeps them.
+    /// Who has parked, answered or unblocked the task. Empty if the task will be retried, because
+    /// these records then stay with the unfinished task.
     pub notes: Vec<TaskNote>,
     /// The root and the ancestors of a cancelled task, if the engine tracks them.
     pub lineage: Vec<String>,
-    /// Where the task's step log and its output end.
+    /// The ends of the task's step log and of its streamed output.
     pub heads: LogHeads,
 }
 

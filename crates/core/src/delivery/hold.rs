@@ -5,8 +5,8 @@
 //! its code has changed back. The hold lasts through the rechecks, until the task records an entry,
 //! parks in another way, fails or ends, or until its change is accepted.
 //!
-//! Invariant: while other tasks can be delivered, held tasks get at most a quarter of the
-//! deliveries.
+//! Invariant: tasks that are on hold after a code change get at most a quarter of the deliveries
+//! while other tasks can be delivered.
 
 use super::records::{Hold, TaskRecords};
 use super::{DeliveryEngine, EngineEffect};
@@ -15,17 +15,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const RECHECK_MS_MIN: u64 = 1_000;
-/// Maximum interval between the rechecks of a held task, in milliseconds.
+/// Maximum interval at which a task on hold is redelivered to check whether its workflow code fits
+/// again, in milliseconds.
 const RECHECK_MS_MAX: u64 = 120_000;
-/// How long a recheck may be overdue until its task counts as ready, in milliseconds. An autoscaler
-/// that has stopped all workers then starts one.
+/// A task on hold counts as ready once the delivery that rechecks its code is overdue by this many
+/// milliseconds. An autoscaler that has stopped all workers then starts one.
 pub(super) const RECHECK_OVERDUE_MS: u64 = 60_000;
 /// The number of held tasks that are made ready together to recheck their code.
 const BATCH_LEN: usize = 16;
 /// The number of deliveries after which a busy subscription rechecks the next batch of held tasks.
 const DELIVERIES_PER_BATCH: u32 = 64;
-/// How long a batch of held tasks that waits for per-key limits may delay the next batch of
-/// rechecks, in milliseconds. It applies only once half of the look-ahead is used.
+/// How long the next batch of code rechecks waits while the previous batch is stuck at per-key
+/// limits, in milliseconds. It waits only once half of the look-ahead is used.
 const BATCH_TIMEOUT_MS: u64 = 10_000;
 
 impl Hold {
@@ -41,7 +42,7 @@ impl TaskRecords {
         self.saved.hold(task)
     }
 
-    /// Returns the held tasks, in the order of their offsets.
+    /// Returns the tasks that are on hold because their workflow code has changed, in offset order.
     pub fn holds(&self) -> impl Iterator<Item = (Offset, &Hold)> {
         self.saved.holds()
     }
@@ -51,11 +52,11 @@ impl TaskRecords {
 /// is journaled.
 #[derive(Debug, Clone)]
 pub(super) struct Rechecks {
-    /// The held tasks, ordered by the time at which their recheck became due.
+    /// The tasks on hold, ordered by when they became due for a delivery that rechecks their code.
     pub due: BTreeSet<(WallMs, Offset)>,
     last_batch: Vec<Offset>,
     last_batch_at: Tick,
-    /// The number of deliveries since the last batch of held tasks was made ready.
+    /// The number of deliveries since tasks on hold were last made ready to recheck their code.
     deliveries: u32,
 }
 
@@ -79,14 +80,14 @@ impl DeliveryEngine {
         self.progress.tasks().hold(task)
     }
 
-    /// Returns the `Hold` to store when a worker suspends a task for `reason`. A task that is
-    /// already held keeps its start time.
+    /// Returns the `Hold` to store when a worker suspends a task because its workflow code has
+    /// changed. If the task is already on hold, `since` stays the same.
     pub(super) fn next_hold(&self, now: Tick, task: Offset, reason: &Arc<str>) -> Arc<Hold> {
         let since = self.hold(task).map_or(self.clock.wall_at(now), |hold| hold.since);
         Arc::new(Hold { since, reason: Arc::clone(reason) })
     }
 
-    /// Ends a task's hold, if it has one, and notes who has ended it.
+    /// Releases a task if it is on hold after a code change, and records who has released it.
     pub(super) fn end_hold(
         &mut self,
         task: Offset,
@@ -104,8 +105,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Queues a held task for a batch of rechecks, if its recheck is due. Returns whether the task
-    /// was queued.
+    /// Queues a task that is on hold for a delivery that rechecks its workflow code, if one is due.
+    /// Returns whether the task was queued.
     pub(super) fn queue_recheck(&mut self, task: Offset) -> bool {
         let until = self.hold(task).and_then(|_| self.progress.tasks().parked(task)?.until);
         let Some(until) = until.filter(|until| *until <= self.clock.wall()) else { return false };
@@ -113,8 +114,8 @@ impl DeliveryEngine {
         true
     }
 
-    /// Begins to read the next batch of held tasks whose recheck is due, if other tasks have had
-    /// their share of the deliveries.
+    /// Begins to read the next batch of tasks on hold that are due to recheck their code, if other
+    /// tasks have had their share of the deliveries.
     pub(super) fn recall_rechecks(&mut self, now: Tick) {
         let rechecks = &self.deferred.rechecks;
         if rechecks.due.is_empty() || !self.members.any_open() {
@@ -128,9 +129,9 @@ impl DeliveryEngine {
             let is_ready = |task: &Offset| {
                 self.slots.find(*task).is_some_and(|id| self.slots.get(id).is_ready())
             };
-            // Nothing can be delivered, so any held task that is ready waits for a limit of its
-            // key. Held tasks of other keys may overtake it, but must leave look-ahead capacity for
-            // new tasks.
+            // No task can be delivered, so any task of the last batch that is still ready is stuck
+            // at a per-key limit. The next batch may overtake it, but must leave look-ahead
+            // capacity for new tasks.
             let is_crowded = self.lookahead_capacity() <= self.config.lookahead_max / 2;
             if is_crowded && now < timeout && rechecks.last_batch.iter().any(is_ready) {
                 self.deferred.timer = Tick::earlier(self.deferred.timer, Some(timeout));

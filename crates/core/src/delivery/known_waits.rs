@@ -1,12 +1,12 @@
 //! Lets a restarted subscription pass over its waiting tasks without reading their messages.
 //!
 //! The journal shows which tasks are parked to wait for a time, a signal or children. Once many
-//! tasks wait, the delivery times of further ones are journaled too. After a restart, such a task
-//! becomes [deferred](super::deferred) directly, and is read when its wait ends. The
-//! [driver](super::unattended) is responsible for reading its root and ancestors.
+//! tasks wait, it also records when further delayed tasks are due. After a restart, such a task
+//! becomes [deferred](super::deferred) directly, and its message is read when its wait ends. The
+//! engine's [driver](super::unattended) reads the ids of its root and ancestors separately.
 //!
-//! Invariant: a task is passed over only if it has been read before, so that it is deduplicated,
-//! and if it cannot expire.
+//! Invariant: a restart skips a waiting task's message only if the task cannot expire, and was
+//! already read and checked for duplicates.
 
 use super::deferred::DEFERRED_MAX;
 use super::records::TaskStep;
@@ -61,7 +61,8 @@ impl DeliveryEngine {
         self.config.many_waits = many_waits;
     }
 
-    /// Journals the delivery time of a task that was just deferred, if many others wait.
+    /// Journals when a delayed task is due, so that a restart need not read its message. It does so
+    /// only if many tasks are already delayed or parked.
     pub(super) fn record_delivery_time(
         &mut self,
         offset: Offset,
@@ -79,7 +80,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Moves the read position past the tasks that are known to wait, and starts their timers.
+    /// After a restart, moves the read position past the tasks that the journal shows to be delayed
+    /// or parked, and starts their timers.
     #[inline]
     pub(super) fn pass_known_waits(&mut self) {
         if self.first_tail <= self.reader.next() || !self.reader.is_idle() {

@@ -5,9 +5,9 @@
 //! last. That is not journaled: for a delivery that ended before a restart, the attempt number
 //! alone decides.
 //!
-//! Invariant: a late receipt never affects a message that is parked or being dead-lettered. Only
-//! [`AckedAny`](super::EngineEvent::AckedAny), and an extension in a standard SQS queue, affect one
-//! that has been dispatched again.
+//! Invariant: a late ack or extension never affects a message that is parked or being
+//! dead-lettered. Only [`AckedAny`](super::EngineEvent::AckedAny), and an extension in a standard
+//! SQS queue, affect one that has been dispatched again.
 
 use super::dispatcher::Dispatcher;
 use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
@@ -25,10 +25,11 @@ use std::sync::Arc;
 /// already ended.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LateReceipts {
-    /// The highest limit on leases that a pull has asked for. It also applies to late extensions.
+    /// The highest limit on concurrent leases that any pull request has asked for. It also applies
+    /// when a late extension revives a lease.
     leases_max: u32,
-    /// Whether the receipt of an earlier pull may extend the latest lease, as the latest SQS
-    /// receive has [requested](super::PullDemand::allows_overlap).
+    /// Whether the receipt of a message's earlier delivery may extend its latest lease. The latest
+    /// SQS receive [sets this](super::PullDemand::allows_overlap).
     pub allows_overlap: bool,
     /// For each pending message whose pulled delivery has ended, the delivery that may still ack
     /// it.
@@ -125,8 +126,8 @@ impl DeliveryEngine {
         EventOutcome::Extended { for_ms }
     }
 
-    /// Returns the message's latest pull, if the receipt of `attempt` may act for it. Only a
-    /// standard SQS queue can allow that.
+    /// Returns the message's latest pulled delivery, if the receipt of the delivery `attempt` may
+    /// be used for it. Only a standard SQS queue can allow that.
     fn superseding_pull(&self, offset: Offset, attempt: AttemptId) -> Option<AttemptId> {
         let is_allowed =
             self.late_receipts.allows_overlap && self.config.kind == SubscriptionType::Shared;
@@ -138,13 +139,15 @@ impl DeliveryEngine {
         }
         match self.late_receipts.ended_pulls.get(&offset) {
             Some(ended) => *ended,
-            // The latest pull ended before a restart, so only its attempt number is known.
+            // The message's latest delivery ended before a restart, so only its attempt number is
+            // known.
             None => Some(AttemptId { number: self.progress.attempts(offset)?.count, ..attempt }),
         }
     }
 
-    /// Returns the message's slot if the delivery `attempt` may have its lease again. Creates the
-    /// slot of a message that has not been read since a restart, unless its key matters for order.
+    /// Returns the message's slot if a late extension may revive the ended lease of `attempt`.
+    /// Creates the slot if the message has not been read since a restart, unless the subscription
+    /// orders messages by key.
     fn slot_to_revive(&mut self, offset: Offset, attempt: AttemptId) -> Option<SlotId> {
         let is_allowed = attempt.consumer == ConsumerId::PULL
             && self.is_latest_ended(offset, attempt)
@@ -183,8 +186,8 @@ impl DeliveryEngine {
         EventOutcome::Applied
     }
 
-    /// Returns whether `attempt` may be a pull of the message since the last seek, and the message
-    /// can still be acked.
+    /// Returns whether `attempt` could be a delivery to a pull request since the last seek, and the
+    /// message can still be acked.
     fn was_pulled(&self, offset: Offset, attempt: AttemptId) -> bool {
         let latest = match self.slots.find(offset) {
             Some(id) if matches!(self.slots.get(id).state(), SlotState::DeadLettering { .. }) => 0,

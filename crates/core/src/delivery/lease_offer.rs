@@ -44,7 +44,7 @@ pub struct LeaseOffer {
     is_fair: bool,
 }
 
-/// The oldest pull that waits for a message.
+/// The oldest pull request that is waiting for a message.
 #[derive(Debug, Clone, Copy)]
 pub struct WaitingPull {
     pub demand: PullDemand,
@@ -86,8 +86,8 @@ impl TakenOffer {
 }
 
 impl DeliveryEngine {
-    /// Returns the lease that the next unread message would get, if a worker or `pull` waits for it
-    /// and nothing else would have to be journaled.
+    /// Predicts the lease of the next unread message, if a worker or the pull request `pull` is
+    /// waiting for one and the delivery would journal nothing but that lease.
     pub fn lease_offer(&self, pull: impl FnOnce() -> Option<WaitingPull>) -> Option<LeaseOffer> {
         let has_workers =
             self.progress.tasks().outcomes.scope.is_some_and(|scope| scope.has_workers);
@@ -110,7 +110,8 @@ impl DeliveryEngine {
         self.written_offer.as_ref().map(|taken| &taken.offer)
     }
 
-    /// Returns whether only the lack of a consumer could hold up a new plain message.
+    /// Returns whether a new message without task options would be dispatched at once, given a
+    /// consumer with capacity.
     fn would_dispatch_at_once(&self) -> bool {
         let counts = self.slots.counts();
         counts.ready == 0
@@ -182,15 +183,16 @@ impl DeliveryEngine {
             self.written_offer.take_if(|taken| taken.offer.offset == slots.get(id).offset)?;
         let LeaseOffer { offset, token, pulled_ms, .. } = taken.offer;
         let needed = match consumer {
-            // Assume that the pull has the predicted authentication token. The engine's driver
-            // compares the tokens.
+            // Assume that the pull request has the same authentication token as the predicted
+            // lease. The engine's driver checks that.
             ConsumerId::PULL => {
                 Some(self.offer_to_pull(offset, WaitingPull { demand: self.pull, token }))
             }
             _ => self.offer_to_stream(offset, consumer),
         };
         let age_ms = self.clock.wall_at(now).0.saturating_sub(taken.since.0);
-        // Workers renew a lease after a third of its length, and must be in time.
+        // Workers renew a lease after a third of its length. If more than half has passed before
+        // the delivery, that renewal could come too late.
         let has_time_left = pulled_ms.is_none_or(|ms| age_ms <= ms / 2);
         if needed != Some(taken.offer) || self.slots.get(id).attempts > 0 || !has_time_left {
             self.end_offered_lease(offset, out);

@@ -1,7 +1,8 @@
 //! Journals which authentication token holds each lease, so that revoking the token finds the lease
 //! after a restart or a topic move.
 //!
-//! Invariant: a token is recorded only beside a lease, and ends with it.
+//! Invariant: an authentication token is recorded only for a leased message, and is forgotten when
+//! the lease ends.
 
 use super::records::TaskStep;
 use super::{DeliveryEngine, EngineEffect};

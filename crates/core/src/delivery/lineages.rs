@@ -55,7 +55,8 @@ impl Lineages {
         self.ancestors.remove_range(first, end);
     }
 
-    /// Returns the estimated memory. A text that siblings share counts for each of them.
+    /// Returns the estimated memory of the root and ancestor ids. A string that sibling tasks share
+    /// is counted once for each of them.
     pub fn bytes(&self) -> usize {
         self.roots.bytes + self.ancestors.bytes
     }

@@ -187,8 +187,8 @@ pub struct EngineConfig {
     /// That needs more journaled state, so it is `None` while a broker of an earlier release may
     /// get the state.
     pub many_waits: Option<u32>,
-    /// Whether this is the subscription of an SQS queue. It redelivers in the order of SQS once a
-    /// pull has [asked for batches](PullDemand::batches_keys), as every SQS receive does.
+    /// Whether this is the subscription of an SQS queue. It uses SQS's redelivery order once a pull
+    /// request has [asked for batches](PullDemand::batches_keys), as every SQS receive does.
     pub is_sqs: bool,
 }
 

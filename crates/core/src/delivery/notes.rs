@@ -5,11 +5,11 @@
 //! they describe, and last as long as the task. When the task ends, they move into its last history
 //! event.
 //!
-//! A park's timeout is noted in advance, and the next note removes it if it has not happened. No
-//! write is therefore needed when the time comes.
+//! When a task is parked, its timeout event is recorded in advance, so no write is needed when the
+//! timeout expires. An event that comes sooner removes it.
 //!
-//! Invariant: a task keeps its newest notes without a hole, so an answered park never looks as if
-//! it had timed out.
+//! Invariant: only a task's oldest notes are ever evicted, so a parked task that got an answer
+//! never looks as if it had timed out.
 
 use super::history::Ending;
 use super::records::{EndReason, TaskStep};
@@ -23,8 +23,8 @@ const NOTES_MAX: usize = 32;
 /// Maximum size of the notes of a topic's unfinished tasks, in bytes. They must fit into the
 /// journal frame that moves the topic.
 const NOTE_BYTES_MAX: usize = 8 << 20;
-/// The part of [`NOTE_BYTES_MAX`] that is reserved for recording answers, and that the notes of
-/// parks may not use.
+/// The part of [`NOTE_BYTES_MAX`] that is reserved for recording answers to parked tasks. Recording
+/// that a task was parked may not use it.
 const ANSWER_RESERVE_BYTES: usize = 2 << 20;
 
 /// The kind of task event that a note records. The order of the variants defines the stored codes.
@@ -59,16 +59,18 @@ pub struct TaskNote {
     pub at: WallMs,
     /// The principal that caused the event. Empty for a timeout, and if it is not known.
     pub principal: Arc<str>,
-    /// The question, the answer, or the failure that had blocked the task.
+    /// Depending on the kind of event: what the parked task asked, the answer that it got, or the
+    /// failure that had blocked it.
     pub detail: Arc<str>,
     /// The worker that was running the task when it was parked.
     pub worker: Arc<str>,
-    /// When the run that the park interrupted began, or 0 if the task was not running.
+    /// The start time of the run during which the task was parked, or 0 if it was not running.
     pub started: WallMs,
 }
 
 impl TaskNote {
-    /// Returns whether the note is true at the time `now`, and not a timeout that is still to come.
+    /// Returns whether the event has happened by `now`. Only a timeout, which is recorded in
+    /// advance, can be in the future.
     pub fn has_happened(&self, now: WallMs) -> bool {
         self.kind != NoteKind::TimedOut || self.at <= now
     }
@@ -89,14 +91,16 @@ pub fn append(notes: &mut Vec<TaskNote>, note: TaskNote) {
     notes.push(note);
 }
 
-/// Returns the newest of a task's notes that fit beside `used_bytes` of other tasks' notes.
+/// Returns as many of a task's newest notes as fit the limits, given that other tasks' notes take
+/// `used_bytes`.
 fn newest_that_fit(notes: &[TaskNote], used_bytes: usize) -> &[TaskNote] {
     let is_waiting =
         notes.last().is_some_and(|last| matches!(last.kind, NoteKind::Parked | NoteKind::TimedOut));
     let reserve = if is_waiting { ANSWER_RESERVE_BYTES } else { 0 };
     let free_bytes = NOTE_BYTES_MAX.saturating_sub(used_bytes + reserve);
     let mut kept = &notes[notes.len().saturating_sub(NOTES_MAX)..];
-    // A timeout means nothing without its park.
+    // Also drop a leading `TimedOut` note, which is meaningless without the `Parked` note before
+    // it.
     while let Some((first, rest)) = kept.split_first()
         && (bytes_of(kept) > free_bytes || first.kind == NoteKind::TimedOut)
     {
@@ -164,8 +168,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Reports the end of the tasks in `first..end` that have notes or logs, so that the history
-    /// gets them.
+    /// Reports to the task history that the tasks in `first..end` have ended, if they have notes,
+    /// steps or output for it to keep.
     pub(super) fn report_noted(
         &self,
         first: Offset,

@@ -79,8 +79,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Applies the policy to the messages that consumers had when it changed, and have since
-    /// released. A restart would do the same.
+    /// Applies a new failure policy to the messages that were in flight when it changed, and that
+    /// their consumers have since released. A restart would do the same.
     pub(super) fn apply_policy_to_released(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         for id in self.find_slots(|slot| slot.attempts > 0 && slot.state() == SlotState::Ready) {
             self.reapply_policy(now, id, out);

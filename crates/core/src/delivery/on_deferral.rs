@@ -1,8 +1,8 @@
 //! Tracks a parent's [deferred tasks](super::task_log::Deferral) until the parent ends, and then
 //! queues them for publishing as pending spawns.
 //!
-//! A parent that starts again keeps its deferred tasks, because its steps have had their effects,
-//! and it may not get as far a second time.
+//! A parent that starts over keeps its deferred tasks. The steps that they clean up after have
+//! already run, and the new run may end before it defers them again.
 
 use super::event::EventOutcome;
 use super::records::{EndReason, TaskStep};
@@ -44,8 +44,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Drops the deferred tasks whose step log entry a seek or a retry has removed, if the
-    /// committed `draft` defers the same tasks again.
+    /// Drops the deferred tasks that are left from before a seek or a retry, if the step log
+    /// entries just committed in `draft` defer the same tasks again.
     pub(super) fn drop_replaced_deferrals(
         &mut self,
         draft: &LogDraft,
@@ -63,9 +63,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Suspends the deferred tasks in `steps` that a retry inherits, and that the original task's
-    /// failure has already published. Until the retry is delivered, it has done nothing for them to
-    /// undo.
+    /// Suspends the compensating (deferred) tasks in `steps` that a retry inherits, if the original
+    /// task's failure has already triggered them. Until the retry is delivered, it has done nothing
+    /// for them to undo.
     pub(super) fn suspend_deferrals(&self, rewrite: &LogRewrite, steps: &mut [TaskStep]) {
         let is_new_retry = rewrite.is_inherited() && self.lease(rewrite.task()).is_none();
         for step in steps {

@@ -12,10 +12,12 @@ use crate::ids::Offset;
 use crate::task::DiscardReason;
 use std::collections::VecDeque;
 
-/// How much a subscription journals about how its messages ended, besides single end reasons.
+/// Which bulk endings of messages, such as purges, a subscription journals in addition to the end
+/// reasons of individual messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OutcomeRecords {
-    /// Nothing, because a broker of an earlier release may have to read the journal.
+    /// No bulk ending is journaled, because a broker of an earlier release may have to read the
+    /// journal.
     None,
     /// Only rare bulk endings, such as seeks and purges. They cost an event stream nothing while
     /// its consumers keep up.
@@ -48,8 +50,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Journals why one message ended without an ack. Well before the oldest reasons are evicted,
-    /// it also journals an `OutcomeScope`, so that they are then kept as ranges.
+    /// Journals why one message ended without an ack. Once the table of end reasons is half full,
+    /// it also journals an `OutcomeScope`, without which evicted reasons would not be kept as
+    /// offset ranges.
     pub(super) fn record_end(
         &mut self,
         offset: Offset,
@@ -92,7 +95,8 @@ impl DeliveryEngine {
             return;
         }
         self.report_noted(first, end, reason.into(), out);
-        // More ranges than can be kept might not fit into a journal frame.
+        // Journal only the last `ENDED_RANGES_MAX` ranges. More would not be remembered, and might
+        // not fit into a journal frame.
         let mut ranges = VecDeque::new();
         let mut forgotten = None;
         let mut first = self.progress.first_unfinished(first);
@@ -144,8 +148,8 @@ impl DeliveryEngine {
         self.update_scope(out, |scope| scope.known_from = scope.known_from.max(below));
     }
 
-    /// Journals a seek, which resets the progress, and then again how the messages below `to` have
-    /// ended.
+    /// Journals a seek to `to`. A seek resets the subscription's progress, so the outcomes of the
+    /// messages below `to` are journaled again after it.
     pub(super) fn record_seek(&mut self, to: Offset, out: &mut Vec<EngineEffect>) {
         let cursor = self.progress.cursor();
         let last_finished = self.progress.finished_above_cursor().next_back();

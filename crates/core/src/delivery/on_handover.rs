@@ -1,8 +1,8 @@
 //! Begins and ends [handovers](super::task_log::Handover), which deal with a finished task's
 //! successor and unconsumed signals. Also gives new tasks their initial step logs.
 //!
-//! Invariant: the journal frame that ends a step log with signals also records the handover that
-//! will pass them on or report them.
+//! Invariant: when a task that has received signals ends, the same journal frame records the
+//! handover that will pass on or report the unconsumed ones.
 
 use super::event::EventOutcome;
 use super::records::TaskStep;
@@ -84,9 +84,9 @@ impl DeliveryEngine {
                 let published = Handover { next: Some(task), ..pending };
                 self.record(TaskStep::HandingOver(predecessor.task, Some(published)).into(), out);
             } else if self.progress.is_finished(task) {
-                // Ignore the repeated event only for a finished task. An unfinished one may lack
-                // its initial step log although its predecessor's handover is over, if just the
-                // write that gave it the log has failed.
+                // This task's initial step log was reported before. Ignore the repeat only if the
+                // task has finished: an unfinished one may still lack the log, if just the write
+                // that stored it has failed.
                 return;
             }
         }

@@ -1,8 +1,8 @@
 //! Commits entries to the [logs](super::task_log) of tasks, and begins and ends the waits for them.
 //!
-//! Invariant: only the holder of a task's current lease commits a step or output. A task's wait
-//! ends with the first commit that satisfies it, or at once if an entry that the worker has not
-//! seen already satisfies it.
+//! Invariant: only the holder of a task's current lease commits a step or output. A task that waits
+//! for its step log resumes with the first commit that satisfies the wait, or at once if an entry
+//! that its worker has not seen already does.
 
 use super::dispatcher::Dispatcher;
 use super::event::{AttemptId, EventOutcome};
@@ -33,7 +33,8 @@ pub enum NoDraft {
 }
 
 impl DeliveryEngine {
-    /// Returns the state of an unfinished task's logs, if it has any or has waited for them.
+    /// Returns the state of an unfinished task's step log and output, if it has either or has
+    /// waited for a step log entry.
     #[inline]
     pub fn task_log(&self, task: Offset) -> Option<TaskLog> {
         self.progress.tasks().logs.get(task)
@@ -52,8 +53,8 @@ impl DeliveryEngine {
     /// Begins the append that confirms to a parent that a spawn's children are published. Returns
     /// `None` if the step log that recorded the spawn has ended.
     ///
-    /// A task that is about to be dead-lettered also accepts this confirmation, and its dead letter
-    /// waits for it.
+    /// Unlike other appends, this is allowed for a task that is about to be dead-lettered, because
+    /// dead-lettering waits until its children are confirmed as published.
     pub fn draft_confirmation(&self, spawn: &PendingSpawn) -> Option<LogDraft> {
         let has_ended = spawn.is_detached || self.progress.is_finished(spawn.task);
         (!has_ended).then(|| LogDraft::new(spawn.task, self.task_log(spawn.task).as_ref(), None))
@@ -114,8 +115,9 @@ impl DeliveryEngine {
         let task = rewrite.task();
         match self.check_author(task, None) {
             Ok(()) => {}
-            // An exact copy of the log is still allowed. The task's dead letter will record where
-            // the log ends, but is not written until its spawns are confirmed.
+            // A task that is being dead-lettered may still have its step log replaced by an exact
+            // copy. The dead letter points to the log's end, but is not written until the task's
+            // children are confirmed as published.
             Err(NoDraft::DeadLettering)
                 if self.has_unconfirmed_spawns(task) && !rewrite.changes_entries() => {}
             Err(_) => return EventOutcome::Stale,
@@ -203,7 +205,8 @@ impl DeliveryEngine {
             || stored.is_some_and(|stored| stored.is_reached(&before.counts))
     }
 
-    /// Resumes a task if it waits for its log, and notes who or what has ended the wait.
+    /// Resumes a task that is parked to wait for a step log entry, and records who or what has
+    /// woken it.
     fn end_wait(
         &mut self,
         task: Offset,
@@ -211,12 +214,13 @@ impl DeliveryEngine {
         detail: Arc<str>,
         out: &mut Vec<EngineEffect>,
     ) {
-        // A wait that has timed out ends when the task is read again.
+        // A task whose wait has already timed out needs no wake-up. It resumes when its message is
+        // read again.
         if !self.is_waiting(task) || self.parked(task).is_none() {
             return;
         }
-        // A held task stays held, and is only delivered sooner to recheck its code. No event is
-        // recorded for that.
+        // A task that is on hold after a code change stays on hold, and is only delivered sooner to
+        // recheck its code. No task event is recorded for that.
         if self.hold(task).is_none() {
             self.note_end_of_wait(task, principal, detail, out);
         }
@@ -251,7 +255,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Clears a task's wait condition and its held state after its attempt has failed.
+    /// After a failed attempt, forgets what the task was waiting for, and releases it if it was on
+    /// hold after a code change.
     pub(super) fn forget_wait(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         let task = self.slots.get(id).offset;
         if self.task_log(task).is_some() {

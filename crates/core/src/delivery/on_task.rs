@@ -106,8 +106,8 @@ impl DeliveryEngine {
         let parked = ParkState { since: self.clock.wall_at(now), until, reason };
         self.update_saved_state(offset, out, |saved| {
             saved.parked = (!is_over).then_some(parked);
-            // Do not hold the task if a signal has arrived that its worker has not seen. That
-            // signal may accept the code change for which the worker wants it held.
+            // Do not put the task on hold for changed code if a signal has arrived that its worker
+            // has not seen, because that signal may accept the change.
             if !(is_hold && is_over) {
                 saved.hold = hold;
             }
@@ -166,7 +166,8 @@ impl DeliveryEngine {
         EventOutcome::Applied
     }
 
-    /// Ends a task's park. Without an `answer`, it keeps that of an earlier park.
+    /// Resumes a parked task. If `answer` is `None`, the task keeps the answer that is already
+    /// saved for it.
     pub(super) fn unpark(
         &mut self,
         offset: Offset,

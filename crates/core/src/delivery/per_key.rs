@@ -354,10 +354,10 @@ impl PerKeyDispatcher {
         queue.sent_end = queue.sent_end.max(slot.offset.next());
     }
 
-    /// Returns whether a late lease extension may return a waiting message to its last client
-    /// without breaking its key's order. Every delivery begins with the key's oldest message, so
-    /// all messages before `sent_end` were part of the latest one. Another message may return only
-    /// if it is next anyway.
+    /// Returns whether a late extension may lease a requeued message to its last client again
+    /// without breaking per-key order. The message must be next for its key, or part of the key's
+    /// latest batch. Every batch begins with the oldest message, so that covers all offsets below
+    /// `sent_end`.
     pub fn may_revive(&self, slots: &Slots, id: SlotId) -> bool {
         let slot = slots.get(id);
         let queue = &self.queues[slot.key as usize];

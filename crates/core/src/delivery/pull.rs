@@ -14,13 +14,15 @@ use super::slot::{NIL, PULLED, SlotId, SlotState};
 use super::{AttemptNotice, DeliveryEngine, DeliveryNotice, EngineEffect};
 use crate::ids::{ConsumerId, Tick};
 
-/// Maximum number of leases of a subscription at which pulls still get messages, by default.
+/// The default limit on a subscription's concurrent leases. Once it is reached, pull requests get
+/// no messages.
 pub const PULLED_LEASES_MAX: u32 = 10_000;
-/// The highest [limit on leases](PullDemand::leases_max) that a pull may ask for.
+/// The highest [limit on concurrent leases](PullDemand::leases_max) that a pull request may ask
+/// for.
 pub const REQUESTED_LEASES_MAX: u32 = 120_000;
-/// Maximum size of the keys and root ids of all leases at which pulls may exceed
-/// [`PULLED_LEASES_MAX`]. A topic's state is in every checkpoint, so the driver lets only
-/// one of its subscriptions exceed it.
+/// A subscription may exceed [`PULLED_LEASES_MAX`] only while the keys and root ids of its leases
+/// take fewer bytes than this. Leases enlarge every checkpoint, so the broker lets only one
+/// subscription per topic exceed that count.
 const LEASE_TEXT_BYTES_MAX: usize = 8 << 20;
 
 /// What one pull asks for.
@@ -34,11 +36,11 @@ pub struct PullDemand {
     pub lease_ms: u64,
     /// Raises the limit on the subscription's leases above [`PULLED_LEASES_MAX`] for this pull.
     pub leases_max: u32,
-    /// In `KeyShared`, whether the pull also takes the messages that follow a key's first one. The
-    /// key is then held until all of them have ended.
+    /// In `KeyShared`, whether the request takes several consecutive messages of a routing key. The
+    /// key's later messages then wait until all of those deliveries have ended.
     pub batches_keys: bool,
-    /// Whether an SQS queue from now on redelivers a key's oldest message while later ones are
-    /// leased, and lets the receipt of an earlier pull extend the latest lease.
+    /// Whether an SQS queue from now on redelivers a message group's oldest message while later
+    /// ones are leased, and lets the receipt of an earlier delivery extend the latest lease.
     pub allows_overlap: bool,
     /// Whether the client runs each task that is suspected of crashing workers alone. Until such a
     /// task starts, losing the client costs it no attempt.
@@ -105,7 +107,7 @@ impl DeliveryEngine {
         queue.lease_ms_max.min(queue.lease_total_ms_max).max(self.config.policy.ack_timeout_ms)
     }
 
-    /// Returns the length of the leases that a pull gets.
+    /// Returns the lease duration for a pull request, in milliseconds.
     pub(super) fn pulled_lease_ms(&self, demand: PullDemand) -> u64 {
         match demand.lease_ms {
             0 => self.config.policy.ack_timeout_ms,
@@ -136,8 +138,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Reloads the evicted bodies of the next `len` messages of a key, from the ready message
-    /// `first` on, if the pull of this step takes batches.
+    /// Reloads the evicted bodies of up to `len` messages with the same routing key, starting at
+    /// `first`, if the current pull request takes batches.
     pub(super) fn request_batch_bodies(&mut self, first: SlotId, len: u32) {
         if !self.pull.batches_keys || self.dispatcher.follower(&self.slots, first).is_none() {
             return;

@@ -24,8 +24,8 @@ use crate::task::{DiscardReason, KeyHash, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of messages for which a subscription remembers why they ended without an ack, one
-/// by one. The lowest offsets become [ranges](EndedRange).
+/// Maximum number of individual messages for which a subscription remembers why they ended without
+/// an ack. Beyond it, those with the lowest offsets are merged into [ranges](EndedRange).
 pub(super) const END_REASONS_MAX: usize = 16_384;
 /// The approximate journal size of a record with an offset and one other number.
 pub(super) const SHORT_RECORD_BYTES: usize = 22;
@@ -38,7 +38,7 @@ pub enum TaskStep {
     /// The message at this offset was leased to a consumer. The lease lasts until the message is
     /// acked, fails or is given back.
     Leased(Offset, Lease),
-    /// The lease at this offset belongs to this token, until the lease ends.
+    /// Records which authentication token holds the lease at this offset, until the lease ends.
     Held(Offset, LeaseToken),
     /// Replaces the checkpoint, status text and park state of the task at this offset.
     Saved(Offset, SavedTaskState),
@@ -75,7 +75,7 @@ pub enum TaskStep {
     /// Records that the successor or the signals of the finished task at this offset are still to
     /// be dealt with, or forgets that if `None`.
     HandingOver(Offset, Option<Handover>),
-    /// Records the log with which the task at this offset is published, or forgets it if `None`.
+    /// Records the initial step log of the new task at this offset, or forgets it if `None`.
     Beginning(Offset, Option<Box<FirstLog>>),
 }
 
@@ -85,8 +85,8 @@ pub struct Suspicion {
     /// The number of attempts that ended because the worker was lost or the lease expired. Counting
     /// stops at two.
     pub deaths: u8,
-    /// The number of leases that expired or lost their worker while on standby, and so did not
-    /// count as attempts.
+    /// The number of leases that expired or lost their worker while the task was waiting to run (on
+    /// standby), and so did not count as attempts.
     pub standby_deaths: u8,
     pub isolation: Isolation,
     /// Whether the current lease is on standby, in which losing the worker costs the task no
@@ -257,7 +257,7 @@ pub struct TaskRecords {
     pub leases: BTreeMap<Offset, Lease>,
     /// Total size, in bytes, of the keys and root ids in `leases`.
     pub lease_text_bytes: usize,
-    /// The token of each lease for which one is [recorded](TaskStep::Held).
+    /// The authentication token of each lease's holder, where one is [recorded](TaskStep::Held).
     pub lease_tokens: BTreeMap<Offset, LeaseToken>,
     /// The checkpoint, status text and park state of tasks that have not ended, by message offset.
     pub saved: SavedTasks,
@@ -276,8 +276,8 @@ pub struct TaskRecords {
     /// The unfinished tasks that have lost a worker, or whose lease is on standby (losing the
     /// worker would cost no attempt).
     pub suspicions: LazyBox<BTreeMap<Offset, Suspicion>>,
-    /// The ends of the redelivery delays that a restart must not prolong, and the delivery
-    /// times of a long delayed backlog.
+    /// The due times that survive a restart: those of retries whose delay must not start over, and
+    /// those of delayed tasks if there are many.
     pub due_times: LazyBox<ChunkMap<Offset, WallMs>>,
     /// The step logs and the output of the unfinished tasks, and the pending spawns.
     pub logs: LazyBox<LogTable>,
@@ -336,8 +336,8 @@ impl TaskRecords {
                 self.logs.deferrals.set(id, deferral.map(|deferral| *deferral));
             }
             TaskStep::Ended(offset, reason) => {
-                // The journal frame that stores a dead letter ends its task before the engine knows
-                // of it, so that end must be applied to the task's deferred tasks here.
+                // Trigger or drop the task's deferred tasks here too. A dead-lettered task ends in
+                // the journal frame that stores its dead letter, before the engine can handle them.
                 if let Some(logs) = self.logs.allocated_mut() {
                     logs.deferrals.end(offset, offset.next(), ParentEnd::Unacked(reason));
                 }

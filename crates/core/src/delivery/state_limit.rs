@@ -77,7 +77,8 @@ impl DeliveryEngine {
                 || self.deferred.len() > 0)
     }
 
-    /// Returns how many more messages without state the limit lets the subscription read.
+    /// Returns how many more new messages, which have no delivery state yet, the subscription may
+    /// read under its namespace's memory limit.
     pub(super) fn new_message_capacity(&self) -> u32 {
         if self.is_state_limited() {
             LIMITED_MESSAGES_MAX.saturating_sub(self.tracked_len()) as u32

@@ -17,7 +17,8 @@ const SURVEYED_MAX: usize = 4_000_000;
 /// The [`SurveyedTask::expires_at`] of a cancelled task.
 const CANCELLED: WallMs = WallMs(0);
 
-/// A task that may not be ready although it is unfinished.
+/// An unfinished task that may not count as ready, because it is delayed, can expire or can be
+/// cancelled with its tree.
 #[derive(Debug, Clone)]
 pub(super) struct SurveyedTask {
     pub offset: Offset,
@@ -85,8 +86,8 @@ impl Survey {
         delayed + started > limit
     }
 
-    /// Adds a task that was stored at `stored_at`. Tasks must come in offset order, and one that
-    /// the survey has passed is ignored.
+    /// Adds a task that was stored at `stored_at`. Tasks must come in offset order, and one at an
+    /// offset that the cache already covers is ignored.
     pub fn add(&mut self, offset: Offset, task: &TaskOptions, stored_at: WallMs) {
         let lineage: Vec<u64> = task.lineage().map(hash).collect();
         let is_plain = task.deliver_at.is_none() && task.expires_at.is_none() && lineage.is_empty();
@@ -128,7 +129,7 @@ impl Survey {
         }
     }
 
-    /// Returns the offset from which on no message has been read.
+    /// Returns the first offset that has not been read for this cache.
     pub(super) fn end(&self) -> Offset {
         self.end
     }

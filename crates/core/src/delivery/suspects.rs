@@ -120,7 +120,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns whether [`AwaitsCredit`](super::EngineEvent::AwaitsCredit) would change anything.
+    /// Returns whether `consumer` has leased but unsent tasks that
+    /// [`AwaitsCredit`](super::EngineEvent::AwaitsCredit) would put on standby, where losing the
+    /// worker costs no attempt.
     pub fn needs_standby(&self, consumer: ConsumerId) -> bool {
         self.config.outcome_records != OutcomeRecords::None
             && self.unsent_leases(consumer).any(|offset| !self.suspicion(offset).is_standby)
@@ -187,7 +189,7 @@ impl DeliveryEngine {
             }
         }
         if self.lease(offset).is_none() {
-            // A plain consumer has no lease that could be on standby, and must not get one.
+            // A plain consumer has no lease and must not get one, so only extend its ack timeout.
             let by_ms = self.config.policy.ack_timeout_ms;
             return self.on_extended(now, offset, Some(attempt), by_ms, out);
         }

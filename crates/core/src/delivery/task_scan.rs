@@ -13,13 +13,14 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The number of tasks after which a scan ends, so that the topic can deliver again.
+/// Maximum number of tasks that one scan examines, so that a listing does not hold up the topic's
+/// deliveries for long.
 const EXAMINED_PER_SCAN: usize = 8_192;
 
-/// Selects parked tasks by what they need from outside.
+/// Selects parked tasks by the input that they wait for: an answer or a signal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InputFilter {
-    /// An answer, or any signal.
+    /// Matches the tasks that wait for an answer or for any signal.
     Any,
     Signal(String),
 }
@@ -101,7 +102,8 @@ impl TaskScan {
                 wanted.selects(reason.state()) && is_listed(reason, reason.state())
             }
             _ if self.includes_unread => true,
-            // A held task is listed as parked even while it is delivered to recheck its code.
+            // A task that is on hold after a code change is listed as parked, even while it is
+            // delivered to recheck its code.
             _ if is_held && wanted.selects(TaskState::Parked) => true,
             TaskPhase::Parked(_) => wanted.selects(TaskState::Parked),
             TaskPhase::Running { lease: Some(_), .. } => wanted.selects(TaskState::Running),

@@ -36,8 +36,8 @@ pub struct TaskDeliveryStatus {
     /// How likely this subscription is to be the one that runs the task. Set only by
     /// [`DeliveryEngine::true_status`].
     pub rank: RunnerRank,
-    /// The time of this status, if the task has neither started nor been read from the log by then.
-    /// If its expiry time is not later, it will be discarded when it is read.
+    /// When this status was taken, if the task had neither started nor been read from the log. A
+    /// task that had expired by then will be discarded when it is read.
     pub unread_at: Option<WallMs>,
 }
 

@@ -1,5 +1,6 @@
-//! Combines a subscription's progress with what only the log and the catalog know, so that a task
-//! which no consumer can get neither waits for ever nor looks acknowledged.
+//! Corrects a task's status with what only the log and the catalog know, such as purges and lost
+//! offsets. Otherwise a task that no consumer can get would appear to wait for ever, or look
+//! acknowledged.
 
 use super::records::EndReason;
 use super::{DeliveryEngine, TaskDeliveryStatus, TaskPhase};
@@ -84,7 +85,8 @@ impl DeliveryEngine {
         let scope = self.progress.tasks().outcome_scope();
         match status.phase {
             TaskPhase::Finished(None) if offset < self.first_covered(start) => {
-                // The subscriptions before this one may have acknowledged what is deleted by now.
+                // Do not report the task as deleted by retention, because an earlier subscription
+                // may have acknowledged it first.
                 let reason = missing.reason(offset).filter(|why| *why != DiscardReason::Deleted);
                 return unreceived(reason.unwrap_or(DiscardReason::NotSubscribed));
             }

@@ -1,9 +1,9 @@
 //! Makes the state of a task independent of whether a worker has connected since the last start.
 //!
-//! Only its message says that a task is a duplicate or has a cancelled ancestor, and the poison
-//! policy applies only to messages that have been read. A subscription therefore reads the head of
-//! its backlog while a worker holds a lease, or always if its queue says so. Tasks that have
-//! started can be anywhere in the backlog, so the driver reads those by their offsets.
+//! Detecting a duplicate or a cancelled ancestor, and applying the poison policy, all require
+//! reading the task's message. A subscription without consumers therefore still reads the start of
+//! its backlog while a lease is outstanding, or always if its queue is so configured. Started tasks
+//! can be anywhere in the backlog, so the engine's driver reads those by their offsets.
 
 use super::DeliveryEngine;
 use crate::ids::Offset;

@@ -74,7 +74,8 @@ pub enum Ask {
 pub enum Decision {
     /// A new task takes the name.
     Start,
-    /// An earlier copy of the request has started this task, or its chain.
+    /// The request is a duplicate of one that has already started this task or one of its
+    /// predecessors.
     Repeated(Offset),
     /// This task keeps the name. A submit gets its id, a signal goes to it, and a retry is refused.
     Held(Offset),

@@ -1,8 +1,8 @@
 //! Finds the signals that a finished task has not *taken* (consumed by one of its waits), and
 //! decides where they go.
 //!
-//! Invariant: each signal is consumed by its task, passed on to the next task or reported as
-//! untaken, unless it repeats an earlier signal.
+//! Invariant: each signal, except a duplicate, is consumed by its task, passed on to the session's
+//! next task or reported as unconsumed.
 
 use crate::delivery::task_log::HandoverKind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,14 +32,15 @@ pub struct SignalFates<'a> {
     pub untaken: Vec<&'a SentSignal>,
 }
 
-/// The signals of one step log, and the waits that have taken them.
+/// The signals in one task's step log, and which of them the task has consumed.
 #[derive(Debug, Clone, Default)]
 pub struct SignalLedger {
     signals: Vec<SentSignal>,
     /// For each signal name, the indexes in `signals` of the signals with that name.
     by_name: BTreeMap<String, Vec<usize>>,
     ids: BTreeSet<u64>,
-    /// The index of the signal that each wait has taken, in the order of the log.
+    /// For each completed wait for a signal, its name and the index of the signal that it consumed,
+    /// in step log order.
     waits: Vec<(String, usize)>,
     inherited_ids: Vec<u64>,
 }
@@ -59,7 +60,8 @@ impl SignalLedger {
         }
     }
 
-    /// Notes that `wait` has taken the signal with this `number`, from 1, among those of its name.
+    /// Records that the step `wait` has consumed the `number`th signal called `name`, counted from
+    /// 1.
     pub fn take(&mut self, wait: &str, name: &str, number: usize) {
         let found = self.by_name.get(name).and_then(|all| all.get(number.checked_sub(1)?));
         self.waits.extend(found.map(|index| (wait.to_owned(), *index)));
@@ -71,8 +73,8 @@ impl SignalLedger {
         self.waits.retain(|(name, _)| name != wait);
     }
 
-    /// Returns the ids that the next task must ignore, oldest first. Those of untaken signals are
-    /// not among them, so that their senders can send them again.
+    /// Returns the signal ids that the session's next task must treat as duplicates, oldest first.
+    /// Unconsumed signals are left out, so that their senders can send them again.
     pub fn recent_ids(&self) -> Vec<u64> {
         let mut ids = self.inherited_ids.clone();
         ids.extend(self.waits.iter().filter_map(|(_, index)| self.signals[*index].id));

@@ -29,7 +29,8 @@ pub fn parse(answer: &[u8]) -> Result<bool, Fault> {
     }
 }
 
-/// Parses the answer for a timeout, which is no if it is absent.
+/// Parses the default answer, which applies if a yes-or-no question times out. An empty one means
+/// no.
 ///
 /// # Errors
 /// As [`parse`].

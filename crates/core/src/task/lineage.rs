@@ -4,7 +4,8 @@ use super::TaskOptions;
 
 /// Maximum length of a task's list of ancestors, in bytes. The farthest ones are left out.
 const ANCESTORS_LEN_MAX: usize = 1_024;
-/// Maximum number of ancestors that count. Each takes memory, however short its name is.
+/// Maximum number of ancestors that are tracked for one task. Each takes memory, however short its
+/// id is.
 const ANCESTORS_MAX: usize = 32;
 
 /// Returns the nearest ids in a list of ancestors.
@@ -26,7 +27,8 @@ fn within_limit(list: &str) -> &str {
 }
 
 impl TaskOptions {
-    /// Adds the value of the attribute with the parent. A name with spaces is not a task id.
+    /// Makes the task's parent attribute its nearest ancestor. A value with spaces is not a task
+    /// id, and is ignored.
     pub(super) fn add_parent(&mut self, parent: &str) {
         let known = self.ancestors.as_deref().unwrap_or_default();
         if !parent.is_empty() && !parent.contains(' ') && ids(known).next() != Some(parent) {
@@ -34,7 +36,8 @@ impl TaskOptions {
         }
     }
 
-    /// Adds the value of the attribute with the ancestors, which may come before the parent.
+    /// Sets the task's ancestors from their attribute, which may be parsed before or after the
+    /// parent attribute.
     pub(super) fn add_ancestors(&mut self, list: &str) {
         let parent = self.ancestors.replace(within_limit(list).into());
         if let Some(parent) = parent {

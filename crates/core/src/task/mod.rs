@@ -183,8 +183,8 @@ pub struct TaskOptions {
     pub keep: Option<Keep>,
     /// How long the message suppresses duplicates, in milliseconds.
     pub dedup_window_ms: Option<u64>,
-    /// Whether the window alone decides if the message is a duplicate, whatever has become of the
-    /// first one. It overrides `keep`. Amazon SQS deduplicates in this way.
+    /// Whether the message is a duplicate for the whole deduplication window, whatever has become
+    /// of the original. It overrides `keep`. Amazon SQS deduplicates in this way.
     pub dedups_by_time: bool,
     /// Whether the message is the retry of a failed task. A retry carries the publish time of that
     /// task.

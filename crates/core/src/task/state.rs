@@ -107,7 +107,7 @@ pub enum StateFilter {
     Only(TaskState),
     /// The tasks that [have failed](TaskState::has_failed).
     Failed,
-    /// The held tasks, whatever their state.
+    /// The tasks that are on hold because their workflow code has changed, whatever their state.
     Held,
 }
 
@@ -186,7 +186,7 @@ impl UnknownOutcome {
     }
 }
 
-/// What a step log has in place of a state for a child that never became a task.
+/// The state that a parent's step log records for a child task whose publish was refused.
 pub const REFUSED_CHILD: &str = "refused";
 
 /// What a task did during a period of its life.

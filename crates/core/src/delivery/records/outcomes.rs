@@ -1,4 +1,5 @@
-//! What a subscription remembers about how its messages ended, besides the latest single reasons.
+//! What a subscription remembers about how its messages ended, in addition to the end reasons of
+//! the latest individual messages.
 //!
 //! Invariant: once there is an [`OutcomeScope`], a finished message at or above its `known_from`
 //! that has no reason was acknowledged.

@@ -1,6 +1,7 @@
 //! The checkpoints, status texts and parks of a subscription's unfinished tasks.
 //!
-//! A task that waits for its step log usually has nothing but its park, and then takes 48 bytes.
+//! A task that is parked to wait for its step log usually has no other saved state, and then takes
+//! only 48 bytes.
 
 use super::{Hold, ParkState, SavedTaskState};
 use crate::chunk_map::{ChunkMap, ChunkSummary};
@@ -149,8 +150,9 @@ impl SavedTasks {
         self.entries.iter().filter_map(|(task, entry)| Some((*task, entry.parked()?)))
     }
 
-    /// Returns the tasks from `first` on. Each comes with its park if it waits for its step log, is
-    /// not held, and has never been parked for an answer.
+    /// Returns the tasks with saved state from `first` on. A task's `ParkState` is included if it
+    /// waits for its step log, is not on hold after a code change, and has never waited for an
+    /// answer.
     pub(in crate::delivery) fn step_waits(
         &self,
         first: Offset,

@@ -34,7 +34,8 @@ impl Awaited {
 }
 
 impl TaskLog {
-    /// Returns what the task waits for in its current `park`, or `None` if that is an answer.
+    /// Returns what the parked task waits for, or `None` if it waits for an answer instead of its
+    /// step log.
     pub fn awaited(&self, park: &ParkState) -> Option<Awaited> {
         Some(self.wait?.awaited(park))
     }

@@ -44,7 +44,7 @@ pub struct Link {
     pub record: Offset,
     /// The position of the record's first entry in the task's log, counted from 1.
     pub first: u32,
-    /// The size of all earlier entries.
+    /// The total size of the task's log entries before the linked record, in bytes.
     pub bytes_before: u32,
 }
 
@@ -53,7 +53,7 @@ pub struct Link {
 pub struct RecordLinks {
     /// The position of this record's first entry in the task's log, counted from 1.
     pub first: u32,
-    /// The size of all earlier entries.
+    /// The total size of the task's log entries before this record, in bytes.
     pub bytes_before: u32,
     pub previous: Option<Link>,
     /// The skip links to the last earlier 64th and 4,096th record, in that order.

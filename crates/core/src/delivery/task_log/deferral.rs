@@ -4,7 +4,7 @@
 //! unfinished, and *due* from the parent's end until it becomes a [`PendingSpawn`]. It is
 //! *detached* once it is no longer part of its parent's log.
 //!
-//! Invariant: no deferral still waits for a parent that has finished. A deferral is dropped only if
+//! Invariant: no deferred task still waits for a parent that has finished. It is dropped only if
 //! its parent ends in a way that does not trigger it, or if an identical one replaces it.
 
 use super::{PendingSpawn, SpawnId};
@@ -73,8 +73,8 @@ impl EndSet {
         Ok(EndSet(bits))
     }
 
-    /// Returns whether the deferred task is suspended: no outcome triggers it until its parent, a
-    /// retry, has been delivered.
+    /// Returns whether the deferred task is suspended. Its parent is then a retry that has not been
+    /// delivered yet, and no outcome of that parent triggers it.
     pub(in crate::delivery) fn is_suspended(self) -> bool {
         self.0 & SUSPENDED != 0
     }
@@ -151,7 +151,7 @@ impl Deferral {
     }
 }
 
-/// The deferrals of one subscription.
+/// The tasks that the parent tasks of one subscription have deferred until they end.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Deferrals {
     all: ChunkMap<DeferralId, Deferral>,

@@ -56,7 +56,7 @@ impl LogRefusal {
     }
 }
 
-/// The new record of one log.
+/// The record that an append adds to a task's step log or to its output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Addition {
     entries: u32,
@@ -131,7 +131,7 @@ impl LogDraft {
         self.author
     }
 
-    /// Returns the version of the step log without the draft's entries.
+    /// Returns the version that the step log had before this append.
     pub fn version(&self) -> LogVersion {
         self.base.unwrap_or_default().version()
     }
@@ -140,7 +140,7 @@ impl LogDraft {
         self.confirmed
     }
 
-    /// Returns whether the draft has children or deferred tasks.
+    /// Returns whether this append spawns child tasks or defers tasks.
     pub fn has_spawns(&self) -> bool {
         !self.spawns.is_empty() || !self.deferrals.is_empty()
     }
@@ -154,13 +154,14 @@ impl LogDraft {
         self.counts.signals > self.base.map_or(0, |log| log.counts.signals)
     }
 
-    /// Returns whether this append releases a held task: it has an entry from a worker, or accepts
-    /// the change of the workflow's code.
+    /// Returns whether this append releases a task that is on hold because its workflow code has
+    /// changed. A worker's new entry does that, and so does accepting the change.
     pub(in crate::delivery) fn ends_hold(&self) -> bool {
         self.is_acceptance || self.counts.recorded > self.base.map_or(0, |log| log.counts.recorded)
     }
 
-    /// Returns the links of the record that the draft adds to a log.
+    /// Returns the backward links of the record that this append adds to the step log or the
+    /// output.
     pub fn links(&self, kind: LogKind) -> RecordLinks {
         RecordLinks::after(self.chain(kind))
     }
@@ -358,7 +359,7 @@ impl LogDraft {
         Ok(())
     }
 
-    /// Notes the offset at which the draft's record for a log was written.
+    /// Sets the offset at which the new record of the step log or the output was written.
     pub fn place(&mut self, kind: LogKind, record: Offset) {
         self.added[kind as usize].record = Some(record);
     }

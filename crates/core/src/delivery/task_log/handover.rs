@@ -52,8 +52,8 @@ pub struct Predecessor {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FirstLog {
     pub log: TaskLog,
-    /// The deferred tasks in the log, by the ids of their entries. The offset of their parent is
-    /// not filled in yet.
+    /// The tasks that the initial step log defers, by the ids of its entries. Their parent is not
+    /// published yet, so its offset is not filled in.
     pub deferrals: Vec<(SpawnId, Deferral)>,
     /// The previous task of the session. If set, only that task's subscription gets the log.
     pub predecessor: Option<Predecessor>,

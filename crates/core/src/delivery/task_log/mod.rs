@@ -232,7 +232,8 @@ impl TaskLog {
         self.chain(kind).copied().filter(|_| kind == LogKind::Steps || self.keeps_output)
     }
 
-    /// Returns whether the task can still get the steps of a task that it retries.
+    /// Returns whether the task, if it is a retry, can still inherit the step log of the failed
+    /// original.
     pub fn may_inherit(self) -> bool {
         self.steps.is_none() && !self.is_rewritten
     }
@@ -357,7 +358,7 @@ impl LogTable {
         self.by_task.get(&task).map(PackedLog::unpack)
     }
 
-    /// Returns whether a task has logs, or has waited for them.
+    /// Returns whether a task has steps or output, or has waited for a step log entry.
     #[inline]
     pub fn contains(&self, task: Offset) -> bool {
         self.by_task.contains_key(&task)
@@ -404,13 +405,14 @@ impl LogTable {
         spawning.chain(self.cancellations.keys().copied()).chain(deferring)
     }
 
-    /// Returns whether a pending spawn's entry is in the log of no unfinished task.
+    /// Returns whether the step log that recorded a pending spawn has ended, because its task has
+    /// finished or started over.
     pub fn is_orphaned(&self, spawn: &PendingSpawn) -> bool {
         spawn.is_detached || !self.contains(spawn.task)
     }
 
-    /// Returns the lowest record of the steps topic that a task, a deferral, or a pending spawn,
-    /// cancellation or handover, needs.
+    /// Returns the lowest offset of the steps topic that must be retained: for a task's step log,
+    /// for deferred tasks, or for a pending spawn, cancellation or handover.
     pub fn oldest_record(&self) -> Option<Offset> {
         let logs = self.oldest_kept(LogKind::Steps).into_iter();
         let spawns = self.spawns.values().map(|spawn| spawn.record);

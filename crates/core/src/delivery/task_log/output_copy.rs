@@ -13,7 +13,8 @@ pub struct OutputCopy {
     task: Offset,
     source: Chain,
     chain: Option<Chain>,
-    /// The number of entries at the start of the source that are no longer kept.
+    /// The number of leading entries of the original output that are no longer retained, and that
+    /// the copy skips.
     skipped: u32,
 }
 

@@ -1,5 +1,5 @@
-//! Queries over all task logs of a subscription, which background jobs repeat. They use a cached
-//! summary of each chunk of tasks, so tasks that only wait are not visited again.
+//! Queries over all step logs and outputs of a subscription, which the broker runs periodically. A
+//! summary is cached for each chunk of tasks, so unchanged chunks are not scanned again.
 
 use super::packed::PackedLog;
 use super::{Chain, LogKind, LogTable, TaskLog};
