@@ -32,7 +32,8 @@ impl ChangedTopics {
 /// A value for each forwarded topic, and which of the topics are active.
 pub(crate) struct ActivityMap<T> {
     all: BTreeMap<TopicId, T>,
-    /// How many more rounds must find each active topic idle.
+    /// For each active topic, how many more times the forwarder must find it idle before it becomes
+    /// inactive.
     active: BTreeMap<TopicId, u8>,
     last_swept: TopicId,
 }

@@ -1,8 +1,8 @@
 //! Runs a sender task for each topic that the edge forwards to the cluster, enforces the size limit
 //! on the backlog of unforwarded messages, and saves the forwarding progress.
 //!
-//! These three jobs run in separate loops, so that sending continues while the local log cannot be
-//! written.
+//! Sending, limiting the backlog and saving progress run in separate loops, so that sending
+//! continues while the local log cannot be written.
 
 use crate::activity::{ActivityMap, ChangedTopics};
 use crate::admission::Admission;
