@@ -20,7 +20,8 @@ const ELECTION_TIMEOUT_MIN_MS: u64 = 600;
 const ELECTION_TIMEOUT_MAX_MS: u64 = 1_200;
 /// How long a follower misses heartbeats before it probes the leader's address.
 const FIRST_PROBE_DELAY: Duration = Duration::from_millis(400);
-/// Interval between the two probes. An early election starts if the second connection is refused.
+/// Interval between the two connection attempts with which a follower probes a silent leader. An
+/// early election starts if the second is refused.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// Delay between successive voters' early elections, to avoid split votes.
 const ELECTION_STAGGER: Duration = Duration::from_millis(75);

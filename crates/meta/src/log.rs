@@ -78,7 +78,8 @@ impl RaftLogStore {
 
     /// Returns the first entries of `range` that fit in `bytes_max`, and at least one.
     fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        // Holding the lock keeps a flush from moving entries between the two reads.
+        // Hold the lock while reading both the unflushed entries and the file, so that a flush
+        // cannot move entries from one to the other meanwhile.
         let unflushed = self.unflushed();
         let mut recent = unflushed.iter().filter(|entry| range.contains(&entry.log_id.index));
         let first_recent = recent.clone().next().map(|entry| entry.log_id.index);

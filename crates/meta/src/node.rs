@@ -368,7 +368,8 @@ async fn create_or_join(
                     };
                     let rpc = PeerRpc::ChangeMembership(add_self);
                     let request = cluster.call_peer::<()>(None, &address, rpc);
-                    // A leader that cannot commit the change does not answer.
+                    // The request to join needs a timeout, because a leader that cannot commit the
+                    // membership change does not answer.
                     match timeout(JOIN_INTERVAL, request).await {
                         Ok(Ok(Ok(()))) => join_requested = true,
                         Ok(Ok(Err(rejection))) => reporter.set_step(format!(

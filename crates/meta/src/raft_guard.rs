@@ -32,10 +32,10 @@ pub fn append_contradicts<C: GroupTypes>(
 
 /// Passes an append request to openraft. `own_vote` is the vote that this member has stored.
 ///
-/// openraft remembers the commit that any request announces, even one that it rejects, and
-/// announces it again as the leader. After a voter was put back to an older copy, the new log may
-/// lack that entry. So a deposed leader is rejected here, and a leader's commits count only from
-/// its own term.
+/// openraft remembers the commit index of any append request, even a rejected one, and announces it
+/// if it becomes the leader. After a voter was restored from an older copy, the new log may lack
+/// that entry. This function therefore rejects a deposed leader itself, and ignores a commit index
+/// that is not from the sender's own term.
 ///
 /// # Errors
 /// Fails if Raft has stopped.

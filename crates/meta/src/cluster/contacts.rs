@@ -22,7 +22,8 @@ pub(crate) struct PeerContact {
     pub(crate) reached_after: Option<Instant>,
     /// Consecutive connection attempts that the peer's address has refused.
     pub(crate) refused: u32,
-    /// How long the peer's calls to this broker had gone unanswered at its last response.
+    /// How long the peer's own calls to this broker had gone unanswered, as reported in its last
+    /// response.
     pub(crate) unanswered: Duration,
 }
 
