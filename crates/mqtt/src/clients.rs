@@ -39,7 +39,7 @@ pub(crate) struct Clients {
 }
 
 struct Entry {
-    /// The number of the session's registration. It gets a new one when it disconnects.
+    /// The session's registration number, which is reassigned when its client disconnects.
     number: u64,
     holder: Holder,
     /// The session's part of the connection limit; `None` while it is offline.

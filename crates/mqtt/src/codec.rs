@@ -25,9 +25,9 @@ use mqtt5_protocol::{
 const HEADERS_LEN_MAX: usize = 64 << 10;
 /// Number of bytes that the announced packet size always leaves for a topic name and properties.
 const HEADERS_LEN_MIN: usize = 1 << 10;
-/// The highest `max_payload_size` that is enforced exactly on payloads, instead of on whole
-/// packets. Earlier releases promise that a limit of 64 refuses a payload of 65 bytes, and accepts
-/// a longer packet with a payload of 64. No limit on packets does both.
+/// Up to this value, `max_payload_size` is enforced exactly on payloads, instead of on whole
+/// packets. Earlier releases promise that a limit of 64 refuses a 65-byte payload, yet accepts a
+/// 64-byte one in a longer packet, which no limit on packet size can do.
 const EXACT_PAYLOAD_LEN: usize = 64;
 /// Maximum number of user properties of a message.
 pub(crate) const USER_PROPERTIES_MAX: usize = 1_000;
@@ -280,8 +280,8 @@ fn malformed_publish(packet: &[u8]) -> Option<Request> {
     Some(Request::Publish(qos, Publish { topic, defect, ..Publish::default() }))
 }
 
-/// Converts a decoded PUBLISH. Keeps only the topic of one that has a defect. A malformed one is an
-/// error only at QoS 0, because its client sends any other again until it is answered.
+/// Converts a decoded PUBLISH, and keeps only its topic if it has a defect. A malformed one is an
+/// error only at QoS 0. At a higher QoS it must be answered, or its client would keep resending it.
 fn message(publish: PublishPacket, defect: Option<Defect>) -> Result<Publish, Reason> {
     let topic = publish.topic_name;
     let (properties, defect) = match message_properties(&publish.properties, false) {

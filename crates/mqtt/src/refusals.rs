@@ -1,7 +1,7 @@
 //! Remembers the messages that can never be stored, and for which a connection has been closed.
 //!
-//! Closing is the only refusal that every client notices. But most clients then send the message
-//! again, ahead of all later ones, so the next such message must be answered and dropped.
+//! Closing the connection is the only refusal that every MQTT client notices. But most clients then
+//! resend the message ahead of all later ones, so the repeat must be answered and dropped.
 
 use crate::packet::Version;
 use danube_broker_access::shares::Holder;

@@ -30,8 +30,8 @@ pub(crate) enum Outcome {
     TooLarge,
     Malformed,
     TopicAlias,
-    /// The message can never be stored, and closing the connection for it has not helped. It is
-    /// answered, so that its client stops sending it.
+    /// The message can never be stored, and came again after a connection was closed to refuse it.
+    /// It is answered and dropped, so that its client stops sending it.
     Dropped,
     Failed,
 }
