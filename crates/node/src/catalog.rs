@@ -160,8 +160,8 @@ impl CatalogClient {
             }
         }
         let meta = self.0.meta.clone();
-        // The proposal goes on if its caller disconnects, so a separate task owns its permits and
-        // `hold`.
+        // The proposal continues if its caller disconnects, so a separate task owns its permits and
+        // the guard `hold`, which blocks writes during a deletion.
         let proposal = tokio::spawn(async move {
             let fence = command.fence.as_ref().map(|fence| fence.incarnation);
             let outcome = proposal::propose(&meta, command).await;
@@ -232,7 +232,8 @@ impl CatalogClient {
         )))
     }
 
-    /// Checks that every broker knows yes-or-no questions. An older one would take any answer.
+    /// Checks that every broker supports parking a task with a yes-or-no question. An older broker
+    /// would accept any value as the answer.
     ///
     /// # Errors
     /// `Precondition` if the cluster is still at an earlier format level.
@@ -261,7 +262,8 @@ impl CatalogClient {
         ))
     }
 
-    /// Checks that every broker knows workflows, held tasks and deferred tasks.
+    /// Checks that every broker supports workflows, deferred tasks, and putting a task on hold
+    /// after a code change.
     ///
     /// # Errors
     /// `Unsupported` if the cluster is still at an earlier format level.

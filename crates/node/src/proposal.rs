@@ -45,7 +45,8 @@ pub(crate) async fn propose(meta: &Meta, command: Command) -> Result<Outcome, Fa
     Err(Fault::retry("the catalog did not respond; the change may still happen"))
 }
 
-/// Returns whether the argument of a fault point is empty, or the tag or the object of `change`.
+/// Returns whether a fault point's argument selects `change`, by naming its tag or its object. An
+/// empty argument selects every change.
 fn selects(selector: &str, change: &Change) -> bool {
     let object = change.object().map(String::from);
     selector.is_empty() || selector == change.tag() || object.as_deref() == Some(selector)

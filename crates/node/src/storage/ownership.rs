@@ -194,8 +194,8 @@ impl StorageRoot {
         Ok(())
     }
 
-    /// Takes the storage from the cluster that has it, for a restored cluster called `name`.
-    /// Returns the latest catalog in it.
+    /// Claims the remote storage for a restored cluster called `name`, in place of the cluster that
+    /// owns it. Returns the latest catalog stored there.
     ///
     /// # Errors
     /// `Foreign` if another restore or recovery has claimed it meanwhile, or an I/O error.

@@ -54,8 +54,8 @@ impl SpaceGate {
         self.admit_copy(bytes)
     }
 
-    /// Admits `bytes` of the broker's own copies, such as dead letters. They may pass the
-    /// watermark, because they let their originals be deleted.
+    /// Admits `bytes` of messages that the broker copies itself, such as dead letters. They may
+    /// exceed the disk's watermark, because they let their originals be deleted.
     ///
     /// # Errors
     /// `Exhausted` if they would take the space that acks need.
@@ -106,7 +106,8 @@ impl SpaceGate {
     }
 }
 
-/// Frees the reserves of an earlier run, so that a broker can start on a full disk.
+/// Frees the disk space that the broker's previous run has reserved, so that it can start on a full
+/// disk.
 pub fn release_reserves(replicas_dir: &Path, log_dir: &Path) {
     Volume::delete_reserve(&OsDisk, replicas_dir);
     Volume::delete_reserve(&OsDisk, log_dir);

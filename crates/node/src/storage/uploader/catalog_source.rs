@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 /// Minimum interval between uploads of the catalog in a cluster, for changes that do not affect
 /// this broker's topics.
 const CLUSTER_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
-/// How many earlier catalog updates each uploaded delta repeats. That many in a row can be lost
-/// without effect, which equals the number of lost objects that a restore skips.
+/// How many earlier catalog updates each uploaded delta repeats, so that losing that many uploads
+/// in a row loses no change. It equals the number of lost objects that a restore skips.
 const REPEATED_UPDATES: usize = 3;
 
 /// Returns the callback that encodes the catalog for replicas. It stores only an outline (ids and
@@ -89,7 +89,8 @@ struct UpdateChain {
     /// The snapshot or delta that leads from the uploader's last catalog update to the latest
     /// version.
     unsent: Option<CatalogUpdate>,
-    /// The changes in `unsent` as deltas, even if it is a snapshot.
+    /// The catalog changes that the uploader has not taken yet, as deltas, even if `unsent` has
+    /// them as a snapshot.
     unsent_deltas: Vec<u8>,
     /// The deltas of the last [`REPEATED_UPDATES`] catalog updates that the uploader has taken,
     /// oldest first.
@@ -144,8 +145,8 @@ impl UpdateChain {
             // requested.
             self.unsent_deltas.clear();
         }
-        // A change without a delta is repeated in snapshots. The first catalog version is exempt,
-        // because the log generation's first checkpoint has it.
+        // If a change has no delta, the next uploads are full snapshots, in case one is lost. The
+        // first catalog version is exempt, because the log generation's first checkpoint has it.
         if replaces_snapshot || (delta.is_none() && self.number > 1) {
             self.snapshots_due = 1 + REPEATED_UPDATES;
         }
