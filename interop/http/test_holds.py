@@ -45,6 +45,9 @@ class Holding(StepsCase):
         listed = self.broker.ctl_json("tasks", "list", "--topic", self.topic, "--state", "held")
         self.assertEqual(([task["id"] for task in listed["tasks"]], listed["total"]), ([lease["id"]], 1))
         self.assertIn(f"tasks accept {lease['id']}", self.broker.ctl("tasks", "get", lease["id"]))
+        self.assertIn(
+            "a renamed step repeats its effect", self.broker.ctl("tasks", "list", "--topic", self.topic, "--state=held")
+        )
         self.assertEqual(listed["tasks"][0]["state"], "parked")
         self.assertRegex(self.broker.ctl("tasks", "get", lease["id"]), r"\nstate +held\n")
         self.assertRegex(self.broker.ctl("tasks", "list", "--topic", self.topic), rf"(?s){lease['id']} +held .*\b1 held")

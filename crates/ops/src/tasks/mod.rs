@@ -327,6 +327,9 @@ impl Output for TaskList {
             lines.push(held.summary());
             lines.push(format!("  roll back or fix the code, or run: {command}"));
         }
+        if !self.hold_reasons.is_empty() {
+            lines.push("Accepting runs the new call, so a renamed step repeats its effect.".into());
+        }
         lines.extend(self.gaps.iter().cloned());
         lines.join("\n")
     }
