@@ -21,6 +21,7 @@ pub fn macos(workspace: &Workspace) -> Result<Shell> {
     let shell = cross_shell(workspace, MACOS)?;
     // A check links nothing, so the dependencies' C code, which needs Apple's SDK, is skipped.
     shell.set_var(format!("CC_{MACOS}"), "true");
+    shell.set_var(format!("CXX_{MACOS}"), "true");
     shell.set_var(format!("AR_{MACOS}"), "true");
     use_standard_library(workspace, &shell, MACOS, "check")?;
     Ok(shell)
