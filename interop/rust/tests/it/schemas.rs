@@ -88,7 +88,7 @@ async fn producers_select_the_latest_a_pinned_or_a_minimum_version() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let refused = create_producer(&client, "p", |p| p.with_schema_subject("users")).await;
-    let refused = refused.err().expect("not registered");
+    let refused = refused.expect_err("not registered");
     assert!(refused.contains("not found"), "{refused}");
     let id = register(&client, "users", V1).await.expect("registers");
     register(&client, "users", V2).await.expect("registers");
@@ -110,7 +110,7 @@ async fn producers_select_the_latest_a_pinned_or_a_minimum_version() {
     }
     register(&client, "other", "\"int\"").await.expect("registers");
     let refused = create_producer(&client, "q", |p| p.with_schema_subject("other")).await;
-    let refused = refused.err().expect("another subject");
+    let refused = refused.expect_err("another subject");
     assert!(refused.contains("users"), "{refused}");
 }
 
