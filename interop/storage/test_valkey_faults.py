@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import unittest
 
+from cluster import wait_until_uploaded
 from test_s3 import DANUBE, PATIENCE, TOPIC, Broker, wait
 from test_valkey import Server
 
@@ -143,13 +144,16 @@ class WriteBufferFaults(unittest.TestCase):
     def test_lost_data_is_refused_until_the_loss_is_accepted(self):
         server = self.server()
         self.enable(url(server))
+        # Until an upload, the topic's creation is only in the buffer too.
+        self.broker.publish(["stored"])
+        wait_until_uploaded(self.broker)
         self.publish_to_buffer_only()
         self.lose_machine()
         server.ask(f"DEL {keys(server, 'danube:*:1')[0]}")
         self.assertIn("has lost frames", self.refused_restore())
         server.ask("FLUSHALL")
         self.assertRegex(self.refused_restore(), "has lost this log's data.*--restore-buffer none")
-        self.assertEqual(self.restore("--restore-buffer", "none"), [])
+        self.assertEqual(self.restore("--restore-buffer", "none"), ["stored"])
 
     def test_restarted_server_is_refilled_while_storage_is_away(self):
         server = self.server()
