@@ -123,7 +123,8 @@ fn internal_bounds() -> Vec<(PathBuf, String, u64)> {
 
 #[test]
 fn every_documented_limit_has_the_value_of_its_constant() {
-    let (limits, bounds) = (user_limits(), internal_bounds());
+    let limits = user_limits();
+    let bounds = internal_bounds();
     assert!(limits.len() > 100, "the table of the limits' constants was not found");
     assert!(bounds.len() > 50, "the tables of internal bounds were not found");
     for (path, name, value) in limits.into_iter().chain(bounds) {
