@@ -23,7 +23,7 @@ use danube_meta::RaftMember;
 use danube_store::{DiskFailure, Store};
 use danube_wire::peer::peer_client::PeerClient;
 use danube_wire::peer::{Empty, StorageReport};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -91,66 +91,75 @@ impl HealthMonitor {
     ///
     /// # Errors
     /// `Retry` if the catalog is closing.
-    pub async fn diagnose(
+    pub fn diagnose(
         &self,
-    ) -> Result<(Vec<RaftMember>, Diagnosis, ReplicationReports), Fault> {
-        let members = self.catalog.meta().members().await?;
-        let statuses: Vec<_> = members.iter().map(member_status).collect();
-        let live = statuses.iter().filter(|member| member.is_alive);
-        let requests: Vec<_> = live.map(|member| self.request_report(member.node)).collect();
-        let (folders, responses) =
-            tokio::join!(self.checks.check_all_folders(&statuses), join_all(requests));
-        let view = self.catalog.view();
-        let replication = ReplicationReports::new(&view, &statuses, &responses);
-        let lacks_copies = replication.lacks_copies(&view);
-        let responding = responses.iter().filter(|(_, response)| response.is_ok());
-        let responding = responding.map(|(node, _)| *node).collect();
-        // The diagnosis visits every topic, so keep it off the async workers.
-        let diagnosis = blocking(move || {
-            let mut reports = Vec::new();
-            let mut silent = Vec::new();
-            for (node, response) in responses {
-                match response {
-                    Ok(report) => reports.push((node, report)),
-                    Err(why) => {
-                        silent.push(problems::with_cause(ProblemKind::BrokerDown, node, &why));
+    ) -> BoxFuture<'_, Result<(Vec<RaftMember>, Diagnosis, ReplicationReports), Fault>> {
+        Box::pin(async move {
+            let members = self.catalog.meta().members().await?;
+            let statuses: Vec<_> = members.iter().map(member_status).collect();
+            let live = statuses.iter().filter(|member| member.is_alive);
+            let requests: Vec<_> = live.map(|member| self.request_report(member.node)).collect();
+            let (folders, responses) =
+                tokio::join!(self.checks.check_all_folders(&statuses), join_all(requests));
+            let view = self.catalog.view();
+            let replication = ReplicationReports::new(&view, &statuses, &responses);
+            let lacks_copies = replication.lacks_copies(&view);
+            let responding = responses.iter().filter(|(_, response)| response.is_ok());
+            let responding = responding.map(|(node, _)| *node).collect();
+            // The diagnosis visits every topic, so keep it off the async workers.
+            let diagnosis = blocking(move || {
+                let mut reports = Vec::new();
+                let mut silent = Vec::new();
+                for (node, response) in responses {
+                    match response {
+                        Ok(report) => reports.push((node, report)),
+                        Err(why) => {
+                            silent.push(problems::with_cause(ProblemKind::BrokerDown, node, &why));
+                        }
                     }
                 }
-            }
-            let reported = problems::of_cluster(&view, &reports);
-            let is_log_exposed = lacks_copies || reported.iter().any(problems::prevents_failover);
-            let diagnosis =
-                view.diagnose_with_reports(&statuses, &folders, is_log_exposed, Clock::wall());
-            silent.retain(|new| {
-                let mut known = diagnosis.problems.iter();
-                !known.any(|known| known.kind == new.kind && known.broker == new.broker)
-            });
-            diagnosis
-                .with_problems(silent)
-                .with_problems(reported)
-                .with_notes(problems::set_aside_notes(&reports))
+                let reported = problems::of_cluster(&view, &reports);
+                let is_log_exposed =
+                    lacks_copies || reported.iter().any(problems::prevents_failover);
+                let diagnosis =
+                    view.diagnose_with_reports(&statuses, &folders, is_log_exposed, Clock::wall());
+                silent.retain(|new| {
+                    let mut known = diagnosis.problems.iter();
+                    !known.any(|known| known.kind == new.kind && known.broker == new.broker)
+                });
+                diagnosis
+                    .with_problems(silent)
+                    .with_problems(reported)
+                    .with_notes(problems::set_aside_notes(&reports))
+            })
+            .await?;
+            let problems = diagnosis.problems.clone();
+            self.last.send_replace(Some(LastDiagnosis {
+                at: Instant::now(),
+                problems,
+                responding,
+            }));
+            Ok((members, diagnosis, replication))
         })
-        .await?;
-        let problems = diagnosis.problems.clone();
-        self.last.send_replace(Some(LastDiagnosis { at: Instant::now(), problems, responding }));
-        Ok((members, diagnosis, replication))
     }
 
     /// Starts a diagnosis unless the last one is recent, and waits for it for at most `wait_limit`.
-    pub async fn refresh(self: &Arc<Self>, wait_limit: Duration) {
-        let mut updates = self.last.subscribe();
-        if updates.borrow().as_ref().is_some_and(|last| last.at.elapsed() < DIAGNOSIS_TTL) {
-            return;
-        }
-        if let Ok(refreshing) = Arc::clone(&self.refreshing).try_lock_owned() {
-            let monitor = Arc::clone(self);
-            tokio::spawn(async move {
-                // It fails only while the broker is stopping.
-                let _ = monitor.diagnose().await;
-                drop(refreshing);
-            });
-        }
-        let _ = timeout(wait_limit, updates.changed()).await;
+    pub fn refresh(self: &Arc<Self>, wait_limit: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut updates = self.last.subscribe();
+            if updates.borrow().as_ref().is_some_and(|last| last.at.elapsed() < DIAGNOSIS_TTL) {
+                return;
+            }
+            if let Ok(refreshing) = Arc::clone(&self.refreshing).try_lock_owned() {
+                let monitor = Arc::clone(self);
+                tokio::spawn(async move {
+                    // It fails only while the broker is stopping.
+                    let _ = monitor.diagnose().await;
+                    drop(refreshing);
+                });
+            }
+            let _ = timeout(wait_limit, updates.changed()).await;
+        })
     }
 
     /// Returns this broker's current problems and the other problems of the last diagnosis, most
@@ -190,19 +199,21 @@ impl HealthMonitor {
     }
 
     /// Probes the log and remote storage, and returns this broker's report.
-    pub(crate) async fn report(&self) -> StorageReport {
-        self.probe_log();
-        let store = Arc::clone(&self.store);
-        if let Ok(damaged) = blocking(move || store.stats().topics_damaged).await {
-            self.damaged_topics.store(damaged, Relaxed);
-        }
-        self.checks.read_claim().await;
-        let set_aside = self.checks.describe_set_aside().await;
-        StorageReport {
-            replication: self.own_replication(),
-            set_aside: set_aside.into_iter().collect(),
-            ..self.own_report()
-        }
+    pub(crate) fn report(&self) -> BoxFuture<'_, StorageReport> {
+        Box::pin(async move {
+            self.probe_log();
+            let store = Arc::clone(&self.store);
+            if let Ok(damaged) = blocking(move || store.stats().topics_damaged).await {
+                self.damaged_topics.store(damaged, Relaxed);
+            }
+            self.checks.read_claim().await;
+            let set_aside = self.checks.describe_set_aside().await;
+            StorageReport {
+                replication: self.own_replication(),
+                set_aside: set_aside.into_iter().collect(),
+                ..self.own_report()
+            }
+        })
     }
 
     fn own_report(&self) -> StorageReport {

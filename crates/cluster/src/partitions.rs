@@ -26,6 +26,7 @@ use danube_wire::proto::control::DescribeTopicResponse;
 use danube_wire::proto::task::{Changed, RetryPlan};
 use danube_wire::status::{from_status, to_status};
 use danube_wire::unary::{Message, decode};
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::{Arc, OnceLock, Weak};
@@ -61,17 +62,22 @@ impl Partitions {
     pub const CONCURRENT_READS: usize = 4;
 
     /// Returns descriptions in which only `partitions` and `subscriptions` are set.
-    pub async fn describe(&self, topic: &TopicName) -> PerPartition<DescribeTopicResponse> {
-        self.call_each(topic, Operation::Describe(Empty {})).await
+    pub fn describe<'a>(
+        &'a self,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, PerPartition<DescribeTopicResponse>> {
+        Box::pin(async move { self.call_each(topic, Operation::Describe(Empty {})).await })
     }
 
     /// Returns the offset of `position`, the readable range and the cursors.
-    pub async fn locate(
-        &self,
-        topic: &TopicName,
+    pub fn locate<'a>(
+        &'a self,
+        topic: &'a TopicName,
         position: Position,
-    ) -> PerPartition<PartitionOffsets> {
-        self.call_each(topic, Operation::Locate(position.to_string())).await
+    ) -> BoxFuture<'a, PerPartition<PartitionOffsets>> {
+        Box::pin(
+            async move { self.call_each(topic, Operation::Locate(position.to_string())).await },
+        )
     }
 
     /// Reads stored messages without affecting any subscription. It yields one partition at a time,
@@ -91,8 +97,12 @@ impl Partitions {
 
     /// Waits until the committed cancellation of a task tree is in effect. Returns the number of
     /// deliveries that it interrupted.
-    pub async fn apply_cancellation(&self, topic: &TopicName, root: String) -> PerPartition<u32> {
-        self.call_each(topic, Operation::ApplyCancellation(root)).await
+    pub fn apply_cancellation<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        root: String,
+    ) -> BoxFuture<'a, PerPartition<u32>> {
+        Box::pin(async move { self.call_each(topic, Operation::ApplyCancellation(root)).await })
     }
 
     /// Waits until each partition of a topic has paused or resumed delivery as the catalog says.

@@ -113,32 +113,37 @@ impl Meta {
     ///
     /// # Errors
     /// As [`Meta::propose`].
-    pub async fn propose_command(&self, command: Command) -> Result<Outcome, Fault> {
-        self.view().check_level(&command)?;
-        self.view().admit(&command.change)?;
-        let command = self.view().with_queue_ends(command.from_node(self.node())).encode().into();
-        let (reply, reply_rx) = oneshot::channel();
-        let proposal = async {
-            let request = NodeRequest::Propose { command, reply };
-            self.requests.send(request).await.map_err(|_| self.closed_error())?;
-            reply_rx.await.unwrap_or_else(|_| Err(self.closed_error()))
-        };
-        match tokio::time::timeout(self.timeout, proposal).await {
-            Ok(result) => result,
-            Err(_) => Err(Fault::retry(format!(
-                "the catalog did not respond within {} s; the change may still happen, so \
-                 check the current state before retrying",
-                self.timeout.as_secs()
-            ))),
-        }
+    pub fn propose_command(&self, command: Command) -> BoxFuture<'_, Result<Outcome, Fault>> {
+        Box::pin(async move {
+            self.view().check_level(&command)?;
+            self.view().admit(&command.change)?;
+            let command =
+                self.view().with_queue_ends(command.from_node(self.node())).encode().into();
+            let (reply, reply_rx) = oneshot::channel();
+            let proposal = async {
+                let request = NodeRequest::Propose { command, reply };
+                self.requests.send(request).await.map_err(|_| self.closed_error())?;
+                reply_rx.await.unwrap_or_else(|_| Err(self.closed_error()))
+            };
+            match tokio::time::timeout(self.timeout, proposal).await {
+                Ok(result) => result,
+                Err(_) => Err(Fault::retry(format!(
+                    "the catalog did not respond within {} s; the change may still happen, so \
+                     check the current state before retrying",
+                    self.timeout.as_secs()
+                ))),
+            }
+        })
     }
 
     /// Waits until [`Meta::view`] includes every change committed before the call.
     ///
     /// # Errors
     /// `Retry` if there is no leader or this broker lags too far behind.
-    pub async fn catch_up(&self) -> Result<(), Fault> {
-        self.with_cluster(|cluster| async move { cluster.catch_up().await }).await?
+    pub fn catch_up(&self) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            self.with_cluster(|cluster| async move { cluster.catch_up().await }).await?
+        })
     }
 
     /// Obtains a liveness lease from the leader. Returns the milliseconds, counted from the start
@@ -156,8 +161,10 @@ impl Meta {
     ///
     /// # Errors
     /// `Retry` if the catalog is closing.
-    pub async fn members(&self) -> Result<Vec<RaftMember>, Fault> {
-        self.with_cluster(|cluster| async move { cluster.member_status().await }).await
+    pub fn members(&self) -> BoxFuture<'_, Result<Vec<RaftMember>, Fault>> {
+        Box::pin(async move {
+            self.with_cluster(|cluster| async move { cluster.member_status().await }).await
+        })
     }
 
     /// Asks the other brokers whether this one is still a member. Returns `None` if none of them

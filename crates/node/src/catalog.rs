@@ -10,6 +10,7 @@ use danube_catalog::settings::{BrokerDefaults, TopicSettings};
 use danube_catalog::{Catalog, STEPS_LEVEL, TASK_EVENTS_LEVEL, Topic, WORKFLOWS_LEVEL};
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_meta::Meta;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -133,48 +134,53 @@ impl CatalogClient {
     ///
     /// # Errors
     /// As [`Meta::propose`].
-    pub async fn commit_holding(
+    pub fn commit_holding(
         &self,
         mut command: Command,
         mut hold: Hold,
-    ) -> Result<Outcome, Fault> {
-        if self.view().should_await_queue_end(&command.change) {
-            let reported = self.until(|view| !view.should_await_queue_end(&command.change));
-            let _ = tokio::time::timeout(QUEUE_END_TIMEOUT, reported).await;
-        }
-        let admitted = match self.0.limiter.get() {
-            Some(check) => {
-                let turn = self.0.turns.wait(self.view(), &command).await?;
-                Some((turn, check(&self.view(), &command.change)?))
+    ) -> BoxFuture<'_, Result<Outcome, Fault>> {
+        Box::pin(async move {
+            if self.view().should_await_queue_end(&command.change) {
+                let reported = self.until(|view| !view.should_await_queue_end(&command.change));
+                let _ = tokio::time::timeout(QUEUE_END_TIMEOUT, reported).await;
             }
-            None => None,
-        };
-        let needs_fence = command.change.needs_fence();
-        if needs_fence {
-            // Without a quorum, the deletion fails here, before it is proposed, so clients' writes
-            // do not stay blocked.
-            let view = self.current_view().await?;
-            if self.in_cluster() && view.level() >= FENCE_LEVEL {
-                let fence = Fence { incarnation: view.incarnation(), unused: hold.unused.take() };
-                command = command.with_fence(fence);
+            let admitted = match self.0.limiter.get() {
+                Some(check) => {
+                    let turn = self.0.turns.wait(self.view(), &command).await?;
+                    Some((turn, check(&self.view(), &command.change)?))
+                }
+                None => None,
+            };
+            let needs_fence = command.change.needs_fence();
+            if needs_fence {
+                // Without a quorum, the deletion fails here, before it is proposed, so clients' writes
+                // do not stay blocked.
+                let view = self.current_view().await?;
+                if self.in_cluster() && view.level() >= FENCE_LEVEL {
+                    let fence =
+                        Fence { incarnation: view.incarnation(), unused: hold.unused.take() };
+                    command = command.with_fence(fence);
+                }
             }
-        }
-        let meta = self.0.meta.clone();
-        // The proposal continues if its caller disconnects, so a separate task owns its permits and
-        // the guard `hold`, which blocks writes during a deletion.
-        let proposal = tokio::spawn(async move {
-            let fence = command.fence.as_ref().map(|fence| fence.incarnation);
-            let outcome = proposal::propose(&meta, command).await;
-            drop(admitted);
-            if needs_fence && outcome.as_ref().is_err_and(proposal::is_in_doubt) {
-                tokio::spawn(async move {
-                    proposal::settle(&meta, fence).await;
-                    drop(hold);
-                });
-            }
-            outcome
-        });
-        proposal.await.unwrap_or_else(|_| Err(Fault::retry("the broker is stopping; try again")))
+            let meta = self.0.meta.clone();
+            // The proposal continues if its caller disconnects, so a separate task owns its permits and
+            // the guard `hold`, which blocks writes during a deletion.
+            let proposal = tokio::spawn(async move {
+                let fence = command.fence.as_ref().map(|fence| fence.incarnation);
+                let outcome = proposal::propose(&meta, command).await;
+                drop(admitted);
+                if needs_fence && outcome.as_ref().is_err_and(proposal::is_in_doubt) {
+                    tokio::spawn(async move {
+                        proposal::settle(&meta, fence).await;
+                        drop(hold);
+                    });
+                }
+                outcome
+            });
+            proposal
+                .await
+                .unwrap_or_else(|_| Err(Fault::retry("the broker is stopping; try again")))
+        })
     }
 
     /// Commits a change, then waits until the reconciler has applied it to this broker's topics.

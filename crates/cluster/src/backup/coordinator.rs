@@ -15,7 +15,7 @@ use danube_protocol::backup::{Obstacle, brokers_to_snapshot, check_snapshots};
 use danube_tier::{BackupError, BackupGarbage, BackupManifest, BackupStore, BackupWriter};
 use danube_wire::peer::backup_step::Step;
 use danube_wire::peer::{BackupProgress, BackupStep, BackupUpload, Empty};
-use futures::future::{join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -98,58 +98,62 @@ struct Stored {
 }
 
 impl Coordinator<'_> {
-    pub(super) async fn run(&self) -> Result<GoodBackup, Failure> {
-        let storage = &self.request.target.storage;
-        let location = log_location(storage, NodeId::STANDALONE);
-        let location = location.map_err(failed_at(storage)).map_err(Failure::Final)?.to_string();
-        // Read the newest backup number from the location first, because a catalog that was rolled
-        // back would repeat numbers.
-        let destination = self.open_destination().await;
-        let newest = destination.as_ref().map_or(0, |destination| destination.newest);
-        let (number, begun_at) = self.begin(&location, newest).await?;
-        let stored =
-            async { self.store(destination.map_err(Failure::Final)?, number, begun_at).await };
-        let stored = tokio::select! {
-            stored = stored => stored,
-            () = self.catalog.until(|view| view.backups().has_ended(number)) => Err(cancelled()),
-        };
-        let Stored { store, size, garbage, mut warnings } = match stored {
-            Ok(stored) => stored,
-            Err(failure) => {
-                // Check whether the backup was cancelled. That interrupts the uploads as a broker
-                // failure does, but must not lead to another attempt.
-                self.catalog.catch_up().await;
-                let is_cancelled = self.catalog.view().backups().has_ended(number);
-                let failure = if is_cancelled { cancelled() } else { failure };
-                if let Failure::Interrupted(fault) | Failure::Final(fault) = &failure {
-                    tracing::warn!(number, location, %fault, "the backup failed");
-                    let why = text::message(&fault.message);
-                    // If there is no quorum to record the failure now, the backup is recorded later
-                    // as abandoned.
-                    let _ = self.record(UpdateBackups::Fail { number, why }).await;
+    pub(super) fn run(&self) -> BoxFuture<'_, Result<GoodBackup, Failure>> {
+        Box::pin(async move {
+            let storage = &self.request.target.storage;
+            let location = log_location(storage, NodeId::STANDALONE);
+            let location =
+                location.map_err(failed_at(storage)).map_err(Failure::Final)?.to_string();
+            // Read the newest backup number from the location first, because a catalog that was rolled
+            // back would repeat numbers.
+            let destination = self.open_destination().await;
+            let newest = destination.as_ref().map_or(0, |destination| destination.newest);
+            let (number, begun_at) = self.begin(&location, newest).await?;
+            let stored =
+                async { self.store(destination.map_err(Failure::Final)?, number, begun_at).await };
+            let stored = tokio::select! {
+                stored = stored => stored,
+                () = self.catalog.until(|view| view.backups().has_ended(number)) => Err(cancelled()),
+            };
+            let Stored { store, size, garbage, mut warnings } = match stored {
+                Ok(stored) => stored,
+                Err(failure) => {
+                    // Check whether the backup was cancelled. That interrupts the uploads as a broker
+                    // failure does, but must not lead to another attempt.
+                    self.catalog.catch_up().await;
+                    let is_cancelled = self.catalog.view().backups().has_ended(number);
+                    let failure = if is_cancelled { cancelled() } else { failure };
+                    if let Failure::Interrupted(fault) | Failure::Final(fault) = &failure {
+                        tracing::warn!(number, location, %fault, "the backup failed");
+                        let why = text::message(&fault.message);
+                        // If there is no quorum to record the failure now, the backup is recorded later
+                        // as abandoned.
+                        let _ = self.record(UpdateBackups::Fail { number, why }).await;
+                    }
+                    return Err(failure);
                 }
-                return Err(failure);
+            };
+            let schedule = self.request.new_schedule.clone();
+            let recorded = self.record(UpdateBackups::Succeed { number, size, schedule }).await;
+            self.catalog.catch_up().await;
+            // Trust the catalog over the proposal's result: a proposal that timed out may have been
+            // applied, and its retry then refused.
+            let last_good =
+                self.catalog.view().backups().last_good.as_ref().map(|good| good.number);
+            if last_good != Some(number) {
+                recorded.map_err(Failure::Final)?;
             }
-        };
-        let schedule = self.request.new_schedule.clone();
-        let recorded = self.record(UpdateBackups::Succeed { number, size, schedule }).await;
-        self.catalog.catch_up().await;
-        // Trust the catalog over the proposal's result: a proposal that timed out may have been
-        // applied, and its retry then refused.
-        let last_good = self.catalog.view().backups().last_good.as_ref().map(|good| good.number);
-        if last_good != Some(number) {
-            recorded.map_err(Failure::Final)?;
-        }
-        let BackupSize { bytes, uploaded_bytes } = size;
-        tracing::info!(number, location, bytes, uploaded_bytes, "the backup is complete");
-        // Deleting is safe: the catalog has confirmed that no other backup began while the unneeded
-        // objects were listed.
-        if let Err(fault) = store.delete_garbage(garbage).await.map_err(failed_at(storage)) {
-            warnings.push(not_expired(&fault));
-        }
-        let backup = GoodBackup { number, location, begun_at, size, warnings };
-        self.warn(&backup).await;
-        Ok(backup)
+            let BackupSize { bytes, uploaded_bytes } = size;
+            tracing::info!(number, location, bytes, uploaded_bytes, "the backup is complete");
+            // Deleting is safe: the catalog has confirmed that no other backup began while the unneeded
+            // objects were listed.
+            if let Err(fault) = store.delete_garbage(garbage).await.map_err(failed_at(storage)) {
+                warnings.push(not_expired(&fault));
+            }
+            let backup = GoodBackup { number, location, begun_at, size, warnings };
+            self.warn(&backup).await;
+            Ok(backup)
+        })
     }
 
     async fn open_destination(&self) -> Result<Destination, Fault> {

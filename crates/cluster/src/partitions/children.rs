@@ -29,31 +29,33 @@ pub trait ChildCalls: Send + Sync {
 
 impl Partitions {
     /// Stores child tasks in one partition. Repeating the request returns the same offsets.
-    pub async fn publish_children(
-        &self,
-        partition: &TopicName,
+    pub fn publish_children<'a>(
+        &'a self,
+        partition: &'a TopicName,
         request: PublishChildren,
-    ) -> Result<PublishedChildren, Fault> {
-        self.call(partition, Operation::PublishChildren(request)).await
+    ) -> BoxFuture<'a, Result<PublishedChildren, Fault>> {
+        Box::pin(async move { self.call(partition, Operation::PublishChildren(request)).await })
     }
 
     /// Waits a few seconds for tasks of one partition to end, and returns those that have.
-    pub async fn watch_children(
-        &self,
-        partition: &TopicName,
+    pub fn watch_children<'a>(
+        &'a self,
+        partition: &'a TopicName,
         request: WatchChildren,
-    ) -> Result<GetResultsResponse, Fault> {
-        self.call(partition, Operation::WatchChildren(request)).await
+    ) -> BoxFuture<'a, Result<GetResultsResponse, Fault>> {
+        Box::pin(async move { self.call(partition, Operation::WatchChildren(request)).await })
     }
 
     /// Asks a partition's owner to archive the outcomes of the tasks at `offsets`, whenever they
     /// end.
-    pub async fn keep_outcomes(
-        &self,
-        partition: &TopicName,
+    pub fn keep_outcomes<'a>(
+        &'a self,
+        partition: &'a TopicName,
         offsets: Vec<u64>,
-    ) -> Result<(), Fault> {
-        self.call(partition, Operation::KeepOutcomes(KeepOutcomes { offsets })).await
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            self.call(partition, Operation::KeepOutcomes(KeepOutcomes { offsets })).await
+        })
     }
 
     /// Waits briefly until deleting a topic, or one of its subscriptions, would drop no child task
@@ -62,47 +64,51 @@ impl Partitions {
     ///
     /// # Errors
     /// `Precondition` if spawns remain.
-    pub async fn drain_spawns(
-        &self,
-        topic: &TopicName,
-        subscription: Option<&SubscriptionName>,
-    ) -> Result<(), Fault> {
-        let partitions = self.reachable_with_steps(topic);
-        let drain = |partition: TopicName| async move {
-            let name = subscription.map(ToString::to_string).unwrap_or_default();
-            let remaining: String = self.call(&partition, Operation::DrainSpawns(name)).await?;
-            if remaining.is_empty() {
-                return Ok(());
-            }
-            Err(Fault::precondition(format!(
-                "{remaining}; try again later, or cancel those tasks to drop their children. \
-                 Deferred tasks stay until they are published, or until topics delete \
-                 --drop-deferred"
-            )))
-        };
-        let calls = stream::iter(partitions).map(drain).buffered(CONCURRENT_PARTITIONS_MAX);
-        calls.boxed().try_collect().await
+    pub fn drain_spawns<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: Option<&'a SubscriptionName>,
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            let partitions = self.reachable_with_steps(topic);
+            let drain = |partition: TopicName| async move {
+                let name = subscription.map(ToString::to_string).unwrap_or_default();
+                let remaining: String = self.call(&partition, Operation::DrainSpawns(name)).await?;
+                if remaining.is_empty() {
+                    return Ok(());
+                }
+                Err(Fault::precondition(format!(
+                    "{remaining}; try again later, or cancel those tasks to drop their children. \
+                     Deferred tasks stay until they are published, or until topics delete \
+                     --drop-deferred"
+                )))
+            };
+            let calls = stream::iter(partitions).map(drain).buffered(CONCURRENT_PARTITIONS_MAX);
+            calls.boxed().try_collect().await
+        })
     }
 
     /// Counts the unfinished tasks that have deferred other tasks, such as clean-ups, until their
     /// own end. It covers a topic or one of its subscriptions, except partitions whose broker is
     /// down.
-    pub async fn count_deferring(
-        &self,
-        topic: &TopicName,
-        subscription: Option<&SubscriptionName>,
-    ) -> Result<u64, Fault> {
-        if !self.catalog.view().accepts_level(WORKFLOWS_LEVEL) {
-            return Ok(0);
-        }
-        let count = |partition: TopicName| async move {
-            let name = subscription.map(ToString::to_string).unwrap_or_default();
-            self.call::<u64>(&partition, Operation::CountDeferring(name)).await
-        };
-        let calls = stream::iter(self.reachable_with_steps(topic)).map(count);
-        let counts: Vec<_> =
-            calls.buffered(CONCURRENT_PARTITIONS_MAX).boxed().try_collect().await?;
-        Ok(counts.into_iter().sum())
+    pub fn count_deferring<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: Option<&'a SubscriptionName>,
+    ) -> BoxFuture<'a, Result<u64, Fault>> {
+        Box::pin(async move {
+            if !self.catalog.view().accepts_level(WORKFLOWS_LEVEL) {
+                return Ok(0);
+            }
+            let count = |partition: TopicName| async move {
+                let name = subscription.map(ToString::to_string).unwrap_or_default();
+                self.call::<u64>(&partition, Operation::CountDeferring(name)).await
+            };
+            let calls = stream::iter(self.reachable_with_steps(topic)).map(count);
+            let counts: Vec<_> =
+                calls.buffered(CONCURRENT_PARTITIONS_MAX).boxed().try_collect().await?;
+            Ok(counts.into_iter().sum())
+        })
     }
 
     fn reachable_with_steps(&self, topic: &TopicName) -> Vec<TopicName> {

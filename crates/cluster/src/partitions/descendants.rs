@@ -19,7 +19,7 @@ use danube_store::{ReadLimit, TopicLog};
 use danube_wire::peer::partition_call::Operation;
 use danube_wire::peer::{Descendant, Descendants, FindDescendants};
 use danube_wire::record::Record;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -103,58 +103,60 @@ pub struct FoundDescendants {
 impl Partitions {
     /// Returns descendants of `task` within `scope` that are not `known`. The queues of a broker
     /// that does not respond are left out, so that it cannot hold up a cancellation.
-    pub async fn find_descendants(
-        &self,
-        task: &TaskId,
-        scope: &DescendantScope,
-        known: &BTreeSet<String>,
-    ) -> FoundDescendants {
-        let view = self.catalog.view();
-        let mut one_per_broker = BTreeMap::new();
-        for namespace in scope.namespaces(&view, &task.topic.namespace()) {
-            for (name, topic) in scope.queues(&view, &namespace) {
-                one_per_broker.entry(topic.owner).or_insert(name);
+    pub fn find_descendants<'a>(
+        &'a self,
+        task: &'a TaskId,
+        scope: &'a DescendantScope,
+        known: &'a BTreeSet<String>,
+    ) -> BoxFuture<'a, FoundDescendants> {
+        Box::pin(async move {
+            let view = self.catalog.view();
+            let mut one_per_broker = BTreeMap::new();
+            for namespace in scope.namespaces(&view, &task.topic.namespace()) {
+                for (name, topic) in scope.queues(&view, &namespace) {
+                    one_per_broker.entry(topic.owner).or_insert(name);
+                }
             }
-        }
-        let request = FindDescendants {
-            task: task.to_string(),
-            known: known.iter().cloned().collect(),
-            is_elsewhere: matches!(scope, DescendantScope::Elsewhere(_)),
-            principal: scope.principal().map(ToString::to_string).unwrap_or_default(),
-        };
-        let searches = one_per_broker.into_iter().map(|(broker, partition)| {
-            let operation = Operation::FindDescendants(request.clone());
-            async move {
-                let search = self.call::<Descendants>(partition, operation);
-                let why = match timeout(SEARCH_TIMEOUT, search).await {
-                    Ok(Ok(found)) => return Some(found),
-                    Ok(Err(fault)) => fault.message,
-                    Err(_) => "timed out".to_owned(),
-                };
-                tracing::warn!(%task, %broker, why, "cannot search a broker for the descendants \
-                    of a cancelled task; those that do not name it may go on, so cancel it again");
+            let request = FindDescendants {
+                task: task.to_string(),
+                known: known.iter().cloned().collect(),
+                is_elsewhere: matches!(scope, DescendantScope::Elsewhere(_)),
+                principal: scope.principal().map(ToString::to_string).unwrap_or_default(),
+            };
+            let searches = one_per_broker.into_iter().map(|(broker, partition)| {
+                let operation = Operation::FindDescendants(request.clone());
+                async move {
+                    let search = self.call::<Descendants>(partition, operation);
+                    let why = match timeout(SEARCH_TIMEOUT, search).await {
+                        Ok(Ok(found)) => return Some(found),
+                        Ok(Err(fault)) => fault.message,
+                        Err(_) => "timed out".to_owned(),
+                    };
+                    tracing::warn!(%task, %broker, why, "cannot search a broker for the descendants \
+                        of a cancelled task; those that do not name it may go on, so cancel it again");
+                    None
+                }
+            });
+            let searches: Vec<_> = searches.collect();
+            let answers = join_all(searches).await;
+            let room = DESCENDANTS_MAX.saturating_sub(known.len());
+            let gap = if room == 0 {
+                Some(Fault::exhausted(format!(
+                    "task `{task}` is cancelled, but only {DESCENDANTS_MAX} of its descendants were \
+                     followed; cancel its tree by the root"
+                )))
+            } else if answers.iter().any(Option::is_none) {
+                Some(Fault::retry(format!(
+                    "task `{task}` is cancelled, but a broker did not finish the search for its \
+                     descendants; cancel it again"
+                )))
+            } else {
                 None
-            }
-        });
-        let searches: Vec<_> = searches.collect();
-        let answers = join_all(searches).await;
-        let room = DESCENDANTS_MAX.saturating_sub(known.len());
-        let gap = if room == 0 {
-            Some(Fault::exhausted(format!(
-                "task `{task}` is cancelled, but only {DESCENDANTS_MAX} of its descendants were \
-                 followed; cancel its tree by the root"
-            )))
-        } else if answers.iter().any(Option::is_none) {
-            Some(Fault::retry(format!(
-                "task `{task}` is cancelled, but a broker did not finish the search for its \
-                 descendants; cancel it again"
-            )))
-        } else {
-            None
-        };
-        let is_partial = answers.iter().flatten().any(|found| found.is_partial);
-        let tasks = answers.into_iter().flatten().flat_map(|found| found.tasks);
-        FoundDescendants { tasks: tasks.take(room).collect(), gap, is_partial }
+            };
+            let is_partial = answers.iter().flatten().any(|found| found.is_partial);
+            let tasks = answers.into_iter().flatten().flat_map(|found| found.tasks);
+            FoundDescendants { tasks: tasks.take(room).collect(), gap, is_partial }
+        })
     }
 
     /// Searches this broker's queues, once they have applied every committed cancellation.

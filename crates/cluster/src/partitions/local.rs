@@ -13,95 +13,106 @@ use danube_wire::peer::{
 };
 use danube_wire::proto::task::Changed;
 use danube_wire::unary::Message;
+use futures::future::BoxFuture;
 
 impl Partitions {
-    pub(super) async fn run_locally(
-        &self,
-        name: &TopicName,
-        operation: &Operation,
-    ) -> Result<PartitionResult, Fault> {
-        let view = self.catalog.view();
-        let topics = &self.topics;
-        let deleted = || Fault::not_found(format!("topic `{name}` was deleted"));
-        let topic = view.topic(name).ok_or_else(deleted)?;
-        let log = || topics.log_of(name, topic);
-        let body = match operation {
-            Operation::Describe(_) => {
-                let mut described = describe::partition(topics, name, topic).await?;
-                for subscription in &mut described.subscriptions {
-                    describe::add_webhook(subscription, &view, name, &self.push_policy);
-                    if subscription.backlog == 0
-                        && let Some((task, why)) =
-                            topics.spawn_board().failing_publish(topic.id, ..)
-                    {
-                        subscription.why = format!("task `{name}@{task}`: {why}");
-                        "publish_failing".clone_into(&mut subscription.why_code);
+    pub(super) fn run_locally<'a>(
+        &'a self,
+        name: &'a TopicName,
+        operation: &'a Operation,
+    ) -> BoxFuture<'a, Result<PartitionResult, Fault>> {
+        Box::pin(async move {
+            let view = self.catalog.view();
+            let topics = &self.topics;
+            let deleted = || Fault::not_found(format!("topic `{name}` was deleted"));
+            let topic = view.topic(name).ok_or_else(deleted)?;
+            let log = || topics.log_of(name, topic);
+            let body = match operation {
+                Operation::Describe(_) => {
+                    let mut described = describe::partition(topics, name, topic).await?;
+                    for subscription in &mut described.subscriptions {
+                        describe::add_webhook(subscription, &view, name, &self.push_policy);
+                        if subscription.backlog == 0
+                            && let Some((task, why)) =
+                                topics.spawn_board().failing_publish(topic.id, ..)
+                        {
+                            subscription.why = format!("task `{name}@{task}`: {why}");
+                            "publish_failing".clone_into(&mut subscription.why_code);
+                        }
                     }
+                    described.encode_to_vec()
                 }
-                described.encode_to_vec()
-            }
-            Operation::Locate(position) => locate(&log()?, topic, position).await?.encode_to_vec(),
-            Operation::Read(request) => read(&log()?, topic, request).await?.encode_to_vec(),
-            Operation::Seek(seek) => {
-                let subscription = SubscriptionName::parse(&seek.subscription)?;
-                let old = topics.get(name).await?.seek(subscription, Offset(seek.offset)).await;
-                topics.forget_surveys(topic);
-                old?.0.encode_to_vec()
-            }
-            Operation::Purge(to) => {
-                topics.get(name).await?.purge(Offset(*to)).await?;
-                Vec::new()
-            }
-            Operation::ApplyPause(_) => {
-                self.apply_catalog().await?;
-                topics.get(name).await?.barrier().await?;
-                Vec::new()
-            }
-            Operation::PrepareReplacement(_) => self.stop_if_replaced(name).await?.encode_to_vec(),
-            Operation::OpenBranch(_) => {
-                // Loading completes only after the branch's log has the shared messages.
-                topics.get(name).await?;
-                let (segments, messages) = log()?.storage_counts();
-                BranchSize { segments: segments as u64, messages }.encode_to_vec()
-            }
-            Operation::TimeToExpiry(_) => {
-                topics.time_to_expiry(&name.base()).await?.encode_to_vec()
-            }
-            Operation::FindDescendants(request) => {
-                self.find_local_descendants(request).await?.encode_to_vec()
-            }
-            Operation::PublishChildren(request) => {
-                self.child_calls()?.publish(name, request).await?.encode_to_vec()
-            }
-            Operation::WatchChildren(request) => {
-                self.child_calls()?.watch(name, request).await?.encode_to_vec()
-            }
-            Operation::KeepOutcomes(request) => {
-                topics.keep_outcomes(name, &request.offsets).await?;
-                Vec::new()
-            }
-            Operation::PlanRetry(message) => {
-                let plan = topics.plan_retry(&topics.get(name).await?, message.clone()).await?;
-                Changed { plan, ..Changed::default() }.encode_to_vec()
-            }
-            Operation::DrainSpawns(subscription) => {
-                let named = Some(subscription.as_str()).filter(|name| !name.is_empty());
-                let only = named.map(SubscriptionName::parse).transpose()?;
-                topics.drain_spawns(name, only.as_ref()).await.unwrap_or_default().encode_to_vec()
-            }
-            Operation::CountDeferring(subscription) => {
-                let named = Some(subscription.as_str()).filter(|name| !name.is_empty());
-                let only = named.map(SubscriptionName::parse).transpose()?;
-                // This count is requested only before a topic or subscription is deleted, so also
-                // refuse a deletion that would leave running sessions without their signals.
-                topics.check_session_deletion(name, only.as_ref())?;
-                topics.count_deferring(name, only.as_ref()).encode_to_vec()
-            }
-            Operation::ApplyCancellation(root) => {
-                topics.get(name).await?.interrupted(root.clone()).await?.encode_to_vec()
-            }
-        };
-        Ok(PartitionResult { body: body.into() })
+                Operation::Locate(position) => {
+                    locate(&log()?, topic, position).await?.encode_to_vec()
+                }
+                Operation::Read(request) => read(&log()?, topic, request).await?.encode_to_vec(),
+                Operation::Seek(seek) => {
+                    let subscription = SubscriptionName::parse(&seek.subscription)?;
+                    let old = topics.get(name).await?.seek(subscription, Offset(seek.offset)).await;
+                    topics.forget_surveys(topic);
+                    old?.0.encode_to_vec()
+                }
+                Operation::Purge(to) => {
+                    topics.get(name).await?.purge(Offset(*to)).await?;
+                    Vec::new()
+                }
+                Operation::ApplyPause(_) => {
+                    self.apply_catalog().await?;
+                    topics.get(name).await?.barrier().await?;
+                    Vec::new()
+                }
+                Operation::PrepareReplacement(_) => {
+                    self.stop_if_replaced(name).await?.encode_to_vec()
+                }
+                Operation::OpenBranch(_) => {
+                    // Loading completes only after the branch's log has the shared messages.
+                    topics.get(name).await?;
+                    let (segments, messages) = log()?.storage_counts();
+                    BranchSize { segments: segments as u64, messages }.encode_to_vec()
+                }
+                Operation::TimeToExpiry(_) => {
+                    topics.time_to_expiry(&name.base()).await?.encode_to_vec()
+                }
+                Operation::FindDescendants(request) => {
+                    self.find_local_descendants(request).await?.encode_to_vec()
+                }
+                Operation::PublishChildren(request) => {
+                    self.child_calls()?.publish(name, request).await?.encode_to_vec()
+                }
+                Operation::WatchChildren(request) => {
+                    self.child_calls()?.watch(name, request).await?.encode_to_vec()
+                }
+                Operation::KeepOutcomes(request) => {
+                    topics.keep_outcomes(name, &request.offsets).await?;
+                    Vec::new()
+                }
+                Operation::PlanRetry(message) => {
+                    let plan = topics.plan_retry(&topics.get(name).await?, message.clone()).await?;
+                    Changed { plan, ..Changed::default() }.encode_to_vec()
+                }
+                Operation::DrainSpawns(subscription) => {
+                    let named = Some(subscription.as_str()).filter(|name| !name.is_empty());
+                    let only = named.map(SubscriptionName::parse).transpose()?;
+                    topics
+                        .drain_spawns(name, only.as_ref())
+                        .await
+                        .unwrap_or_default()
+                        .encode_to_vec()
+                }
+                Operation::CountDeferring(subscription) => {
+                    let named = Some(subscription.as_str()).filter(|name| !name.is_empty());
+                    let only = named.map(SubscriptionName::parse).transpose()?;
+                    // This count is requested only before a topic or subscription is deleted, so also
+                    // refuse a deletion that would leave running sessions without their signals.
+                    topics.check_session_deletion(name, only.as_ref())?;
+                    topics.count_deferring(name, only.as_ref()).encode_to_vec()
+                }
+                Operation::ApplyCancellation(root) => {
+                    topics.get(name).await?.interrupted(root.clone()).await?.encode_to_vec()
+                }
+            };
+            Ok(PartitionResult { body: body.into() })
+        })
     }
 
     async fn stop_if_replaced(&self, name: &TopicName) -> Result<bool, Fault> {

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Padding that is written after a small append that extends its file. The next appends overwrite
 /// it without changing file metadata, which makes their fsyncs cheaper.
-static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
+const PADDING_BYTES: usize = 256 << 10;
 
 pub(super) struct LogFiles {
     disk: Arc<dyn Disk>,
@@ -210,10 +210,9 @@ impl LogFiles {
             ends.push(at + bytes.len() as u64);
         }
         let end = at + bytes.len() as u64;
-        if end > len && bytes.len() < ZEROS.len() / 8 {
-            bytes.extend_from_slice(
-                &ZEROS[..ZEROS.len().min(file_bytes.saturating_sub(end) as usize)],
-            );
+        if end > len && bytes.len() < PADDING_BYTES / 8 {
+            let padding = PADDING_BYTES.min(file_bytes.saturating_sub(end) as usize);
+            bytes.resize(bytes.len() + padding, 0);
         }
         handle.write_at(at, &mut [IoSlice::new(&bytes)])?;
         handle.sync_data()?;

@@ -14,6 +14,7 @@ use danube_wire::connect::Channel;
 use danube_wire::peer::{ALONE, BROKERS};
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::stream::PartitionOwner;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
@@ -124,15 +125,20 @@ impl ClusterConnections {
 
     /// Returns the partition names of `topic` in index order: the topic's own name if it is not
     /// partitioned, and none if it does not exist.
-    pub(crate) async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
-        let call = |mut discovery: DiscoveryClient| async move {
-            discovery.topic_partitions(lookup(topic)).await
-        };
-        let (url, response) = self.call_any_broker(call).await?;
-        let found = response.map_err(|status| {
-            Error::from_status(&url, &format!("lookup of topic `{topic}`"), &status)
-        })?;
-        Ok(found.partitions)
+    pub(crate) fn partitions<'a>(
+        &'a self,
+        topic: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
+        Box::pin(async move {
+            let call = |mut discovery: DiscoveryClient| async move {
+                discovery.topic_partitions(lookup(topic)).await
+            };
+            let (url, response) = self.call_any_broker(call).await?;
+            let found = response.map_err(|status| {
+                Error::from_status(&url, &format!("lookup of topic `{topic}`"), &status)
+            })?;
+            Ok(found.partitions)
+        })
     }
 
     /// Calls [`partitions`](Self::partitions), and retries transient errors until the call timeout.
@@ -156,40 +162,44 @@ impl ClusterConnections {
     /// the route to the broker that responded to it. For a topic pattern any broker will do,
     /// because each can find the matching topics. Fails with the cluster's reason if the topic
     /// exists and no broker serves it.
-    pub(crate) async fn route(&self, topic: &str) -> Result<BrokerRoute, Error> {
-        let standalone = self.standalone.lock().clone();
-        if let Some(route) = standalone.filter(|route| self.live_session(route).is_some()) {
-            return Ok(route);
-        }
-        let call = |mut discovery: DiscoveryClient| async move {
-            let response = discovery.topic_lookup(lookup(topic)).await?;
-            let is_standalone = response.metadata().contains_key(ALONE);
-            Ok(response.map(|found| (found, is_standalone)))
-        };
-        let (route, is_standalone, is_bootstrap) = match self.call_any_broker(call).await? {
-            (url, Ok((found, is_standalone)))
-                if !found.connect_url.is_empty() && found.response_type() != LookupType::Failed =>
-            {
-                let is_bootstrap = url == self.url && found.response_type() == LookupType::Connect;
-                let proto::TopicLookupResponse { connect_url, broker_url, proxy, .. } = found;
-                (
-                    BrokerRoute { connect_url, broker_url, proxied: proxy },
-                    is_standalone,
-                    is_bootstrap,
-                )
+    pub(crate) fn route<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Result<BrokerRoute, Error>> {
+        Box::pin(async move {
+            let standalone = self.standalone.lock().clone();
+            if let Some(route) = standalone.filter(|route| self.live_session(route).is_some()) {
+                return Ok(route);
             }
-            (url, Err(status)) if is_refused_for_now(&status) => {
-                let error = Error::from_status(&url, "topic lookup", &status);
-                self.options.on_unavailable.iter().for_each(|report| report.0(&error));
-                return Err(error);
+            let call = |mut discovery: DiscoveryClient| async move {
+                let response = discovery.topic_lookup(lookup(topic)).await?;
+                let is_standalone = response.metadata().contains_key(ALONE);
+                Ok(response.map(|found| (found, is_standalone)))
+            };
+            let (route, is_standalone, is_bootstrap) = match self.call_any_broker(call).await? {
+                (url, Ok((found, is_standalone)))
+                    if !found.connect_url.is_empty()
+                        && found.response_type() != LookupType::Failed =>
+                {
+                    let is_bootstrap =
+                        url == self.url && found.response_type() == LookupType::Connect;
+                    let proto::TopicLookupResponse { connect_url, broker_url, proxy, .. } = found;
+                    (
+                        BrokerRoute { connect_url, broker_url, proxied: proxy },
+                        is_standalone,
+                        is_bootstrap,
+                    )
+                }
+                (url, Err(status)) if is_refused_for_now(&status) => {
+                    let error = Error::from_status(&url, "topic lookup", &status);
+                    self.options.on_unavailable.iter().for_each(|report| report.0(&error));
+                    return Err(error);
+                }
+                (url, _) => (BrokerRoute::direct(&url), false, url == self.url),
+            };
+            *self.standalone.lock() = is_standalone.then(|| route.clone());
+            if is_bootstrap {
+                *self.bootstrap.lock() = Some(route.clone());
             }
-            (url, _) => (BrokerRoute::direct(&url), false, url == self.url),
-        };
-        *self.standalone.lock() = is_standalone.then(|| route.clone());
-        if is_bootstrap {
-            *self.bootstrap.lock() = Some(route.clone());
-        }
-        Ok(route)
+            Ok(route)
+        })
     }
 
     /// Returns the session with the bootstrap broker, starting one if none is open. Returns `None`

@@ -2,6 +2,7 @@
 
 use super::keys::ValkeyKeys;
 use super::{ValkeyBuffer, WriteBufferError};
+use futures::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
 use redis::{
     AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, InfoDict,
@@ -83,24 +84,26 @@ impl Server {
         }
     }
 
-    async fn connect_directly(
+    fn connect_directly(
         buffer: &ValkeyBuffer,
         info: ConnectionInfo,
-    ) -> Result<Server, UnreachableServer> {
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(CONNECT_TIMEOUT))
-            .set_response_timeout(Some(RESPONSE_TIMEOUT + buffer.replication_timeout));
-        let address = info.addr().to_string();
-        let opened = async {
-            let client = Client::open(info)?;
-            let mut connection =
-                client.get_multiplexed_async_connection_with_config(&config).await?;
-            Ok((read_role(&mut connection).await?, connection))
-        };
-        match opened.await {
-            Ok((role, connection)) => Ok(Server { connection, address, role }),
-            Err(error) => Err(UnreachableServer::new(address, &error)),
-        }
+    ) -> BoxFuture<'_, Result<Server, UnreachableServer>> {
+        Box::pin(async move {
+            let config = AsyncConnectionConfig::new()
+                .set_connection_timeout(Some(CONNECT_TIMEOUT))
+                .set_response_timeout(Some(RESPONSE_TIMEOUT + buffer.replication_timeout));
+            let address = info.addr().to_string();
+            let opened = async {
+                let client = Client::open(info)?;
+                let mut connection =
+                    client.get_multiplexed_async_connection_with_config(&config).await?;
+                Ok((read_role(&mut connection).await?, connection))
+            };
+            match opened.await {
+                Ok((role, connection)) => Ok(Server { connection, address, role }),
+                Err(error) => Err(UnreachableServer::new(address, &error)),
+            }
+        })
     }
 
     async fn connection_query<T: FromRedisValue>(

@@ -14,6 +14,7 @@ use danube_wire::record::Record;
 use danube_wire::record::idempotency::KeySeed;
 use danube_wire::task_log::StoredStep;
 use danube_wire::task_log::inheritance::Parent;
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 
 pub(super) fn any_inherits(settlements: &[ClientSettlement]) -> bool {
@@ -25,31 +26,33 @@ pub(super) fn any_inherits(settlements: &[ClientSettlement]) -> bool {
 impl TopicHandle {
     /// Adds to the step entries among `settlements` what the tasks that they publish inherit from
     /// their parent.
-    pub(super) async fn add_inherited(
-        &self,
-        subscription: &SubscriptionName,
-        settlements: &mut [ClientSettlement],
-    ) -> Result<(), Fault> {
-        let mut by_task: BTreeMap<Offset, Vec<&mut StoredStep>> = BTreeMap::new();
-        for settlement in &mut *settlements {
-            if let ClientDisposition::Record(step) = &mut settlement.disposition
-                && step.inherits()
-            {
-                by_task.entry(settlement.first).or_default().push(step);
+    pub(super) fn add_inherited<'a>(
+        &'a self,
+        subscription: &'a SubscriptionName,
+        settlements: &'a mut [ClientSettlement],
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            let mut by_task: BTreeMap<Offset, Vec<&mut StoredStep>> = BTreeMap::new();
+            for settlement in &mut *settlements {
+                if let ClientDisposition::Record(step) = &mut settlement.disposition
+                    && step.inherits()
+                {
+                    by_task.entry(settlement.first).or_default().push(step);
+                }
             }
-        }
-        for (task, steps) in by_task {
-            // If the task's message is gone, the task has ended, and the actor will refuse its
-            // entries.
-            let Some(mut parent) = self.read_parent(task).await? else { continue };
-            if let Some(head) = self.rewritten_head(subscription, task) {
-                self.read_salts(head, &mut parent).await?;
+            for (task, steps) in by_task {
+                // If the task's message is gone, the task has ended, and the actor will refuse its
+                // entries.
+                let Some(mut parent) = self.read_parent(task).await? else { continue };
+                if let Some(head) = self.rewritten_head(subscription, task) {
+                    self.read_salts(head, &mut parent).await?;
+                }
+                for step in steps {
+                    step.inherited = Some(parent.pass_on(step));
+                }
             }
-            for step in steps {
-                step.inherited = Some(parent.pass_on(step));
-            }
-        }
-        self.prepare_successors(subscription, settlements).await
+            self.prepare_successors(subscription, settlements).await
+        })
     }
 
     /// Makes the deferred tasks in a rewritten step log inherit from `task`, which may be a retry

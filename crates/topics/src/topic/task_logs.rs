@@ -23,6 +23,7 @@ use danube_store::PendingAppends;
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{LogRecord, StoredStep, kind, tag};
 use danube_wire::unary::Message;
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 /// The tag of the signal with which an operator accepts a change to a workflow's code, for a task
@@ -249,39 +250,48 @@ impl TopicHandle {
 
     /// Writes a whole step log to this internal topic, and adds its records to `rewrite`. Returns
     /// the offset of the last record, if there are any entries.
-    pub(crate) async fn write_steps(
-        &self,
-        rewrite: &mut LogRewrite,
+    pub(crate) fn write_steps<'a>(
+        &'a self,
+        rewrite: &'a mut LogRewrite,
         entries: Vec<StoredStep>,
-    ) -> Result<Option<Offset>, Fault> {
-        let task = rewrite.task();
-        let mut last = None;
-        let mut entries = entries.into_iter().peekable();
-        while entries.peek().is_some() {
-            let links = rewrite.links();
-            let mut record = LogRecord::new(task, Clock::wall(), links, Vec::new());
-            let mut roles = Vec::new();
-            let mut deferring = Vec::new();
-            let mut bytes = 0;
-            while let Some(mut step) = entries.next_if(|_| bytes < PAGE_BYTES_MAX as usize / 2) {
-                step.entry.position = 0;
-                let encoded = Bytes::from(step.encode_to_vec());
-                bytes += encoded.len();
-                if let Some(terms) = step.deferral() {
-                    let position = links.first + roles.len() as u32;
-                    deferring.push((step.spawn_id(), terms, step.entry.clone(), position));
+    ) -> BoxFuture<'a, Result<Option<Offset>, Fault>> {
+        Box::pin(async move {
+            let task = rewrite.task();
+            let mut last = None;
+            let mut entries = entries.into_iter().peekable();
+            while entries.peek().is_some() {
+                let links = rewrite.links();
+                let mut record = LogRecord::new(task, Clock::wall(), links, Vec::new());
+                let mut roles = Vec::new();
+                let mut deferring = Vec::new();
+                let mut bytes = 0;
+                while let Some(mut step) = entries.next_if(|_| bytes < PAGE_BYTES_MAX as usize / 2)
+                {
+                    step.entry.position = 0;
+                    let encoded = Bytes::from(step.encode_to_vec());
+                    bytes += encoded.len();
+                    if let Some(terms) = step.deferral() {
+                        let position = links.first + roles.len() as u32;
+                        deferring.push((step.spawn_id(), terms, step.entry.clone(), position));
+                    }
+                    roles.push((step.role(), encoded.len() as u32));
+                    record.entries.push(encoded);
                 }
-                roles.push((step.role(), encoded.len() as u32));
-                record.entries.push(encoded);
+                let offset = self.write_copied_record(record).await?;
+                rewrite.add_record(offset, &roles);
+                for (id, terms, entry, position) in deferring {
+                    rewrite.add_deferral(
+                        id,
+                        terms,
+                        entry.index,
+                        position,
+                        tag::is_from_retry(&entry),
+                    );
+                }
+                last = Some(offset);
             }
-            let offset = self.write_copied_record(record).await?;
-            rewrite.add_record(offset, &roles);
-            for (id, terms, entry, position) in deferring {
-                rewrite.add_deferral(id, terms, entry.index, position, tag::is_from_retry(&entry));
-            }
-            last = Some(offset);
-        }
-        Ok(last)
+            Ok(last)
+        })
     }
 
     /// Copies `entry`, whose child tasks are still to be published, to its own record at the end of

@@ -10,6 +10,7 @@ use danube_catalog::Companion;
 use danube_catalog::change::{AssignTopic, UpdateQueue};
 use danube_core::{Fault, FaultKind, TopicId};
 use danube_store::TopicLog;
+use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,42 +26,44 @@ impl Topics {
     /// # Errors
     /// `Unsupported` for all but the history until the cluster's upgrade is finalized, and
     /// otherwise `Retry`.
-    pub(crate) async fn serve_companion(
+    pub(crate) fn serve_companion(
         &self,
         queue: TopicId,
         kind: Companion,
-    ) -> Result<(), Fault> {
-        if kind != Companion::History
-            && !self.deps.catalog.view().accepts_level(danube_catalog::STEPS_LEVEL)
-        {
-            return Err(Fault::new(
-                FaultKind::Unsupported,
-                format!(
-                    "the cluster cannot store a task's {kind} yet; once all brokers run this \
-                     version, run: danube ctl cluster finalize-upgrade"
-                ),
-            ));
-        }
-        let begun = Instant::now();
-        let mut cause = Fault::retry("the catalog does not respond");
-        let attempts = async {
-            while let Err(fault) =
-                self.try_serve_companion(queue, kind, begun.elapsed() > SEPARATION_MAX).await
+    ) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            if kind != Companion::History
+                && !self.deps.catalog.view().accepts_level(danube_catalog::STEPS_LEVEL)
             {
-                cause = fault;
-                // Give up if the queue is moving: the caller may be delaying the move, and can try
-                // again at the next owner.
-                if !self.keeps_serving(queue) {
-                    return false;
-                }
-                sleep(RETRY_DELAY).await;
+                return Err(Fault::new(
+                    FaultKind::Unsupported,
+                    format!(
+                        "the cluster cannot store a task's {kind} yet; once all brokers run this \
+                         version, run: danube ctl cluster finalize-upgrade"
+                    ),
+                ));
             }
-            true
-        };
-        if timeout(OPEN_TIMEOUT, attempts).await == Ok(true) {
-            return Ok(());
-        }
-        Err(Fault::retry(format!("the queue's {kind} is not available: {}", cause.message)))
+            let begun = Instant::now();
+            let mut cause = Fault::retry("the catalog does not respond");
+            let attempts = async {
+                while let Err(fault) =
+                    self.try_serve_companion(queue, kind, begun.elapsed() > SEPARATION_MAX).await
+                {
+                    cause = fault;
+                    // Give up if the queue is moving: the caller may be delaying the move, and can try
+                    // again at the next owner.
+                    if !self.keeps_serving(queue) {
+                        return false;
+                    }
+                    sleep(RETRY_DELAY).await;
+                }
+                true
+            };
+            if timeout(OPEN_TIMEOUT, attempts).await == Ok(true) {
+                return Ok(());
+            }
+            Err(Fault::retry(format!("the queue's {kind} is not available: {}", cause.message)))
+        })
     }
 
     /// Returns whether this broker owns `queue`, and has not stopped it for a move.

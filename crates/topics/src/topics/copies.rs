@@ -14,6 +14,7 @@ use danube_core::name::ProducerName;
 use danube_core::{Fault, ProducerId, TopicId};
 use danube_wire::peer::{Copies, CopiesStored};
 use danube_wire::record::Record;
+use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -48,61 +49,69 @@ impl Topics {
     }
 
     /// Publishes copies of messages to a topic that this broker owns.
-    pub async fn publish_local_copies(&self, mut copies: Copies) -> Result<CopiesStored, Fault> {
-        let id = TopicId(copies.topic);
-        let deleted = || Fault::not_found(format!("topic number {id} was deleted"));
-        let handle = self.get_by_id(id).await?.ok_or_else(deleted)?;
-        if danube_catalog::is_companion_topic(&handle.identity().name) && copies.producer.is_none()
-        {
-            // A former owner's unreplicated results, steps and output are void, because the queue's
-            // progress was lost with them.
-            return Ok(CopiesStored::default());
-        }
-        check_target(&handle.identity().name)?;
-        let mut of_session = None;
-        for stored in &copies.records {
-            let record = Record::parse(Bytes::clone(stored));
-            let record = record.map_err(|error| Fault::invalid(error.to_string()))?;
-            if copies.is_edited {
-                handle.message_rules().admit(Candidate::EditedCopy(&record))?;
+    pub fn publish_local_copies(
+        &self,
+        mut copies: Copies,
+    ) -> BoxFuture<'_, Result<CopiesStored, Fault>> {
+        Box::pin(async move {
+            let id = TopicId(copies.topic);
+            let deleted = || Fault::not_found(format!("topic number {id} was deleted"));
+            let handle = self.get_by_id(id).await?.ok_or_else(deleted)?;
+            if danube_catalog::is_companion_topic(&handle.identity().name)
+                && copies.producer.is_none()
+            {
+                // A former owner's unreplicated results, steps and output are void, because the queue's
+                // progress was lost with them.
+                return Ok(CopiesStored::default());
             }
-            if record.is_in_session() {
-                of_session = Some(record);
+            check_target(&handle.identity().name)?;
+            let mut of_session = None;
+            for stored in &copies.records {
+                let record = Record::parse(Bytes::clone(stored));
+                let record = record.map_err(|error| Fault::invalid(error.to_string()))?;
+                if copies.is_edited {
+                    handle.message_rules().admit(Candidate::EditedCopy(&record))?;
+                }
+                if record.is_in_session() {
+                    of_session = Some(record);
+                }
             }
-        }
-        if of_session.is_some() && copies.records.len() > 1 {
-            return Err(Fault::invalid("a named or continued task must be copied alone"));
-        }
-        let holder = Holder::Namespace(handle.identity().name.namespace());
-        let Some(name) = copies.producer else {
-            let waits_for_upload = copies.waits_for_upload
-                && handle.identity().persistence() == Persistence::WalShipped;
-            if waits_for_upload {
-                let caught_up = timeout(UPLOAD_LAG_MAX, wait_until_uploaded(&self.deps.store));
-                caught_up.await.map_err(|_| Fault::retry("the new owner's upload is behind"))??;
+            if of_session.is_some() && copies.records.len() > 1 {
+                return Err(Fault::invalid("a named or continued task must be copied alone"));
             }
-            if let Some(copy) = of_session {
-                self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery).await?;
-                // The message has just been published, so the append below only syncs the log. That
-                // must happen before the topic's former owner discards its copy.
-                copies.records.clear();
-            }
-            handle.append_copies(copies).await?;
-            if waits_for_upload {
-                wait_while_uploading(&self.deps.store, &self.deps.storage).await?;
-            }
-            return Ok(CopiesStored::default());
-        };
-        let producer = ProducerId::derive(id, &name);
-        let name = ProducerName::parse(&name)?;
-        let first = match of_session {
-            Some(copy) => {
-                self.publish_session_copy(&handle, &holder, &copy, CopyKind::Retry).await?
-            }
-            None => handle.publish(&holder, producer, name, &copies.records).await?,
-        };
-        let has_expired_steps =
-            self.record_retries(&handle, first, &copies.records, &copies.principal).await;
-        Ok(CopiesStored { first_offset: Some(first.0), has_expired_steps })
+            let holder = Holder::Namespace(handle.identity().name.namespace());
+            let Some(name) = copies.producer else {
+                let waits_for_upload = copies.waits_for_upload
+                    && handle.identity().persistence() == Persistence::WalShipped;
+                if waits_for_upload {
+                    let caught_up = timeout(UPLOAD_LAG_MAX, wait_until_uploaded(&self.deps.store));
+                    caught_up
+                        .await
+                        .map_err(|_| Fault::retry("the new owner's upload is behind"))??;
+                }
+                if let Some(copy) = of_session {
+                    self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery).await?;
+                    // The message has just been published, so the append below only syncs the log. That
+                    // must happen before the topic's former owner discards its copy.
+                    copies.records.clear();
+                }
+                handle.append_copies(copies).await?;
+                if waits_for_upload {
+                    wait_while_uploading(&self.deps.store, &self.deps.storage).await?;
+                }
+                return Ok(CopiesStored::default());
+            };
+            let producer = ProducerId::derive(id, &name);
+            let name = ProducerName::parse(&name)?;
+            let first = match of_session {
+                Some(copy) => {
+                    self.publish_session_copy(&handle, &holder, &copy, CopyKind::Retry).await?
+                }
+                None => handle.publish(&holder, producer, name, &copies.records).await?,
+            };
+            let has_expired_steps =
+                self.record_retries(&handle, first, &copies.records, &copies.principal).await;
+            Ok(CopiesStored { first_offset: Some(first.0), has_expired_steps })
+        })
     }
 }

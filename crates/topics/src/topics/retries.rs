@@ -12,7 +12,7 @@ use danube_core::{Fault, Offset, TopicId};
 use danube_wire::record::Record;
 use danube_wire::record::idempotency::KeySeed;
 use danube_wire::retry_options::RetryOptions;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 
 impl Topics {
     /// Returns the seed of the idempotency keys of a topic's tasks, unless the topic was deleted.
@@ -56,65 +56,68 @@ impl Topics {
     ///
     /// The retries also inherit the steps of the failed tasks. Returns whether the steps of any of
     /// those tasks have expired.
-    pub(super) async fn record_retries(
-        &self,
-        topic: &TopicHandle,
+    pub(super) fn record_retries<'a>(
+        &'a self,
+        topic: &'a TopicHandle,
         first: Offset,
-        records: &[Bytes],
-        by: &str,
-    ) -> bool {
-        let name = &topic.identity().name;
-        let view = self.deps.catalog.view();
-        let mut retries = Vec::new();
-        let mut has_expired_steps = false;
-        for (offset, stored) in (first.0..).map(Offset).zip(records) {
-            let Ok(copy) = Record::parse(Bytes::clone(stored)) else { continue };
-            match self.inherit_as(topic, offset, &copy, &RetryOptions::of(&copy)).await {
-                Ok(inheritance) => has_expired_steps |= inheritance == Inheritance::Expired,
-                Err(fault) => tracing::warn!(
-                    topic = %name, %offset, %fault,
-                    "cannot copy the steps of a retry yet; it gets them when it reads them"
-                ),
+        records: &'a [Bytes],
+        by: &'a str,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let name = &topic.identity().name;
+            let view = self.deps.catalog.view();
+            let mut retries = Vec::new();
+            let mut has_expired_steps = false;
+            for (offset, stored) in (first.0..).map(Offset).zip(records) {
+                let Ok(copy) = Record::parse(Bytes::clone(stored)) else { continue };
+                match self.inherit_as(topic, offset, &copy, &RetryOptions::of(&copy)).await {
+                    Ok(inheritance) => has_expired_steps |= inheritance == Inheritance::Expired,
+                    Err(fault) => tracing::warn!(
+                        topic = %name, %offset, %fault,
+                        "cannot copy the steps of a retry yet; it gets them when it reads them"
+                    ),
+                }
+                let failed = copy.retry_of();
+                // Link a failed task only to a retry at a later offset, so that a chain of retries
+                // cannot form a cycle.
+                let own = failed.filter(|task| task.id.topic == *name && task.id.offset < offset);
+                retries.extend(own.map(|task| (task, offset, copy)));
             }
-            let failed = copy.retry_of();
-            // Link a failed task only to a retry at a later offset, so that a chain of retries
-            // cannot form a cycle.
-            let own = failed.filter(|task| task.id.topic == *name && task.id.offset < offset);
-            retries.extend(own.map(|task| (task, offset, copy)));
-        }
-        if retries.is_empty() || !view.accepts_level(RESULTS_LEVEL) {
-            return has_expired_steps;
-        }
-        let has_history = view.runs_tasks(name);
-        // Open the history topic first, so that the link to the retry is part of the write that
-        // this call waits for.
-        if has_history
-            && let Err(fault) = self.serve_companion(topic.identity().id, Companion::History).await
-        {
-            tracing::warn!(topic = %name, %fault, "the link to a retry may not be recorded");
-        }
-        let marks = retries.into_iter().map(|(task, offset, copy)| async move {
-            let retry = TaskId { topic: name.clone(), offset };
-            if let Err(fault) = self.archive_link(&retry, &copy, by).await {
-                tracing::warn!(
-                    task = %task.id, %fault,
-                    "cannot archive the retry of a child; its parent finds it only for \
-                     `keep_finished`"
-                );
+            if retries.is_empty() || !view.accepts_level(RESULTS_LEVEL) {
+                return has_expired_steps;
             }
-            let mark = ClientDisposition::MarkReplayed {
-                retry: has_history.then_some(offset),
-                by: by.into(),
-            };
-            let mark = ClientSettlement::of(task.id.offset, mark);
-            if let Err(fault) = topic.change_task(Some(task.subscription), mark).await {
-                tracing::warn!(
-                    task = %task.id, %fault,
-                    "cannot record a retry; the task may stay listed as failed"
-                );
+            let has_history = view.runs_tasks(name);
+            // Open the history topic first, so that the link to the retry is part of the write that
+            // this call waits for.
+            if has_history
+                && let Err(fault) =
+                    self.serve_companion(topic.identity().id, Companion::History).await
+            {
+                tracing::warn!(topic = %name, %fault, "the link to a retry may not be recorded");
             }
-        });
-        join_all(marks).await;
-        has_expired_steps
+            let marks = retries.into_iter().map(|(task, offset, copy)| async move {
+                let retry = TaskId { topic: name.clone(), offset };
+                if let Err(fault) = self.archive_link(&retry, &copy, by).await {
+                    tracing::warn!(
+                        task = %task.id, %fault,
+                        "cannot archive the retry of a child; its parent finds it only for \
+                         `keep_finished`"
+                    );
+                }
+                let mark = ClientDisposition::MarkReplayed {
+                    retry: has_history.then_some(offset),
+                    by: by.into(),
+                };
+                let mark = ClientSettlement::of(task.id.offset, mark);
+                if let Err(fault) = topic.change_task(Some(task.subscription), mark).await {
+                    tracing::warn!(
+                        task = %task.id, %fault,
+                        "cannot record a retry; the task may stay listed as failed"
+                    );
+                }
+            });
+            join_all(marks).await;
+            has_expired_steps
+        })
     }
 }

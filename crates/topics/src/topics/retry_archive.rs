@@ -33,6 +33,7 @@ use danube_wire::peer::Copies;
 use danube_wire::proto::task::{HandoverRecord, TaskEvent};
 use danube_wire::record::Record;
 use danube_wire::task_event::{self, StoredEvent};
+use futures::future::BoxFuture;
 
 /// Returns whether a task has a parent that may wait for its outcome.
 fn may_be_joined(view: &Catalog, task: &Record) -> bool {
@@ -140,18 +141,20 @@ impl Topics {
         Ok(())
     }
 
-    async fn archive(&self, queue: TopicId, events: Vec<TaskEvent>) -> Result<(), Fault> {
-        if events.is_empty() {
-            return Ok(());
-        }
-        // Archived events are not in the queue's order, so set `queue_end` to a value that never
-        // stops a search early.
-        let encode = |event| task_event::encode(&TaskEvent { queue_end: u64::MAX, ..event });
-        let target = self.companion_handle(queue, Companion::Retries).await?;
-        let records = events.into_iter().map(encode).collect();
-        let stored = target.append_copies(Copies { records, ..Copies::default() }).await;
-        self.deps.sweeps.on_activity(queue);
-        stored
+    fn archive(&self, queue: TopicId, events: Vec<TaskEvent>) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            if events.is_empty() {
+                return Ok(());
+            }
+            // Archived events are not in the queue's order, so set `queue_end` to a value that never
+            // stops a search early.
+            let encode = |event| task_event::encode(&TaskEvent { queue_end: u64::MAX, ..event });
+            let target = self.companion_handle(queue, Companion::Retries).await?;
+            let records = events.into_iter().map(encode).collect();
+            let stored = target.append_copies(Copies { records, ..Copies::default() }).await;
+            self.deps.sweeps.on_activity(queue);
+            stored
+        })
     }
 
     /// Keeps a queue's history from deleting records until the sweep releases them, if the queue

@@ -15,6 +15,7 @@ use danube_core::{Fault, Offset};
 use danube_wire::record::header::{FIRST_TASK, RECOVERED_FROM, TASK_NAME};
 use danube_wire::record::{Record, encode_trusted};
 use danube_wire::retry_options::RetryOptions;
+use futures::future::BoxFuture;
 
 /// How a retried or republished task relates to the session of its original.
 pub(super) enum Placement {
@@ -99,69 +100,75 @@ impl Topics {
 
     /// # Errors
     /// `Precondition` if another task has the name of `copy`, or continues its chain.
-    pub(super) async fn place_copy(
-        &self,
-        queue: &TopicHandle,
-        copy: &Record,
+    pub(super) fn place_copy<'a>(
+        &'a self,
+        queue: &'a TopicHandle,
+        copy: &'a Record,
         kind: CopyKind,
-    ) -> Result<Placement, Fault> {
-        let Some(copied) = self.copied_task(queue, copy, kind) else {
-            return Ok(Placement::Outside);
-        };
-        let Some(holder) = holder(queue, copy).await? else { return Ok(Placement::After(None)) };
-        // After a failover or a restore, the name table can still point to a task from before the
-        // one being copied.
-        let ask = Ask::Retry { failed: copied.min(holder.task) };
-        if ask.decide(None, Some(holder)) == Decision::Start {
-            return Ok(Placement::After(Some(holder)));
-        }
-        let stored = queue.read_message(holder.task).await?;
-        let is_same =
-            stored.is_some_and(|stored| self.copied_task(queue, &stored, kind) == Some(copied));
-        if is_same && !RetryOptions::of(copy).is_repeat {
-            return Ok(Placement::Stored(holder.task));
-        }
-        Err(refusal(queue, copy, holder))
+    ) -> BoxFuture<'a, Result<Placement, Fault>> {
+        Box::pin(async move {
+            let Some(copied) = self.copied_task(queue, copy, kind) else {
+                return Ok(Placement::Outside);
+            };
+            let Some(holder) = holder(queue, copy).await? else {
+                return Ok(Placement::After(None));
+            };
+            // After a failover or a restore, the name table can still point to a task from before the
+            // one being copied.
+            let ask = Ask::Retry { failed: copied.min(holder.task) };
+            if ask.decide(None, Some(holder)) == Decision::Start {
+                return Ok(Placement::After(Some(holder)));
+            }
+            let stored = queue.read_message(holder.task).await?;
+            let is_same =
+                stored.is_some_and(|stored| self.copied_task(queue, &stored, kind) == Some(copied));
+            if is_same && !RetryOptions::of(copy).is_repeat {
+                return Ok(Placement::Stored(holder.task));
+            }
+            Err(refusal(queue, copy, holder))
+        })
     }
 
     /// Publishes a copy that [is in a session](Record::is_in_session), and returns its offset.
     ///
     /// # Errors
     /// Those of a publish, or `Precondition` if another task has its name or continues its chain.
-    pub(super) async fn publish_session_copy(
-        &self,
-        queue: &TopicHandle,
-        payer: &Holder,
-        copy: &Record,
+    pub(super) fn publish_session_copy<'a>(
+        &'a self,
+        queue: &'a TopicHandle,
+        payer: &'a Holder,
+        copy: &'a Record,
         kind: CopyKind,
-    ) -> Result<Offset, Fault> {
-        let mut message = copy.to_message(&queue.identity().name, "", Offset(0), None);
-        let mut placement = self.place_copy(queue, copy, kind).await?;
-        // A branch has the named tasks of its source but not its `has_names` flag, so it may have
-        // gained partitions.
-        if let (Placement::After(_), Some(name)) = (&placement, name_of(copy))
-            && !self.fix_partition(queue, &name).await?
-        {
-            placement = Placement::Outside;
-        }
-        match placement {
-            Placement::Outside => {
-                message.attributes.remove(TASK_NAME);
-                message.attributes.remove(FIRST_TASK);
-                let plain = encode_trusted(copy.producer_id(), &message);
-                queue.publish_anonymously(payer, &[plain]).await
+    ) -> BoxFuture<'a, Result<Offset, Fault>> {
+        Box::pin(async move {
+            let mut message = copy.to_message(&queue.identity().name, "", Offset(0), None);
+            let mut placement = self.place_copy(queue, copy, kind).await?;
+            // A branch has the named tasks of its source but not its `has_names` flag, so it may have
+            // gained partitions.
+            if let (Placement::After(_), Some(name)) = (&placement, name_of(copy))
+                && !self.fix_partition(queue, &name).await?
+            {
+                placement = Placement::Outside;
             }
-            Placement::After(previous) => {
-                let start = Start {
-                    by: Starter::Client(payer),
-                    message,
-                    replaces: previous.map(|holder| holder.task),
-                    request: previous.and_then(|holder| holder.request),
-                    log: Vec::new(),
-                };
-                queue.start_task(start).await?.ok_or_else(changed_hands)
+            match placement {
+                Placement::Outside => {
+                    message.attributes.remove(TASK_NAME);
+                    message.attributes.remove(FIRST_TASK);
+                    let plain = encode_trusted(copy.producer_id(), &message);
+                    queue.publish_anonymously(payer, &[plain]).await
+                }
+                Placement::After(previous) => {
+                    let start = Start {
+                        by: Starter::Client(payer),
+                        message,
+                        replaces: previous.map(|holder| holder.task),
+                        request: previous.and_then(|holder| holder.request),
+                        log: Vec::new(),
+                    };
+                    queue.start_task(start).await?.ok_or_else(changed_hands)
+                }
+                Placement::Stored(task) => queue.barrier().await.map(|()| task),
             }
-            Placement::Stored(task) => queue.barrier().await.map(|()| task),
-        }
+        })
     }
 }

@@ -19,6 +19,7 @@ use danube_wire::proto::task::RetryPlan;
 use danube_wire::record::Record;
 use danube_wire::retry_options::RetryOptions;
 use danube_wire::task_log::StoredStep;
+use futures::future::BoxFuture;
 
 /// Whether a retry has inherited the recorded steps of the task that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,32 +51,35 @@ impl Topics {
     ///
     /// # Errors
     /// `Precondition` if the retry is refused, or the error of a read.
-    pub async fn plan_retry(
-        &self,
-        queue: &TopicHandle,
+    pub fn plan_retry<'a>(
+        &'a self,
+        queue: &'a TopicHandle,
         message: Bytes,
-    ) -> Result<Option<RetryPlan>, Fault> {
-        let message = Record::parse(message).map_err(|error| Fault::invalid(error.to_string()))?;
-        if message.is_in_session() {
-            self.place_copy(queue, &message, CopyKind::Retry).await?;
-        }
-        let options = RetryOptions::of(&message);
-        let view = self.deps.catalog.view();
-        let identity = queue.identity();
-        let dead = view.topic(&identity.name).and_then(|topic| {
-            let mut names = topic.subscriptions.keys();
-            names.find_map(|name| inherited_log(&message, identity.original_id, name))
-        });
-        let Some(dead) = dead else {
-            if options.names_steps() {
-                return Err(no_steps());
+    ) -> BoxFuture<'a, Result<Option<RetryPlan>, Fault>> {
+        Box::pin(async move {
+            let message =
+                Record::parse(message).map_err(|error| Fault::invalid(error.to_string()))?;
+            if message.is_in_session() {
+                self.place_copy(queue, &message, CopyKind::Retry).await?;
             }
-            return Cut::of_retry(None, &message, &options).map(|_| None);
-        };
-        let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
-        let log = self.read_failed_log(identity.id, dead, &options).await?;
-        let cut = Cut::of_retry(log.as_deref(), &message, &options)?;
-        Ok(log.map(|log| cut.report(&log)))
+            let options = RetryOptions::of(&message);
+            let view = self.deps.catalog.view();
+            let identity = queue.identity();
+            let dead = view.topic(&identity.name).and_then(|topic| {
+                let mut names = topic.subscriptions.keys();
+                names.find_map(|name| inherited_log(&message, identity.original_id, name))
+            });
+            let Some(dead) = dead else {
+                if options.names_steps() {
+                    return Err(no_steps());
+                }
+                return Cut::of_retry(None, &message, &options).map(|_| None);
+            };
+            let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
+            let log = self.read_failed_log(identity.id, dead, &options).await?;
+            let cut = Cut::of_retry(log.as_deref(), &message, &options)?;
+            Ok(log.map(|log| cut.report(&log)))
+        })
     }
 
     /// Copies a failed task's recorded steps to its retry `task`, unless that has them. This
@@ -131,39 +135,41 @@ impl Topics {
     }
 
     /// Like [`inherit_steps`](Self::inherit_steps), given the task's message.
-    pub(super) async fn inherit_as(
-        &self,
-        queue: &TopicHandle,
+    pub(super) fn inherit_as<'a>(
+        &'a self,
+        queue: &'a TopicHandle,
         task: Offset,
-        message: &Record,
-        options: &RetryOptions,
-    ) -> Result<Inheritance, Fault> {
-        let view = self.deps.catalog.view();
-        let identity = queue.identity();
-        let Some(topic) = view.topic(&identity.name) else { return Ok(Inheritance::Complete) };
-        let found = topic.subscriptions.iter().find_map(|(name, subscription)| {
-            Some((subscription, inherited_log(message, identity.original_id, name)?))
-        });
-        let Some((subscription, dead)) = found else { return Ok(Inheritance::Complete) };
-        let queue_log = self.log_of(&identity.name, topic)?;
-        let is_due = || may_inherit(&queue_log, subscription, task);
-        let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
-        // A concurrent call may have copied the step log while this one waited for its permit.
-        if !is_due() {
-            if options.from_start {
-                return Ok(Inheritance::Complete);
+        message: &'a Record,
+        options: &'a RetryOptions,
+    ) -> BoxFuture<'a, Result<Inheritance, Fault>> {
+        Box::pin(async move {
+            let view = self.deps.catalog.view();
+            let identity = queue.identity();
+            let Some(topic) = view.topic(&identity.name) else { return Ok(Inheritance::Complete) };
+            let found = topic.subscriptions.iter().find_map(|(name, subscription)| {
+                Some((subscription, inherited_log(message, identity.original_id, name)?))
+            });
+            let Some((subscription, dead)) = found else { return Ok(Inheritance::Complete) };
+            let queue_log = self.log_of(&identity.name, topic)?;
+            let is_due = || may_inherit(&queue_log, subscription, task);
+            let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
+            // A concurrent call may have copied the step log while this one waited for its permit.
+            if !is_due() {
+                if options.from_start {
+                    return Ok(Inheritance::Complete);
+                }
+                return self.past_inheritance(identity.id, dead).await;
             }
-            return self.past_inheritance(identity.id, dead).await;
-        }
-        let log = self.read_failed_log(identity.id, dead, options).await?;
-        let is_complete = log.is_some() || options.from_start;
-        if is_due() {
-            let cut = Cut::of_retry(log.as_deref(), message, options)?;
-            let mut log = log.unwrap_or_default();
-            cut.apply(&mut log, dead.head, task, retry_wait(topic, Clock::wall()));
-            queue.replace_steps(subscription.id, task, None, log).await?;
-        }
-        Ok(if is_complete { Inheritance::Complete } else { Inheritance::Expired })
+            let log = self.read_failed_log(identity.id, dead, options).await?;
+            let is_complete = log.is_some() || options.from_start;
+            if is_due() {
+                let cut = Cut::of_retry(log.as_deref(), message, options)?;
+                let mut log = log.unwrap_or_default();
+                cut.apply(&mut log, dead.head, task, retry_wait(topic, Clock::wall()));
+                queue.replace_steps(subscription.id, task, None, log).await?;
+            }
+            Ok(if is_complete { Inheritance::Complete } else { Inheritance::Expired })
+        })
     }
 
     /// Drops from a blocked task's step log the entries that a retry would drop, and returns what

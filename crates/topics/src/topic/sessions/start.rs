@@ -24,6 +24,7 @@ use danube_wire::record::encode_trusted;
 use danube_wire::record::header::TASK_NAME;
 use danube_wire::session::{chain_key, first_task, name_key};
 use danube_wire::task_log::StoredStep;
+use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -75,41 +76,46 @@ impl TopicHandle {
     ///
     /// # Errors
     /// Those of a publish, or `Exhausted` if the table or the saved task state is full.
-    pub async fn start_task(&self, start: Start<'_>) -> Result<Option<Offset>, Fault> {
-        let Start { by, message, replaces, request, log: entries } = start;
-        let topic = &self.0.topic;
-        let log = self.session_log()?;
-        let name = message.attributes.get(TASK_NAME).map(|name| name_key(name));
-        let chain = first_task(&message.attributes).map(chain_key);
-        let keys: Vec<_> = name.into_iter().chain(chain).collect();
-        // Always create the steps topic, because the background sweep that frees the names of
-        // finished tasks visits only queues that have one.
-        let steps = self.0.deps.open_log_topic(topic.id, LogKind::Steps).await?;
-        let claim = topic.sessions().claim(&keys, steps.0.log.as_ref().map(TopicLog::end));
-        let claim = timeout(CLAIM_TIMEOUT, claim).await.map_err(|_| {
-            Fault::retry("an earlier task of this name is still being stored; try again")
-        })?;
-        if name.is_some_and(|key| entry(log, key).map(|entry| entry.task) != replaces) {
-            return Ok(None);
-        }
-        let mut rewrite = LogRewrite::new(log.end(), None);
-        rewrite.track_signals();
-        let predecessor = match by {
-            Starter::Client(_) => {
-                self.check_room(log, &keys, !entries.is_empty())?;
-                None
+    pub fn start_task<'a>(
+        &'a self,
+        start: Start<'a>,
+    ) -> BoxFuture<'a, Result<Option<Offset>, Fault>> {
+        Box::pin(async move {
+            let Start { by, message, replaces, request, log: entries } = start;
+            let topic = &self.0.topic;
+            let log = self.session_log()?;
+            let name = message.attributes.get(TASK_NAME).map(|name| name_key(name));
+            let chain = first_task(&message.attributes).map(chain_key);
+            let keys: Vec<_> = name.into_iter().chain(chain).collect();
+            // Always create the steps topic, because the background sweep that frees the names of
+            // finished tasks visits only queues that have one.
+            let steps = self.0.deps.open_log_topic(topic.id, LogKind::Steps).await?;
+            let claim = topic.sessions().claim(&keys, steps.0.log.as_ref().map(TopicLog::end));
+            let claim = timeout(CLAIM_TIMEOUT, claim).await.map_err(|_| {
+                Fault::retry("an earlier task of this name is still being stored; try again")
+            })?;
+            if name.is_some_and(|key| entry(log, key).map(|entry| entry.task) != replaces) {
+                return Ok(None);
             }
-            Starter::Handover(predecessor) => {
-                if self.handover_of(predecessor).is_none_or(|pending| pending.next.is_some()) {
-                    return Ok(None);
+            let mut rewrite = LogRewrite::new(log.end(), None);
+            rewrite.track_signals();
+            let predecessor = match by {
+                Starter::Client(_) => {
+                    self.check_room(log, &keys, !entries.is_empty())?;
+                    None
                 }
-                Some(predecessor)
-            }
-        };
-        let has_log = steps.write_steps(&mut rewrite, entries).await?.is_some();
-        let first = (has_log || predecessor.is_some()).then(|| rewrite.into_first(predecessor));
-        let record = encode_trusted(ProducerId::derive(topic.id, ""), &message);
-        self.append_claimed(by, record, placed(keys, request, first), claim).await.map(Some)
+                Starter::Handover(predecessor) => {
+                    if self.handover_of(predecessor).is_none_or(|pending| pending.next.is_some()) {
+                        return Ok(None);
+                    }
+                    Some(predecessor)
+                }
+            };
+            let has_log = steps.write_steps(&mut rewrite, entries).await?.is_some();
+            let first = (has_log || predecessor.is_some()).then(|| rewrite.into_first(predecessor));
+            let record = encode_trusted(ProducerId::derive(topic.id, ""), &message);
+            self.append_claimed(by, record, placed(keys, request, first), claim).await.map(Some)
+        })
     }
 
     fn session_log(&self) -> Result<&TopicLog, Fault> {
