@@ -29,8 +29,8 @@ impl BrokerAuth {
         };
         let peer = peer.ok_or_else(|| not_a_broker(PeerAuthError::NoCertificate))?;
         if peer.is_broker() {
-            // Try again to protect the connection from eviction, because no connection slot may
-            // have been spare at the peer's first call.
+            // Try again to give the connection a slot that is safe from eviction. None may have
+            // been free when the other broker first called.
             peer.establish_as_broker();
         } else {
             let header =

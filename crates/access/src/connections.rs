@@ -76,7 +76,8 @@ fn descriptors() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(DESCRIPTORS_MAX).min(DESCRIPTORS_MAX)
 }
 
-/// Returns `limits` with a default for the memory of connections that fits the descriptor limit.
+/// Returns `limits` with a default limit on connection buffers that is derived from the file
+/// descriptor limit.
 pub(crate) fn with_room_for_connections(limits: &SharedLimits) -> SharedLimits {
     buffers::with_room_for(limits, descriptors())
 }

@@ -83,7 +83,8 @@ pub(super) async fn configure(
     Ok(proto::ConfigureClusterStorageResponse { success: true, message, active_mode })
 }
 
-/// Returns what endangers the data in a shared directory that has just been probed.
+/// Returns warnings about a shared storage directory's location and permissions. Call it after the
+/// storage probe.
 async fn directory_warnings(deps: &AdminDeps, storage: &Storage) -> Vec<&'static str> {
     let mut warnings = Vec::new();
     let Ok(location) = log_location(storage, NodeId::STANDALONE) else { return warnings };

@@ -239,8 +239,8 @@ impl Broker {
         mut progress: impl FnMut(String) + Send,
     ) -> Result<Broker, StartError> {
         let options = self.options.clone();
-        // A stop that is cut short leaves the files locked, and no exit of the process releases
-        // them.
+        // Give the shutdown time to finish. If it is cut short, the files stay locked, because the
+        // process does not exit during this restart.
         if let Err(error) = self.stop_within(RELEASE_TIMEOUT).await {
             tracing::warn!(%error, "cannot stop cleanly before the restart");
         }

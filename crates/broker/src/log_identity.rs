@@ -1,7 +1,8 @@
 //! Records in a cluster member's log directory which broker the log belongs to.
 //!
-//! Start numbers are counted per cluster, so they cannot show that two brokers' volumes were
-//! swapped, or that a broker has joined under a new id beside its old log.
+//! The log also records the number of the last broker start, but that counter is cluster-wide. It
+//! cannot reveal that two brokers' volumes were swapped, or that a broker has rejoined under a new
+//! id with its old log.
 //!
 //! Invariant: a broker never opens another one's log, unless an operator has accepted that.
 
@@ -17,7 +18,8 @@ use std::path::{Path, PathBuf};
 
 const FILE: &str = "broker-id";
 
-/// Returns the recorded broker, unless the file is missing or corrupt.
+/// Reads the id of the broker that owns the log in `dir`. Returns `None` if the id file is missing
+/// or corrupt.
 fn read(dir: &Path) -> Option<NodeId> {
     let text = fs::read_to_string(dir.join(FILE)).ok()?;
     let node = NodeId(text.split(' ').next()?.parse().ok()?);
@@ -60,8 +62,8 @@ pub(crate) fn check(dir: &Path, meta: &Meta) -> Result<(), StartError> {
     if recorded_start.0 > 0 {
         return if owner == node { Ok(()) } else { Err(foreign(dir, owner, node)) };
     }
-    // Check the start marker before setting the log aside. If the catalog does not know the broker
-    // start that last opened the log, the catalog may be the one that is wrong.
+    // Before setting the log aside, check that the catalog knows the broker start that last opened
+    // it. If not, the catalog may be wrong rather than the log.
     started::check(dir, marker, view.incarnation(), recorded_start)?;
     let kept = started::while_locked(&OsDisk, dir, || set_aside(dir))?
         .map_err(|error| StartError::LogDir { path: dir.to_owned(), error })?;

@@ -68,9 +68,9 @@ pub(crate) fn subscription_bytes(subscription: &Subscription) -> u64 {
     SUBSCRIPTION_BYTES + consumers.map(|record| consumer_bytes(&record.key_filters)).sum::<u64>()
 }
 
-/// Returns 1, or 0 for a queue's internal companion topic. Brokers create companions in the system
-/// namespace, where no per-tenant quota would stop one tenant's companions from using up the topic
-/// limit.
+/// Returns how much a topic counts against the topic limit: 1, or 0 for a queue's internal
+/// companion topic. Companions are in the system namespace, outside tenant quotas, so counting them
+/// would let one tenant use up the limit.
 fn topic_count(name: &TopicName) -> u64 {
     (!is_companion_topic(name)).into()
 }

@@ -28,7 +28,8 @@ pub enum Redundancy {
     OwnerOnly,
     /// Another broker has the whole log, but every copy in sync is needed for a majority.
     OneDisk,
-    /// The log has all its copies, but a failover needs the catalog, which cannot lose a voter.
+    /// The log is fully replicated, but one more failed voter would cost the catalog the quorum
+    /// that a failover needs.
     NoSpareVoter,
     OneBroker,
     OneZone,

@@ -135,15 +135,16 @@ impl RestorePlan {
         })
     }
 
-    /// Returns the logs to copy. The restore must have begun in `current`.
+    /// Returns the topic logs to copy from the backup. The catalog `current` must already record
+    /// the start of the restore.
     ///
     /// # Errors
     /// `Invalid` if the new name is too long for a partition.
     pub fn logs(&self, current: &Catalog, now: WallMs) -> Result<Vec<PlannedLog>, Fault> {
         let mut logs = self.logs_from(current.reserved_topic_ids().start)?;
-        // Give the queue and its internal companion topics the same first offset. The catalog
-        // remembers the queue's end offset by name, which then also keeps a second restore from
-        // reusing the companions' offsets.
+        // Start the queue and its internal companion topics at the same offset. A second restore
+        // skips the offsets used under the queue's name, and so avoids reusing the companions'
+        // offsets too.
         let reached = logs
             .iter()
             .flat_map(|log| [log.stored.reached_offset(), current.reached_under_name(&log.name)]);
@@ -244,9 +245,9 @@ impl RestorePlan {
             .collect()
     }
 
-    /// Returns the restored topics' schema subjects that have been deleted since the backup, and
-    /// the deleted versions that those reference. An existing subject gets back only referenced
-    /// versions, because another could become its latest.
+    /// Returns the schemas to restore: the topics' subjects that were deleted since the backup, and
+    /// the deleted versions that they reference. A subject that still exists regains only
+    /// referenced versions, because any other might become its latest version.
     fn missing_schemas(&self, current: &Catalog) -> Result<BTreeMap<SubjectName, Subject>, Fault> {
         let mut wanted: Vec<(&SubjectName, &u32)> = Vec::new();
         for (name, subject) in self.subjects() {

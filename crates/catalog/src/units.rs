@@ -95,8 +95,8 @@ impl Catalog {
         }
     }
 
-    /// After a change to the catalog `before`, gives topics that change owner together the same
-    /// move or failover again, and updates the owner index.
+    /// Restores, after a catalog change, the invariant that topics which move together share one
+    /// move or failover. Also updates the owner index. `before` is the previous catalog.
     pub(crate) fn align_units(&mut self, before: &Catalog, now: WallMs) {
         let mut changed = self.topics.changed_since(&before.topics);
         if self.moves_groups() && !before.moves_groups() {
@@ -117,9 +117,9 @@ impl Catalog {
         self.index_owners(before, &topics);
     }
 
-    /// Returns whether the pending move or failover of the topic `id` must restart: the topics that
-    /// go with it disagree on the transfer, or one of them has gone to another broker since
-    /// `before`.
+    /// Returns whether the pending move or failover of the topic `id` must restart. It must if the
+    /// topics that move with it have differing moves or failovers, or one has changed owner since
+    /// the catalog `before`.
     fn must_restart(&self, before: &Catalog, id: TopicId) -> bool {
         let mut members = self.unit_of(id).map(|(_, member)| member);
         if let Some(failover) = members.clone().find_map(|member| member.failover) {
@@ -144,8 +144,8 @@ impl Catalog {
         let failing = self.unit_of(id).find_map(|(_, topic)| Some((topic.owner, topic.failover?)));
         let target = self.unit_of(id).find_map(|(_, member)| member.moving_to);
         if let Some((owner, failover)) = failing {
-            // If the successor still has unreplicated messages of these topics, a copy would
-            // overwrite them, so the leader must choose another successor.
+            // Cancel the failover if its target broker still has unreplicated messages of these
+            // topics, which copying would overwrite. The leader then chooses another target.
             let has_suffix = self.has_suffix_of(failover.successor, self.unit_of(id));
             let attempt = self.count_failover(owner);
             let failover = (!has_suffix).then_some(Failover { attempt, ..failover });

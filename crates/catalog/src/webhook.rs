@@ -27,7 +27,8 @@ pub struct Webhook {
     /// without jitter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<WebhookOrigin>,
-    /// When the webhook was last set, unless that was below [`WEBHOOK_STATE_LEVEL`].
+    /// When the webhook was last configured. Absent if the catalog's format level was then below
+    /// [`WEBHOOK_STATE_LEVEL`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set_at: Option<WallMs>,
     /// The secrets that `secret` has replaced, newest first.
@@ -38,7 +39,7 @@ pub struct Webhook {
     pub paused_at: Option<WallMs>,
 }
 
-/// What a webhook gets when it is created, and keeps when it is changed.
+/// A webhook's creation time and random seed, which stay the same when it is reconfigured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookOrigin {

@@ -52,8 +52,8 @@ impl Sender {
     async fn forward(&mut self) -> Result<std::convert::Infallible, Fault> {
         let mut index = self.source.epochs.lock().first_unfinished();
         let mut route = None;
-        // The session on which the cluster confirmed that the producer epochs before `index` have
-        // nothing left to send.
+        // The session on which the cluster confirmed that nothing is left to forward from the log
+        // ranges (producer epochs) before `index`.
         let mut verified_on: Option<Arc<Session>> = None;
         let mut refused = BTreeMap::new();
         let mut refused_schema = None;

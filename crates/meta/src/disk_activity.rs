@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 /// How long a write, which has two fsyncs, may take before the disk counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(6);
-/// The expected length of a Raft election, in sequential disk writes of a vote. It covers the time
-/// from a voter's own write to the first heartbeat that it answers, with a margin.
+/// The expected duration of a Raft election, as a multiple of the time to write one vote to disk.
+/// It lasts from a voter's own write to the first heartbeat that it answers, plus a margin.
 const VOTES_PER_ELECTION: u32 = 4;
 
 #[derive(Debug, Default)]
@@ -39,14 +39,15 @@ impl DiskActivity {
 
     /// Records that storing a vote has just taken `duration`.
     pub(crate) fn record_vote(&self, duration: Duration) {
-        // The duration of a stalled write does not predict later writes, so it gives no estimate of
-        // the election's end.
+        // Estimate the Raft election's end from this write, unless it stalled: a stall does not
+        // predict how long later writes take.
         self.times().election_ends =
             (duration < STALL_TIMEOUT).then(|| Instant::now() + VOTES_PER_ELECTION * duration);
     }
 
-    /// Returns whether the last election may still be waiting for disks as slow as this one. A new
-    /// one would cancel it, and be cancelled in turn.
+    /// Returns whether the last Raft election may still be in progress, if the other voters' disks
+    /// are as slow as this broker's. Starting elections sooner would make each cancel the previous
+    /// one.
     pub(crate) fn is_election_running(&self) -> bool {
         let times = self.times();
         times.election_ends.is_some_and(|end| Instant::now() < end)

@@ -137,7 +137,8 @@ impl CatalogStateMachine {
     }
 }
 
-/// Frees a version of the catalog that may share little with the current one.
+/// Frees a catalog version on a blocking thread. Freeing is slow if it shares little memory with
+/// the current version.
 fn drop_in_background(catalog: Catalog) {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         runtime.spawn_blocking(move || drop(catalog));
@@ -165,7 +166,8 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         let mut yielded_at = 0;
         let mut has_moved_topics = false;
         while let Some((entry, responder)) = entries.try_next().await? {
-            // A small entry can change the owners of thousands of topics.
+            // Also yield after a Raft entry that has reassigned topics, because even a small one
+            // can affect thousands.
             if bytes - yielded_at >= APPLY_SLICE_BYTES || has_moved_topics {
                 yielded_at = bytes;
                 tokio::task::yield_now().await;

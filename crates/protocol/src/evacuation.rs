@@ -1,10 +1,11 @@
 //! Takes the topics that need remote storage off a broker that cannot upload while others can, for
 //! example because it has lost its mount.
 //!
-//! The broker stops accepting topics and first moves them, which keeps their order. A move cannot
-//! finish while writes wait for an upload or segments are offloaded, so the broker then declares
-//! itself dead until the rest have failed over. It accepts topics again once its uploads work.
-//! A broker that is cut off from its replicas takes those steps sooner.
+//! The broker stops accepting topics, and first tries to move its own away, which preserves message
+//! order. A move cannot finish while writes wait for an upload or segments are offloaded, so the
+//! broker then declares itself dead until its remaining topics have failed over. It accepts topics
+//! again once its uploads work. A broker that is cut off from its replicas takes those steps
+//! sooner.
 
 use crate::drain;
 use crate::replica_group::is_majority;
@@ -36,16 +37,15 @@ pub enum Observation {
     Working,
     /// Uploads fail here and work on another broker that accepts topics.
     FailingAlone,
-    /// This broker reaches no majority of its replicas although
-    /// [they are alive](are_followers_alive), and uploads work on another broker that accepts
-    /// topics.
+    /// This broker cannot reach a majority of its log's replicas, although [they are
+    /// alive](are_followers_alive). Another broker that accepts topics can still upload.
     Stranded,
     /// Uploads fail everywhere, or have only just begun.
     Undecided,
 }
 
-/// Returns whether the other replicas of the log of `owner` are a majority, and none is declared
-/// dead.
+/// Returns whether the followers that replicate the log of `owner` form a majority without it, and
+/// none is declared dead.
 pub fn are_followers_alive(view: &Catalog, owner: NodeId) -> bool {
     view.replica_set(owner).is_some_and(|set| {
         is_majority(&set.members, |member| *member != owner)
@@ -58,8 +58,8 @@ pub fn are_followers_alive(view: &Catalog, owner: NodeId) -> bool {
 pub struct Evacuation {
     node: NodeId,
     last: Observation,
-    /// The number of consecutive upload health checks that have observed `last`, where `Stranded`
-    /// counts as `FailingAlone`.
+    /// The number of consecutive upload health checks with the result `last`. `Stranded` and
+    /// `FailingAlone` count as the same result.
     checks: u32,
     must_fail_over: bool,
 }
@@ -113,8 +113,8 @@ impl Evacuation {
         if std::mem::replace(&mut self.last, observation) != observation {
             self.checks = 0;
         }
-        // Count faster while this broker is cut off from its replicas, but do not jump over a count
-        // at which a phase of the evacuation begins.
+        // A health check counts several times while this broker is cut off from its replicas. Stop
+        // at each phase's threshold, so that no phase of the evacuation is skipped.
         let steps = [CHECKS_BEFORE_ACTING, CHECKS_BEFORE_ACTING + FAILOVER_CHECKS.start];
         self.checks = match steps.into_iter().find(|step| is_stranded && self.checks < *step) {
             Some(step) => step.min(self.checks + STRANDED_WEIGHT),

@@ -111,8 +111,8 @@ pub enum Start {
         epoch: u64,
     },
     /// Bootstrap the Raft group: commit the catalog change and, only if that call succeeds, become
-    /// the sole voter. No epoch is then bootstrapped twice, even from an older copy of the disk. A
-    /// replica in epoch zero must store a vote before the commit.
+    /// the sole voter. This keeps a group's epoch from being bootstrapped twice, even from an older
+    /// copy of the disk. A new replica (epoch zero) must store a Raft vote before the commit.
     Found {
         epoch: u64,
         change: UpdateReplication,
@@ -142,8 +142,9 @@ pub fn start(
     if !is_new && before.founder != Some(node) {
         return Start::Join { epoch: before.epoch };
     }
-    // A stored vote in epoch zero means an interrupted bootstrap, not a lost log. The bootstrap is
-    // then repeated, because no learner has copied anything yet.
+    // A replica that has voted but never joined a group (epoch zero) was interrupted while
+    // bootstrapping, and has lost no log. It can bootstrap again, because no learner has copied
+    // anything yet.
     let has_lost_log = stored.epoch == 0 && !stored.has_voted;
     if !is_new && before.is_incomplete && has_lost_log {
         let epoch = before.epoch;
@@ -159,8 +160,8 @@ pub fn start(
     Start::Found { epoch, change: UpdateReplication::Replicas { owner, before, after } }
 }
 
-/// Returns the members, except those whose replica an operator has accepted as lost. They must stay
-/// in the group while the leader may lack blobs, because a broker that leaves deletes its replica.
+/// Returns the members whose replica no operator has accepted as lost. These must stay in the Raft
+/// group while its leader may lack data, because a broker that leaves deletes its replica.
 fn members_with_copies(
     view: &Catalog,
     owner: NodeId,
@@ -279,10 +280,10 @@ impl<'a> Poll<'a> {
         self.best_of(|_| true)
     }
 
-    /// Returns the member from whose replica the Raft group is re-formed: the one that `best`
-    /// selects, unless a learner has a complete copy of a later log. An incomplete copy can have
-    /// less data than an older one, because it has deleted the WAL chunks of segments that it has
-    /// yet to fetch.
+    /// Returns the member from whose replica the Raft group is re-formed: the result of `best`,
+    /// unless a learner has a newer log and all its data. A newer but incomplete replica can have
+    /// less data, because it deletes WAL chunks before it has fetched the segments that replace
+    /// them.
     fn next_founder(&self) -> NodeId {
         let (best_broker, best) = self.best();
         let later = self.reports().filter(|(_, report)| report.last > best.last);
@@ -310,8 +311,8 @@ impl<'a> Poll<'a> {
         let has_stepped_down = self
             .report(broker)
             .is_some_and(|report| report.replica != ballot.replica || !report.is_leader);
-        // Require that the polled status shows this very Raft vote, because the poll may be older
-        // than the vote.
+        // Trust the polled statuses only if this replica's own status shows `ballot`. Otherwise the
+        // poll may predate that election.
         ballot == self.own.ballot
             && ballot.replica != self.own.replica
             && self.leader().is_none()
@@ -334,8 +335,8 @@ impl<'a> Poll<'a> {
         leader.applied.filter(|applied| applied.ballot == leader.ballot)
     }
 
-    /// Returns a ballot (a Raft term and candidate) that this replica must store: one that it may
-    /// have forgotten, or one that its next campaign must exceed.
+    /// Returns the group's highest ballot (a Raft term and candidate) if this replica must store
+    /// it: the replica may have forgotten that vote, or must exceed it to win an election.
     pub fn ballot_to_adopt(&self, has_caught_up: bool) -> Option<Ballot> {
         let highest = self.reports().map(|(_, report)| report.ballot).max();
         highest.filter(|highest| {
@@ -343,10 +344,10 @@ impl<'a> Poll<'a> {
         })
     }
 
-    /// Returns a ballot (a Raft term and candidate) above any that an unresponsive member can have,
-    /// if the others are about to elect a leader without that member. A replica that has not caught
-    /// up since its start must store it once, because its files may be an older copy. The
-    /// majority's log then wins any conflict with the unresponsive member's log.
+    /// If a leader is about to be elected without an unresponsive member, returns a ballot (a Raft
+    /// term and candidate) above any that this member can have. The majority's log then wins any
+    /// conflict with that member's. A replica that has not caught up since its start must store
+    /// this ballot once, because its files may be an older copy.
     pub fn ballot_above_silent_members(&self) -> Option<Ballot> {
         let has_silent_member =
             self.set.members.iter().any(|member| self.report(*member).is_none());
@@ -422,9 +423,9 @@ impl<'a> Poll<'a> {
         if !(is_owner || (best_broker == self.node && accepts_loss(self.view, self.owner))) {
             return false;
         }
-        // The most up-to-date replica that responds may still be catching up, and know only an
-        // earlier membership. An unresponsive member can have a majority in a later membership,
-        // whatever its role in this one.
+        // Consider every unresponsive member, even a non-voter. The replicas that respond may know
+        // only an outdated Raft membership, and that member may be part of a majority in a newer
+        // one.
         self.awaited_members().is_empty()
             && !best.has_quorum(|replica| {
                 self.responds(replica)
@@ -439,10 +440,10 @@ impl<'a> Poll<'a> {
     }
 
     fn may_return(&self, broker: NodeId) -> bool {
-        // A dead broker may have the only intact copy, since the owner's own log can be damaged or
-        // offloaded. The owner replaces that broker only if the owner's replica has all of the
-        // owner's writes. That replica may lack the fence of a failover, but the next log
-        // generation cancels that failover.
+        // A dead broker may have the only intact copy of the log, since the owner's local files can
+        // be damaged or offloaded. So the owner replaces that broker only if its own replica has
+        // every write. It is harmless if that replica has missed a failover's fence, because the
+        // next log generation cancels the failover.
         let has_every_write = self.own.is_leader && self.own.has_complete_copy();
         let can_form_majority = is_majority(&self.wanted, |broker| self.report(*broker).is_some());
         let is_dispensable = self.node != self.owner

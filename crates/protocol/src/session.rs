@@ -107,8 +107,8 @@ impl UploadSession {
         (UploadSession { node, step: Step::Open }, vec![Effect::Open])
     }
 
-    /// Returns a new upload session for a broker that reaches neither its replicas nor the catalog
-    /// leader. That broker cannot see whether its log was fenced, so it must assume so.
+    /// Returns a new upload session for a broker that can reach neither its replicas nor the
+    /// catalog leader. It must assume that its log was fenced, because it cannot check.
     pub fn cut_off(node: NodeId, view: &Catalog) -> (UploadSession, Vec<Effect>) {
         let mut session = UploadSession { node, step: Step::CatchUp };
         let effects =

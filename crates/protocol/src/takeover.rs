@@ -6,10 +6,10 @@
 //! they complete, so that a large topic does not delay the others.
 //!
 //! Invariant: the log is fenced only after the catalog has recorded the failover. An owner that
-//! starts a new log generation cancels all failovers before it acknowledges a write, so a completed
-//! failover includes every write whose acknowledgement waited for remote storage, unless that log
-//! went back in time. The catalog may show that, and the failover then waits. Otherwise the owner
-//! finds it out when it returns: see [`crate::suffix`].
+//! starts a new log generation cancels all failovers before it acknowledges a write. So a completed
+//! failover includes every write whose acknowledgement waited for remote storage, unless the remote
+//! log was rolled back. If the catalog reveals such a rollback, the failover waits. Otherwise the
+//! owner detects it when it returns: see [`crate::suffix`].
 
 use crate::adoption::adoption_threshold;
 use crate::batch::{LogSize, Weight, take_batch};
@@ -125,8 +125,8 @@ pub struct Takeover<'a> {
     assignment: &'a Assignment,
     incarnation: Incarnation,
     journal_file_bytes: u64,
-    /// The end of the restored log and what it has lost, if the catalog's format level can record
-    /// them.
+    /// Where the dead broker's restored log ends, and which offsets it has lost. Left unset if the
+    /// catalog's format level is too old to record them.
     log_end: Option<u64>,
     lost: BTreeMap<TopicId, LostOffsets>,
     sizes: Vec<LogSize>,

@@ -26,8 +26,8 @@ const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Interval at which a replica that is low on disk space lists its leader's objects, to find those
 /// that were deleted.
 const LISTING_INTERVAL: Duration = Duration::from_secs(5);
-/// Divisor that gives the size limit of a Raft log file from the size limit of the broker's own log
-/// (journal) files, which depends on the disk's capacity.
+/// The size limit of a Raft log file is that of a journal file divided by this number. Both thus
+/// scale with the disk's capacity.
 const FILES_PER_JOURNAL_FILE: u64 = 4;
 
 /// Periodically measures the free space on the disk of this broker's replicas. Never returns.

@@ -219,7 +219,8 @@ impl Store {
             }
             exists
         });
-        // These deletions have no tombstones, so a checkpoint must follow soon.
+        // Request a checkpoint soon, because the journal has no tombstones for the topics that were
+        // just dropped.
         self.shared.tuned.needs_pass.store(true, Relaxed);
         self.shared.wake.notify();
     }

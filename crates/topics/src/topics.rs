@@ -91,7 +91,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// health check.
 const CLOSING_LEN_MAX: usize = 65_536;
 
-/// How long a client waits for the last step of a move, and how often it checks for its end.
+/// How long a client's request waits while its topic is suspended for a move, and how often it
+/// checks whether the suspension is over.
 const SUSPENSION_WAIT: Duration = Duration::from_secs(2);
 const SUSPENSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -214,7 +215,8 @@ pub fn retry_if_not_found(fault: Fault) -> Fault {
     }
 }
 
-/// Returns whether `name` is a partition of a plain topic, or the plain name of a partitioned one.
+/// Returns whether `name` names a partition although the topic is unpartitioned, or lacks a
+/// partition suffix although the topic is partitioned.
 fn exists_in_other_form(view: &catalog::Catalog, name: &TopicName) -> bool {
     view.topic(name).is_none()
         && (view.topic(&name.base()).is_some() || !view.partitions(name).is_empty())
@@ -298,8 +300,8 @@ impl Topics {
         &self,
         id: TopicId,
     ) -> Result<(TopicHandle, impl Future<Output = ()> + Send + use<>), Fault> {
-        // Check whether the topic is suspended for a move before reading the catalog, because the
-        // suspension is lifted only once the catalog shows the new owner.
+        // Read the suspension flag before the catalog. A move clears the flag only after the
+        // catalog shows the new owner, so this order cannot miss both.
         let is_suspended = self.suspended.lock().contains(&id);
         let view = self.deps.catalog.view();
         let (name, topic) = view
@@ -435,8 +437,8 @@ impl Topics {
         Ok(())
     }
 
-    /// Remembers `found`, all the new branch topics in `view` whose logs are not yet initialized,
-    /// so that a topic which leaves this broker need not search the catalog for its branches.
+    /// Caches `found`, the new branch topics in `view` whose logs are not yet initialized. This
+    /// avoids a catalog scan for branches whenever a topic leaves this broker.
     pub(crate) fn note_branches(&self, view: &catalog::Catalog, found: Vec<TopicId>) {
         let (next, candidates) = &mut *self.uninitialized_branches.lock();
         candidates.extend(found);
@@ -592,7 +594,8 @@ impl Topics {
         self.table.handle_event(id, LifecycleEvent::Assigned(Some(to))).await;
     }
 
-    /// Waits briefly for a topic that is stopped for a move to have left, or to be served again.
+    /// If the topic is suspended for a move, waits briefly until it has moved or is served here
+    /// again.
     pub async fn wait_while_suspended(&self, name: &TopicName) {
         let Ok(id) = self.id_of(name) else { return };
         let deadline = Instant::now() + SUSPENSION_WAIT;

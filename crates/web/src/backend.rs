@@ -80,7 +80,7 @@ impl Backend {
         result.unwrap_or_else(|| Err(Fault::retry("the broker is stopping; try again")))
     }
 
-    /// Reads the body of an SQS request, which needs some permission. See
+    /// Reads the body of an SQS request, whose action and queue are not known yet. See
     /// [`read_body_of`](Self::read_body_of).
     pub(crate) async fn read_body(
         &self,

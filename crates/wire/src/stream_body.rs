@@ -1,7 +1,7 @@
 //! The HTTP body of a gRPC response stream, which keeps no large buffer between its messages.
 //!
-//! tonic's body keeps its buffer at the size of the largest message for as long as the stream is
-//! open. This one replaces it after each large chunk.
+//! tonic's response body keeps a buffer as large as its largest message while the stream is open.
+//! This wrapper frees that buffer by recreating tonic's body after each large chunk.
 
 use bytes::Bytes;
 use http_body::{Body, Frame};

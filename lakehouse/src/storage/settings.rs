@@ -56,7 +56,8 @@ impl Settings {
         Ok(Settings { configured, allows_instance_credentials, ..Settings::default() })
     }
 
-    /// Lets the store use the `client.*` keys, as PyIceberg does, and the catalog's region.
+    /// Makes S3 access fall back to the credentials in the `client.*` properties, as PyIceberg
+    /// does, and to the Iceberg catalog's region.
     pub fn default_to_signing_properties(
         &mut self,
         properties: &BTreeMap<String, String>,
@@ -143,7 +144,7 @@ pub(super) fn environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Returns the keys in properties such as `GROUP.access-key-id`.
+/// Reads AWS credentials from the properties with the prefix `group`, such as `s3.access-key-id`.
 fn keys(properties: &BTreeMap<String, String>, group: &str) -> Result<Options, String> {
     let mut options = Options::new();
     for (key, name) in [

@@ -146,8 +146,8 @@ pub fn find_commit<'a>(table: &'a TableMetadata, commit: &str) -> Option<&'a Sna
     table.snapshots().find(|of| summary(of).get(COMMIT).is_some_and(|id| id == commit))
 }
 
-/// Returns whether an exporter has made this snapshot, which then has all manifests of its parent
-/// and one more, of new files. A cherry-picked copy of such a snapshot does not count.
+/// Returns whether an exporter committed this Iceberg snapshot; a cherry-picked copy does not
+/// count. Such a snapshot adds one manifest of new files to those of its parent.
 pub fn is_export(snapshot: &SnapshotRef) -> bool {
     snapshot.summary().operation == Operation::Append
         && summary(snapshot).contains_key(COMMIT)

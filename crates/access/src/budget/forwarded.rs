@@ -22,7 +22,7 @@ use tower::util::MapResponse;
 /// The memory for the response to one forwarded call.
 pub struct ForwardBudget {
     budget: CallBudget,
-    /// The part of the response for which the caller has memory already.
+    /// The number of response bytes for which the caller has already reserved memory.
     reserved_len: usize,
     memory: OnceLock<Charge>,
 }

@@ -31,7 +31,7 @@ const PRUNE_FROM: usize = 1_024;
 struct Decisions {
     /// Whether each permission checked so far was granted on its topic.
     granted: BTreeMap<(Permission, TopicName), bool>,
-    /// The number of decisions that the last pruning has left.
+    /// The number of cached authorization decisions right after the cache was last pruned.
     kept: usize,
     /// The catalog's count of security changes when the cached authorization decisions were last
     /// known to be valid.
@@ -40,8 +40,8 @@ struct Decisions {
 }
 
 impl Decisions {
-    /// Remembers a decision that was made with `view`. A client can name any number of topics that
-    /// do not exist, so those are forgotten each time the number of decisions has doubled.
+    /// Caches an authorization decision made with the catalog `view`. A client can name any number
+    /// of nonexistent topics, so their entries are pruned whenever the cache has doubled.
     fn remember(&mut self, view: &Catalog, permission: Permission, topic: &TopicName, may: bool) {
         self.valid_at.get_or_insert(view.security_changes());
         let len = self.granted.len();

@@ -25,8 +25,8 @@ pub struct WebhookStall {
     pub why: String,
 }
 
-/// Explains for a webhook's subscription why its messages wait, if the usual text for `why_code`
-/// speaks of consumers. Returns `None` for other codes.
+/// Explains why a webhook's messages wait. Returns `None` unless the standard explanation of
+/// `why_code` mentions consumers, which would not fit a webhook.
 pub fn explain_wait(why_code: &str, in_flight: u64) -> Option<String> {
     if !matches!(why_code, "consumers_full" | "awaiting_ack") {
         return None;

@@ -58,8 +58,8 @@ impl Shares {
         Ok(permits)
     }
 
-    /// Returns the statistics of a pool, including the amount of its resource that the catalog
-    /// `view` stores.
+    /// Returns the statistics of the quota pool for `resource`. What is stored in the catalog
+    /// `view` counts as used.
     pub fn status(&self, resource: Resource, view: &Catalog) -> PoolStatus {
         let status = self.pool(resource).status();
         PoolStatus { used: status.used + amount(view.footprint(), resource), ..status }

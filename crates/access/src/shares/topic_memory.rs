@@ -14,18 +14,18 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// The most that `report` takes from the pool in one step. The sharing rule would let a namespace's
-/// first allocation take all that is free.
+/// `report` acquires memory quota in steps of at most this size, because the pool would let a
+/// namespace's first request take all free memory.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// The amounts of one resource that topics keep. A topic that keeps nothing has no entry.
+/// Tracks each topic's use of one memory quota. A topic that uses none of it has no entry.
 pub struct TopicMemory {
     resource: Resource,
     pool: Pool,
     /// The advice in the error for a namespace that has used up its share.
     remedy: &'static str,
     counts: Mutex<Counts>,
-    /// The number of namespaces that keep more than their permits cover.
+    /// The number of namespaces that use more memory than they were granted.
     exceeding: AtomicUsize,
 }
 
@@ -42,7 +42,8 @@ struct TopicCount {
 
 struct NamespaceCount {
     bytes: u64,
-    /// Covers as much of `bytes` as the share allows.
+    /// The quota reserved for `bytes`. It is smaller than `bytes` if the namespace exceeds its
+    /// share.
     permit: Permit,
 }
 
@@ -72,7 +73,8 @@ impl TopicMemory {
         }
     }
 
-    /// Records that a topic keeps `bytes` now, which replaces its reservations.
+    /// Sets a topic's memory use to `bytes`, which replaces what it has reserved since its last
+    /// report.
     pub fn report(&self, view: &Catalog, id: TopicId, name: &TopicName, bytes: u64) {
         if bytes == 0 {
             return self.forget(id);
@@ -88,7 +90,7 @@ impl TopicMemory {
         });
     }
 
-    /// Adds `bytes` to what a topic keeps, until its next report.
+    /// Reserves `bytes` more memory for a topic, until it next reports its actual use.
     ///
     /// # Errors
     /// `Exhausted`, with the names of the limit and its setting, if the namespace has its share.
@@ -137,7 +139,7 @@ impl TopicMemory {
         count.map_or(StateLimit::None, |count| StateLimit::of(count.bytes, count.permit.amount()))
     }
 
-    /// Records that a topic keeps nothing at this broker.
+    /// Releases all memory quota that a topic holds on this broker.
     pub fn forget(&self, id: TopicId) {
         let mut counts = self.counts.lock();
         let Some(topic) = counts.topics.remove(&id) else { return };

@@ -38,8 +38,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-/// Keeps a supervisor running for each of this broker's partitions that needs one, and answers the
-/// supervisors of all brokers. Dropping the future stops both.
+/// Runs a supervisor of child tasks for each local partition that needs one, and serves the
+/// requests of all brokers' supervisors. Dropping the future stops all of this.
 pub fn run(queues: &QueueService, deps: Arc<TaskDeps>) -> BoxFuture<'static, ()> {
     let owner = ChildOwner { queues: queues.internal(), tasks: Arc::clone(&deps) };
     let owner: Arc<dyn ChildCalls> = Arc::new(owner);
@@ -93,7 +93,8 @@ impl Supervisors {
         for id in ids {
             tokio::task::consume_budget().await;
             if let Some(running) = self.running.get(&id) {
-                // Check the current catalog, because the supervisor may be newer than `view`.
+                // Check the partition's owner in the current catalog, because its supervisor task
+                // may have started after the snapshot `view` was taken.
                 if !running.family.is_owned(&self.deps.catalog.view()) {
                     running.left.cancel();
                 }

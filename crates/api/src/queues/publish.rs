@@ -107,8 +107,8 @@ async fn at_owner(
              fsync_batch"
         )));
     }
-    // Check again for a schema subject, because the topic may have been recreated since `adopts`
-    // was computed.
+    // Check again whether the topic lacks a schema subject, because it may have been recreated
+    // since the first check.
     let lacks_subject =
         || deps.catalog.view().topic(&name).is_some_and(|topic| topic.schema_subject.is_none());
     if let Some(choice) = choice.as_ref().filter(|_| adopts || lacks_subject()) {
@@ -133,8 +133,8 @@ async fn at_owner(
     store(deps, &caller.holder(), &topic, sequence, Source::Client, &messages).await
 }
 
-/// Loads a topic, or creates it as `if_missing` says. One that `exists` may expire while this
-/// waits for it.
+/// Loads a topic, or creates it as `if_missing` says. Even if `exists` is true, the topic may
+/// expire before it is loaded.
 async fn open_topic(
     deps: &QueueDeps,
     name: &TopicName,
@@ -156,8 +156,8 @@ async fn open_topic(
     Box::pin(deps.create_topic(name, delivery)).await
 }
 
-/// Stores retries. The result is `Precondition` for one whose steps need an operator's decision, or
-/// whose name another task has.
+/// Publishes messages that retry failed tasks. A retry is refused with `Precondition` if its
+/// recorded steps need an operator's decision, or if its task name is taken.
 async fn store_retries(
     deps: &QueueDeps,
     caller: &Caller,

@@ -68,8 +68,8 @@ fn uses_workflows(action: &Action) -> bool {
     }
 }
 
-/// Refuses all settlements of each task that has one for which `is_unsupported` holds, and applies
-/// those of the other tasks.
+/// Applies `settlements`, except for the tasks with an action that matches `is_unsupported`. All
+/// settlements of such a task are refused.
 async fn refusing(
     this: &QueueService,
     context: &CallContext,
@@ -116,7 +116,8 @@ async fn at_owners(
     {
         deps.catalog.meta().catch_up().await?;
     }
-    // A topic owner of an earlier release would ignore `yes_or_no`.
+    // Check that the cluster supports parking a task on a yes-or-no question, because an older
+    // topic owner would ignore the flag.
     if settlements.iter().any(|entry| matches!(&entry.action, Action::Park(park) if park.yes_or_no))
         && is_authenticated(&deps.access, context)
     {
@@ -339,8 +340,8 @@ async fn report_renewals(
     }
 }
 
-/// Converts an action for the topic. Returns `None` for a step or output entry, which must pass
-/// `EntryAdmission` instead.
+/// Converts a client's settlement action to the form that the topic's actor takes. Returns `None`
+/// for a step or output entry, which `EntryAdmission` validates instead.
 fn disposition(action: Action, caller: &Caller) -> Option<ClientDisposition> {
     Some(match action {
         Action::Ack(Ack { may_be_superseded: true, .. }) => ClientDisposition::AckAny,

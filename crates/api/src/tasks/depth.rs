@@ -86,7 +86,8 @@ async fn partitions_of(
     }
 }
 
-/// Returns the partitions that the caller may see, of those that a worker of `pattern` consumes.
+/// Returns the partitions that match `pattern` as they would for a worker, and that the caller is
+/// allowed to see.
 fn matching<'a>(
     deps: &TaskDeps,
     caller: &Caller,

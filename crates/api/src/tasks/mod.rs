@@ -99,7 +99,8 @@ impl TaskService {
             {
                 return Err(names::unknown(&named).into());
             }
-            // Tasks of the tree may have outlived its root in other queues.
+            // Report a task tree's root as expired only if the listing is empty, because its
+            // descendants in other queues may outlive it.
             let has_tasks = listed.as_ref().is_ok_and(|listed| !listed.topics.is_empty());
             if let Some(request) = for_root.filter(|_| !has_tasks)
                 && let Ok(root) = dispatcher.local(&METHOD, context, request, expired).await
@@ -208,8 +209,8 @@ impl TaskService {
         self.read_output_as(Origin::Call, context, request)
     }
 
-    /// Like [`read_output`](Self::read_output), for a caller that counts itself as a reader and
-    /// reserves the memory of its pages.
+    /// Like [`read_output`](Self::read_output), for an event stream, which already counts against
+    /// the limit on readers and reserves memory for the responses.
     pub fn read_output_for_stream<'a>(
         &'a self,
         context: &'a CallContext,

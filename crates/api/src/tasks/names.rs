@@ -10,7 +10,8 @@ use danube_core::task::{NamedTask, QueuePolicy, TaskId, TaskName, TaskRef};
 use danube_core::{Fault, Offset, TopicName, WallMs, ids};
 use danube_wire::proto::task::{GetResultsRequest, ResolveTaskRequest, ResolveTaskResponse, Task};
 
-/// How often a request looks a task up again, because it has just ended or been replaced.
+/// Maximum number of lookups per request. A lookup is repeated if its task has just ended or been
+/// replaced.
 pub(super) const LOOKUPS_MAX: usize = 64;
 
 pub(super) fn changes_too_fast() -> Fault {
@@ -46,7 +47,7 @@ pub(crate) struct NameState {
     pub(crate) holder: Option<NameHolder>,
 }
 
-/// Looks a name up at the owner of its `partition`.
+/// Finds the task that has the task name `name`. Call it on the broker that owns `partition`.
 pub(crate) async fn look_up(
     deps: &TaskDeps,
     caller: &Caller,
@@ -55,9 +56,9 @@ pub(crate) async fn look_up(
 ) -> Result<NameState, Fault> {
     let queue = deps.topics.get(partition).await?;
     for _ in 0..LOOKUPS_MAX {
-        // Judge the name's expiry by a time strictly before the history is read. Otherwise, if the
-        // record of the task's outcome expired just then, the name would look free now but taken at
-        // the next lookup, once the name table's sweep has recorded a later end time.
+        // Check the task name's expiry against a time strictly before the history is read.
+        // Otherwise an outcome that expires during the read could make the name look free now, but
+        // taken again once the name table's sweep records a later end time.
         let as_of = WallMs(Clock::wall().0.saturating_sub(1));
         let Some(entry) = queue.name_entry(name) else {
             return Ok(NameState { latest: None, holder: None });
@@ -125,8 +126,8 @@ pub(super) async fn holder(
     Ok(found.holder)
 }
 
-/// Waits until what was read from the name table is durable. A former owner of the partition lacks
-/// later entries.
+/// Waits until the task names just read are durable, and checks that this broker still owns the
+/// partition. A former owner would lack newer names.
 pub(super) async fn confirm(deps: &TaskDeps, partition: &TopicName) -> Result<(), Fault> {
     deps.topics.get(partition).await?.barrier().await?;
     deps.topics.confirm_ownership(partition).await

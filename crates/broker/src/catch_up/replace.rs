@@ -19,7 +19,7 @@ use danube_tier::{RestoreError, RestoreMode, RestoredLog};
 use std::fs;
 use std::path::Path;
 
-/// The subdirectory of the log with the replaced files, if nothing in them is needed.
+/// The subdirectory that receives the old files of a replaced log if they are safe to delete.
 const OUTDATED_DIR: &str = "outdated";
 
 /// The options for replacing the local log with the remote one.
@@ -83,8 +83,8 @@ impl RemoteLog {
         let view = meta.view();
         let restoring = dir.join(RESTORING_DIR);
         remove_dir(&restoring).map_err(interrupted)?;
-        // A local log that has overridden the remote one can have different frames under the same
-        // frame numbers.
+        // If the local log was once allowed to override the remote one, the two can hold different
+        // data at the same log sequence numbers.
         let may_differ = danube_tier::is_given_up(&self.location, dir, self.end.last_start);
         let rebuilt = self.rebuild(&view, dir, replacement).await;
         let rebuilt = rebuilt.inspect_err(|_| drop(remove_dir(&restoring)))?;
@@ -97,8 +97,8 @@ impl RemoteLog {
         if replacement.accepts_loss {
             StartMarker { incarnation, accepted: true }.write(&OsDisk, dir).map_err(interrupted)?;
         }
-        // After an accepted loss, the remote log may end between a topic's move to another broker
-        // and its move back. The replaced files then have the only copy of that topic.
+        // If an operator has accepted data loss, the old local files may still be needed. They have
+        // the only copy of a topic that moved back to this broker after the remote log ends.
         let is_complete = rebuilt.is_complete && !may_differ && !replacement.accepts_loss;
         let outcome = if is_complete || !holds_messages(&view, meta.node()) {
             let outdated = dir.join(OUTDATED_DIR);
@@ -119,7 +119,8 @@ impl RemoteLog {
         Ok(incarnation)
     }
 
-    /// Returns the error of a start whose log in `dir` was not replaced.
+    /// Builds the startup error for a failure to replace the local log in `dir` with the remote
+    /// one.
     pub(crate) fn not_replaced(&self, dir: &Path, error: &ReplaceError) -> StartError {
         let (why, remedy) = match error {
             ReplaceError::Unusable(why) => (
@@ -174,7 +175,7 @@ impl RemoteLog {
         Ok(rebuilt)
     }
 
-    /// Appends the local frames that continue the restored log to it.
+    /// Extends the log restored from remote storage with the newer frames of the local journal.
     fn append_local_suffix(
         &self,
         dir: &Path,
@@ -189,8 +190,8 @@ impl RemoteLog {
                 return Ok(rebuilt);
             }
         };
-        // A disk that was written to after it went back in time has other frames under the same
-        // numbers.
+        // If the local disk was rolled back and then written to, its frames differ from the remote
+        // log's frames with the same sequence numbers.
         let diverged_at = danube_tier::uncompared_end(&self.location, dir);
         let diverged_at = diverged_at.filter(|end| *end < restored.end);
         if diverged_at.is_none()

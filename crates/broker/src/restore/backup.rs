@@ -13,7 +13,7 @@ use danube_tier::{BackupError, BackupManifest, BackupStore, RestoredLog};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A backup whose messages are in the broker's log directory.
+/// The result of downloading a backup into the broker's log directory.
 pub(super) struct RestoredBackup {
     pub catalog: Catalog,
     pub last_start: Incarnation,
@@ -38,7 +38,8 @@ pub(super) async fn restore(
         }
         check_intact(dir, &log, manifest.number).await.map(|()| log)
     };
-    // The log of a standalone broker has only its own topics, and is used as it is.
+    // A standalone broker's backup has a single log with only that broker's topics, so it needs no
+    // merging.
     if stored.brokers().next().is_none() {
         let log = download(NodeId::STANDALONE, &options.log_dir(), 0).await?;
         return Ok(RestoredBackup { catalog, last_start: log.last_start, bytes: log.bytes });

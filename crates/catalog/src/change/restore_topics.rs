@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const OUTCOMES: &[&str] =
     &["begun", "finished", "abandoned", "another has begun: retry", "not running: precondition"];
 
-/// One step of a restore that the proposer runs.
+/// One step in restoring topics from a backup. The broker that proposes it runs the restore.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum RestoreTopics {

@@ -11,7 +11,7 @@ pub(super) struct FaultTolerance {
     /// How many more replicas the least replicated log can lose. `None` if shared storage has all
     /// logs.
     logs: Option<usize>,
-    /// Whether a topic is, or by default would be, only on its owner's disk.
+    /// Whether any topic is stored only on its owner's disk, or new topics are by default.
     has_local_topics: bool,
 }
 

@@ -125,8 +125,8 @@ fn with_document_start(text: &str) -> [&str; 3] {
     }
 }
 
-/// Finds what copying from a web page or a chat may have added to invalid YAML. Returns the end of
-/// an error message.
+/// Looks for copy-and-paste artefacts in invalid YAML: a code fence or a no-break space. Returns a
+/// hint to append to the error message.
 fn pasting_mistake(text: &str) -> Option<String> {
     text.lines().zip(1_usize..).find_map(|(line, number)| {
         if line.starts_with("```") {

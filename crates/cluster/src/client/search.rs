@@ -1,7 +1,8 @@
 //! Searches for a path to an address whose current path has missed a probe.
 //!
-//! A few relays are tried at once, which avoids one cut link. If none of them works, the search
-//! goes breadth first over all members, so it finds a path whenever brokers connect both ends.
+//! The search first tries a few brokers as relays, which is enough to bypass one broken link. It
+//! then goes breadth first over all members, and finds a path if any chain of brokers connects the
+//! two ends.
 
 use super::dialer::{Dialer, Path};
 use super::probe::Probe;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The number of relays that are tried before all members are.
+/// How many brokers are tried as relays before the search widens to all members.
 const FIRST_RELAYS: usize = 4;
 /// How long shorter paths have to answer before longer ones are tried too.
 const HEAD_START: Duration = Duration::from_millis(400);
@@ -26,7 +27,7 @@ pub(super) struct Search<'a> {
     pub address: &'a str,
     /// The Raft addresses of the members that could be relays.
     pub others: Vec<String>,
-    /// The path that has missed a probe.
+    /// The current route to `address`, on which a health probe has gone unanswered.
     pub failing: &'a Path,
 }
 

@@ -39,8 +39,8 @@ pub trait LocalCall: Send {
 #[derive(Debug)]
 pub struct CallError {
     pub fault: Fault,
-    /// Whether another broker forwarded the call to this one, which does not serve its topic. That
-    /// broker then waits for the topic's owner.
+    /// Whether the call was forwarded to this broker although it does not serve the topic. The
+    /// forwarding broker then waits for the topic's owner.
     pub is_misrouted: bool,
 }
 

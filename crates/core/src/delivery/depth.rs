@@ -5,8 +5,8 @@
 //! saved state or are in the [`Survey`] (the cache of delayed, expiring and cancellable tasks). It
 //! does not visit the other ready tasks.
 //!
-//! Invariant: a message is in at most one state, and in none if it will end without a delivery as
-//! soon as the subscription reads it.
+//! Invariant: each message is counted in at most one state. A message that the subscription will
+//! drop as soon as it reads it, such as an expired task, is not counted.
 
 mod waiting;
 
@@ -64,7 +64,8 @@ impl Depth {
         self.ready + self.running + self.delayed + self.parked + self.blocked + self.paused
     }
 
-    /// Returns the depth of the same messages while delivery is paused.
+    /// Returns these counts as they are for a paused subscription, whose ready messages count as
+    /// paused.
     #[must_use]
     pub fn while_paused(self) -> Depth {
         let paused = self.paused + self.ready;
@@ -103,8 +104,8 @@ impl Sum for Depth {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DepthCount {
     pub depth: Depth,
-    /// The first of the messages that have been ready since they were stored. Only the log knows
-    /// when that was, so `oldest_ready_ms` lacks its age.
+    /// The oldest message that has been ready ever since it was published. `oldest_ready_ms` does
+    /// not cover it, because its publish time must be read from the log.
     pub first_ready: Option<Offset>,
 }
 
@@ -118,7 +119,8 @@ enum State {
     Retrying,
     Parked(Option<Awaited>),
     Blocked,
-    /// Cancelled or expired, which the subscription notices when it reads the message.
+    /// The task is cancelled or expired, and the subscription will drop it when it reads it from
+    /// the log.
     Ended,
 }
 
@@ -193,7 +195,8 @@ impl DeliveryEngine {
         self.untrack(id, out);
     }
 
-    /// Returns the messages with a lease, a failure or saved state that `waiting` has not counted.
+    /// Returns the offsets of the messages that have a lease, a failure or saved state, except
+    /// those already counted in `waiting`.
     fn touched_besides(&self, waiting: &WaitingTasks) -> Vec<Offset> {
         let leased = self.progress.tasks().leases.keys();
         let mut offsets: Vec<_> = leased.chain(self.deferred.ready_since.keys()).copied().collect();
@@ -271,7 +274,8 @@ impl DeliveryEngine {
             park.and_then(|park| park.until),
             retry_at,
         ];
-        // The journal does not say when a task was resumed or has failed before a restart.
+        // The journal does not record when a task was resumed or failed. If that was before a
+        // restart, estimate when it became ready.
         let restored_at = (is_touched && offset < self.first_tail).then_some(restored_at);
         let returned_at = returned_at.into_iter().flatten().max().or(restored_at);
         State::Ready(returned_at.max(ready_at))
@@ -316,8 +320,8 @@ impl Tally<'_> {
         self.touched.first() == Some(&offset)
     }
 
-    /// Counts the messages below `end` that have no journaled state. Returns how many of `tasks`
-    /// are unfinished.
+    /// Counts the messages below `end` that have no lease, failure or saved state. Returns how many
+    /// of the cached `tasks` are unfinished.
     fn add_untouched(&mut self, mut tasks: &[SurveyedTask], end: Offset) -> usize {
         let engine = self.engine;
         let mut unfinished = 0;
@@ -345,8 +349,8 @@ impl Tally<'_> {
     fn add_surveyed(&mut self, task: &SurveyedTask) {
         let is_live = self.wall < task.expires_at;
         let is_due = task.ready_at <= self.wall;
-        // Classify most tasks by their cached times alone, to avoid a lookup among up to a million
-        // messages in the engine.
+        // The cached due and expiry times decide the state of most tasks. That avoids a lookup
+        // among the engine's messages, of which there can be a million.
         let is_younger = task.ready_at.0 >= self.wall.0 - self.count.depth.oldest_ready_ms;
         if (is_live && is_due && is_younger) || self.is_touched(task.offset) {
             return;
@@ -370,8 +374,8 @@ impl Tally<'_> {
         }
     }
 
-    /// Leaves out of the count the messages in `range` that are neither in memory nor have
-    /// journaled state, because they may be delayed.
+    /// Excludes from the backlog count the messages in `range` that are not in memory and have no
+    /// journaled state. Whether they are ready or delayed is unknown.
     fn omit_unread(&mut self, range: Range<Offset>) {
         let engine = self.engine;
         let ranges = engine.unfinished_ranges(range);

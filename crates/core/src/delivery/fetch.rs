@@ -129,9 +129,9 @@ impl DeliveryEngine {
         capacity < self.fetch_len_min() && u64::from(capacity) < unread
     }
 
-    /// Returns whether the disconnected consumers `absent` starve a connected one. That is so if
-    /// messages for disconnected consumers have stalled reading, and it would resume without those
-    /// that only the key filters of `absent` accept.
+    /// Returns whether the disconnected consumers `absent` starve a connected one: read-ahead has
+    /// stalled on undeliverable messages, and would resume without those that match only the key
+    /// filters of `absent`.
     pub fn is_stalled_by(&self, absent: &[ConsumerId]) -> bool {
         let Dispatcher::PerKey(dispatcher) = &self.dispatcher else { return false };
         let unread = self.tail.0.saturating_sub(self.progress.first_unfinished(self.reader.next).0);
@@ -173,8 +173,9 @@ impl DeliveryEngine {
             && self.fetch_capacity() >= FETCH_LEN_MIN
     }
 
-    /// Returns whether a message that must be delivered before this one may still be unread. This
-    /// happens after a restart, if several messages were leased and the first had failed.
+    /// Returns whether delivering the message `id` could overtake an earlier one that is not yet
+    /// read from the log. This happens after a restart, if several messages were leased and the
+    /// first had failed.
     pub(super) fn may_overtake_unread(&self, id: SlotId) -> bool {
         self.config.kind != SubscriptionType::Shared
             && self.progress.first_unfinished(self.reader.next) < self.slots.get(id).offset

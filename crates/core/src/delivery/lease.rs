@@ -156,7 +156,8 @@ impl DeliveryEngine {
             .collect()
     }
 
-    /// Returns whether a worker's send queue has entries, whose leases are journaled already.
+    /// Returns whether any worker's send queue holds tasks that are journaled as leased but not yet
+    /// sent.
     pub fn has_unsent_leases(&self) -> bool {
         let mut workers = self.streams.iter().filter(|stream| stream.concurrency.is_some());
         workers.any(|stream| stream.unsent().next().is_some())

@@ -1,4 +1,4 @@
-//! The names by which a cancellation reaches a task: its root, its parent and its other ancestors.
+//! The ids of a task's root, parent and other ancestors. Cancelling any of them cancels the task.
 
 use super::TaskOptions;
 
@@ -8,12 +8,12 @@ const ANCESTORS_LEN_MAX: usize = 1_024;
 /// id is.
 const ANCESTORS_MAX: usize = 32;
 
-/// Returns the nearest ids in a list of ancestors.
+/// Splits an ancestor list into at most `ANCESTORS_MAX` task ids, starting with the parent.
 pub fn ids(list: &str) -> impl Iterator<Item = &str> {
     list.split(' ').filter(|id| !id.is_empty()).take(ANCESTORS_MAX)
 }
 
-/// Returns the list of the ancestors of a child of the task `id`, which has these ancestors itself.
+/// Builds the ancestor list for a child of the task `id`: `id` itself, followed by its `ancestors`.
 pub fn of_child(id: &str, ancestors: &str) -> String {
     within_limit(format!("{id} {ancestors}").trim_end()).to_owned()
 }
@@ -36,8 +36,8 @@ impl TaskOptions {
         }
     }
 
-    /// Sets the task's ancestors from their attribute, which may be parsed before or after the
-    /// parent attribute.
+    /// Sets the task's ancestors from the attribute value `list`, and keeps a parent that was
+    /// parsed earlier.
     pub(super) fn add_ancestors(&mut self, list: &str) {
         let parent = self.ancestors.replace(within_limit(list).into());
         if let Some(parent) = parent {
@@ -45,7 +45,7 @@ impl TaskOptions {
         }
     }
 
-    /// Returns the names whose cancellation also cancels this task.
+    /// Returns the ids of the task's root and ancestors. Cancelling any of them cancels this task.
     pub fn lineage(&self) -> impl Iterator<Item = &str> {
         self.root.as_deref().into_iter().chain(ids(self.ancestors.as_deref().unwrap_or_default()))
     }

@@ -100,7 +100,7 @@ impl fmt::Display for TaskState {
     }
 }
 
-/// The `state` that a listing asks for.
+/// The filter by task state in a request to list tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StateFilter {
     Any,
@@ -112,7 +112,7 @@ pub enum StateFilter {
 }
 
 impl StateFilter {
-    /// Returns the filters that have a name.
+    /// Returns the state filters that a user can select by name, which are all but `Any`.
     pub fn named() -> impl Iterator<Item = StateFilter> {
         let states = TaskState::ALL.into_iter().map(StateFilter::Only);
         states.chain([StateFilter::Failed, StateFilter::Held])
@@ -140,7 +140,7 @@ impl StateFilter {
         })
     }
 
-    /// Returns whether a task in `state` can match.
+    /// Returns whether a task in `state` can pass this filter.
     pub fn selects(self, state: TaskState) -> bool {
         match self {
             StateFilter::Any | StateFilter::Held => true,
@@ -149,7 +149,8 @@ impl StateFilter {
         }
     }
 
-    /// Returns whether the filter is `failed` or a finished state, which are listed latest first.
+    /// Returns whether the filter selects failed or finished tasks. Such tasks are listed latest
+    /// first.
     pub fn is_outcome(self) -> bool {
         match self {
             StateFilter::Any | StateFilter::Held => false,
@@ -189,7 +190,7 @@ impl UnknownOutcome {
 /// The state that a parent's step log records for a child task whose publish was refused.
 pub const REFUSED_CHILD: &str = "refused";
 
-/// What a task did during a period of its life.
+/// The state of a task during one span of its timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpanKind {
     Delayed,

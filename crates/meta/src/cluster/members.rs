@@ -370,7 +370,7 @@ impl RaftCluster {
     }
 
     /// Waits until the current membership is committed under this broker's leadership, and leaves
-    /// joint consensus. The members that a change then sees are final.
+    /// joint consensus. The next membership change then starts from a settled member list.
     async fn finish_pending_change(&self) -> RpcResult<()> {
         let read_index = self.read_index_as_leader().await?;
         let mut metrics = self.metrics()?;

@@ -1,12 +1,12 @@
 //! Shortens a Python or JavaScript traceback to the frames of the user's code.
 
-/// Parts of the paths of the worker libraries and of Node.js.
+/// Path fragments that identify a stack frame in Danube's worker libraries or in Node.js.
 const RUNTIME_PATHS: [&str; 4] = ["/danube_tasks/", "/danube-tasks/", "(node:", " node:"];
-/// Parts of the paths of installed packages.
+/// Path fragments that identify a stack frame in an installed package.
 const PACKAGE_PATHS: [&str; 3] = ["/site-packages/", "/dist-packages/", "/node_modules/"];
 const STANDARD_LIBRARY_PATH: &str = "/lib/python3";
 
-/// Whose code a frame is in, from the most to the least interesting.
+/// Whose code a stack frame is in, ordered from the most to the least useful for debugging.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     User,
@@ -19,7 +19,7 @@ fn margin(line: &str) -> &str {
     &line[..line.len() - line.trim_start_matches([' ', '|']).len()]
 }
 
-/// Returns `None` unless the line begins a frame.
+/// Returns whose code a stack frame is in, or `None` if `line` is not the first line of a frame.
 fn origin(line: &str) -> Option<Origin> {
     let text = &line[margin(line).len()..];
     if text == line || !(text.starts_with("File \"") || text.starts_with("at ")) {
@@ -37,8 +37,8 @@ fn origin(line: &str) -> Option<Origin> {
     })
 }
 
-/// Replaces each run of library frames by one line. If no frame is outside the installed packages,
-/// the user's code is one of them, and they all stay.
+/// Collapses each run of library frames into one line. If no frame is recognized as the user's, the
+/// frames of installed packages are kept, because the application must be such a package.
 pub fn user_frames(traceback: &str) -> String {
     let shown = traceback.lines().filter_map(origin).min();
     let mut lines = traceback.lines().peekable();

@@ -16,8 +16,8 @@ use std::ops::Range;
 /// that a slow or lossy link still makes progress.
 pub(super) const FINAL_PART_BYTES: usize = 256 << 10;
 const PART_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of parts sent while the topics are still served. If producers outpace the copy
-/// for that long, the topics are stopped for the rest.
+/// Maximum number of message transfers while the moving topics are still served. If producers
+/// outpace the copy for that long, the topics are stopped until it is complete.
 const PARTS_MAX: usize = 10_000;
 
 /// What the broker must do next for the placement groups that are still
@@ -27,10 +27,12 @@ pub enum Effect {
     /// Announce the move attempt to the target broker, which responds with the offsets that it
     /// needs next.
     Begin,
-    /// Send about `bytes` of messages in all, of some or all of these topics, from these offsets.
+    /// Send the target broker about `bytes` of messages in total. `from` lists the topics to choose
+    /// from, each with its next offset.
     SendMessages { from: Vec<(MovingTopic, Offset)>, bytes: usize },
-    /// Stop serving the topics until [`Effect::Finish`], and wait for their last writes. Unless
-    /// `waits_for_all`, report the groups that take much longer than the others.
+    /// Stop serving the topics until [`Effect::Finish`], and wait for their last writes. If
+    /// `waits_for_all` is false, report unusually slow placement groups instead of waiting for
+    /// them.
     StopTopics { waits_for_all: bool },
     /// Send the subscriptions' progress and the producers' sequence numbers, as the last part.
     /// Wait first while [`OutgoingMove::needs_upload`] holds and the log is not uploaded.
@@ -99,14 +101,13 @@ pub struct OutgoingMove {
     incarnation: Incarnation,
     part_bytes: usize,
     parts: usize,
-    /// The size of the smallest transfer of messages so far that has reached the ends of all
-    /// topics' logs.
+    /// The size in bytes of the smallest transfer so far that left no messages to copy.
     smallest_catch_up: usize,
     is_stopped: bool,
 }
 
 impl OutgoingMove {
-    /// Creates an attempt for one or more `groups` with the same target.
+    /// Creates an attempt to move one or more placement `groups` to the same broker.
     pub(super) fn new(
         groups: Vec<MovingGroup>,
         kind: JobKind,
@@ -131,7 +132,7 @@ impl OutgoingMove {
         }
     }
 
-    /// Returns the groups that have not failed.
+    /// Returns the placement groups whose move has not failed in this attempt.
     pub fn moving(&self) -> impl Iterator<Item = &MovingGroup> {
         self.groups.iter().filter(|group| group.failure.is_none())
     }
@@ -174,8 +175,9 @@ impl OutgoingMove {
             "this broker has not been able to confirm that its disk is as recent as its log in \
              remote storage",
         );
-        // While uploads are unhealthy, leave out each placement group that must wait for an upload.
-        // It would delay the batch, which may contain the very topics whose upload it waits for.
+        // While uploads are unhealthy, skip the placement groups that need an upload before they
+        // can move. They would delay the batch, which may contain the very topics that they wait
+        // for.
         let is_blocked = self.shares_batch() && !uploads.is_healthy();
         self.leave_out(
             |group| is_blocked && group.needs_upload(uploads, view),
@@ -184,7 +186,8 @@ impl OutgoingMove {
         if self.logs().next().is_some() { Effect::Begin } else { self.stop_topics(view) }
     }
 
-    /// Handles the result of the last effect. `bounds` returns the offsets in a topic's log.
+    /// Advances the move with the result of its last action, and returns the next action. `bounds`
+    /// returns the offset range of a topic's log.
     pub fn on(
         &mut self,
         event: Event,
@@ -258,8 +261,9 @@ impl OutgoingMove {
         );
     }
 
-    /// Fails each large placement group whose sealed segments the target has skipped or lost, so
-    /// that the segments are adopted again instead of copied.
+    /// Drops from this attempt each large placement group whose sealed segments the target broker
+    /// lacks. The next attempt hands them over again as whole segments, instead of copying their
+    /// messages.
     fn leave_out_unadopted(&mut self) {
         for group in self.groups.iter_mut().filter(|group| group.failure.is_none()) {
             if group.is_adopted

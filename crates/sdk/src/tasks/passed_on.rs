@@ -1,5 +1,5 @@
-//! Removes from a subtask the attributes that it was given by its parent, and that concern only
-//! the parent.
+//! Removes the attributes that a handler has copied from its own task to a subtask, but that apply
+//! only to the parent.
 
 use danube_core::task::attribute;
 use std::collections::BTreeMap;
@@ -21,16 +21,16 @@ const STATE: [&str; 11] = [
 /// The two attributes that mark a task as the request of a request-reply call. Either one alone is
 /// an ordinary application attribute.
 const REPLY_ADDRESS: [&str; 2] = [attribute::REPLY_TO, attribute::CORRELATION_ID];
-/// The attributes with one task's delivery and expiry times. A handler may also give a subtask the
-/// same values on purpose. A deduplication key is passed on, because it keeps a parent that is
-/// retried from submitting its subtask twice.
+/// The attributes with a task's delivery and expiry times, which a handler may copy to a subtask by
+/// accident or on purpose. The deduplication key is never removed: it keeps a retried parent from
+/// submitting its subtask twice.
 const TIMES: [&str; 2] = [attribute::DELIVER_AT, attribute::EXPIRES_AT];
 
 /// Removes from `child` the state attributes that were copied from `parent`. Also removes the
 /// delivery and expiry times if `child` has all of the parent's attributes.
 pub(super) fn remove_own(child: &mut Vec<(String, String)>, mut parent: BTreeMap<String, String>) {
-    // Attributes that were copied from the parent appear in sorted order. An expiry time without
-    // other attributes is more likely set on purpose than copied.
+    // Detect whether the handler has copied all of the parent's attributes, which then appear in
+    // sorted order. If the parent has only an expiry time, a match is more likely deliberate.
     let mut given = child.iter();
     let has_all = parent.keys().any(|name| name != attribute::EXPIRES_AT)
         && parent.iter().all(|own| given.any(|(name, value)| (name, value) == own));

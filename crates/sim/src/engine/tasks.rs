@@ -33,7 +33,7 @@ pub fn task_config(kind: SubscriptionType, settings: &str) -> EngineConfig {
     EngineConfig {
         queue: queue.into(),
         records_end_reasons: true,
-        // Only a few bodies fit, so most messages have to be refetched.
+        // Keep the body cache small, so that most messages must be read from the log again.
         body_bytes_max: 2_000,
         ..EngineConfig::new(kind, policy, 1_000)
     }

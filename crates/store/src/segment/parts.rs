@@ -11,24 +11,25 @@ use std::path::Path;
 
 /// The size at which one part of a progress file is full, and the next begins.
 const PART_BYTES: usize = 1 << 20;
-/// Separates the copies of a part, so that no sector has bytes of both.
+/// Padding between the two copies of each part of a progress file, so that they share no disk
+/// sector.
 const SPACER: [u8; 4096] = [0; 4096];
 
 /// The blocks that were read from one part of a progress file.
 pub(crate) struct PartContent {
     pub blocks: Vec<ProgressBlock>,
-    /// Whether the first copy is damaged.
+    /// Whether the blocks were read from their second stored copy, because the first is damaged.
     pub is_from_second_copy: bool,
 }
 
 impl ChainPart {
-    /// Returns the bytes that the part takes in its file.
+    /// Returns the size on disk of this part of a progress file, including its second copy.
     pub(crate) fn file_bytes(&self) -> u64 {
         2 * u64::from(self.len) + SPACER.len() as u64
     }
 
-    /// Reads the part from its file in `dir`. Returns `None` if that is missing, or both copies are
-    /// damaged.
+    /// Reads this part of a progress file in `dir`. Returns `None` if the file is missing, or both
+    /// stored copies of the part are damaged.
     pub(crate) fn read(&self, disk: &dyn Disk, dir: &Path) -> io::Result<Option<PartContent>> {
         match disk.open(&file_path(dir, self.file)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -48,7 +49,8 @@ impl ChainPart {
         }
     }
 
-    /// Reads copy 0 or 1. Returns `None` if it is damaged.
+    /// Reads one of the two stored copies (0 or 1) of this part of a progress file. Returns `None`
+    /// if that copy is damaged.
     pub(crate) fn read_copy(
         &self,
         file: &dyn DiskFile,
@@ -69,7 +71,7 @@ impl ChainPart {
 pub(crate) struct PartWriter<'a> {
     writer: &'a mut SegmentWriter,
     parts: Vec<ChainPart>,
-    /// The blocks of the next part.
+    /// The encoded progress blocks that are not written yet, and will form the file's next part.
     buffer: Vec<u8>,
 }
 

@@ -194,9 +194,9 @@ impl TopicLog {
         drop(deleted);
     }
 
-    /// Restores the ranges of skipped offsets after these subscriptions' cursors, if an older
-    /// broker version did not keep them. [`set_subscriptions`](Self::set_subscriptions) does so
-    /// too.
+    /// Rebuilds the record of offset gaps ahead of these subscriptions' cursors, which an older
+    /// broker version may have dropped. [`set_subscriptions`](Self::set_subscriptions) also does
+    /// this.
     pub fn restore_forgotten_jumps(
         &self,
         subscriptions: impl Iterator<Item = (SubscriptionId, Offset)>,

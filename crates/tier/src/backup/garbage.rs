@@ -75,7 +75,8 @@ impl BackupStore {
         stored: &BTreeMap<Path, u64>,
         expired: &BTreeSet<u64>,
     ) -> Result<BTreeSet<Path>, BackupError> {
-        // A listing may lag, so it alone never shows that a backup or an index is absent.
+        // An object store's listing may be stale, so confirm with a direct request that a backup or
+        // an index is absent.
         let mut numbers = self.numbers().await?;
         for at in stored.keys().filter(|at| at.prefix_matches(&Path::from(INDEXES))) {
             let Some(number) = at.filename().and_then(|name| name.parse().ok()) else { continue };
@@ -96,7 +97,8 @@ impl BackupStore {
                         unneeded.remove(&Path::from(name.as_str()));
                     }
                 }
-                // A corrupt or archived index could list any object.
+                // Delete nothing if a backup's index is corrupt or in archive storage, because it
+                // could refer to any object.
                 Err(BackupError::Store(error)) if is_read_refused(&error) => {
                     return Ok(BTreeSet::new());
                 }

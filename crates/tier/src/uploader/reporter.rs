@@ -8,7 +8,8 @@ use std::ops::Range;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The upload's progress and the channels on which it is published. Recording publishes nothing.
+/// The upload's progress and the channels that report it. Watchers see a recorded change only after
+/// a call of a `publish` method.
 pub(super) struct ProgressReporter {
     pacer: Pacer,
     /// Log sequence number up to which WAL chunks are committed. Updated even while the log is not
@@ -71,8 +72,9 @@ impl ProgressReporter {
         self.committed.subscribe()
     }
 
-    /// Records a committed log object. `pack_bytes` is the size of the pack (a bundle of small
-    /// objects) whose upload it has started. `journaled` is the total size of the journal's writes.
+    /// Records that a log object is committed. If that has started the upload of a pack (a bundle
+    /// of small objects), `pack_bytes` is the pack's size. `journaled` is the total number of bytes
+    /// written to the journal.
     pub(super) fn record_object(
         &mut self,
         object: &InFlightObject,
@@ -87,12 +89,13 @@ impl ProgressReporter {
         self.record_transfer(transfer, object.covers_until, journaled);
     }
 
-    /// Records that nothing was left to upload at `mark`.
+    /// Records that the upload had caught up with the journal at the position `mark`.
     pub(super) fn record_caught_up(&mut self, mark: JournalMark) {
         self.record_transfer(Transfer::default(), Some(mark), mark.bytes);
     }
 
-    /// Records a committed transfer, after which the journal is uploaded up to `reached`.
+    /// Records a committed upload, which extends the journal's remote copy to the position
+    /// `reached`.
     fn record_transfer(
         &mut self,
         transfer: Transfer,
@@ -108,8 +111,8 @@ impl ProgressReporter {
 
     /// Records an uploaded checkpoint of `bytes` that covers the frames below `lsn`.
     pub(super) fn record_checkpoint(&mut self, lsn: u64, bytes: u64) {
-        // Frames sealed before this generation began are covered by the checkpoint but by no WAL
-        // chunk.
+        // A checkpoint can advance the uploaded position: frames that were sealed before this
+        // generation of the remote log began are in no WAL chunk.
         self.progress.end = self.progress.end.max(lsn);
         self.progress.bytes += bytes;
     }
@@ -119,7 +122,8 @@ impl ProgressReporter {
         std::mem::replace(&mut self.progress.backpressure_at, threshold) != threshold
     }
 
-    /// Publishes the progress. The log must be restorable.
+    /// Sends the upload's progress to its watchers. Call it only once enough is uploaded to restore
+    /// the log.
     pub(super) fn publish(&self) {
         self.progress_tx.send_replace(self.progress);
     }
@@ -128,7 +132,8 @@ impl ProgressReporter {
         self.journal_end.send_replace(self.progress.end);
     }
 
-    /// Publishes the number of the last committed object. The log must be restorable.
+    /// Sends the number of the last committed log object to its watchers. Call it only once enough
+    /// is uploaded to restore the log.
     pub(super) fn publish_committed(&self, stored: u64) {
         self.committed.send_if_modified(|last| std::mem::replace(last, stored) != stored);
     }

@@ -20,8 +20,8 @@ use tonic::Status;
 pub struct ConsumerStream {
     shared: Arc<Shared>,
     envelope: Arc<Envelope>,
-    /// Ends the stream when the client loses its permission. That takes a task, because a stream
-    /// is not polled while its client does not read.
+    /// The background task that ends the stream when the client loses its permission. The stream
+    /// cannot check that itself, because it is not polled while its client does not read.
     _watcher: Option<AbortOnDropHandle<()>>,
 }
 

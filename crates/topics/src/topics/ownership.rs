@@ -84,8 +84,8 @@ impl Topics {
         let identity = topic.identity();
         let uploaded = timeout(UPLOAD_TIMEOUT, topic.upload_empty_write()).await;
         uploaded.map_err(|_| may_have_failed_over(&identity.name))??;
-        // Check the epoch too: a fenced broker uploads again once its catalog shows which topics
-        // have failed over.
+        // Check the topic's ownership epoch too, because a fenced broker resumes uploading once it
+        // has learned which of its topics have failed over.
         let view = self.deps.catalog.view();
         match view.topic_by_id(identity.id) {
             Some((_, current)) if current.epoch == identity.epoch => Ok(()),

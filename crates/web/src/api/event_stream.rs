@@ -31,8 +31,8 @@ const PAGE_LEN: usize = 3 << 20;
 /// After a page of this many bytes, an event stream assumes that it is behind, and that the next
 /// page will be full.
 const LARGE_PAGE_LEN: usize = 256 << 10;
-/// The delay before a read of events is retried, after it has failed or after this broker has
-/// dropped another broker's response to it for lack of memory.
+/// The delay before a read of events is retried, because it failed or because there was no memory
+/// for another broker's response.
 const BACKOFF: Duration = Duration::from_millis(100);
 
 /// A position in a source of events.

@@ -64,9 +64,8 @@ pub(super) async fn results(call: Call) -> Result<Response, Fault> {
     Ok(json_response(&json::ResultsResponse { tasks, unknown: found.unknown }))
 }
 
-/// Reports a lost task as `done` and expired, with its error. The released TypeScript package waits
-/// for results by this route. It promises `ResultExpired` for a lost task, but throws that only in
-/// the state `done`.
+/// Reports a lost task as `done` and expired, with its error. This is for the released TypeScript
+/// client, which must throw `ResultExpired` for a lost task but does so only in the state `done`.
 fn lost_as_expired(task: proto::Task) -> proto::Task {
     let reason =
         task.error.as_ref().and_then(|error| DiscardReason::from_error_type(&error.r#type));

@@ -168,7 +168,8 @@ impl Slot {
         true
     }
 
-    /// Ends the request. `reason` says why it failed. Returns true if it has paused the endpoint.
+    /// Updates the endpoint's health with the request's result; `reason` describes a failure.
+    /// Returns true if that result pauses the endpoint.
     pub(super) fn finish(self, observation: Observation, reason: &str) -> bool {
         let Endpoint { name, activity, clock, ledger, .. } = &*self.endpoint;
         let mut has_paused = false;

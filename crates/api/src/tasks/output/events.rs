@@ -1,9 +1,10 @@
 //! Turns the records of a task's output into events, and decides where a reader continues. It does
 //! no I/O.
 //!
-//! An event's id has the position of its record in the task's output, and the record's offset. No
-//! offset is used twice, so the id of a record that a failover has lost matches no later one. A
-//! copy of a record has the id of its original. In a chain, the id begins with its task's offset.
+//! An event's id consists of its record's position in the task's output and the record's offset.
+//! Offsets are never reused, so the id of a record lost in a failover cannot match a later record.
+//! A copied record keeps its id. When a reader follows a task's successors, the id is prefixed with
+//! the task's offset.
 
 use danube_broker_topics::task_logs::{LogPage, PagedEntry};
 use danube_core::delivery::task_log::LogHead;
@@ -49,7 +50,7 @@ impl fmt::Display for EventId {
     }
 }
 
-/// A reader's position in a chain of successors.
+/// A reader's position in the output of a task and of the successor tasks that continue it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cursor {
     /// The task in the chain to which the event belongs. `None` stands for the requested task.
@@ -76,7 +77,7 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// Prefixes an event's id with `link`, the offset of its task.
+/// Prefixes an output event's id with `link`, the offset of the task that wrote the output.
 pub(super) fn add_link(event: &mut OutputEvent, link: Offset) {
     event.id = format!("{link}_{}", event.id);
 }
@@ -93,14 +94,14 @@ impl FromStr for Cursor {
     }
 }
 
-/// What follows the last event of a reader.
+/// How a client continues to read a task's output after the last event that it received.
 #[derive(Debug, PartialEq)]
 pub(super) enum Next {
     /// The reader has the whole output so far.
     Nothing,
     /// The output no longer has the reader's position.
     Lost,
-    /// The reader continues with the records of this output log after [`EventId::records_read`].
+    /// There is more output: read this log from the position [`EventId::records_read`].
     Page(LogHead),
 }
 
@@ -152,7 +153,8 @@ impl EventId {
         if has_all { Next::Nothing } else { Next::Lost }
     }
 
-    /// Returns whether a page without a gap continues the output that the reader has seen.
+    /// Returns whether `page` follows directly on this event, the last that the reader received.
+    /// Only for a page that reports no gap.
     pub(super) fn is_continued_by(self, page: &LogPage<Output>) -> bool {
         match self {
             EventId::Begin { record, .. } => {

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Maximum number of bytes of output on a page.
 const OUTPUT_LEN_MAX: u32 = 64 << 10;
 
-/// The output to read.
+/// Selects the task whose output is read, and the event after which to start.
 #[derive(Debug, Clone)]
 pub(crate) struct OutputQuery {
     pub(crate) task: String,

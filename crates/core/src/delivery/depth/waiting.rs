@@ -9,9 +9,9 @@ use crate::ids::{Offset, WallMs};
 #[derive(Default)]
 pub(super) struct WaitingTasks {
     pub depth: Depth,
-    /// The sorted offsets of the waiting tasks that `depth` counts.
+    /// The sorted offsets of the tasks that are included in the counts of `depth`.
     pub counted: Vec<Offset>,
-    /// The tasks with saved state that `depth` does not count.
+    /// The tasks that have saved state but are not included in the counts of `depth`.
     pub uncounted: Vec<Offset>,
 }
 

@@ -15,15 +15,17 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRewrite {
     task: Offset,
-    /// Where the task's current step log must still end for the rewrite to be committed.
+    /// The expected end of the task's current step log. The rewrite is not committed if the log
+    /// ends elsewhere.
     expected: Option<LogHead>,
     chain: Option<Chain>,
     counts: StepCounts,
-    /// The spawns without a `spawned` entry, by their index.
+    /// The spawns of child tasks that no `spawned` entry has confirmed yet, by their index in the
+    /// step log.
     unconfirmed: BTreeMap<u32, (SpawnId, PendingSpawn)>,
     deferrals: BTreeMap<DeferralId, Deferral>,
-    /// The ids of the `deferrals` whose entries a retry has cut from the log, by their content
-    /// hash.
+    /// The deferred tasks whose step log entries were removed by a retry, as a map from the entry's
+    /// content hash to its key in `deferrals`.
     detached: BTreeMap<KeyHash, DeferralId>,
     tracks_signals: bool,
 }
@@ -42,8 +44,8 @@ impl LogRewrite {
         }
     }
 
-    /// Makes the task's end pass on or report unconsumed signals, if the new log has signals. See
-    /// [`LogDraft::track_signals`](super::LogDraft::track_signals).
+    /// Tracks the signals in the new step log, so that unconsumed ones are passed on or reported
+    /// when the task ends. See [`LogDraft::track_signals`](super::LogDraft::track_signals).
     pub fn track_signals(&mut self) {
         self.tracks_signals = true;
     }
@@ -75,7 +77,7 @@ impl LogRewrite {
         self.chain.map(|chain| chain.oldest)
     }
 
-    /// Returns the links of the next record.
+    /// Returns the links to earlier records that the new step log's next record must carry.
     pub fn links(&self) -> RecordLinks {
         RecordLinks::after(self.chain.as_ref())
     }
@@ -100,8 +102,9 @@ impl LogRewrite {
         self.chain = Some(Chain::extended(self.chain.as_ref(), record, len, total_bytes));
     }
 
-    /// Records that an entry of the last added record defers tasks. `is_detached` means that a
-    /// retry has cut the entry from the log; a later entry with the same content then replaces it.
+    /// Registers a step log entry, in the record added last, that defers tasks until this task
+    /// ends. `is_detached` means that a retry has removed the entry from the log; a later identical
+    /// entry then replaces it.
     pub fn add_deferral(
         &mut self,
         id: SpawnId,
@@ -150,8 +153,8 @@ impl LogRewrite {
         self.unconfirmed.values().any(|(id, _)| *id == spawn)
     }
 
-    /// Returns the journal steps that give the task the new step log, or `None` if its current log
-    /// does not end where expected. A task without steps inherits a log only once.
+    /// Returns the journal entries that install the new step log. Returns `None` if the current log
+    /// has changed since the rewrite began, or if a retry would inherit a log for the second time.
     pub fn commit(&self, current: Option<&TaskLog>) -> Option<Vec<TaskStep>> {
         let before = current.copied().unwrap_or_default();
         if before.heads().steps != self.expected

@@ -17,7 +17,7 @@ use timeline::Timeline;
 pub(super) const SHOWN_BY_DEFAULT: u32 = 50;
 /// Maximum length of a shown value, in bytes.
 const VALUE_LEN_MAX: u32 = 200;
-/// The length up to which values are read, which covers a failure with its traceback.
+/// Maximum number of bytes read of each step's value. It is enough for an error with its traceback.
 const READ_VALUE_LEN: u32 = 64 << 10;
 /// Maximum number of pages that are read from the start of a log, and again from near its end,
 /// unless the user asks for more steps. A page has about 2 MiB.

@@ -6,7 +6,8 @@ use danube_core::delivery::{OVERDUE_MS, OverdueOperation, WaitReason};
 use danube_core::{ConsumerId, Offset, SubscriptionType};
 use std::collections::BTreeSet;
 
-/// The engine reports no stall but a read that really is overdue, and handles every expired timer.
+/// Checks that the engine handles every expired timer, and reports a stall only if a log read
+/// really is overdue.
 pub fn never_stalls(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Stepped { is_timer, .. } = observation else { return Ok(()) };
     let State { engine, env, .. } = state;
@@ -55,9 +56,9 @@ pub fn makes_progress(state: &State<'_>, observation: Observation<'_>) -> Verdic
     Ok(())
 }
 
-/// Messages that wait for a delayed retry do not block others, as long as there are at most
-/// `delayed_max` of them. In KeyShared they block their own key, and where a window of one enforces
-/// order they block everything. For tasks, [`makes_progress`] covers this.
+/// Checks that up to `delayed_max` messages can wait for a retry without blocking others. They may
+/// block their own key in KeyShared, and everything in an ordered subscription with one message in
+/// flight. For tasks, [`makes_progress`] covers this.
 pub fn delays_do_not_block(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Stepped { .. } = observation else { return Ok(()) };
     let State { engine, env, ledger } = state;

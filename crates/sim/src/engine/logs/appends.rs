@@ -30,8 +30,8 @@ pub(super) struct Staged {
 }
 
 impl History {
-    /// Stages the steps, spawns and output of a request. It may be stale, repeated, too large or
-    /// have a gap.
+    /// Prepares a worker's random request to append steps, spawns and output. The request may have
+    /// a stale lease, repeat or skip entries, or be too large.
     pub(super) fn stage_request(&mut self, offset: Offset) -> Verdict {
         let mut task = self.task(offset).clone();
         let base = task.versions();

@@ -184,7 +184,7 @@ impl History {
         })
     }
 
-    /// Takes every task that is ready, which must be those that the model expects.
+    /// Pulls all ready tasks, and checks that they are the ones that the reference model expects.
     fn pull_all(&mut self) -> Verdict {
         let now = self.driver.env.wall;
         loop {
@@ -224,7 +224,8 @@ impl History {
         for task in self.tasks.iter_mut().filter(|task| task.holder.is_some()) {
             task.fail(0);
         }
-        // After a restart, only a consumer makes the engine apply its poison policy.
+        // Pull now, because a restarted engine applies its poison policy only when a consumer asks
+        // for tasks.
         self.pull_all()
     }
 
@@ -239,7 +240,8 @@ impl History {
         self.staged_rewrite = None;
         let lost = self.driver.env.journal.len() - durable;
         self.driver.restart_losing(lost, self.rng.below(2 * RETRY_MS));
-        // A restart may begin a retry delay again, when a consumer makes it read the task.
+        // After a restart, a failed task's retry delay may start over when the engine next reads
+        // the task for a consumer.
         for task in self.tasks.iter_mut().filter(|task| task.failures > 0) {
             task.ready_by = task.ready_by.max(self.driver.env.wall + RETRY_MS);
         }

@@ -31,8 +31,8 @@ pub struct ConditionalProgress {
     /// The offset that the first message must get.
     pub first: Offset,
     pub records: Vec<ProgressRecord>,
-    /// Makes the final decision whether the progress is stored. It runs on the writer's thread, if
-    /// the batch is no duplicate and begins at `first`. Every write that is submitted after this
+    /// Returns whether to store the subscription progress with the batch. The writer's thread calls
+    /// it if the batch is not a duplicate and begins at `first`. Every write submitted after that
     /// call follows the batch in the journal.
     pub claim: Box<dyn FnOnce() -> bool + Send>,
 }
@@ -141,7 +141,8 @@ impl TopicLog {
         }
     }
 
-    /// Replaces `batch` with one that has `progress`, unless that would be too large.
+    /// Re-encodes `batch` with the subscription `progress` attached, unless the frame would exceed
+    /// the size limit.
     fn attach(
         &self,
         batch: &mut RecordBatch,

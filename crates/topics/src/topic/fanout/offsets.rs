@@ -14,8 +14,8 @@ pub(crate) struct VolatileOffsets {
 }
 
 impl VolatileOffsets {
-    /// The range of each broker start or change of owner has 2^40 offsets, or at least half as many
-    /// after a restore.
+    /// Each broker start or change of owner begins a new range of 2^40 offsets. After a restore, at
+    /// least half of a range is usable.
     const START_BITS: u32 = 40;
 
     pub(crate) fn starting(started: Incarnation, epoch: Epoch, view: &Catalog) -> VolatileOffsets {

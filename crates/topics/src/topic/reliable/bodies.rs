@@ -4,8 +4,9 @@
 //! Bodies are only looked up by offset, so a hash map is enough. The map shrinks when it becomes
 //! empty, so an idle subscription uses little memory.
 //!
-//! A body is a slice of a log frame or a read buffer, and keeps all of it in memory, although only
-//! the body is counted. Bodies that stay are therefore copied out, once, off the delivery path.
+//! A message body is a slice of a log frame or a read buffer, and keeps that whole buffer in
+//! memory, although only its own size is counted. Long-lived bodies are therefore copied once into
+//! their own buffers, off the delivery path.
 
 use crate::Few;
 use crate::topic::stream::ConsumerQueue;
@@ -25,11 +26,13 @@ pub(super) struct MessageBodies {
     /// Inline slot for a single body, so that a low-traffic queue does not allocate the map.
     one: Option<(Offset, Record)>,
     others: BodyMap,
-    /// Set if the last call of [`copy_waiting`](Self::copy_waiting) found any message.
+    /// The state for copying long-lived bodies out of shared buffers. `None` if the last call of
+    /// [`copy_waiting`](Self::copy_waiting) found no message.
     waiting: Option<Box<Waiting>>,
 }
 
-/// What one call of [`MessageBodies::copy_waiting`] leaves for the next.
+/// Tracks which message bodies and deliveries [`MessageBodies::copy_waiting`] has already seen or
+/// copied out of shared buffers.
 #[derive(Default)]
 struct Waiting {
     /// The bodies that have buffers of their own.

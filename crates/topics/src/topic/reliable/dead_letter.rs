@@ -221,8 +221,8 @@ impl PendingDeadLetter {
             let seed = KeySeed::new(topic.original_id, record.created_at);
             seed.pass_on(self.offset, &self.body, attributes);
         }
-        // If the message is itself a dead letter, the tasks that its consumer has deferred do not
-        // undo the original task, so the header stays.
+        // A dead letter that fails again keeps its `ORIGINAL_DEFERRED` header, because tasks
+        // deferred by the dead-letter consumer do not compensate for the original task.
         if !attributes.contains_key(header::POISON_POLICY) {
             attributes.remove(header::ORIGINAL_DEFERRED);
             if self.deferred > 0 {

@@ -1,8 +1,8 @@
-//! Works out, without a checkpoint, what each topic must have before the journal is replayed.
+//! Reconstructs, without a checkpoint, the state of each topic from which journal replay starts.
 //!
-//! The files may hold several copies of a topic that left this log and returned, and nothing says
-//! which extents belong to the last one. An offset has the same message in every copy, so a topic
-//! gets the messages of all of them.
+//! A topic that moved to another broker and back may have several copies in the files, and nothing
+//! says which is the latest. They are merged, which is safe because an offset has the same message
+//! in every copy.
 
 use super::extents::{Candidate, same_frames_until};
 use crate::format::directory::{self, TopicDirectory, TopicSnapshot};
@@ -18,7 +18,7 @@ pub(super) struct FoundTopics(BTreeMap<TopicId, FoundTopic>);
 
 #[derive(Default)]
 struct FoundTopic {
-    /// The newest metadata, without extents.
+    /// The topic's newest metadata, without the list of file ranges that hold its messages.
     snapshot: TopicSnapshot,
     /// The ranges of the topic's messages that the segments' metadata lists, newest first.
     extents: Vec<Candidate>,
@@ -35,13 +35,14 @@ struct JournalPart {
     begins_at: Option<u64>,
     is_deleted: bool,
     is_branch: bool,
-    /// The offset from which the journal has the messages.
+    /// The offset of the topic's first message in the journal.
     first: Option<u64>,
     end: u64,
     gaps: Vec<(u64, u64)>,
 }
 
-/// A topic of the new checkpoint, whose extents are yet to be chosen from `candidates`.
+/// A topic in the rebuilt checkpoint. The file ranges with its messages are yet to be chosen from
+/// `candidates`.
 pub(super) struct PlannedTopic {
     pub ancestry: TopicAncestry,
     pub snapshot: TopicSnapshot,
@@ -96,8 +97,8 @@ impl FoundTopics {
         }
     }
 
-    /// Records that journal files are missing here. Compacted files may have their messages, and
-    /// those of the files before them.
+    /// Records that journal files are missing at this point of the scan. The messages up to here
+    /// may survive in compacted files.
     pub(super) fn skip_missing_files(&mut self) {
         for topic in self.0.values_mut() {
             topic.journal.first = None;
@@ -163,9 +164,8 @@ impl FoundTopics {
             snapshot.gaps = gaps_below(&snapshot.gaps, snapshot.sealed);
         }
         if let Some(lsn) = topic.journal.begins_at {
-            // The topic has left this broker and returned. Mark it as adopted after the tombstone
-            // of its departure, or replaying that tombstone would delete the messages that it has
-            // brought back.
+            // The topic has moved away from this broker and back. Record that its segments arrived
+            // after the tombstone of the first move, or replaying that tombstone would delete them.
             let mut state = TopicState::default();
             state.mark_adopted(lsn);
             snapshot.progress = state.progress.iter().map(|(id, at)| (*id, at.clone())).collect();
@@ -189,8 +189,8 @@ impl FoundTopic {
     }
 }
 
-/// Shortens the branch ancestry of `topic`, so that its frames have its own id from offset `end`
-/// on.
+/// Truncates the ancestry of the branched `topic` at offset `end`, so that later messages belong to
+/// the topic itself and not to a source topic.
 fn lineage_below(topic: TopicId, lineage: &Lineage, end: u64) -> Lineage {
     TopicAncestry { topic, lineage: lineage.clone() }.branch(end.min(lineage.end()))
 }

@@ -54,8 +54,8 @@ fn adoption(task: Offset) -> ProgressRecord {
 }
 
 impl super::LogStaging {
-    /// Returns the records, missing from `log`, which say that the subscriptions have been given
-    /// the initial step logs of tasks. A rewrite of all progress needs them.
+    /// Returns the progress records, not yet in `log`, that mark tasks' initial step logs as passed
+    /// to the subscriptions. They must be included when all progress is rewritten.
     pub(in crate::topic::reliable) fn restate_adoptions(
         &self,
         log: &TopicLog,
@@ -66,8 +66,8 @@ impl super::LogStaging {
 }
 
 impl ReliableSubscription {
-    /// Gives this subscription the initial step logs of the tasks that a read has found before the
-    /// actor has seen their publish.
+    /// Gives this subscription the initial step logs of newly published tasks. A log read can
+    /// return such tasks before the topic's actor is notified of them.
     pub(in crate::topic::reliable) fn adopt_ahead(&mut self, turn: &mut Turn<'_>) {
         if turn.topic.sessions.get().is_some() {
             for (task, first) in first_logs(turn.log, self.engine.tail()) {
@@ -138,8 +138,8 @@ impl ReliableTopic {
             return;
         }
         let Some(tasks) = self.progress_of(subscription).map(|found| found.tasks()) else { return };
-        // Start at most one handover that forwards the signals of a deduplicated task. It may wait
-        // for the handover of a later task, which must still be able to start.
+        // Forward the signals of only one deduplicated task at a time. That job may wait for the
+        // handover job of a later task, so such jobs must not use up the concurrency limit.
         let mut has_duplicate = false;
         let oldest: Vec<_> = tasks
             .logs
@@ -217,8 +217,9 @@ impl ReliableTopic {
         }
         self.metrics.untaken_signals(record.untaken_signals.values().sum());
         if record.successor.is_some() {
-            // Record every ack in the history from now on. Otherwise a task with a successor would
-            // look like a plain success once its history event has expired.
+            // Write a history event for every ack from now on. Otherwise a missing event would mean
+            // plain success, even for a task that continued in a successor and whose event has
+            // expired.
             self.history.begin_recording_acks(&self.deps, &self.topic);
         }
         if record.successor.is_some() || !record.untaken_signals.is_empty() {

@@ -102,7 +102,8 @@ pub(super) struct LogStaging {
     waiting: VecDeque<(Request, usize)>,
     waiting_bytes: usize,
     batch: Option<Batch>,
-    /// The id of the next spawn, once this actor has seen one.
+    /// The id for the next spawn of child tasks. `None` until the topic's actor has handled a
+    /// spawn.
     next_spawn: Option<SpawnId>,
     /// The signals sent to tasks while the topic had no subscription, stored as the progress of
     /// [`SubscriptionId::SIGNALS`].
@@ -206,8 +207,8 @@ impl ReliableTopic {
         staging.waiting.push_back((request, bytes));
     }
 
-    /// Commits the batch once it is written, and begins the next. Returns whether it has committed
-    /// any.
+    /// Commits the current batch of step and output records once it is written, and starts the
+    /// next. Returns whether a batch was committed.
     pub(super) fn advance_logs(&mut self, now: Tick) -> bool {
         // A stopping actor cannot wait for writes to complete. It refuses the step and output
         // entries, so that the requests' other settlements still take effect.
@@ -277,8 +278,9 @@ impl ReliableTopic {
         }
     }
 
-    /// Returns the progress that holds a subscription's task logs. For `SubscriptionId::SIGNALS`,
-    /// these are the signals sent while the topic had no subscription.
+    /// Returns a subscription's journaled state, which includes its task logs. The
+    /// pseudo-subscription `SubscriptionId::SIGNALS` holds the signals sent while the topic had no
+    /// subscription.
     fn progress_of(&self, subscription: SubscriptionId) -> Option<&Progress> {
         match subscription {
             SubscriptionId::SIGNALS => self.logs.as_ref().map(|staging| &staging.unclaimed),
