@@ -62,7 +62,7 @@ class Worker(Declaration[T_co, R_co]):
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "concurrency", whole(self.concurrency))
-        # A concurrency other than 1 counts as declared, since `dataclasses.replace` may have set it.
+        # Treat any concurrency but the default of 1 as set by the user, who may have changed it with `dataclasses.replace`.
         object.__setattr__(self, "_declares_concurrency", self._declares_concurrency or self.concurrency != 1)
         object.__setattr__(self, "retries", whole(self.retries))
         _check_options(self.concurrency, self.retries, self.backoff, self.timeout)

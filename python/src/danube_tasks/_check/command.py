@@ -30,7 +30,7 @@ def add_check_options(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--concurrency", "-c", type=int, default=256, metavar="N", help="replay N tasks at a time (default: 256)")
     add("--timeout", default="60s", metavar="DURATION", help="how long the replay of a task may take (default: 60s)")
-    # At a lower log level, a plain `@worker` would log each finding of the check once for each task.
+    # Log only errors, or a plain `@worker` would repeat each problem that the check finds for every task.
     parser.set_defaults(log_level="error")
 
 

@@ -52,7 +52,7 @@ class OutputReader:
                 self._rejoined(event_of(event))
             next_after = page.events[-1].id if page.events else page.next_after
             if page.has_ended or next_after in ("", after):
-                # The event `until` was not found, so it has expired meanwhile.
+                # The output no longer contains the event with the id `until`, which must have expired.
                 self._halves.clear()
                 return
             after = next_after

@@ -107,7 +107,7 @@ def on_signals(numbers: list[int], callback: Callable[[], None]) -> Iterator[soc
 
 @contextmanager
 def keeping_wakeup() -> Iterator[None]:
-    """Takes the wake-up socket of `on_signals` back from the running event loop. Windows' loop and uvloop set their own."""
+    """Reinstalls the socket of `on_signals` with `signal.set_wakeup_fd`, since Windows' event loop and uvloop replace it."""
     global _relay
     ours = _wakeup_descriptor
     if ours is None or threading.current_thread() is not threading.main_thread():

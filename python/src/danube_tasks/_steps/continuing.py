@@ -1,6 +1,6 @@
-"""Decides when a task should continue in a successor, and what its ack hands over. It does no I/O.
+"""Decides when a task should continue as a new task, its successor, and what it passes on. It does no I/O.
 
-Invariant: a signal counts as taken only if a wait has given it to the handler.
+Invariant: a signal counts as consumed only if a wait has returned it to the handler.
 """
 
 import json
@@ -19,8 +19,8 @@ CONTINUE = "continue"
 # cost. The TypeScript package uses the same values.
 LONG_ENTRIES = 30
 LONG_LEN = 1 << 20
-# From this many entries or bytes, a recorded call that the replay has skipped counts as removed by a deploy, and no longer keeps
-# `should_continue` False.
+# `should_continue` stays False while the replay has skipped a recorded call. Once the step log reaches one of these sizes, it
+# assumes that a deploy has removed that call.
 _OVERDUE_ENTRIES = 1_000
 _OVERDUE_LEN = 8 << 20
 _NAMES_SHOWN = 5

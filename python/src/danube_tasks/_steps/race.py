@@ -1,6 +1,7 @@
-"""Carries out `ctx.race`. The earliest event in the log wins, and the result is recorded.
+"""Implements `ctx.race`. The branch with the earliest event in the step log wins, and the result is recorded.
 
-In a replay, each loser gets exactly as far as it did then, so it uses the same names and signals, and starts no step.
+In a replay, each losing branch gets exactly as far as in the original run. It therefore uses the same step names and signals, and
+starts no step.
 """
 
 import asyncio
@@ -86,9 +87,10 @@ class Races:
                     self._update(contestant)
 
     async def enter(self, racing: RacingCall, kind: str, name: str, release: Callable[[], None]) -> None:
-        """Registers a call with its races, and blocks it if it is a loser's call that the run which decided the race never made.
+        """Registers a durable call with the races that enclose it.
 
-        If the blocked call is cancelled, `release` frees its numbered name.
+        In a replay, this blocks a losing branch at a call that it had not reached when the race was decided. If the blocked call
+        is cancelled, `release` frees its step name.
         """
         for contestant, label in racing.labels(kind, name):
             if not contestant.contest.is_over:
@@ -122,7 +124,7 @@ class Races:
             await self._block(racing, "join", name, Contest.was_cancelled)
 
     async def take_turn(self, call: Call | None, end: Moment) -> None:
-        """Blocks a finished call until the log's order lets it return, and then advances the replay's log index."""
+        """Makes a finished durable call wait for those before it in the step log, and then advances the replay's position."""
         racing = self.current
         if racing:
             await self._follow_rivals(racing, end)
@@ -154,9 +156,9 @@ class Races:
             await asyncio.gather(*futures.values(), return_exceptions=True)
             raise
         finally:
-            # If the task has parked, ending the race wakes the blocked losers, so that they raise `Parked` too.
+            # Wake the losing branches that are blocked, so that they also raise `Parked` if the task has been parked.
             contest.end()
-        # The race waits for its cancelled losers, because their call names and signals are free only once they have ended.
+        # Wait for the cancelled losing branches to end, because later calls cannot use their step names and signals until then.
         if losers := [future for future in futures.values() if not future.done()]:
             await asyncio.gather(*losers, return_exceptions=True)
         return Winner(contest.contestants.index(winner), futures[winner].result())
@@ -195,7 +197,8 @@ class Races:
         await asyncio.wait(futures.values(), return_when=asyncio.FIRST_COMPLETED)
         first = self._ended(futures)[0]
         if not (contest.result or first.calls):
-            # The first contestant to end has made no durable call, so only the others' calls can identify the race in the log.
+            # A recorded race is found in the step log by its branches' durable calls. The first branch to finish made none, so
+            # let the other branches make theirs.
             async with OpenCall(self._branches, "race", "", is_exclusive=False):
                 if not self._log.is_loaded:
                     await self._log.load()
@@ -294,8 +297,8 @@ class Races:
             if rival is None:
                 break
             if rival is previous:
-                # The rival call may be blocked in `Gate` until the entries after this call are replayed, so waiting for it could
-                # deadlock.
+                # Do not wait for a competing call that `Gate` holds back. It may need the step log entries after this call to be
+                # replayed first, which would deadlock.
                 if rival.call and not rival.turn and not self._gate.is_clear(rival.call):
                     break
                 if self._gate.is_holding:
@@ -303,8 +306,8 @@ class Races:
                 if self._branches.is_restarting:
                     await self._branches.until(lambda: Need("race"))
                 await pause(POLL_S)
-                # This call queues behind the other finished calls, so that its polling does not starve them. On a busy event
-                # loop, none of them gets to return during the sleep above.
+                # Let the other finished durable calls return before polling again. On a busy event loop, they get no chance
+                # during the sleep above, and would starve.
                 await self._branches.take_turn(self._replay.end_of_read())
                 self._branches.check_open()
             previous = rival

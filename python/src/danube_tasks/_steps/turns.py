@@ -12,14 +12,15 @@ from collections.abc import Awaitable, Callable
 
 from .replay import Moment
 
-# The iterations of a busy event loop that a branch gets to reach its next call. Each level of `gather` or `wait` takes two.
+# Maximum number of event loop iterations to wait for a workflow's branch to reach its next durable call. Each nested `gather` or
+# `wait` takes two.
 _ITERATIONS = 24
 
 
 class Turns:
-    """Releases finished calls in the order of the log.
+    """Lets finished durable calls return in the order of the step log.
 
-    `catch_up` looks for other calls that have ended before a moment, and returns whether it had to wait.
+    `catch_up` looks for other calls that ended before a given point in the log, and returns whether it had to wait.
     """
 
     def __init__(self, catch_up: Callable[[Moment], Awaitable[bool]]) -> None:
@@ -54,7 +55,7 @@ class Turns:
 
 
 async def let_branches_run() -> None:
-    # Only the standard loop shows whether it has anything else to run.
+    # Stop early when no callback is ready to run. Only asyncio's own event loop exposes that, in `_ready`.
     callbacks = getattr(asyncio.get_running_loop(), "_ready", True)
     for _ in range(_ITERATIONS):
         if not callbacks:

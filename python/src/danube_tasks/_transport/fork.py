@@ -21,7 +21,7 @@ def files_of(loop: asyncio.AbstractEventLoop) -> list[Any]:
 
 
 def exit_fork(error: BaseException | None) -> NoReturn:
-    """Ends a forked process that has left its handler, as the end of a program would. It must not continue as a worker."""
+    """Exits a process that a handler has forked, once the handler ends in it. The child must not go on as a second worker."""
     code = error.code if isinstance(error, SystemExit) else error
     with suppress(Exception):
         if isinstance(code, BaseException):

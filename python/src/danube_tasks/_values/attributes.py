@@ -19,7 +19,7 @@ _SECONDS_DIGITS = 10
 
 
 class InheritedKey(str):
-    """A fairness key that a task has from its parent. It is no routing key, or a fan-out would land on one partition."""
+    """A fairness key inherited from the parent task. It is not used for routing, or all children would share a partition."""
 
 
 def checked(given: Mapping[str, str] | None) -> dict[str, str]:

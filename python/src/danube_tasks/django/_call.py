@@ -1,4 +1,4 @@
-"""The message of a task: a call of a function. Rows and queues keep it, so keys may only be added."""
+"""The payload of a Django task, which describes a function call. It is persisted, so keys may be added but never changed."""
 
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime
@@ -11,7 +11,8 @@ from .._errors import InvalidPayload
 from .._values.conversion import convert
 from ._api import Task, normalize_json
 
-# The attribute with the Django task's name. The relay keeps the payload of a tracked row that has it, for `get_result` to read.
+# The attribute with the Django task's name. A tracked outbox row with this attribute keeps its payload after it is published, so
+# that `get_result` can read it.
 TASK_ATTRIBUTE = "django-task"
 
 

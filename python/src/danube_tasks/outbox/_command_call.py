@@ -1,4 +1,4 @@
-"""Makes a command's one call of the database. It may take long in a large table, but must not wait for a frozen server."""
+"""Runs the database call of an outbox command. It allows for a slow query, but gives up if the server stops responding."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +15,7 @@ T = TypeVar("T")
 # The interval between probes on a second connection, and the time limit of each, in seconds.
 _PROBE_INTERVAL_S = 30.0
 _PROBE_S = 30.0
-# The limit of the whole call, whose connection may be lost although the server answers on others.
+# The timeout of the whole database call. Its connection can be lost even while the server answers probes on another.
 _CALL_S = 6 * 3600.0
 
 

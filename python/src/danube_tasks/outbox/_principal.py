@@ -1,4 +1,4 @@
-"""Reads the principal from a token without verifying it, which the broker does. It only says whose producers the relay uses."""
+"""Reads the principal from a token, only to tell whose producers the outbox relay uses. The broker verifies the token."""
 
 import base64
 import json
