@@ -1,4 +1,4 @@
-// A queue with the types of its tasks, and the checks of a call that names its queue by a `Queue` or a worker.
+// Typed queues, and the argument checks for client calls whose target is a `Queue` or a worker.
 
 import { InvalidPayload, Refused } from "./errors.js";
 import { checkDataType, contentTypeOf, convertExactly, type DataType, decode, encodeLabelled } from "./values/codec.js";
@@ -118,8 +118,8 @@ export function resolve(target: Named, data: unknown, options: Options | undefin
   try {
     convertExactly(decode(encodeLabelled(data, attributes), contentTypeOf(attributes), BigInt), target.dataType);
   } catch (error) {
-    // Ignore an encoding error: the topic's schema may hold a value that JSON cannot. Otherwise sending refuses the
-    // value.
+    // Report only a type mismatch here. A value that JSON cannot encode may still fit the topic's schema, and otherwise
+    // fails when it is sent.
     if (error instanceof InvalidPayload)
       throw new InvalidPayload(`${topic} does not take this data: ${error.message}`, { cause: error.cause });
   }

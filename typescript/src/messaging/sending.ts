@@ -12,8 +12,9 @@ import { inherited, inSendSpan, withoutInherited } from "./tracing.js";
 type Send<T> = (attributes: Attributes) => Promise<T>;
 
 /**
- * Calls `send` with the final options. It does so at once, unless a middleware waits, so that calls keep their order.
- * Sentry's attributes are added only if the message `mayGrow`. Pass false if its size is checked after `send` has ended.
+ * Runs the middleware, and calls `send` with the resulting options. Unless a middleware waits, this is synchronous, so
+ * messages keep their order. `mayGrow` allows adding Sentry's attributes; pass false if the message's size is checked
+ * only after `send` has ended.
  */
 export function sending<T>(
   method: Submission["method"],

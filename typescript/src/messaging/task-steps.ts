@@ -71,7 +71,7 @@ export function explained<T>(transport: Transport, task: string, request: Promis
   return "text" in given ? byName(transport, given.topic, request) : request.catch(explainOldBroker);
 }
 
-/** Returns the query for the parameters that are not empty. */
+/** Builds a URL query string from the parameters that are not empty. */
 export function queryOf(parameters: Record<string, string | undefined>): string {
   const given = Object.entries(parameters).flatMap(([name, value]) =>
     value ? `${name}=${encodeURIComponent(value)}` : [],

@@ -19,10 +19,10 @@ const OVERTIME_TICKS = 10;
  */
 const BACKGROUND_POLLS = 50;
 
-/** Calls each listener once, and waits for all of them while `hasGrace` holds, and 2 s longer. */
+/** Calls each `beforeExit` listener once, and waits for them until 2 s after the shutdown's grace period ends. */
 export async function runExitHooks(logger: Logger, hasGrace: () => boolean): Promise<void> {
   if (!process.listenerCount("beforeExit")) return;
-  // A listener may call `process.exit` with a code of its own, which says nothing about the workers.
+  // Preserve the workers' exit code, even if a `beforeExit` listener calls `process.exit` with another.
   const code = process.exitCode ?? 0;
   process.prependOnceListener("exit", () => (process.exitCode = code));
   await sleep(0);

@@ -1,4 +1,4 @@
-// Hashes the arguments of a call, so that a replay can tell the uses of one name apart.
+// Hashes the arguments of a durable call, so that a replay can tell apart calls with the same step name.
 //
 // A stored fingerprint is `HASH@TARGET:PARTS`: the hashes of all arguments, of the function or queue that
 // gets them, and of each of the first arguments.
@@ -36,8 +36,8 @@ export function fingerprintOf(args: readonly unknown[], target = ""): string {
 }
 
 /**
- * Returns the fingerprint of a spawn. For several items, their hash is followed by a dot and a hash that ignores their
- * order.
+ * Returns the fingerprint of a call that spawns a child task for each of `items`. For several items, it has two hashes
+ * joined by a dot: the first depends on their order, and the second does not.
  */
 export function fingerprintOfItems(items: readonly unknown[], topic: string): string {
   const texts = textsOf(items);
@@ -58,7 +58,10 @@ export function areDifferent(a: Signature, b: Signature): boolean {
   return a.parts.length > 0 && b.parts.length > 0 && !a.parts.some((part) => b.parts.includes(part));
 }
 
-/** Whether two fan-outs have the same items in different orders, or one of their first items has moved. */
+/**
+ * Whether the fingerprints of two spawns show that their items were reordered. If the sets of items differ, only the
+ * first few items are compared.
+ */
 export function isReordered(a: string, b: string): boolean {
   if (hashIn(a) === hashIn(b)) return false;
   const [, unordered] = hashIn(a).split(".");

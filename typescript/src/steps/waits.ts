@@ -33,7 +33,7 @@ export class Waits {
     });
   }
 
-  /** Returns what `pick` makes of the signal, or the default. */
+  /** Waits for one of the signals `names`, and returns `pick(signal)`. On a timeout, returns the default if given. */
   wait<V>(
     names: readonly string[],
     options: WaitOptions<V> & { default?: unknown },
@@ -49,8 +49,8 @@ export class Waits {
     return calls.named("wait", [...signals].sort(byCodePoints).join("|"), "", async (call) => {
       const found = log.find("wait", call.name);
       let end = found && (fieldsOf(found) as WaitEnd);
-      // In `ctx.race`, a wait is ranked by the time of its signal or timeout. If it was recorded before a deploy moved
-      // it into the race, the position of its step log entry counts instead.
+      // `ctx.race` picks its winner by when a wait's signal arrived or its timeout expired. A wait that older code
+      // recorded outside a race is ranked by its position in the step log instead.
       if (!end || end.in_race) call.endedAt = () => log.endOfWait(call.name, signals, end);
       end ??= await this.#awaitSignal(call, signals, ms, options.valueType);
       if (!found) await this.#recordEnd(call, call.branch ? { ...end, in_race: true } : end, "default" in options);
@@ -106,8 +106,8 @@ export class Waits {
   async #recordEnd(call: Call, end: WaitEnd, hasDefault: boolean): Promise<void> {
     const { calls } = this;
     if ("signal" in end || hasDefault) return calls.record(call, { tag: "wait", value: encode(end) });
-    // Record the timer's expiry before the failure. A retry of the task cuts the log at the failure but keeps this
-    // entry, which voids the timer, so the task waits again.
+    // Record the timer's expiry before the timeout error. A retry truncates the step log at the error, finds the old
+    // timer marked as expired, and so waits again.
     await calls.run.writer.record(calls.entryOf(call, { tag: "timer", value: encode({ expired: true }) }));
     const value = encode({ ...end, type: "WaitTimeout", message: new WaitTimeout(call.name).message });
     await calls.record(call, { tag: "wait", value, is_failure: true });

@@ -150,8 +150,8 @@ export function encodeLabelled(value: unknown, attributes: Attributes, mark?: Ma
 }
 
 /**
- * Removes a content type that a handler has copied from its task's attributes (`own`) to bytes that it does not
- * describe.
+ * Removes the content type from `attributes` if the handler has copied it from its own task (`own`) and the bytes in
+ * `value` do not decode as that type.
  */
 export function dropStaleLabel(value: unknown, attributes: Attributes, own: Attributes): void {
   const type = contentTypeOf(own);

@@ -42,8 +42,8 @@ export type SubmitOptions = Options &
   }>;
 
 /**
- * The option key of the attributes that a task inherits from a workflow. The task's own attributes override them, and
- * an inherited fairness key is not used for routing.
+ * The internal option that holds the attributes which a child task inherits from its workflow. The child's own
+ * attributes override them, and an inherited fairness key does not choose the partition.
  */
 export const INHERITED = Symbol("inherited attributes");
 export type ChildOptions = Options & { [INHERITED]?: Attributes };
@@ -88,7 +88,7 @@ export function checkText(name: string, value: unknown): void {
     throw new TypeError(`${name} must be well-formed text`);
 }
 
-/** Checks the option names of a task that cannot have a name. */
+/** Rejects unknown options, and also `taskName`, which only `submit` accepts. */
 export function checkUnnamed(options: Options): void {
   if ("taskName" in Object(options)) throw new TypeError("only `submit` takes a `taskName`");
   checkNames(options, OPTION_NAMES);

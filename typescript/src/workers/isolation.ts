@@ -1,7 +1,8 @@
 // The part of the scheduler that runs each *suspect*, a task that may have killed a worker, alone in the process.
 //
-// A handler that waits for another task must not keep that task from running. Its lease goes on standby, where a crash
-// costs it no attempt, and the end of its wait is held back until the broker has confirmed that it runs again.
+// A handler that waits for another task must not keep that task from running. Its lease therefore goes on *standby*:
+// the broker does not count a crash as a failed attempt. The handler continues only after the broker has confirmed the
+// end of the standby.
 
 /** How long a task that runs alone may wait for another task before other tasks are let into the process. */
 export const YIELD_MS = 500;
@@ -32,15 +33,15 @@ export interface TaskState<Task> {
   /** How many other tasks the handler waits for. */
   waits: number;
   waitingSince: number;
-  /** Whether a wait has ended, and the handler is kept from continuing. */
+  /** Whether the handler is kept from continuing although its wait for another task has ended. */
   isPaused: boolean;
 }
 
 export class Isolation<Task> {
   readonly #tasks = new Set<TaskState<Task>>();
   /**
-   * The tasks that must run alone, and those that have been put on standby to let one run. Without any, there is
-   * nothing to plan.
+   * The tasks that must run alone, and those put on standby to make way for them. While this is empty, no task needs to
+   * be isolated.
    */
   readonly #involved = new Set<TaskState<Task>>();
   /** The task that now runs alone in the process, because it may have killed a worker. */
@@ -54,8 +55,8 @@ export class Isolation<Task> {
   }
 
   /**
-   * Returns whether the process can take a task. Only one suspect (a task that may have killed a worker) may wait here,
-   * because the broker excuses only a limited number of crashes while a task waits.
+   * Returns whether the process can take a task. At most one task suspected of crashing workers may wait to start,
+   * because the broker forgives a waiting task only a limited number of crashes.
    */
   accepts(isSuspect: boolean): boolean {
     return isSuspect ? ![...this.#involved].some(({ phase }) => phase === "unstarted") : !this.isClosed;
@@ -144,8 +145,8 @@ function canStandBy({ phase, hasLease, standby, waits }: TaskState<unknown>): bo
 }
 
 /**
- * Returns the time from which a crash of this process would neither cost the task an attempt, nor be likely to come
- * from its handler.
+ * Returns the time from which this task no longer keeps another from running alone. A crash then does not count against
+ * this task, and is unlikely to be caused by its handler.
  */
 function quietAt({ hasLease, standby, phase, abandonedAt }: TaskState<unknown>): number {
   if (hasLease) return standby === "on" ? -Infinity : Infinity;
