@@ -18,8 +18,8 @@ const REVOCATION_GRACE: Duration = Duration::from_millis(400);
 const GRACE_STEPS: u32 = 8;
 /// How long all large responses of an HTTP/2 connection may wait for flow-control credit.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a stream's chunk may wait for flow-control credit while unread responses fill its
-/// caller's share.
+/// How long a client may leave a response stream unread while unread responses use up its memory
+/// budget.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(300);
 const UNREAD_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 

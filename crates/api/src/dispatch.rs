@@ -1,7 +1,7 @@
 //! The steps that every unary call passes through, whichever protocol carried it: routing to the
 //! topic's owner, authorization, the audit log and metrics.
 //!
-//! The steps work on trait objects, so they are compiled once and not for each of the RPCs.
+//! Dispatch works on trait objects, so that its code is compiled once instead of once per RPC.
 
 mod grpc;
 
@@ -37,7 +37,7 @@ pub struct Method {
 }
 
 impl Method {
-    /// A constant for a method that the access table lacks does not compile.
+    /// Looks up an RPC's access rules. In a constant, an RPC without rules is a compile error.
     pub const fn of(service: &'static str, name: &'static str) -> Method {
         Method { service, name, access: access::of_method(service, name) }
     }
@@ -157,7 +157,8 @@ impl Dispatcher {
         self.metrics.call(service, method, code_name(code_of(fault.kind)));
     }
 
-    /// Returns the response of another broker, or `None` if `call` has run here.
+    /// Runs `call` locally or forwards it to the topic's owner. Returns the response of a forwarded
+    /// call, and `None` for a local one.
     fn route<'a>(
         &'a self,
         method: &'static Method,
@@ -176,12 +177,12 @@ impl Dispatcher {
     }
 }
 
-/// A [`TypedCall`] without its types.
+/// A type-erased [`TypedCall`], which lets all RPCs share the same dispatch code.
 trait ErasedCall: Send {
     fn request(&self) -> &dyn RoutedRequest;
 
-    /// Runs the handler and keeps its reply. With `is_last`, no retry follows, so the request is
-    /// moved instead of cloned.
+    /// Runs the RPC's handler and stores its reply. If this is the last attempt (`is_last`), the
+    /// handler gets the request itself instead of a clone.
     fn handle(&mut self, caller: Caller, is_last: bool) -> BoxFuture<'_, Result<(), Fault>>;
 }
 

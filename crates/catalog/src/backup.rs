@@ -10,7 +10,7 @@ use danube_core::intent::Persistence;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The format level of backups.
+/// The lowest catalog format level that supports backups.
 pub const BACKUP_LEVEL: u32 = 20;
 /// The format level from which the warnings of a backup are recorded.
 pub const BACKUP_WARNINGS_LEVEL: u32 = 21;
@@ -138,7 +138,7 @@ impl BackupTarget {
 }
 
 impl BackupSchedule {
-    /// Validates the interval and the target.
+    /// Validates the schedule's interval and its backup destination.
     ///
     /// # Errors
     /// `Invalid`, describing the problem.
@@ -162,9 +162,9 @@ impl Catalog {
 
     /// Converts a backup's catalog into the catalog of the single broker that restores the backup.
     ///
-    /// If the restored broker is the first member of a cluster, it replicates from the start, so
-    /// its topics keep their persistence and get replicas as brokers join. Otherwise the topics get
-    /// the persistence `wal`.
+    /// If the restoring broker starts a new cluster, its topics keep their persistence level and
+    /// get replicas as other brokers join. Otherwise their level is lowered to `wal`, the local
+    /// disk only.
     #[must_use]
     pub fn restored_from_backup(self, starts_cluster: bool) -> Catalog {
         let had_copies = self.replicates() || !self.topics_in_remote_logs().is_empty();

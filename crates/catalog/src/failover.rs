@@ -24,9 +24,9 @@ pub(crate) type PlacementGroup<'a> = Vec<NamedTopic<'a>>;
 pub(crate) enum Selection<'a> {
     /// The placement groups that can be restored from remote storage.
     Recoverable,
-    /// All placement groups except audit logs, accepting the loss of data.
+    /// Fail over all placement groups except audit logs, even if that loses data.
     Forced,
-    /// The placement groups that move with this topic, accepting the loss of data.
+    /// Fail over only this topic and the topics that move with it, even if that loses data.
     ForcedTopic(&'a TopicName),
 }
 

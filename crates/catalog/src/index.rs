@@ -33,7 +33,7 @@ impl<G: Ord + Clone, K: Ord, V: Clone> Index<G, K, V> {
         }
     }
 
-    /// Returns the keys of all groups' entries.
+    /// Returns the key of every entry in the index, across all groups.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
         self.0.values().flat_map(Map::keys)
     }

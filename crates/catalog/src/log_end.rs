@@ -1,6 +1,6 @@
-//! The positions up to which each cluster broker's log is fsynced and uploaded. They change every
-//! few seconds under load, so this module lets code that copies the catalog tell such a change from
-//! any other.
+//! The positions up to which each broker's log is fsynced and uploaded. Under load they change
+//! every few seconds, so code that copies the catalog can check here whether anything else has
+//! changed.
 
 use crate::Catalog;
 use danube_core::ids::NodeId;

@@ -19,7 +19,7 @@ pub(crate) enum List {
     /// The topics that are moving to this broker.
     Arriving(NodeId),
     Stateless(NodeId),
-    /// The topics with stored messages that can fail over, and have no successor.
+    /// The topics that store messages and can fail over, but have no failover target yet.
     Recoverable(NodeId),
     /// The topics whose messages only the owner's disk has, other than audit logs.
     Pinned(NodeId),
@@ -148,7 +148,7 @@ impl Catalog {
         self.listed_where(|list| matches!(list, List::Separated { .. }))
     }
 
-    /// Returns the queue of a topic's placement group, if that has another owner than the topic.
+    /// Returns the task queue that topic `id` belongs with, if the two are on different brokers.
     pub(crate) fn distant_queue_of(&self, id: TopicId) -> Option<&Topic> {
         let (name, topic) = self.topic_by_id(id)?;
         let (_, queue) = self.group_of(id).next()?;
@@ -161,7 +161,7 @@ impl Catalog {
         ids.filter_map(|id| self.topic_by_id(TopicId(id)))
     }
 
-    /// Returns the topics of each list that `selects` accepts.
+    /// Returns the topics in all index lists whose key matches the predicate `selects`.
     pub(crate) fn listed_where(
         &self,
         selects: impl Fn(List) -> bool,

@@ -95,8 +95,8 @@ impl Catalog {
         self.storage.is_none() && self.why_not_replicating().is_none()
     }
 
-    /// Returns why the brokers would not replicate without remote storage, as a clause with the
-    /// remedy.
+    /// Returns what prevents replication between brokers, apart from the use of remote storage. The
+    /// text is for operators, and includes the remedy.
     pub fn why_not_replicating(&self) -> Option<&'static str> {
         if self.brokers.size() < COPIES && !self.replication.is_active {
             Some("replication needs a cluster of at least three brokers")

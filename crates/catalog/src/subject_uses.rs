@@ -42,7 +42,7 @@ impl SubjectUses {
         }
     }
 
-    /// Returns the topics that use any subject.
+    /// Returns all topics that refer to a schema subject.
     pub(crate) fn all_topics(&self) -> impl Iterator<Item = &TopicName> {
         self.topics.keys()
     }

@@ -40,7 +40,7 @@ impl TopicRestores {
         *self == TopicRestores::default()
     }
 
-    /// Returns restore `number`, if `broker` is running it.
+    /// Returns the topic restore in progress, if it has this `number` and runs on `broker`.
     pub fn running_on(&self, broker: NodeId, number: u64) -> Option<&RunningRestore> {
         let running = self.running.as_ref();
         running.filter(|running| running.broker == broker && self.last_number == number)
@@ -112,7 +112,8 @@ impl Catalog {
         self.topic_by_id(id).map_or(id, |(_, topic)| topic.original_id())
     }
 
-    /// Returns the ids below [`next_topic`](Self::next_topic) under which topics may yet appear.
+    /// Returns the topic ids that the running restore has reserved. They are below
+    /// [`next_topic`](Self::next_topic), but their topics do not exist yet.
     pub fn reserved_topic_ids(&self) -> Range<TopicId> {
         let running = self.topic_restores().running.as_ref();
         running.map_or(TopicId(0)..TopicId(0), |running| running.ids.clone())

@@ -136,9 +136,9 @@ impl Backups {
         }
     }
 
-    /// Takes a backup to an [admitted](Self::admit) location, after the one in progress if there is
-    /// one. With `every_ms`, a schedule applies once it is complete. A backup that has begun goes
-    /// on if this future is dropped.
+    /// Takes a backup, after waiting for any backup in progress. The location must have passed
+    /// [`admit`](Self::admit). With `every_ms`, success also schedules backups at that interval.
+    /// Dropping this future does not stop a backup that has begun.
     ///
     /// # Errors
     /// Why the backup failed. The schedule and the earlier backups are unchanged then.

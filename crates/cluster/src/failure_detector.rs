@@ -73,9 +73,9 @@ async fn check(
 
 /// Returns what the leader knows of each broker, or nothing on a follower.
 ///
-/// A broker that is in the catalog but not in the Raft group is halfway through its removal, whose
-/// caller may be gone. The leader completes that, after any topics that it got meanwhile have left.
-/// Such a broker gets no new lease, so its silence counts from when it was first found removed.
+/// A broker that is in the catalog but not in the Raft group is half removed. The caller of the
+/// removal may be gone, so the leader finishes it once the broker owns no topics. Such a broker
+/// gets no new lease, and counts as silent since it was first found in this state.
 async fn liveness(
     catalog: &CatalogClient,
     removed_since: &mut BTreeMap<NodeId, Instant>,

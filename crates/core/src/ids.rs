@@ -119,8 +119,9 @@ impl SubscriptionId {
     /// which task features the topic uses.
     pub const TASKS: SubscriptionId = SubscriptionId(u32::MAX - 2);
 
-    /// A pseudo-subscription whose cursor stores the log sequence number at which this broker took
-    /// over the topic's segment files, or a state without messages, from another broker.
+    /// A pseudo-subscription whose cursor stores the log sequence number at which this broker
+    /// adopted the topic from another broker. It adopts either segment files, or the topic's state
+    /// without messages.
     pub const ADOPTED: SubscriptionId = SubscriptionId(u32::MAX - 3);
 
     /// A pseudo-subscription of a dead-letter topic, whose deduplication entries are the
@@ -133,8 +134,8 @@ impl SubscriptionId {
     /// A pseudo-subscription on an edge, whose deduplication entries are the producer epochs in
     /// which the topic is forwarded.
     pub const EDGE_EPOCHS: SubscriptionId = SubscriptionId(u32::MAX - 6);
-    /// A pseudo-subscription of a steps topic, whose deduplication entries say from when its
-    /// records may be deleted.
+    /// A pseudo-subscription that stores, in the form of deduplication entries, when the records of
+    /// a step log topic may be deleted.
     pub const STEP_HOLD: SubscriptionId = SubscriptionId(u32::MAX - 7);
     /// A pseudo-subscription with the step logs of the tasks that were sent signals while their
     /// topic had no subscription.
@@ -229,8 +230,8 @@ impl ProducerId {
 
     /// Derives the id under which a log deduplicates the children that a broker publishes.
     pub fn of_broker(producer: &str) -> ProducerId {
-        // `broker` cannot collide with a client's principal, which is either empty or includes its
-        // kind.
+        // No client has the principal `broker`: a client's principal is either empty or includes
+        // its kind, such as user. So these ids are distinct from those of clients.
         ProducerId::streamless("broker", producer)
     }
 
@@ -240,9 +241,9 @@ impl ProducerId {
         ProducerId(fnv1a_64(FNV_OFFSET_BASIS, producer.as_bytes()) | EDGE_EPOCH_PREFIX)
     }
 
-    /// Returns whether this id has the form of an edge broker's ([`edge_epoch`](Self::edge_epoch)).
-    /// So does one in 32,768 of the ids from `streamless`, whose deduplication state is then merely
-    /// kept for longer.
+    /// Returns whether this looks like an edge broker's producer id
+    /// ([`edge_epoch`](Self::edge_epoch)). One in 32,768 ids from `streamless` matches by chance,
+    /// which only keeps its deduplication state for longer.
     pub fn is_edge_epoch(self) -> bool {
         self.0 >= EDGE_EPOCH_PREFIX
     }

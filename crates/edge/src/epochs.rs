@@ -75,9 +75,9 @@ pub(crate) enum Resume {
 pub(crate) struct ProducerEpochs(Vec<ProducerEpoch>);
 
 impl ProducerEpochs {
-    /// Ends the `stored` producer epochs at the end of the log, and starts a new epoch, with a new
-    /// producer name, there. Under the old name, a clone of this data directory may already have
-    /// sent different messages at the later offsets.
+    /// Closes the producer epochs loaded from disk, and starts a new epoch with a new producer name
+    /// at the end of the log. Reusing the old name is unsafe: a clone of this data directory may
+    /// have sent different messages under it.
     fn start(mut stored: Vec<ProducerEpoch>, log: std::ops::Range<u64>, id: u64) -> ProducerEpochs {
         let first = if stored.is_empty() { log.start } else { log.end };
         stored.retain(|epoch| epoch.first < first);

@@ -36,8 +36,8 @@ pub(crate) struct Ingest {
 /// messages, and the mailbox that receives their outcomes.
 pub(crate) struct Publisher {
     pub(crate) mailbox: Arc<Mailbox>,
-    /// The share of [`Resource::MqttPacketBytes`] that belongs to the client's principal or
-    /// network.
+    /// The memory budget for MQTT packets ([`Resource::MqttPacketBytes`]) of the client's principal
+    /// or network.
     pub(crate) memory: Account,
     batcher: Arc<Batcher>,
     rights: Option<Arc<StreamAuthorization>>,
@@ -51,7 +51,7 @@ struct AllowedTopic {
     memory: Account,
 }
 
-/// A publish that may be queued.
+/// An MQTT publish that has been admitted, and can be queued for storage.
 struct Admitted {
     route: Route,
     /// The index of the publish's destination topic in [`Publisher::allowed`].

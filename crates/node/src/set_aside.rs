@@ -48,8 +48,8 @@ impl SetAside {
         self.store(&format!("{MESSAGES}{topic}-{first}.jsonl"), lines)
     }
 
-    /// Durably stores JSON `lines` with the named or continued tasks, and the signals, of `topic`
-    /// from the offset `first` on.
+    /// Durably writes the JSON `lines` that describe the workflow sessions of `topic` from offset
+    /// `first` on: named tasks, continued tasks and signals.
     ///
     /// # Errors
     /// Returns the I/O error.

@@ -52,10 +52,11 @@ pub struct TaskHistory {
     pub is_truncated: bool,
     /// The records that link the task to its retries. The newest comes first.
     pub retries: Vec<TaskEvent>,
-    /// The newest record of the task's handover: its successor, and the signals that it did not
-    /// take. It is valid only while the task is finished.
+    /// The newest record of what the task left when it ended: the task that continues it, and its
+    /// unconsumed signals. It is valid only while the task is finished.
     pub handover: Option<HandoverRecord>,
-    /// The times of the records in `handover`. One that was written twice counts once.
+    /// The timestamps of the records merged into `handover`, used to skip a record that was written
+    /// twice.
     pub handover_times: BTreeSet<u64>,
 }
 
@@ -134,7 +135,8 @@ impl HistorySearch {
         HistorySearch { is_of_archive: true, ..search }
     }
 
-    /// Adds what the search [for expired tasks](Self::for_expired) has found.
+    /// Merges in the results of the retry archive's search for tasks with [expired
+    /// history](Self::for_expired).
     pub(crate) fn add_archived(&mut self, archived: HistorySearch) {
         for (task, mut history) in archived.found {
             history.is_truncated = history.events.iter().all(|event| event.state != UNRECORDED);

@@ -13,14 +13,14 @@ use std::collections::BTreeSet;
 /// How many task logs and task names a sweep visits in one queue per tick, on average.
 const SCANNED_PER_TICK: u64 = 2_000;
 
-/// The sweeps that run side by side.
+/// The kinds of periodic cleanup (sweep) of task logs. They run concurrently.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sweep {
     Steps,
     Output,
-    /// Copies old task output to the end of the output topic. This is a separate sweep, because a
-    /// copy can take minutes and must not delay deletions. Until the copy is complete, retention
-    /// stops at the original, which protects the copy too.
+    /// Copies old task output to the end of the output topic. This is a separate sweep, because
+    /// copying can take minutes and must not delay deletions. Meanwhile, retention keeps everything
+    /// from the original records on, including the partial copy.
     OutputCopies,
 }
 

@@ -8,13 +8,14 @@ use danube_core::delivery::notes::{NoteKind, TaskNote};
 use danube_core::task::{TaskId, TaskState};
 use danube_wire::proto::task::{Event, TaskEvent};
 
-/// The kind of the event of a cancellation, which is named after the state that it leads to.
+/// The `kind` of a cancellation event, which is the same string as the task state `cancelled`.
 pub(crate) const CANCELLED: &str = TaskState::Cancelled.as_str();
 
 /// Converts a task's journaled `notes` of parks and answers into its events up to the time `now`.
 /// `cancellation` is the tombstone that has ended the task, if one has.
 pub fn of(notes: &[TaskNote], cancellation: Option<&Tombstone>, now: WallMs) -> Vec<Event> {
-    // A cancellation takes effect even while the topic is not loaded.
+    // A cancelled task's events end at the time of the cancellation, even if its topic was not
+    // loaded until later.
     let end = cancellation.map_or(now, |tombstone| tombstone.at);
     let noted = notes.iter().filter(|note| note.has_happened(end)).map(|note| Event {
         kind: note.kind.as_str().to_owned(),

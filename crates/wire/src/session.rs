@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 /// The name of the step log entry, tagged `origin`, that names a session's previous task. It is
 /// stored as a signal, and a library that ignores the tag must not mistake it for an application's.
 const ORIGIN_NAME: &str = "x-danube-origin";
-/// The attributes that a task does not pass on to the task that continues it, because they describe
-/// one message or how it starts.
+/// The attributes that a continuation does not inherit from the previous task, because they
+/// describe a single message or its scheduling.
 const NOT_INHERITED: [&str; 8] = [
     "content-type",
     TRACEPARENT,

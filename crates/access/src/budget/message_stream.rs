@@ -1,8 +1,9 @@
-//! Counts the message that a client is in the middle of sending on a gRPC stream, until the service
-//! has handled it and reads on.
+//! Charges each partly received message of a gRPC stream to the client's memory budget, until the
+//! service has handled that message.
 //!
-//! The stream waits for memory instead of failing. A message is reserved whole, so streams cannot
-//! deadlock on partial reservations. Chunks of whole messages take no lock and set no timer.
+//! If no memory is free, the stream waits instead of failing. It reserves a message's full length
+//! at once, so streams cannot deadlock on partial reservations. A chunk that contains only complete
+//! messages needs no lock or timer.
 //!
 //! While a stream waits for memory, its unread data takes up to one stream window of the
 //! connection's flow-control window, which the other streams need to finish their messages. Only a
@@ -28,7 +29,7 @@ use tonic::Status;
 /// How long a stream may wait for memory if its connection already has the maximum number of
 /// streams that wait without a deadline.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(1);
-/// A stream's buffers include this many chunks of whole messages that await their handler.
+/// The number of received but unhandled body chunks for which a stream reserves memory.
 const QUEUED_CHUNKS: u64 = 4;
 /// The minimum and maximum size that is charged for one queued chunk. A service counts larger
 /// messages itself.
@@ -49,7 +50,8 @@ impl Framing {
         grpc_message_len(&self.prefix[..self.received.min(GRPC_PREFIX_LEN)])
     }
 
-    /// Passes over `bytes`, and returns whether they complete a message.
+    /// Advances over the next `bytes` of the stream, and returns whether a gRPC message ends in
+    /// them.
     pub(super) fn advance(&mut self, mut bytes: &[u8]) -> bool {
         let mut has_completed = false;
         while !bytes.is_empty() {
@@ -69,7 +71,7 @@ impl Framing {
     }
 }
 
-/// The memory of the incomplete message.
+/// The state of the memory reservation for a partly received message.
 enum Memory {
     None,
     /// The stream waits for memory. A spawned task does the waiting, so that a stream that is not
@@ -97,7 +99,7 @@ pub(super) struct MessageStream {
     /// The memory for chunks that await their handler, sized by the largest chunk so far.
     buffers: Permit,
     memory: Memory,
-    /// Whether `memory` belongs to a message that is complete.
+    /// Whether the message for which `memory` was reserved has arrived in full.
     is_complete: bool,
     /// The timer that detects a stalled client. It is reset only when it expires.
     timer: Option<Pin<Box<Sleep>>>,
@@ -107,7 +109,8 @@ pub(super) struct MessageStream {
 }
 
 impl MessageStream {
-    /// Wraps `body`, and splits the memory for queued request chunks off the stream's `buffers`.
+    /// Wraps the request `body`. The memory for its queued chunks is taken from the reservation
+    /// `buffers`.
     pub(super) fn new(
         body: WatchedBody,
         budget: CallBudget,
@@ -153,7 +156,8 @@ impl MessageStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Completes if the client has sent too little for a whole period of the timer.
+    /// Returns `Ready` if the client has stalled: it has sent fewer than `PROGRESS_LEN` bytes
+    /// within `BODY_TIMEOUT`.
     fn poll_stalled(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(BODY_TIMEOUT)));
         loop {

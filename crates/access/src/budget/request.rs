@@ -97,7 +97,7 @@ pub(super) struct BodyReader<'a> {
     /// The length that the body has announced or reached.
     expected_len: usize,
     bytes: Vec<u8>,
-    /// The last chunk, until memory is reserved for it.
+    /// The most recently received chunk of the body. It waits here until memory is reserved for it.
     chunk: Bytes,
     memory: Option<Charge>,
 }

@@ -60,7 +60,7 @@ impl Iterator for Unread {
     }
 }
 
-/// The owner of the bytes of an [`Unread`].
+/// The buffer behind an [`Unread`] response. Dropping it releases its memory reservation.
 struct CountedBytes {
     bytes: Bytes,
     watched: Option<Peer>,
@@ -84,7 +84,7 @@ impl Drop for CountedBytes {
 /// Memory for a response that is not built yet.
 pub struct Reservation {
     permit: Permit,
-    /// The requested response length, which may be more than the caller's whole share.
+    /// The response length for which memory was requested. It may exceed the caller's memory limit.
     len: usize,
 }
 
@@ -102,8 +102,8 @@ impl CallBudget {
         Ok(Reservation { permit, len })
     }
 
-    /// Counts one chunk of a streamed response. Returns `None` if it fits neither `reservation` nor
-    /// the caller's share.
+    /// Charges one chunk of a streamed response to the caller's memory budget. Returns `None` if
+    /// the chunk fits neither `reservation` nor the caller's free memory.
     pub fn count_chunk(&self, bytes: Bytes, reservation: Option<Reservation>) -> Option<Unread> {
         let len = CALL_LEN + bytes.len();
         let reservation = reservation.filter(|reservation| bytes.len() <= reservation.len);
@@ -136,7 +136,8 @@ impl CallBudget {
         refusal: impl FnOnce(Fault) -> Response,
     ) -> Response {
         let Some(len) = response.body().size_hint().exact() else { return response };
-        // An HTTP/1 connection has one response at a time, so a small one needs no counting.
+        // An HTTP/1 connection has only one response at a time, so a small response need not be
+        // charged to the memory budget.
         if !self.peer.is_http2() && len <= CALL_LEN as u64 {
             return response;
         }
@@ -150,7 +151,8 @@ impl CallBudget {
         })
     }
 
-    /// Counts a response whose data is one chunk that is ready.
+    /// Charges a response to the caller's memory budget. Its body must be a single chunk that is
+    /// available at once.
     ///
     /// # Errors
     /// `Retry`, and not `Exhausted`, because the call may have taken effect.

@@ -40,7 +40,8 @@ impl ResponseStreams {
         let mut streams = self.0.lock();
         if streams.len() == streams.capacity() {
             streams.retain(|stream| stream.strong_count() > 0);
-            // Reserve twice the live count, so that the removal of ended streams stays rare.
+            // Leave capacity for twice the number of live streams, so that the list is rarely
+            // scanned for ended ones.
             let live = streams.len();
             streams.reserve(live);
         }

@@ -95,7 +95,7 @@ pub(crate) struct Socket {
 /// The state of a socket that the kernel does not report as writable.
 struct BlockedWrite {
     retry: Pin<Box<Sleep>>,
-    /// When the send buffer was found full; `None` while retries succeed.
+    /// When the socket's send buffer was found full, or `None` while retried writes succeed.
     full_since: Option<Instant>,
 }
 

@@ -22,8 +22,8 @@ const ATTENTION_ITEMS_MAX: usize = 50;
 /// Number of failed delivery attempts from which a message is reported.
 const ATTEMPTS_MIN: u32 = 3;
 
-/// Adds the problems of `parts` to `items`. Returns the most urgent items and the total count
-/// before truncation.
+/// Adds an attention item to `items` for each problem of the partitions `parts`. Returns only the
+/// most urgent items, with the total number.
 pub(super) async fn collect(
     deps: &Arc<AdminDeps>,
     parts: &[PartitionSnapshot<'_>],
@@ -220,7 +220,8 @@ fn stalled_webhooks(
     items.collect()
 }
 
-/// Returns whether an item only repeats what [`stalled_webhooks`] explains.
+/// Returns whether `item` is only a symptom of a stalled webhook, which [`stalled_webhooks`]
+/// already reports.
 fn is_caused_by_webhook(deps: &AdminDeps, view: &Catalog, item: &Attention) -> bool {
     let stall = || {
         let partition = TopicName::parse(&item.topic).ok()?;
@@ -235,7 +236,8 @@ fn is_caused_by_webhook(deps: &AdminDeps, view: &Catalog, item: &Attention) -> b
 /// a task queue. A worker that hangs shows as expired leases instead.
 fn are_workers_busy(subscription: &SubscriptionDescription) -> bool {
     let mut connected = subscription.consumers.iter().filter(|consumer| consumer.connected);
-    // A worker that pulls may be busy with the tasks of other partitions.
+    // Count a pulling worker as busy even with nothing in flight here, because it may be running
+    // tasks of other partitions.
     subscription.why_code == "consumers_full"
         && connected.all(|consumer| consumer.in_flight > 0 || consumer.pulls)
 }

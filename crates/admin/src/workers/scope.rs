@@ -46,7 +46,7 @@ impl<'a> Scope<'a> {
             })
     }
 
-    /// Returns those of `pullers` that can get messages of a covered topic.
+    /// Returns the pulling workers that can receive messages from a topic in this scope.
     pub(super) fn select(&self, mut pullers: Vec<Arc<Puller>>) -> Vec<Arc<Puller>> {
         let mut patterns = PatternMap::<Principals>::default();
         for puller in &pullers {
@@ -87,7 +87,7 @@ impl<'a> Scope<'a> {
         serving
     }
 
-    /// Returns the partitioned topic of a partition, and any other topic itself.
+    /// If `name` is a partition, returns the topic to which it belongs. Otherwise returns `name`.
     pub(super) fn whole_topic(&self, name: &TopicName) -> PullSource {
         let base = name.base();
         let is_partition = self.view.partition_count(&base).is_some();

@@ -1,7 +1,8 @@
-//! Answers a supervisor's calls at the owner of its children's partition.
+//! Serves the requests to publish and watch child tasks, on the broker that owns their partition.
+//! The requests come from the supervisor of the parent tasks.
 //!
-//! A supervisor's calls are not authorized again, and use no quota: both were checked when the
-//! spawn was recorded. They count against the shares of the parents' namespace.
+//! Requests for child tasks skip authorization and quotas, which were checked when the parent's
+//! spawn was recorded. They count against the resource shares of the parents' namespace.
 
 use crate::queues::{InternalCalls, Message, Source};
 use crate::tasks::{self, TaskDeps};
@@ -25,7 +26,8 @@ fn holder_of(parents: &str) -> Result<Holder, Fault> {
 }
 
 impl ChildOwner {
-    /// Returns whether the request's producer has reached the sequence number `number`.
+    /// Returns whether `partition` has already stored sequence number `number`, or a later one,
+    /// from the request's producer.
     fn has_stored(&self, partition: &TopicName, request: &PublishChildren, number: u64) -> bool {
         let view = self.tasks.catalog.view();
         let Some(topic) = view.topic(partition) else { return false };
@@ -62,8 +64,8 @@ impl ChildCalls for ChildOwner {
                 source,
                 numbered,
             );
-            // Failed publishes of a deferred task are retried, unless an earlier attempt has stored
-            // it and the partition has forgotten its offset.
+            // A deferred task's publish is retried even after a permanent error. The exception is a
+            // task that is already stored, at an offset that the partition no longer remembers.
             let may_refuse =
                 |number| !request.is_deferred || self.has_stored(partition, request, number);
             let results = published.await?.into_iter().zip(request.children.keys());

@@ -22,11 +22,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The size of the children, in bytes, at which a round of publishing takes no further spawn.
+/// A batch of spawns is full once the messages of its child tasks reach this many bytes.
 const ROUND_BYTES: u64 = 1 << 20;
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The type of the error of children that were not published, because their tree is cancelled.
+/// The error type reported for child tasks that were not published because their task tree is
+/// cancelled.
 const CANCELLED: &str = "Cancelled";
 
 /// A spawn that is being published, with the `spawned` entry that is being built for its parent's
@@ -40,7 +41,7 @@ struct Prepared {
     partition: Option<TopicName>,
 }
 
-/// A child in the request to one partition.
+/// A child task's message, ready to be published to a partition.
 struct Outgoing {
     /// The index of the child's spawn among those being published. `number` is the child's index in
     /// that spawn.
@@ -56,7 +57,8 @@ fn pending(family: &Family, spawn: &Spawn) -> Option<PendingSpawn> {
     family.find(spawn.parent.subscription, |logs| logs.spawn(spawn.id).copied())
 }
 
-/// Returns the step log entry of a spawn that is still pending. Fails a spawn whose entry is lost.
+/// Reads the step log entry in which a parent has spawned child tasks, if that spawn is still
+/// pending. If the entry is lost, ends the spawn with an error.
 async fn read_entry(
     family: &Family,
     spawn: &Spawn,
@@ -99,8 +101,8 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
     let mut requests = Requests::new();
     let mut prepared: Vec<Prepared> = Vec::new();
     let mut handled = Vec::new();
-    // Deferred tasks have producers of their own, so either all of these spawns are deferred or
-    // none is.
+    // One flag covers the whole batch: its spawns share a producer, and deferred tasks never share
+    // one with ordinary child tasks.
     let mut is_deferred = false;
     for spawn in &round.spawns {
         // A retry of the parent task can queue the same spawn a second time.
@@ -120,9 +122,8 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
                 prepared.len(),
                 &mut requests,
             )?;
-            // Confirm the spawns that are dropped with an error separately, without calling a
-            // target topic. Otherwise they would stay pending for as long as the next spawn is
-            // blocked.
+            // If the batch begins with failed spawns, end it before the first spawn that must be
+            // published. Otherwise a blocked target topic would keep the failed ones pending too.
             let is_dropped = |one: &Prepared| one.spawned.error.is_some();
             if prepared.first().is_some_and(is_dropped) && !is_dropped(&one) {
                 requests.clear();
@@ -177,8 +178,8 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
     Ok(handled)
 }
 
-/// Cancels the new children of cancelled trees. This covers parents that have finished, and so have
-/// no pending cancellation of their own.
+/// Cancels the child tasks just published if their task tree is cancelled. A parent that has
+/// already finished would not pass the cancellation on to them.
 async fn pass_on_cancellations(family: &Family, prepared: &[Prepared]) -> Result<(), Fault> {
     for Prepared { lineage, partition, .. } in prepared {
         if let Some(partition) = partition {
@@ -188,7 +189,8 @@ async fn pass_on_cancellations(family: &Family, prepared: &[Prepared]) -> Result
     Ok(())
 }
 
-/// Adds the children of the round's spawn number `index` to `requests`. Returns their size too.
+/// Adds the child tasks of `spawn`, which is at `index` in its batch, to the publish `requests`.
+/// Returns the prepared spawn and the children's size in bytes.
 fn prepare(
     family: &Family,
     spawn: Spawn,
@@ -257,7 +259,8 @@ pub(super) fn child_of(stored: &StoredStep, number: usize) -> Result<Message, Fa
     Ok(child)
 }
 
-/// Returns for each child its offset, or why it is refused for good.
+/// Publishes child tasks to `partition`. Returns each child's offset, or the reason why it was
+/// permanently refused.
 pub(super) async fn send(
     family: &Family,
     partition: &TopicName,

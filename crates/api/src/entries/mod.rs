@@ -44,8 +44,9 @@ impl Entry {
         }
     }
 
-    /// Returns whether this entry alone exceeds the worker's whole `share` of memory. Always false
-    /// for the kinds of entry that release 0.2.0 had, because it documents `Busy` for that case.
+    /// Returns whether this entry alone exceeds the worker's memory limit, `share`. Always false
+    /// for the kinds of entry that existed in release 0.2.0, which must still get the documented
+    /// `Busy` refusal.
     fn is_too_large_for(&self, share: u64) -> bool {
         self.needs_workflows() && self.encoded_len() as u64 > share
     }
@@ -73,14 +74,15 @@ impl Entry {
     }
 }
 
-/// Returns whether a broker that does not know workflows would mistreat the step.
+/// Returns whether the step uses a workflow feature that an older broker would handle wrongly.
 pub(crate) fn needs_workflows(step: &Step) -> bool {
     step.is_workflow
         || step.allow_large
         || step.spawn.as_ref().is_some_and(|spawn| !spawn.on.is_empty() || spawn.is_successor)
 }
 
-/// The worker that sends entries, and the parts of the broker that check them.
+/// What is needed to check a worker's step and output entries: the worker's authorization, and
+/// handles to the broker's services.
 pub(crate) struct EntryAdmission<'a> {
     pub catalog: &'a CatalogClient,
     pub topics: &'a Topics,
@@ -89,10 +91,10 @@ pub(crate) struct EntryAdmission<'a> {
     pub auth: &'a StreamAuthorization,
 }
 
-/// The entries of a request, as their topic takes them.
+/// A request's step and output entries, checked and ready to be passed to their topic.
 #[derive(Default)]
 pub(crate) struct AdmittedEntries {
-    /// What the topic is to do with each entry, in order.
+    /// For each step or output entry of the request, in order: the entry to store, or its refusal.
     pub dispositions: Vec<ClientDisposition>,
     /// The memory reserved for the entries. Keep it until the topic has responded.
     pub memory: Option<Permit>,

@@ -1,4 +1,5 @@
-//! Attaches a consumer at the owner of its topic, or lists the topics to attach to.
+//! Attaches a consumer on the broker that owns its topic. If the request covers several topics,
+//! lists them instead.
 
 use super::deps::QueueDeps;
 use super::find_ready::PULLED_TOPICS_MAX;

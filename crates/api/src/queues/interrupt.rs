@@ -1,7 +1,7 @@
 //! Lets a worker end the wait of its own pull, which then responds as usual.
 //!
-//! A disconnect would also end the wait, but could lose a response with leases, whose tasks would
-//! then use an attempt without having run.
+//! A worker could also end its long poll by disconnecting, but might then miss a response with
+//! leased tasks. Each of those would lose an attempt without having run.
 
 use super::deps::QueueDeps;
 use super::{Operation, Pull, Pulled, QueueService, presence};
@@ -13,8 +13,8 @@ use danube_core::Fault;
 use std::future::ready;
 use std::pin::Pin;
 
-/// Interrupts the pulls from a pattern or a partitioned topic. Those wait at the broker that has
-/// received them, which can be any.
+/// Interrupts a worker's pulls on all brokers. A pull from a topic pattern or a partitioned topic
+/// waits on whichever broker received it.
 pub(super) async fn everywhere(
     this: &QueueService,
     context: &CallContext,
@@ -25,8 +25,8 @@ pub(super) async fn everywhere(
         here(&this.deps, context, &caller, &request);
         ready(Ok::<_, Fault>(()))
     };
-    // Interrupt the local pulls first, so that they do not wait for a broker that is down, and a
-    // refused call reaches no other broker.
+    // Interrupt this broker's pulls before calling the other brokers. An unreachable broker then
+    // cannot delay the local interrupt, and a refused request is never forwarded.
     this.dispatcher.local(method, context, request.clone(), handler).await?;
     let others = gateway::gather(&this.dispatcher.gateway, method.path(), context, &request);
     if let Some(others) = others {
@@ -35,7 +35,8 @@ pub(super) async fn everywhere(
     Ok(Pulled::default())
 }
 
-/// Interrupts the pulls that the worker of an admitted request has in progress at this broker.
+/// Interrupts the pulls that the requesting worker has in progress on this broker. `request` must
+/// already be authorized.
 pub(super) fn here(deps: &QueueDeps, context: &CallContext, caller: &Caller, request: &Pull) {
     if let Some(worker) = presence::of_pull(deps, context, caller, request) {
         deps.access.workers().interrupt(&worker);

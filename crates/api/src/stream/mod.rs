@@ -68,11 +68,11 @@ pub(crate) fn open_local(
     Ok((frames, LocalReplies(replies)))
 }
 
-/// The frames that a session inside this broker sends.
+/// The response frames of an in-process session, whose client is this broker itself.
 pub(crate) struct LocalReplies(outbox::Frames);
 
 impl LocalReplies {
-    /// Returns the next frame, or `None` once the session has ended. Cancelling it loses none.
+    /// Returns the next frame, or `None` once the session has ended. Cancel safe.
     pub(crate) async fn next_frame(&mut self) -> Result<Option<BrokerFrame>, Fault> {
         let next = poll_fn(|cx| self.0.poll_frame(cx)).await;
         next.transpose().map_err(|error| match error {

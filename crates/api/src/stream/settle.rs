@@ -81,7 +81,8 @@ pub(super) async fn settle(
     let _ = settled.await;
 }
 
-/// Removes the output and the steps from a request. Returns them with the range of each.
+/// Removes the output and step entries from a `Settle` request, and returns them with the offset
+/// range of each entry's task.
 fn take_entries(request: &mut proto::Settle) -> (Vec<proto::Range>, Vec<Entry>) {
     if request.emits.is_empty() && request.records.is_empty() {
         return Default::default();

@@ -1,5 +1,5 @@
-//! Decides how a finished task has ended, from its subscription and its history, and says so in its
-//! row.
+//! Determines the outcome that the API reports for a finished task, from the subscription's state
+//! and the task's history.
 //!
 //! Invariant: a row is `done` only with an ack on record. A task whose outcome is unknown is
 //! `discarded` and expired, except in the results for clients of earlier releases.
@@ -50,7 +50,8 @@ impl Outcome {
         self.is_unknown && !self.is_recorded
     }
 
-    /// Completes the row of a task of `topic`, which already has its history.
+    /// Adds the task's outcome to `task`, its row in the response. The row's history must already
+    /// be filled in.
     pub(super) fn explain(&self, topic: &TopicName, task: &mut Task) {
         if let Some(reason) = self.discard {
             task.error = Some(error(reason.error_type(), reason.message()));
@@ -89,8 +90,8 @@ impl Outcome {
     }
 }
 
-/// Returns whether a row reports an outcome that a former owner of the partition could have wrong.
-/// Such a broker keeps expiring tasks and leases by its clock, but cannot invent an ack.
+/// Returns whether only the partition's current owner can be trusted to report this task's outcome.
+/// A former owner keeps expiring tasks and leases by its clock, but cannot invent an ack.
 pub(super) fn needs_owner(task: &Task) -> bool {
     match task.state() {
         TaskState::Done => task.is_expired,

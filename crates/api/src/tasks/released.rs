@@ -1,7 +1,7 @@
 //! Adapts `GetResults` for the command line, the MCP server and the Rust SDK of release 829d86ec.
 //!
-//! Those old clients are recognised by their user agent, and by the lack of `exact_states`, which
-//! their later versions always set.
+//! Old clients are recognised by their user agent, and by requests without the flag `exact_states`,
+//! which later versions always set.
 
 use danube_broker_access::guard::CallContext;
 use danube_broker_access::workers::user_agent;
@@ -24,15 +24,15 @@ impl ResultsClient {
         }
     }
 
-    /// Keeps `Client::task` of the old Rust SDK from following retries. It is recognised as that
-    /// SDK's only call with a `wait_ms` of 0.
+    /// Makes `Client::task` of the old Rust SDK get the requested task instead of its retry. That
+    /// method is the SDK's only one that sends a `wait_ms` of 0.
     pub(super) fn adapt_request(self, mut request: GetResultsRequest) -> GetResultsRequest {
         request.ignores_retries |= self == ResultsClient::ReleasedSdk && request.wait_ms == 0;
         request
     }
 
-    /// Reports `discarded` as `dropped` to the command line, which takes a state that it does not
-    /// know for an unfinished one, and would ask again without a pause.
+    /// Reports the task state `discarded` as `dropped` to the old CLI. That CLI treats an unknown
+    /// state as unfinished, and would poll in a busy loop.
     pub(super) fn adapt_response(self, mut response: GetResultsResponse) -> GetResultsResponse {
         if self == ResultsClient::ReleasedCommandLine {
             for task in

@@ -37,8 +37,8 @@ pub(super) enum Awaited {
     Finished,
 }
 
-/// Returns the tasks at the offsets of `request`, without following their retries. `pinned` names
-/// the subscriptions of single tasks.
+/// Returns the tasks at the offsets of `request`, without following their retries. For the offsets
+/// in `pinned`, the task's state is read from the given subscription.
 pub(super) async fn look_up(
     deps: &TaskDeps,
     caller: Caller,
@@ -178,8 +178,8 @@ async fn add_missing_summaries(
     Ok(())
 }
 
-/// Keeps one state of each task: that in the subscription which the request names, or else in the
-/// one that runs it.
+/// A task has a state in each subscription. Keeps only the state in the requested subscription or,
+/// by default, in the subscription that runs the task.
 fn select<'a>(
     topic: &Topic,
     named: impl Fn(Offset) -> Option<&'a SubscriptionName>,

@@ -1,7 +1,7 @@
 //! Puts a rebuilt log in the place of the local one, and sets the local one aside.
 //!
-//! The name of the rebuilt log's directory says how far the swap has come, so that the next start
-//! can finish it. That log may have frames that were never uploaded.
+//! The rebuilt log's directory is renamed at each stage of the swap, so that a restarted broker can
+//! finish an interrupted swap. The rebuilt log may have frames that were never uploaded.
 
 use danube_broker_node::set_aside::SetAside;
 use danube_core::Incarnation;

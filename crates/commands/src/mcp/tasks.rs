@@ -99,7 +99,7 @@ fn question_key(outcome: &Value) -> String {
     format!("parked-{}", outcome["since"])
 }
 
-/// The call of a tool that passes a client's answer to its task.
+/// The MCP tool call that delivers a client's answer to a parked task.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) tool: &'static str,

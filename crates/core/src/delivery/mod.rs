@@ -181,11 +181,12 @@ pub struct EngineConfig {
     /// Whether an operator has paused delivery. Only dispatch stops: the log is still read, timers
     /// run, and consumers keep and settle what they have received.
     pub is_paused: bool,
-    /// How the namespace's share of memory restricts the reading of new messages.
+    /// How far the reading of new messages is restricted because the namespace has exceeded its
+    /// memory limit.
     pub state_limit: StateLimit,
-    /// The number of waiting tasks from which a restart skips their messages until their waits end.
-    /// That needs more journaled state, so it is `None` while a broker of an earlier release may
-    /// get the state.
+    /// With at least this many delayed or parked tasks, a restarted engine does not read their
+    /// messages until their waits end. This needs extra journal records, so it is `None` while the
+    /// topic could move to a broker of an earlier release.
     pub many_waits: Option<u32>,
     /// Whether this is the subscription of an SQS queue. It uses SQS's redelivery order once a pull
     /// request has [asked for batches](PullDemand::batches_keys), as every SQS receive does.
@@ -266,7 +267,7 @@ pub struct DeliveryEngine {
     /// Streams of prefetching clients that were left with no message in flight during the current
     /// engine step. The ack timeout of each one's next buffered message must start.
     idle_streams: Vec<StreamId>,
-    /// Whether the current event has taken back a message that has no redeliveries left.
+    /// Whether the current engine step has requeued a message that has no redeliveries left.
     has_released_exhausted: bool,
     /// The dispatch rate limit, in messages per second.
     rate: RateLimit,
@@ -281,7 +282,8 @@ pub struct DeliveryEngine {
     /// Messages below this offset may have been acknowledged before a seek went back over them.
     rewound_end: Offset,
     lease_epochs: LeaseEpochs,
-    /// The lease that a publish has journaled for a message that has not been dispatched.
+    /// A lease that was journaled in advance, together with its message's publish. It is kept here
+    /// until the message is dispatched.
     written_offer: Option<Box<TakenOffer>>,
     /// Whether deliveries to prefetching clients are journaled as leases; see
     /// [`EngineEvent::UsesLeases`].
@@ -783,8 +785,8 @@ impl DeliveryEngine {
     /// Marks the offsets `first..end` as settled, so that they are never delivered again. Adjacent
     /// ranges from one engine step are merged into one journal record.
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
-        // End the tasks' step logs as acknowledged. For a task that ended in any other way,
-        // `end_logs` has been called already.
+        // Close any open step logs of these tasks with the outcome `Done`. If a task ended without
+        // an ack, its log is already closed.
         if self.progress.tasks().logs.is_allocated() {
             self.end_logs(first, end, task_log::ParentEnd::Done, out);
         }

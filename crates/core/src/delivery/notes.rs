@@ -154,8 +154,8 @@ impl TaskNotes {
 }
 
 impl DeliveryEngine {
-    /// Returns the notes of an unfinished task, oldest first. A park that was not noted, such as
-    /// one from an earlier release, appears without its principal.
+    /// Returns the recorded events (notes) of an unfinished task, oldest first. If a parked task
+    /// has none, as after an upgrade, returns a park event without a principal.
     pub fn notes(&self, offset: Offset) -> Vec<TaskNote> {
         let tasks = self.progress.tasks();
         match tasks.parked(offset) {

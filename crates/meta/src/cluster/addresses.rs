@@ -139,8 +139,8 @@ pub(crate) async fn update_own_address(
     }
 }
 
-/// Repeats a new broker's request to join until it is cancelled. The leader that answered the first
-/// one may have been deposed, after it had replicated a membership that was never committed.
+/// Repeats a new broker's join request until the future is dropped. One request is not enough,
+/// because a leader may replicate the new membership and be deposed before committing it.
 pub(crate) async fn repeat_join_request(cluster: &RaftCluster, raft: &Raft) {
     let add_self = MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
     loop {

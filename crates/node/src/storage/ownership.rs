@@ -70,8 +70,8 @@ fn as_claim(claim: &ClusterClaim) -> Claim<'_> {
 /// The location of a log, and what it has lost.
 type LogDamage = (String, String);
 
-/// Returns the latest of the catalogs stored in the logs at the given locations, and any damage
-/// that may hide a later one.
+/// Returns the newest catalog snapshot in `logs`. Also reports a damaged log, which may have held a
+/// newer snapshot.
 ///
 /// # Errors
 /// Fails if a snapshot cannot be decoded.
@@ -251,8 +251,9 @@ impl StorageRoot {
         }
     }
 
-    /// Fences all logs but that of `own`, and returns the latest catalog in them and any damage
-    /// that may hide a later one. If `view` names a write buffer, the catalogs there count too.
+    /// Fences the remote logs of all brokers except `own`, and returns the newest catalog in those
+    /// logs or in the write buffer of `view`. Also reports a damaged log, which may have held a
+    /// newer catalog.
     async fn fence_logs(
         &self,
         own: Option<NodeId>,

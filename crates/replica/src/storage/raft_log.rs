@@ -58,7 +58,8 @@ impl RaftLogReader<Types> for RaftLog {
         self.read(range).try_collect().await
     }
 
-    /// Returns complete entries. openraft replicates only what it reads here.
+    /// Returns Raft entries including their object content, because openraft uses this method to
+    /// read the entries that it replicates.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.storage.read(start..end, ENTRY_BYTES_MAX).await
     }

@@ -98,7 +98,8 @@ struct SharedTask {
 impl SharedTask {
     fn poll_here(self: &Arc<SharedTask>) {
         let Some(mut future) = self.future.try_lock() else { return self.spawned.wake() };
-        // The future creates timers, and the caller may be on another runtime or on none.
+        // Enter the connection's own runtime, which the future needs for its timers. The calling
+        // thread may be in another runtime or in none.
         let _runtime = self.runtime.enter();
         // The poll spends the caller's cooperative budget. Once that is used up, tokio leaves the
         // wake-up to the caller's runtime, which drops it if its `block_on` returns first.

@@ -57,8 +57,8 @@ impl Journal {
         room.min(active.available_bytes(shared, WritePriority::Large))
     }
 
-    /// Starts to sync the frames below `next_lsn`, which are all that are written. Returns `None`
-    /// if there is no thread for it.
+    /// Starts a background fsync of all frames written so far, which end at `next_lsn`. Returns
+    /// `None` if no sync thread is available.
     pub(super) fn start_overlapped_sync(&mut self, next_lsn: u64) -> Option<OverlappedSync> {
         let active = self.active.as_ref()?;
         let thread = self.sync_thread.take().or_else(|| SyncThread::spawn().ok())?;

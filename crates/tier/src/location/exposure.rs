@@ -15,9 +15,9 @@ fn is_reachable_by_others(dir: &Path) -> bool {
 }
 
 impl StorageLocation {
-    /// Creates the subdirectory `name` for its owner only, or closes an existing one to all but
-    /// its owner and its group. Some volumes do not allow that, which
-    /// [`is_exposed`](Self::is_exposed) then shows.
+    /// Creates the subdirectory `name` with owner-only permissions. If it exists, removes the
+    /// permissions of users outside its owner and group. On volumes where that fails,
+    /// [`is_exposed`](Self::is_exposed) reports the problem.
     pub(crate) async fn make_private(&self, name: &'static str) {
         let restrict = move |root: &Path| {
             let dir = root.join(name);

@@ -34,8 +34,8 @@ pub(super) enum CheckpointStep {
 /// The capture or the upload of a checkpoint, in progress. It advances only while it is polled.
 pub(super) type PendingStep = BoxFuture<'static, Result<CheckpointStep, UploadError>>;
 
-/// Builds the two steps of each remote checkpoint of a generation: its capture and its upload. The
-/// caller runs one step at a time.
+/// Creates the futures that capture a checkpoint of the log and upload it to remote storage. It
+/// serves one log generation, and the caller runs one future at a time.
 pub(super) struct Checkpointer {
     store: RemoteStore,
     generation: u64,
@@ -108,7 +108,8 @@ impl Checkpointer {
         self.waiter.is_some()
     }
 
-    /// Returns the first step, which captures a checkpoint. For replicas it fails on local damage.
+    /// Returns a future that captures a checkpoint. If the log is uploaded to replicas, the future
+    /// fails when the local log is damaged.
     pub(super) fn take(&self, snapshotter: &Arc<LogSnapshotter>, mode: &UploadMode) -> PendingStep {
         let snapshotter = Arc::clone(snapshotter);
         let store = self.store.clone();
@@ -147,8 +148,9 @@ impl Checkpointer {
         }
     }
 
-    /// Returns the second step, which uploads `taken`. A restore replays the log objects from
-    /// number `from` on, and `next_number` is that of the next log object.
+    /// Returns a future that uploads the checkpoint `taken`. A restore from it replays the log
+    /// objects numbered `from` and higher. `next_number` is the number that the next log object
+    /// will get.
     pub(super) fn upload(
         &mut self,
         taken: TakenCheckpoint,

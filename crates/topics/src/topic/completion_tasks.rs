@@ -31,7 +31,7 @@ impl CompletionTasks {
         CompletionTasks((0..threads).map(start).collect())
     }
 
-    /// Makes the writes through `log` complete on the task of its `topic`.
+    /// Makes the write callbacks of `log` run on the async task that is assigned to `topic`.
     pub(super) fn attach(&self, topic: &TopicIdentity, log: TopicLog) -> TopicLog {
         // A queue shares a completion task with its internal topics, because it writes some of its
         // progress through them and relies on the order of the callbacks.

@@ -56,7 +56,8 @@ impl OwnershipCheck {
             return true;
         }
         self.renewed = Some(wake_at_renewal(&*self.lease, cx));
-        // The lease may have been renewed before `cx` was registered.
+        // Check again, because the lease may have been renewed just before the waker was
+        // registered.
         self.is_owned()
     }
 
@@ -74,7 +75,7 @@ impl OwnershipCheck {
     }
 }
 
-/// Registers `cx` for a renewal of `lease` that has not happened yet.
+/// Arranges for `cx` to be woken at the next renewal of `lease`.
 fn wake_at_renewal(lease: &dyn BrokerLease, cx: &mut Context<'_>) -> Pin<Box<OwnedNotified>> {
     loop {
         let mut renewed = Box::pin(lease.next_renewal());

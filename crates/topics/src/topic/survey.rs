@@ -33,7 +33,7 @@ struct State {
     sources: BTreeMap<TopicName, Tombstones>,
     /// The tasks of this partition that were cancelled by their id.
     cancelled_tasks: BTreeSet<Offset>,
-    /// The last message that was read for its age, and when it was stored.
+    /// Caches the offset and storage time of the last message that was read to determine its age.
     stored_at: Option<(Offset, WallMs)>,
 }
 
@@ -56,7 +56,7 @@ impl DepthCall {
 }
 
 impl SharedSurvey {
-    /// Applies the cancellations that are new to the survey of the partition `queue`.
+    /// Applies the catalog's new task cancellations to the backlog index of the partition `queue`.
     pub(crate) fn cancel(&self, catalog: &CatalogClient, queue: &TopicName) {
         let state = &mut *self.0.lock();
         // Read the catalog under the lock, so that no later caller applies an older view.
@@ -82,8 +82,8 @@ impl SharedSurvey {
         state.survey.cancel(names);
     }
 
-    /// Finishes the tasks below `end` that were cancelled by their id, as a subscription does when
-    /// it is loaded.
+    /// Marks the individually cancelled tasks below offset `end` as finished in `progress`, as
+    /// loading the subscription would.
     pub(crate) fn finish_cancelled(&self, progress: &mut Progress, end: Offset) {
         for first in self.0.lock().cancelled_tasks.range(progress.cursor().min(end)..end) {
             progress.apply(&ProgressStep::Finished { first: *first, end: first.next() });
@@ -113,7 +113,8 @@ impl SharedSurvey {
         }
     }
 
-    /// Adds the messages of a read from the offset that [`Survey::next_unread`] has returned.
+    /// Adds `batch` to the backlog index. The batch was read at offset `from`, which
+    /// [`Survey::next_unread`] has returned.
     pub(crate) fn add(
         &self,
         catalog: &CatalogClient,
@@ -141,7 +142,8 @@ impl SharedSurvey {
             task.is_cancelled = view.cancellation(queue, task.lineage()).is_some();
             let ids = task.lineage().filter(|name| name.contains('@'));
             for id in ids.filter_map(|name| name.parse::<TaskId>().ok()) {
-                // A cancellation does not reach other namespaces.
+                // Watch only ancestors in this namespace, because cancelling a task does not affect
+                // its descendants in other namespaces.
                 if id.topic.namespace() == queue.namespace()
                     && let Some(source) = view.topic(&id.topic)
                 {
@@ -167,7 +169,8 @@ impl SharedSurvey {
         self.0.lock().stored_at.filter(|(read, _)| *read == offset).map(|(_, time)| time)
     }
 
-    /// Returns and remembers when the message at `offset` was stored, given a read of it.
+    /// Returns and caches the storage time of the message at `offset`. `batch` is the result of
+    /// reading the log at that offset.
     pub(crate) fn learn_stored_at(
         &self,
         log: &TopicLog,

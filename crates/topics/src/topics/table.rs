@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::futures::OwnedNotified;
 
-/// A search for idle topics ends after this many that are in use. The next one continues there.
+/// Maximum number of busy topics that one search for idle topics examines. The next search resumes
+/// where it stopped.
 const BUSY_TOPICS_PER_SEARCH: usize = 4_096;
 
 /// A handle to a topic actor.

@@ -14,7 +14,8 @@ const START: &str = "start";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub(super) partition: TopicName,
-    /// The offset, or its complement if the latest tasks come first.
+    /// The sort key within a partition: the task's offset, with its bits inverted if the latest
+    /// tasks come first.
     rank: u64,
     subscription: String,
 }

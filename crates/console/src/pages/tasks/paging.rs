@@ -1,7 +1,7 @@
 //! Which part of a task list a page shows, and the links to the rest.
 //!
-//! A list opens without a cursor, because only then is it sorted across queues, and available while
-//! a broker is down.
+//! A task list is first requested without a paging cursor. Only such a request sorts tasks across
+//! queues, and works while a broker is down.
 
 use crate::admin::OpResult;
 use crate::display::{count, number};

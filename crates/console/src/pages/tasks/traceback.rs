@@ -1,4 +1,4 @@
-//! The traceback of an error, which opens at the frames of the user's code.
+//! Renders an error's traceback. Library frames are hidden until the user expands them.
 
 use danube_ops::tasks::user_frames;
 use maud::{Markup, html};

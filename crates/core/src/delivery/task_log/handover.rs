@@ -14,8 +14,8 @@ pub(super) const HANDOVER_BYTES: usize = 44;
 /// An upper bound of the journal size of a [`FirstLog`] without its log and its deferrals.
 const FIRST_LOG_BYTES: usize = 20;
 
-/// How a task that leaves signals or a successor has ended. The order of the variants defines the
-/// stored codes.
+/// The outcome of a task that has ended with unconsumed signals, or with a successor task to
+/// publish. The order of the variants defines the stored codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HandoverKind {
     Unacked,
@@ -47,15 +47,16 @@ pub struct Predecessor {
     pub task: Offset,
 }
 
-/// The step log with which a task is published. It is journaled with the task's message, and kept
-/// until the subscriptions have journaled it as their own.
+/// A new task's initial step log. It is journaled with the task's message, and kept until the
+/// subscriptions have journaled their own copies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FirstLog {
     pub log: TaskLog,
-    /// The tasks that the initial step log defers, by the ids of its entries. Their parent is not
-    /// published yet, so its offset is not filled in.
+    /// The deferred tasks in the initial step log, each with the id of its log entry. Their
+    /// parent's offset is not filled in, because the parent is not published yet.
     pub deferrals: Vec<(SpawnId, Deferral)>,
-    /// The previous task of the session. If set, only that task's subscription gets the log.
+    /// The previous task of the same workflow session. If set, only that task's subscription gets
+    /// this initial step log.
     pub predecessor: Option<Predecessor>,
 }
 
@@ -107,8 +108,9 @@ impl LogTable {
         self.first_logs.range(first..).map(|(task, log)| (*task, log))
     }
 
-    /// Returns the handovers of signals and successors that are still to be journaled if the tasks
-    /// in `first..end` end with `how`.
+    /// Returns the `Handover` records to journal if the tasks in `first..end` end with the outcome
+    /// `how`. A task needs one to pass on its signals or start its successor, unless it already has
+    /// one.
     #[inline]
     pub(in crate::delivery) fn missing_handovers(
         &self,

@@ -27,9 +27,11 @@ const POLL: Duration = Duration::from_secs(10);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// How long a waiting reader tolerates transient errors.
 const OUTAGE: Duration = Duration::from_secs(60);
-/// How long a reader that does not wait keeps up with a task that is still emitting.
+/// The time limit for reading the output of a task that keeps emitting more, unless the user has
+/// asked to wait.
 const CATCH_UP: Duration = Duration::from_secs(5);
-/// A response with this many events, or bytes of chunks, suggests that more are stored.
+/// If a response has this many events or bytes of output, the broker probably has more output to
+/// read.
 const BACKLOG_EVENTS: usize = 1_000;
 const BACKLOG_BYTES: usize = 256 << 10;
 
@@ -80,7 +82,8 @@ impl GetOutput {
         self.follow
     }
 
-    /// Returns an empty transcript for what [`next`](Self::next) returns.
+    /// Returns an empty `Transcript`, in which to collect the task output from
+    /// [`next`](Self::next).
     pub fn transcript(&self) -> Transcript {
         Transcript::new(self.after.is_some())
     }

@@ -51,9 +51,9 @@ impl Broker {
         strikes
     }
 
-    /// May roll back the remote log of a live `owner` from which this broker is taking over. It
-    /// does so just after the catalog has recorded that log's end, in a change that this broker has
-    /// not seen.
+    /// May inject a fault into this broker's takeover from a live `owner`: the owner's remote log
+    /// is rolled back just after the catalog has recorded its end, and before this broker sees that
+    /// record.
     pub(super) async fn ambush_restore(&self, owner: NodeId) {
         let world = &self.world;
         let Some(owner) = serving(world, self.cluster, owner) else { return };

@@ -167,8 +167,8 @@ impl Broker {
     /// Returns the topic's unreplicated messages that must be republished after a failover, and
     /// sets the others aside for the operator.
     fn dispose(&self, id: TopicId) -> Vec<MessageId> {
-        // Once the catalog no longer lists the topic's unreplicated messages, the end of the
-        // confirmed uploads does not show whether they were acknowledged.
+        // Republish nothing once the catalog has dropped its record of the unreplicated messages.
+        // The upload position alone does not show whether they were acknowledged.
         let Some(suffix) = self.view().unreplicated_suffix(self.node, id) else {
             return Vec::new();
         };
@@ -198,8 +198,8 @@ impl Broker {
         }
     }
 
-    /// Saves a message for the operator instead of republishing it. The checker accepts its absence
-    /// from the topic only if the rollback of a remote log has lost it.
+    /// Saves a message for the operator instead of republishing it. The simulation tolerates the
+    /// missing message only if it was lost in a rollback of a remote log.
     pub(super) fn set_aside(&self, message: MessageId) {
         self.world.note("set aside", format_args!("message {message} by {}", self.name()));
         ledger::excuse(&self.world, |id, found| id == message && found.is_rolled_back);

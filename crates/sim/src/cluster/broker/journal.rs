@@ -20,7 +20,8 @@ impl Broker {
         Some(())
     }
 
-    /// Writes messages that can be uploaded before their sync.
+    /// Appends messages to the simulated log without an fsync. They can be uploaded before they are
+    /// synced.
     pub(super) fn append_unsynced(
         &self,
         log: TopicLog,

@@ -16,8 +16,8 @@ pub fn numbers(State { ledger, env, .. }: &State<'_>, observation: Observation<'
         return Ok(());
     };
     if offset == env.tail() {
-        // No message has this offset, so the effect may only end a lease that was prepared for a
-        // failed publish.
+        // This offset is past the last message. The only valid effect for it cancels a lease that
+        // was prepared in advance for a publish that then failed.
         ensure!(*effect == EngineEffect::Record(Delivered { offset, attempt: 0 }), "{effect:?}");
         return Ok(());
     }
@@ -44,8 +44,8 @@ pub fn failures(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let State { ledger, env, engine } = state;
     match observation {
         Observation::Effect(EngineEffect::Record(step @ Failed { offset, blocked, .. })) => {
-            // A `Failed` record can also block or unblock a message that has failed earlier,
-            // without a new failure.
+            // A `Failed` record need not mean a new failure. It may only change the `blocked` flag
+            // of a message that failed earlier.
             let is_relabelled = ledger.revisits_failure(*offset)
                 && ledger.holder(*offset).is_none()
                 && env.progress.attempts(*offset).is_some_and(|known| known.blocked != *blocked);

@@ -48,8 +48,8 @@ pub fn expiry(State { ledger, .. }: &State<'_>, observation: Observation<'_>) ->
     Ok(())
 }
 
-/// A message that has used up its attempts is not delivered until it is unblocked, and only a dead
-/// letter is recorded as replayed.
+/// Checks that a message without attempts left is not delivered, and that a message is marked as
+/// replayed only after it was dead-lettered.
 pub fn retry(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     match observation {
         Observation::Effect(Deliver { offset, .. }) => {

@@ -1,4 +1,5 @@
-//! Which tasks may be delivered, which the engine must consider, and who may receive them.
+//! The reference model's scheduling rules: which tasks the engine may or must treat as deliverable,
+//! and which consumers may receive them.
 
 use super::{Ledger, Message, Phase};
 use crate::engine::environment::Environment;
@@ -64,7 +65,8 @@ impl Ledger {
             && self.config.policy.is_exhausted(self.message(offset).attempts)
     }
 
-    /// Returns whether this step may apply the poison policy to a message's earlier failure.
+    /// Returns whether the engine may now apply the poison policy to a message that failed in an
+    /// earlier simulation step.
     pub fn revisits_failure(&self, offset: Offset) -> bool {
         self.step.revisits_failures || self.message(offset).has_missed_policy
     }

@@ -23,10 +23,10 @@ impl History {
         self.driver.send([cancel].into_iter().chain(forget));
     }
 
-    /// Passes a cancellation on to a task's children. Then copies the record of a pending spawn to
-    /// the end of the steps topic. The engine must accept that copy only if the spawn is orphaned:
-    /// detached from its parent's step log, or its parent has finished. May then complete the
-    /// orphaned spawn.
+    /// Simulates the supervisor of child tasks: passes on one cancellation, and copies one pending
+    /// spawn's record to the end of the steps topic. The engine must accept the copy only if the
+    /// parent has finished or its step log no longer has the spawn. Such a spawn may then be
+    /// completed.
     pub(super) fn supervise(&mut self) -> Verdict {
         if let Some(offset) = self.cancelling.pop_first() {
             self.driver.send([EngineEvent::CancellationPassedOn { offset }]);

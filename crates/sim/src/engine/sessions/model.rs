@@ -1,4 +1,5 @@
-//! What senders and handlers have seen, and the checks of the journaled state against it.
+//! The reference model of workflow sessions. It tracks which signals were sent and consumed, and
+//! checks the journaled state against that.
 
 use super::History;
 use super::bug::{DEFERRALS, KEPT, NAMES, ONCE, ORDER, STARTS};
@@ -20,8 +21,8 @@ pub(super) struct Model {
     /// For each sender, the id of its last signal that a handler has consumed.
     last_taken: BTreeMap<usize, u64>,
     starters: BTreeSet<u64>,
-    /// For each deferred task that is not published yet, the first task in the chain of
-    /// continuations that deferred it.
+    /// Maps each unpublished deferred task to the chain of continued tasks that deferred it. A
+    /// chain is identified by the offset of its first task.
     pub deferrals: BTreeMap<u64, Offset>,
     pub ended_chains: BTreeSet<Offset>,
 }

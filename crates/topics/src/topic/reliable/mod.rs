@@ -145,8 +145,8 @@ impl ReliableTopic {
     /// Passes the subscriptions and the retention settings to the log, so that it keeps
     /// unacknowledged messages.
     fn sync_log_subscriptions(&self) {
-        // Update the log's retention both before and after its list of subscriptions: retention
-        // must change before the last subscription is removed, but only after the first is added.
+        // `sync_log_retention` is called twice, because retention must be updated before the log's
+        // last subscription is removed, but only after its first subscription is added.
         self.sync_log_retention();
         // Enable append notifications before the log end is read again, so that no append is
         // missed.
@@ -191,8 +191,8 @@ impl ReliableTopic {
         self.subscriptions.insert(loaded);
         let cancelled = self.cancelled.clone();
         let state_limit = self.state_limit;
-        // Count the revoked deliveries here too, because the call that cancels a task may be the
-        // one that loads its topic.
+        // Count the deliveries that cancellations interrupt during loading too, because a cancel
+        // request may itself have caused the topic to load.
         let mut interrupted = Vec::new();
         self.with_subscription(now, name, |sub, turn| {
             if state_limit != StateLimit::None {
@@ -212,7 +212,8 @@ impl ReliableTopic {
         self.interrupted.truncate(tasks::INTERRUPTED_MAX);
     }
 
-    /// Lets the subscriptions journal what the cluster's format level allows by now.
+    /// Enables in each subscription the kinds of journal record that the cluster's current format
+    /// level supports.
     fn sync_outcome_records(&mut self, now: Tick) {
         let records = outcome_records(&self.deps, &self.topic);
         let many_waits = saved_limit::many_waits(&self.deps);
@@ -320,11 +321,11 @@ impl ReliableTopic {
         }
     }
 
-    /// Writes the pending dead letters in order, up to the first whose history event or copied step
-    /// log is not yet durable. A dead letter finishes its task, so the topic's next owner would
-    /// write neither.
+    /// Writes the pending dead letters in order. Each waits until its task's history event and step
+    /// log copy are durable: the dead letter finishes the task, so after a failover they would
+    /// never be written.
     fn send_dead_letters(&mut self) {
-        // A purge, an expiry or a cancellation may have overtaken a dead letter that had to wait.
+        // Drop the pending dead letters whose messages were purged, expired or cancelled meanwhile.
         self.dead_letters.retain(|pending| {
             self.subscriptions.get(&pending.name).is_some_and(|sub| {
                 sub.id == pending.subscription && !sub.engine.progress().is_finished(pending.offset)
@@ -368,9 +369,8 @@ impl ReliableTopic {
             self.history.admit(&link, subscription, settlements, needs_history, &mut staged, done);
         let Some((settlements, done)) = admitted else { return };
         if !recorded_acks {
-            // If this request has the queue's first task result, journal the `ResultsMark`
-            // explicitly. A result from a stale delivery sets the mark too, but causes no other
-            // write that would carry it.
+            // The queue's first task result sets the `ResultsMark`. Journal that mark here, because
+            // if the result comes from a stale delivery, no other write would include it.
             self.progress.steps.extend(self.history.unwritten_mark(&self.log));
         }
         // First record which deliveries the clients have received, since a settlement refers to one

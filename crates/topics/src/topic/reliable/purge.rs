@@ -1,22 +1,22 @@
 //! Divides a purge whose progress records exceed a journal frame.
 //!
-//! A task with signals or deferred tasks leaves records that must be in the frame that ends it. So
-//! the offsets are divided, and never the records: each part is a complete, atomic purge of the
-//! oldest messages, for all subscriptions.
+//! The records for a task's signals and deferred tasks must be in the same journal frame as the
+//! task's end. A large purge is therefore split by offset range: each part atomically purges the
+//! oldest messages from all subscriptions.
 
 use super::ReliableTopic;
 use danube_core::Offset;
 use danube_store::{FRAME_PAYLOAD_MAX, progress_record_len};
 
-/// A purge is not divided if its tasks' progress records have at most this size. The rest of the
-/// journal frame is for outcomes and history events.
+/// Maximum size of the progress records of a purge that is written as a single journal frame. The
+/// rest of the frame is for task outcomes and history events.
 const WHOLE_BYTES_MAX: usize = FRAME_PAYLOAD_MAX - (1 << 20);
 /// The size of the tasks' progress records in one part of a divided purge.
 const PART_BYTES: usize = FRAME_PAYLOAD_MAX / 2;
 
 impl ReliableTopic {
-    /// Returns the offset at which the next part of a purge up to `to` ends. That offset and `to`
-    /// are above the log's `start`.
+    /// Returns the offset up to which to purge next, so that the purge's records fit one journal
+    /// frame. Both that offset and the final target `to` are above the log's `start`.
     pub(super) fn purge_part_end(&self, start: Offset, to: Offset) -> Offset {
         let steps = self.subscriptions.all().iter().flat_map(|sub| sub.engine.left_by_purge(to));
         let sizes = steps.map(|(task, step)| (task, progress_record_len(step.into())));
@@ -24,8 +24,8 @@ impl ReliableTopic {
     }
 }
 
-/// Returns the end of the first part, given the task and size of each record, or `None` if the
-/// purge fits into a frame. A part has at least one task.
+/// Returns the offset at which to split a purge, or `None` if it fits one journal frame. `sizes`
+/// has the task and size of each progress record. At least one task precedes the split.
 fn part_end(mut sizes: Vec<(Offset, usize)>) -> Option<Offset> {
     if sizes.iter().map(|(_, bytes)| bytes).sum::<usize>() <= WHOLE_BYTES_MAX {
         return None;

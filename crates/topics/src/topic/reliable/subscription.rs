@@ -108,8 +108,8 @@ pub(super) struct ReliableSubscription {
     bodies: MessageBodies,
     /// The encoded [`summaries`] of tasks whose bodies are not in memory.
     summaries: LazyBox<summaries::Summaries>,
-    /// Set from the topic's load until the messages of the tasks that had started have been read
-    /// again.
+    /// Set after the topic is loaded, while the messages of already started tasks are read back
+    /// from the log.
     reload: Option<Box<reload::Reload>>,
     pub(super) memory: memory::MemoryCharge,
     /// A batch that was read from the log's cache and has not yet been passed to the engine.
@@ -136,7 +136,7 @@ pub(super) struct ReliableSubscription {
     pulls: Option<Box<pulls::Pulls>>,
     /// Set if the subscription's messages expire.
     expiry: Option<Box<expiry::Expiry>>,
-    /// Set while pulled leases have known workers or tokens.
+    /// The worker and access token that hold each lease taken by a pull. `None` if none are known.
     lease_workers: Option<Box<workers::LeaseWorkers>>,
     /// Measures the wait and run times of tasks. Set once a task queue has a consumer.
     timer: Option<Box<TaskTimer>>,
@@ -290,7 +290,8 @@ impl ReliableSubscription {
         outcome
     }
 
-    /// Adds entries to a task's logs, once their records are written.
+    /// Commits a task's new step and output entries in the engine. Their records must already be
+    /// written.
     pub(super) fn commit_entries(
         &mut self,
         turn: &mut Turn<'_>,

@@ -24,8 +24,8 @@ const BUCKET_ATTEMPTS: u64 = 10;
 
 pub(super) struct TaskTimer {
     metrics: QueueMetrics,
-    /// When each task that has been dispatched to a worker became ready, or will. Apart from
-    /// finished tasks, the map has no more entries than the engine has for these tasks.
+    /// The time at which each dispatched task became ready to run, or will be ready again. Its size
+    /// is bounded by the engine's own per-task state, plus finished tasks that are not pruned yet.
     ready_at: HashMap<Offset, WallMs, BuildHasherDefault<OffsetHasher>>,
     /// The size of `ready_at` after finished tasks were last removed from it.
     pruned_len: usize,
@@ -48,10 +48,11 @@ impl TaskTimer {
         }
     }
 
-    /// Notes when a task became ready that has never been with a worker. Call this when it is
-    /// dispatched, because its body may be evicted before its attempt starts.
+    /// Records when a task became ready for its first delivery. Call this at dispatch, because the
+    /// task's body may be evicted from memory before the attempt starts.
     pub(super) fn on_first_delivery(&mut self, log: &TopicLog, offset: Offset, body: &Record) {
-        // A retried dead letter keeps the publish time of its original.
+        // Skip a retried dead letter: it has the original message's publish time, which would
+        // inflate its wait time.
         if let Entry::Vacant(entry) = self.ready_at.entry(offset)
             && !body.is_retry()
         {
@@ -87,13 +88,15 @@ impl TaskTimer {
         self.current.run_ms += u64::from(ran_ms);
     }
 
-    /// Follows the backoffs, parks, answers and seeks among the subscription's journal records.
+    /// Updates the times at which tasks become ready, if the journal record `step` is a backoff, a
+    /// park, a resume or a seek.
     pub(super) fn on_step(&mut self, step: &ProgressStep, now: WallMs) {
         match step {
             ProgressStep::Delayed { offset, delay_ms } => {
                 self.ready_at.insert(*offset, WallMs(now.0.saturating_add(*delay_ms)));
             }
-            // A blocked task is ready again at an unknown time.
+            // Forget a blocked task's ready time, because it is not known when the task will be
+            // unblocked.
             ProgressStep::Failed { offset, blocked: true, .. } => _ = self.ready_at.remove(offset),
             ProgressStep::Moved { .. } => {
                 self.ready_at.clear();
@@ -111,7 +114,8 @@ impl TaskTimer {
         }
     }
 
-    /// Returns the sums over the recent attempts, if there are any, and forgets finished tasks.
+    /// Returns the total wait and run times of recent attempts, or `None` if there were none. Also
+    /// prunes finished tasks from `ready_at`.
     pub(super) fn measure(&mut self, now: Tick, progress: &Progress) -> Option<TaskTimes> {
         if self.ready_at.len() > 2 * self.pruned_len || self.ready_at.is_empty() {
             self.ready_at.retain(|offset, _| !progress.is_finished(*offset));

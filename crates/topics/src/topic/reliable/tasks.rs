@@ -60,8 +60,8 @@ impl ReliableTopic {
         self.interrupted = counts;
     }
 
-    /// Cancels the descendants in memory of tasks that were cancelled on other topics. Those that
-    /// are read later are checked against the catalog.
+    /// Cancels the tasks in memory that descend from `ancestors`, which were cancelled on other
+    /// topics. Tasks that are read from the log later are checked against the catalog.
     pub(super) fn cancel_descendants(&mut self, now: Tick, ancestors: &[Arc<str>]) {
         self.watchers.wake_all();
         for ancestor in ancestors {
@@ -80,7 +80,8 @@ impl ReliableTopic {
     pub(super) fn missing_offsets(&self) -> MissingOffsets {
         let view = self.deps.catalog.view();
         let name = &self.topic.name;
-        // On a topic that expires, a new subscription starts with the first message.
+        // Ignore `unsubscribed_from` if the topic expires when idle, because a new subscription to
+        // such a topic starts at the first message.
         let record = view.topic(name).filter(|_| view.expires_after_idle_ms(name).is_none());
         MissingOffsets {
             log_start: self.log.bounds().start,
@@ -213,8 +214,8 @@ impl ReliableTopic {
         let missing = self.missing_offsets();
         for sub in self.subscriptions.by_name() {
             let ReliableSubscription { name: subscription, engine, start, .. } = sub;
-            // A worker whose slots are all busy has stopped pulling, but still takes requests
-            // later.
+            // Count the holder of a pulled lease as a consumer: a fully busy worker stops pulling,
+            // but will pull again.
             let mut leases = engine.progress().tasks().leases.values();
             if inspection.consumers == 0 && leases.any(|lease| lease.consumer == ConsumerId::PULL) {
                 inspection.consumers = 1;
@@ -407,8 +408,8 @@ impl ReliableTopic {
         if added_bytes > 0 { self.check_saved_room(0, added_bytes) } else { Ok(()) }
     }
 
-    /// Reports the memory of the topic's state to its namespace's share. `read_bytes` is that of
-    /// the messages that its subscriptions have read.
+    /// Charges the topic's in-memory state to its namespace's memory limit. `read_bytes` is the
+    /// memory for the messages that the subscriptions have read.
     pub(super) fn count_state(&self, read_bytes: u64) {
         let Some(kept) = &self.deps.kept else { return };
         let may_delay = self.signals.has(FeatureMark::Reorders);
@@ -424,8 +425,9 @@ impl ReliableTopic {
         kept.state.report(&self.deps.catalog.view(), self.topic.id, &self.topic.name, bytes);
     }
 
-    /// Checks that `added_bytes` of saved task state fit within the limits, and reserves them.
-    /// `admitted_bytes` have passed this check but are not applied yet.
+    /// Reserves `added_bytes` of saved task state, or fails if that exceeds a limit.
+    /// `admitted_bytes` is the size of earlier additions that were accepted but are not applied
+    /// yet.
     pub(super) fn check_saved_room(
         &self,
         admitted_bytes: usize,

@@ -44,7 +44,8 @@ impl TaskWatchers {
         }
     }
 
-    /// Wakes every call, because a cancellation may concern tasks that no subscription has read.
+    /// Wakes all waiting requests. A cancellation needs this, because it may affect tasks that no
+    /// subscription has read yet.
     pub(super) fn wake_all(&self) {
         self.calls.values().for_each(wake);
     }

@@ -18,7 +18,7 @@ use danube_core::delivery::{AttemptId, EngineEvent, EventOutcome};
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, Tick};
 use std::collections::BTreeMap;
 
-/// One delivery of a task, as a settlement names it.
+/// Identifies one delivery of a task by its offset and attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Delivery {
     pub(super) task: Offset,
@@ -176,8 +176,8 @@ impl ReliableTopic {
         refusals.any(|(only, until)| only.is_none_or(|only| only == subscription) && now < *until)
     }
 
-    /// Commits entries that do not come from the task's worker, such as signals. Returns whether
-    /// any was committed, because the task may have ended meanwhile.
+    /// Commits step log entries that do not come from the task's worker, such as signals. Returns
+    /// `false` if none was committed, as when the task has ended meanwhile.
     fn commit_outside(&mut self, now: Tick, drafts: Vec<Draft>) -> Result<bool, Fault> {
         let outcomes: Vec<_> = drafts.into_iter().map(|one| self.commit_draft(now, one)).collect();
         if outcomes.contains(&EventOutcome::Unchanged) {
@@ -222,7 +222,8 @@ impl ReliableTopic {
         self.with_id(now, subscription, |sub, turn| sub.step(turn, EngineEvent::SpawnEnded(id)));
     }
 
-    /// Returns whether a record has stayed uncommitted for so long that retention may delete it.
+    /// Returns whether a step or output record is too old to be committed to its task's log,
+    /// because retention may already delete it.
     pub(super) fn is_fenced(&self, kind: LogKind, record: Option<Offset>) -> bool {
         self.logs
             .as_ref()

@@ -1,4 +1,5 @@
-//! Copies the step log of a dead task to where it lasts as long as its dead letter.
+//! Copies the step log of a dead-lettered task, so that the log is retained for as long as the dead
+//! letter.
 //!
 //! Invariant: the dead letter is written only once the copy is durable, or cannot be made. While
 //! the dead letter itself fails, the log is not copied again.

@@ -33,7 +33,7 @@ const NOT_FINALIZED: &str = "the cluster cannot store steps or output yet; once 
 pub(super) struct Draft {
     pub(super) subscription: SubscriptionId,
     pub(super) log: Box<LogDraft>,
-    /// The encoded entries by [`LogKind`], until they are in their records.
+    /// The encoded entries for each [`LogKind`], held here until they are packed into records.
     entries: [Vec<Bytes>; 2],
     /// The index in the batch of the record with these entries, for each `LogKind`.
     pub(super) record_indexes: [Option<u64>; 2],
@@ -419,8 +419,8 @@ impl ReliableTopic {
     ) -> Result<Option<Draft>, Fault> {
         let Some(sub) = self.subscriptions.get_by_id(subscription) else { return Ok(None) };
         match sub.engine.draft_log(task, None) {
-            // The task has not ended yet: it continues if its dead-letter copy fails and its
-            // failure policy changes.
+            // Make the caller retry, because a task that is being dead-lettered may still run
+            // again: the dead letter's write may fail, and the failure policy may then change.
             Err(NoDraft::DeadLettering) => Err(Fault::retry("the task is being dead-lettered")),
             log => Ok(log.ok().map(|log| Draft::new(subscription, log))),
         }
