@@ -23,7 +23,8 @@ from .remote_lease import perform, snapshot
 
 # The environment variable that tells a process that it is a child, and names the descriptors of its two sockets.
 CHILD_VARIABLE = "DANUBE_TASKS_CHILD"
-# How long an idle child has to flush its reports and exit, in seconds. A grace period above the default replaces it.
+# How long an idle child process has to flush its telemetry and exit, in seconds. If the grace period is longer than
+# `DEFAULT_GRACE_S`, the child gets the grace period instead.
 RETIRE_S = 5.0
 DEFAULT_GRACE_S = 10
 # How long a child has to read a task from its socket, in seconds. Code that an earlier task has left running may block it.
@@ -73,7 +74,7 @@ class Child:
         self._abandoned: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._assignment: _Assignment | None = None
         self._is_stopping = self._has_exited = False
-        # Why the supervisor has killed the child: outside a task, or during one.
+        # Why the supervisor has killed the child process: `_start_error` if it had no task, and `_failure` if it was running one.
         self._start_error: str | None = None
         self._failure: Failure | None = None
         self._resident_at_ready = self._resident_before_job = 0
@@ -88,14 +89,18 @@ class Child:
         return self.is_idle or self._assignment is not None
 
     async def run(self, launcher: Launcher, reaper: Reaper, start_limit_s: float) -> str | None:
-        """Starts the child, and waits until its process group is gone. Returns what went wrong while it had no task."""
+        """Starts the child process, and waits until its process group is gone.
+
+        Returns an error message if the child failed while it was not running a task.
+        """
         sockets: list[socket.socket] = []
         channels: list[Channel] = []
         try:
             sockets += socket.socketpair()
             sockets += socket.socketpair()
             tasks, self._their_tasks, control, their_control = sockets
-            # This process keeps the child's ends open, to see whether a dead child has read its task.
+            # The supervisor keeps the child's ends of the sockets open too. If the child dies, unread data there shows that it
+            # never read its task.
             private_files.update(sockets)
             self._their_tasks.setblocking(True)
             self._tasks, self._control = channels[:] = Channel(tasks, self._received), Channel(control, self._called)

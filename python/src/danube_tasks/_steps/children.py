@@ -1,4 +1,4 @@
-"""Builds the messages of children, packs them into entries, and reads their outcomes."""
+"""Builds the messages of child tasks, packs them into step log entries, and reads the children's outcomes."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -23,10 +23,10 @@ _ENDINGS = ("done", "failed", "cancelled", "expired", "purged")
 
 
 async def child_message(topic: str, data: Any, options: Options, setting: TopicSchema | None, is_workflow: bool) -> Any:
-    """Returns what a submit would send, after the middleware and with the trace context.
+    """Builds a child task's message as `submit` would, with middleware and the trace context applied.
 
-    A plain worker's child gets no class label and no attributes of Sentry. They count towards the limits of the topic, the ack
-    and the step log, which the children of existing programs must still meet.
+    Outside a workflow, the attributes for payload classes and Sentry are omitted. They could push the messages of existing
+    programs over the size limits of the topic, the ack or the step log.
     """
     built = []
 
@@ -61,7 +61,7 @@ def shared_dedup_key(messages: Sequence[Any]) -> str | None:
 
 
 def checked_endings(on: str | Iterable[str], options: Options) -> list[str]:
-    """Checks the arguments of `defer`, and returns the ways of ending that publish its task."""
+    """Validates the arguments of `defer`, and returns the parent's outcomes that trigger the deferred task."""
     endings = list(dict.fromkeys([on] if isinstance(on, str) else on))
     if not endings or not all(ending in _ENDINGS for ending in endings):
         raise ValueError(f"`on` is {endings!r}; give one or more of {', '.join(_ENDINGS)}")

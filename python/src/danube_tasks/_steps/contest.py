@@ -17,7 +17,7 @@ from .replay import Moment
 class Contestant:
     contest: "Contest"
     mark: int
-    """The log index that the contestant has reached: `Path.mark` after the last of its calls that has returned."""
+    """How far this branch of the race has advanced in the step log: `Path.mark` after its last completed call."""
     ended_at: Moment = field(default_factory=lambda: Moment(0))
     calls: dict[str, "RacingCall"] = field(default_factory=dict)
     """The contestant's durable calls, by their label, which is made of the call's kind and name."""
@@ -32,10 +32,13 @@ class Contestant:
 @dataclass(eq=False)
 class RacingCall:
     contestants: list[Contestant]
-    """The contestants to which the call belongs, from the innermost race outwards."""
+    """The race branches that contain this call, one for each nested `ctx.race`, innermost first."""
     call: Call | None = None
     ended_at: Callable[[], Moment | None] = lambda: None
-    """Returns when the event that the call awaits has happened. A signal arrives before its wait writes a step log entry."""
+    """Returns the time of the event that this call awaits, if it has happened.
+
+    For a signal, that is its arrival, which precedes the wait's own step log entry.
+    """
     turn: Moment | None = None
 
     def labels(self, kind: str, name: str) -> Iterator[tuple[Contestant, str]]:
@@ -43,7 +46,7 @@ class RacingCall:
             yield contestant, f"{'>' * depth}{kind} {name}"
 
     def rivals(self) -> Iterator["RacingCall"]:
-        """Yields the open calls of the other contestants in the races that are undecided."""
+        """Yields the pending calls that compete with this call in a race that has no winner yet."""
         for own in self.contestants:
             if not (own.contest.result or own.contest.is_over):
                 for other in own.contest.contestants:
@@ -66,9 +69,9 @@ class Contest:
         self._results = results
 
     def identify(self, label: str) -> None:
-        """Looks for this race's recorded result by a call that a contestant has just made.
+        """Finds this race's result in the step log, using the `label` of a call that one of its branches has just made.
 
-        A result whose winner a deploy has removed does not count.
+        A result is skipped if its winning branch no longer exists in the deployed code.
         """
         previous = self.winner
         self.winner = self._winner_by(self.result) if self.result else None
@@ -92,7 +95,7 @@ class Contest:
         return bool(missing) and any(each.is_between_calls for each in self.contestants)
 
     def describe(self, winner: Contestant) -> dict[str, Any]:
-        """Returns the fields of the race's entry."""
+        """Returns the fields of the step log entry that records the race's result."""
         returned: list[str] = []
         cancelled: list[str] = []
         for contestant in self.contestants:
@@ -103,9 +106,9 @@ class Contest:
         return {"index": self.contestants.index(winner), "won": won, "returned": returned, "cancelled": cancelled}
 
     def returned_waits_of_losers(self, winner: Contestant) -> Iterator[str]:
-        """Yields the names of the losers' waits that have returned.
+        """Yields the names of the signal waits that have completed in the race's losing branches.
 
-        Only the last wait of each name counts, since a loop that waits again has dealt with its earlier signals.
+        Only the last wait of each name counts, since a loop that waits again has handled its earlier signals.
         """
         for contestant in self.contestants:
             if contestant is not winner:
@@ -119,7 +122,10 @@ class Contest:
         self._notify()
 
     def _winner_by(self, result: RaceResult) -> Contestant | None:
-        """Finds a recorded result's winner, by its calls before its index, since a deploy may have reordered the contestants."""
+        """Returns the branch that won the race according to the recorded `result`.
+
+        Branches are matched by their calls first and by position second, since a deploy may have reordered them.
+        """
         for contestant in self.contestants:
             if result.won in contestant.calls:
                 return contestant

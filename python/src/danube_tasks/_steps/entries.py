@@ -1,4 +1,4 @@
-"""Builds the entries that calls record. docs/design/steps.md lists their values."""
+"""Builds the step log entries for a handler's durable calls. docs/design/steps.md lists the entries' values."""
 
 import json
 from typing import Any

@@ -1,7 +1,7 @@
-"""Tells whether a handler has got beyond the point that its task's earlier deliveries could reach. It does no I/O.
+"""Tracks whether a handler is still replaying code that an earlier delivery of its task could reach. It does no I/O.
 
-A delivery never parks while a step is ready to run. If replaying the step log alone leads to an unrecorded step, an earlier
-delivery was therefore interrupted there, even if that has cost no attempt.
+A task never parks while a step is ready to run. So if the recorded results alone lead to an unrecorded step, an earlier delivery
+was interrupted at that step, even if no attempt was counted.
 """
 
 
@@ -13,13 +13,13 @@ class Frontier:
 
     @property
     def was_reached_before(self) -> bool:
-        """Whether an earlier delivery has reached this point in the handler, because it had all the results returned so far."""
+        """Whether an earlier delivery has reached this point in the handler: all results so far came from the step log."""
         return self.loaded > 0 and not self._is_passed
 
     def returned(self, end: tuple[int, float, int]) -> None:
-        """Notes that a durable call has returned, and where it ended in the order of the step log.
+        """Notes that a durable call has returned. `end` is the position of its completion in the step log.
 
-        A sleep or a join can end after the last entry.
+        For a sleep or a join, that position can be past the log's last entry.
         """
         if end > (self.loaded, 0, 0):
             self._is_passed = True

@@ -56,7 +56,7 @@ class Tries:
             raise LeaseLost(f'this try of step "{self.current}" of task {self._task} has ended')
 
     def expect_shutdown(self) -> None:
-        """Records that the running steps, and those that still begin, may have had their effects."""
+        """Prepares for a shutdown: marks each running step, and each that starts later, as possibly executed in the step log."""
         self._is_shutting_down = True
         io_thread().post(spawn, self._record_markers(list(self._calls)))
 
@@ -68,9 +68,9 @@ class Tries:
             await self._log.record(json_step("again", call.name, {"tag": "step"}), call)
 
     async def run(self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None) -> Exception | None:
-        """Runs one try of a step, and records it. Returns the error that was recorded in place of a value, if any.
+        """Runs a step's function once, and records the outcome in the step log. Returns the recorded error, if any.
 
-        Without a policy, an error that is not permanent is raised instead.
+        Without a retry `policy`, a transient error is raised instead of recorded.
         """
         self._calls.add(call)
         if self._is_shutting_down:
@@ -104,7 +104,7 @@ class Tries:
         return await self._record(call, step, policy) or cause
 
     def entry_of(self, call: Call, failure: Failure, policy: StepPolicy | None) -> Any:
-        """Returns the entry for a try that has failed, and prepares the next try if there is one."""
+        """Returns the step log entry for a failed try of a step. If the step will be retried, also restarts its output."""
         if policy is None:
             return failure_step("step", call.name, failure.type, failure.message)
         tries = self._log.replay.tries(call.name) + 1
@@ -118,7 +118,7 @@ class Tries:
         return json_step("try", call.name, value)
 
     async def _record(self, call: Call, step: Any, policy: StepPolicy | None) -> Exception | None:
-        """Returns the error that kept the value from being recorded, if any."""
+        """Writes a step's result to the step log. If it is too large or output was lost, records and returns that error."""
         try:
             await self._log.record(step, call)
             return None

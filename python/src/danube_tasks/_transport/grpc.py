@@ -338,12 +338,15 @@ class Channel:
     async def unary(
         self, method: str, metadata: list[tuple[str, str]], request: bytes, timeout_s: float
     ) -> tuple[bytes, dict[bytes, bytes]]:
-        """Returns the response and its headers. It raises `Refused` only for a broker's refusal, or for the request's size."""
+        """Makes a unary call, and returns the response and its headers.
+
+        Raises `Refused` only if a broker, rather than a proxy, has rejected the call, or if the request is too large.
+        """
         try:
             return await self._unary(method, metadata, request, timeout_s)
         except Doubtful as refusal:
             await self.require_broker(refusal, metadata)
-        # The call is repeated, because the refusal may have come from a proxy just before the broker came back.
+        # A broker is reachable now, so try once more: the first error may have come from a proxy while the broker was down.
         try:
             return await self._unary(method, metadata, request, timeout_s)
         except Doubtful as refusal:
@@ -378,7 +381,7 @@ class Channel:
         return stream.headers
 
     async def measure_body_limit(self, proxy: str, metadata: list[tuple[str, str]]) -> None:
-        """Updates `body_limit`. A proxy judges a request by its announced length, so no data is sent."""
+        """Measures the proxy's request size limit, `body_limit`. The probes only declare a `content-length`, and send no data."""
 
         async def accepts(size: int) -> bool:
             return (await self.greet([*metadata, ("content-length", str(size))])).get(b":status") != b"413"

@@ -301,7 +301,7 @@ class Runner:
         spawn(self._end_with(job, settle, parked.reason))
 
     async def _end_with(self, job: Job, settle: Any, step: str) -> None:
-        """Ends an attempt with an ack or a park that involves the step log, or with a failure if the broker refuses that."""
+        """Sends an ack or a park request that depends on the step log. If the broker refuses it, fails the attempt instead."""
         lease = job.ctx._lease
         try:
             refusal = await lease.append(settle.SerializeToString())
@@ -355,7 +355,7 @@ class Runner:
 
 
 async def fetch_schema(backend: Backend, ctx: Context[Any]) -> Failure | None:
-    """Gives a context the schema that its message names."""
+    """Fetches the schema of a task's message from the registry, and stores it in `ctx`."""
     try:
         ctx._schema = await backend.registry.of_message(ctx._lease.message)
     except Exception as error:

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-# How long credit that a broker has asked for is not withdrawn, in seconds. The broker may have to journal a lease before it can
-# use it.
+# How long a broker may keep credit that it has requested before the worker withdraws it, in seconds. The broker may have to
+# journal a lease before it can deliver the task.
 FIRST_KEEP_S = 0.2
 LAST_KEEP_S = 1.6
 # If a broker has not confirmed a withdrawal after this many seconds, its credit is granted elsewhere. A task that still arrives
@@ -30,9 +30,9 @@ class Action(Enum):
     START = auto()
     """Takes the lease off standby, so that a crash costs an attempt. The broker's answer goes to `Scheduler.confirmed`."""
     STANDBY = auto()
-    """Puts the lease on standby, so that a crash costs no attempt. The broker's answer goes to `Scheduler.confirmed`."""
+    """Asks the broker not to count a crash as an attempt of this task (standby). The reply goes to `Scheduler.confirmed`."""
     CONTINUE = auto()
-    """Lets a paused handler return from its finished waits for other tasks."""
+    """Resumes a handler that was paused while it waited for other tasks, now that its wait is over."""
 
 
 class Effect(NamedTuple):
@@ -73,7 +73,7 @@ class Member:
 
 @dataclass(slots=True, eq=False)
 class Place:
-    """One worker's consumer in one session."""
+    """A worker's consumer on one broker session, with its flow-control credit."""
 
     member: Member
     can_withdraw: bool
@@ -81,8 +81,8 @@ class Place:
     credit: int = 0
     # The number of this consumer's deliveries that have not ended.
     tasks: int = 0
-    # The slots that this consumer's tasks have freed, and the share of its withdrawn credit that it gets back. `distribute`
-    # resets both.
+    # `freed` counts the slots that this consumer's tasks have released. `refund` is the withdrawn credit to grant to it again.
+    # `distribute` resets both.
     freed: int = 0
     refund: int = 0
     is_watched: bool = False
@@ -105,7 +105,8 @@ class Place:
     def withdrawn(self) -> None:
         if self.keep_until:
             self.keep_until, self.keep_s = 0.0, min(2 * self.keep_s, LAST_KEEP_S)
-        # The consumer gets half of its withdrawn credit back, so that the credit does not swing between two busy consumers.
+        # Grant half of the withdrawn credit to this consumer again. Otherwise all credit would move back and forth between two
+        # busy consumers.
         self.is_withdrawing, self.refund = False, self.credit // 2
         self.add_credit(-self.credit)
 
@@ -142,7 +143,7 @@ class Slots:
     def demanded(self, place: Place, now: float) -> None:
         place.is_watched = False
         if place.credit and not place.is_withdrawing:
-            # A grant was in flight when the broker asked for credit, and answers that request.
+            # The broker's request for credit crossed a grant that was already on its way, so no new grant is needed.
             place.keep_until = now + place.keep_s
         elif place not in self._demands:
             self._demands.append(place)

@@ -123,7 +123,8 @@ class _SqlAlchemy:
             self._report()
 
     def _report(self) -> None:
-        # Only the insert is reported, because SQLAlchemy fires a connection's `commit` event before the commit.
+        # Notify the relays at the insert. A SQLAlchemy connection's `commit` event is of no use, because it fires before the
+        # commit.
         _wake.inserted()
 
     def find(self, ticket: str) -> Found:

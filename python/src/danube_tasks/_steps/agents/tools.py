@@ -1,7 +1,8 @@
-"""Notices that changed tools no longer fit the recorded calls of a run. It does no I/O.
+"""Detects that an agent's tools have changed and no longer match the tool calls in its step log. It does no I/O.
 
 Pydantic AI looks up a tool and validates its arguments before the call becomes a step. If that fails on a replay, the model gets
-an error in place of the recorded result, and may repeat the effect. So a run that takes a response must also take its tool calls.
+an error in place of the recorded result, and may repeat the side effect. So replaying a model response must also replay all of
+its recorded tool calls.
 """
 
 from collections.abc import Iterator
@@ -24,20 +25,21 @@ class RecordedTools:
 
     def __init__(self, replay: Replay) -> None:
         self._path = replay.path
-        # The recorded tool steps, by the step name of their model response. Those with which a run resumes are under the run's
-        # name.
+        # The recorded tool calls, keyed by the step name of the model response that requested them. The calls with which a
+        # resumed agent run begins are keyed by the run's name.
         self._steps: dict[str, list[_ToolStep]] = {}
         # The names of the approval steps whose tool calls have a recorded result.
         self._carried_out: set[str] = set()
-        # The recorded steps that the replay must still reach, each with the reason to put the task on hold if it is skipped.
+        # The recorded tool steps that the replay has yet to reach. Skipping one puts the task on hold, with the reason stored
+        # here.
         self._expected: dict[str, str] = {}
         self._read(replay)
 
     def expect(self, response: str, has_passed: bool = False) -> None:
-        """Requires the replay to reach the recorded tool calls of a model response that it has used.
+        """Marks the recorded tool calls of a replayed model response as steps that the replay must reach.
 
-        Calls that have only an `again` entry, and no result, run again, perhaps one at a time. They are therefore required only
-        once the run `has_passed` the response.
+        Calls without a recorded result (only an `again` entry) run again, perhaps one at a time. They are therefore required only
+        once the agent has moved past the response (`has_passed`).
         """
         for step in self._steps.get(response, []):
             if step.name not in self._carried_out and (has_passed or not step.is_marker):
@@ -64,8 +66,8 @@ class RecordedTools:
         questions: dict[tuple[str, str], list[str]] = {}
         for entry in sorted(filter(None, found), key=lambda entry: entry.index):
             if parts := names.RESPONSE.fullmatch(entry.name):
-                # A model request without a recorded result is made again, and gets other tool calls, so the recorded ones are not
-                # tied to it.
+                # Link tool calls only to a model response that is recorded. Otherwise the model is asked again, and will request
+                # different tool calls.
                 responses[parts["request"]] = entry.name if entry.tag == "step" else parts["request"]
             elif parts := names.TOOL_CALL.fullmatch(entry.name):
                 response = responses.get(parts["request"], parts["request"])
