@@ -32,7 +32,7 @@ export interface WatchdogData extends Watched {
   identity: Record<string, string>;
 }
 
-/** Either thread tells the other that a shutdown has begun, or that its grace period is over. */
+/** A message between the main thread and the watchdog thread: a shutdown has begun, or its grace period is over. */
 export interface Stop {
   hasGrace: boolean;
 }

@@ -8,13 +8,16 @@ import type { RecentHolds } from "./policy.js";
 export const QUIET_MS = 1_000;
 /** The wait for a late branch is counted in polls of this length, so that a stall of the process uses up only one. */
 export const LATE_POLL_MS = 10;
-/** How often a delivery's wait for a late branch may time out. A deploy may have removed a step from a long loop. */
+/**
+ * Maximum number of times that one delivery waits in vain for the handler to make a recorded call. If a deploy has
+ * removed a step from a long loop, every iteration would otherwise wait.
+ */
 const TIMEOUTS_MAX = 3;
 
 export class LateBranches {
   /** The handler's branches that are known to be active: in `progress` or `submit`, or between two calls in a race. */
   readonly busy = new Set<object>();
-  /** How long the run has waited for late branches since it last made progress. */
+  /** How long the replay has waited for slow concurrent branches of the handler since it last made progress. */
   waitedMs = 0;
   #awaitedEntries = 0;
   #calls = 0;
@@ -29,8 +32,9 @@ export class LateBranches {
   }
 
   /**
-   * Returns whether the replay should pause for a slow branch of the handler before it passes the first `entries` step
-   * log entries. Call it again after each pause. `recent` has the recorded calls that were lately awaited in vain.
+   * Returns whether the replay should pause, so that a slow branch of the handler can make a call recorded in the first
+   * `entries` step log entries. Call it again after each pause. Calls in `recent` have timed out lately, and are not
+   * awaited.
    */
   shouldWait(entries: number, recent: RecentHolds | undefined): boolean {
     if (this.#timeouts === TIMEOUTS_MAX) return false;
@@ -45,8 +49,8 @@ export class LateBranches {
       this.#timeouts++;
     }
     this.#givenUpBefore = Math.max(this.#givenUpBefore, entries);
-    // The divergence check also calls this method, with a lower `entries`. That must not reset the timer of a wait in
-    // progress.
+    // Keep the timer if a wait for later log entries is in progress: the check for replay divergence also calls this
+    // method, with a lower `entries`.
     if (entries >= this.#awaitedEntries) this.waitedMs = 0;
     return false;
   }

@@ -1,7 +1,7 @@
 // Writes the entries and the output of one delivery in order, with one request under way.
 //
-// Invariant: an entry is sent with or after all output that was emitted before it.
-// Invariant: a step or a handler whose chunks were dropped gets an error, from `emit` or else at its end.
+// Invariants: a step log entry is never sent before output that was emitted earlier. If output is dropped, the step or
+// handler that emitted it gets an error, either from `emit` or when it ends.
 
 import { asError, OutputTooLarge, StepRefused } from "../errors.js";
 import { after, Condition, Deferred } from "../transport/async.js";
@@ -17,7 +17,7 @@ import {
 import type { StepLog } from "./replay.js";
 import type { StepHost } from "./store.js";
 
-/** The shortest interval between requests that have only output. */
+/** The minimum interval between requests that carry task output but no step log entry. */
 const OUTPUT_INTERVAL_MS = 50;
 /**
  * The size limit of a request. It is below the broker's limit on an entry, and the 1 MiB that nginx accepts by default.
@@ -52,8 +52,8 @@ export class StepWriter {
    */
   #outputError: Error | undefined;
   /**
-   * The steps (undefined for the handler) whose chunks were dropped after the broker refused one. `#informed` has those
-   * for which `emit` has thrown.
+   * The steps whose output was dropped after a refusal by the broker; `undefined` stands for the handler itself.
+   * `#informed` has the steps to which `emit` has already thrown the error.
    */
   readonly #dropped = new Set<Emitter>();
   readonly #informed = new Set<Emitter>();
@@ -91,7 +91,7 @@ export class StepWriter {
     else await this.#changed.until(() => !this.#output.isFull);
   }
 
-  /** Lets a step's next try replace the output of its last one. */
+  /** Makes the output of a step's retry replace what its previous try has emitted. */
   restartOutput(step: string): void {
     this.#output.restart(step);
   }
@@ -102,7 +102,7 @@ export class StepWriter {
     return this.#flush();
   }
 
-  /** Sends what is buffered, and all later output, without a delay. */
+  /** Sends the buffered output now, and turns off the batching delay for later output. */
   async #flush(): Promise<void> {
     this.#isFlushing = true;
     void this.#drain();

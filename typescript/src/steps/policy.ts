@@ -1,4 +1,4 @@
-// What the deliveries of one workflow share.
+// The settings and state that all runs of one workflow share within a worker.
 
 import type { TryOptions } from "./tries.js";
 
