@@ -1,7 +1,7 @@
 //! The service `danube.task.v1.TaskAdmin`, with which applications retry tasks and pause queues.
 //!
-//! Its calls run on the broker that receives them, because a queue's owner may be of an earlier
-//! release. Each RPC that a retry makes is routed, authorized and audited as the caller's own.
+//! Calls are not forwarded to the queue's owner, which may run an earlier release. Retrying a task
+//! makes further RPCs, each of which is routed, authorized and audited as the caller's own.
 
 use crate::{Admin, pause};
 use danube_broker_access::guard::CallContext;
@@ -26,7 +26,7 @@ pub struct TaskAdminService {
 /// The service type that the RPC macros implement methods for.
 type This = TaskAdminService;
 
-/// The calls that the HTTP API makes too.
+/// The methods that the gRPC service shares with the HTTP API.
 impl TaskAdminService {
     pub fn retry_task<'a>(
         &'a self,

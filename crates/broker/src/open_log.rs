@@ -233,7 +233,8 @@ async fn open_with(
             Effect::Finish { overrides_remote } => {
                 let opened: OpenedLog = opened.expect("the log was opened first");
                 if overrides_remote && !accepts_loss {
-                    // Clear the local log's outdated marker before the remote log is given up.
+                    // Update the local log's start marker file before that log is allowed to
+                    // replace the remote one.
                     let marker = StartMarker { incarnation: opened.incarnation, accepted: false };
                     marker.write(&OsDisk, &dir)?;
                 }

@@ -81,9 +81,9 @@ impl Companion {
     /// Returns whether `topic`, whose name is reserved for a companion topic of this kind, really
     /// is one.
     ///
-    /// Earlier versions let users create dead-letter topics in the system namespace. Those have
-    /// settings, which a companion topic never has. History topics are exempt from this test,
-    /// because stored catalog changes were applied to them without it.
+    /// Earlier versions let users create dead-letter topics with such reserved names. Those have
+    /// settings, which a companion topic never has. History topics skip this check, because stored
+    /// catalog changes were first applied without it.
     pub(crate) fn includes(self, topic: &Topic) -> bool {
         self == Companion::History || topic.settings.is_none()
     }
@@ -96,10 +96,11 @@ impl Companion {
             // owning broker decides when to delete it.
             Companion::Steps => 0,
             Companion::Output => policy.keep_output_ms.max(KEPT_MS_MIN),
-            // No time limit: the owning broker applies the retention of the dead-letter topics.
+            // No time limit: the owning broker deletes the step logs of dead tasks according to the
+            // retention of their dead-letter topics.
             Companion::DeadSteps => 0,
-            // The records of a child task's retries are kept for its parent, whose queue is not
-            // known here. They therefore get the default retention of dead letters.
+            // A parent task needs the records of its children's retries. The parent's queue is not
+            // known here, so use the default retention of dead letters.
             Companion::Retries => DEAD_LETTERS_KEPT_MS,
         };
         TopicOverrides {
@@ -159,8 +160,8 @@ impl Catalog {
             .filter_map(move |kind| Some((kind, self.companion(queue, kind)?)))
     }
 
-    /// Returns whether the messages of a topic or partition are tasks: it is a task queue, or
-    /// workers have given it a companion.
+    /// Returns whether the messages of a topic or partition are tasks: it is a task queue, or has a
+    /// companion topic, such as one for task history.
     pub fn runs_tasks(&self, name: &TopicName) -> bool {
         self.topic(name).is_some_and(|topic| {
             topic.settings.as_ref().is_some_and(|settings| settings.intent == Intent::TaskQueue)

@@ -199,9 +199,9 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
 
 /// Drains this broker whenever its log keeps rejecting writes. Never returns.
 ///
-/// An operator must reactivate the broker. Otherwise the space freed by draining would make topics
-/// move back and forth. When a replicated log reaches its disk usage watermark, the topics stay
-/// unless the other brokers have ample free space for them.
+/// The broker stays drained until an operator reactivates it. Otherwise the freed space would make
+/// topics move back and forth. A replicated log at its disk usage watermark is drained only if the
+/// other brokers have ample free space.
 pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>, storage: Arc<RemoteStorage>) {
     let space = storage.space();
     let mut failing_secs = 0;

@@ -62,8 +62,9 @@ impl LogEndRecorder {
             return Ok(());
         }
         if !is_uploaded && self.storage.phase().is_healthy() && self.catalog.view().replicates() {
-            // While uploads are healthy, `record` caps the log end at the uploaded end. If this
-            // wait fails, uploads are unhealthy and the cap does not apply.
+            // Wait for the import's upload, because `record` records only uploaded positions while
+            // uploads are healthy. If the wait fails, they are unhealthy, and that limit does not
+            // apply.
             let _ = wait_until_uploaded(&self.store).await;
         }
         let end = self.store.durable_end();

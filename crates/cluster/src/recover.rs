@@ -103,8 +103,8 @@ impl SuffixRecovery {
 
     /// Recovers the topics in batches. A topic that fails does not hold up the others.
     async fn recover_all(&self, progress: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
-        // Read the position up to which uploads were confirmed once for all topics. It does not
-        // advance while a topic's recovery depends on it.
+        // One read of the confirmed upload position serves all topics, because it does not advance
+        // while a topic's recovery depends on it.
         let confirmed_end = self.confirmed_end().await?;
         let lost_logs = self.lost_logs(progress, confirmed_end);
         let mut topics: Vec<_> = progress.iter_mut().collect();
@@ -123,8 +123,8 @@ impl SuffixRecovery {
         result
     }
 
-    /// Returns the end of each restored log that lacked confirmed writes, and which of `topics` it
-    /// affects.
+    /// Finds the copies of this broker's log that a failover used although they lacked confirmed
+    /// writes. Maps the end of each copy to the affected `topics`.
     fn lost_logs(
         &self,
         topics: &BTreeMap<TopicId, Offset>,

@@ -118,7 +118,7 @@ impl Transfers {
         Arc::clone(&self.webhooks)
     }
 
-    /// Returns the pause with which a backup holds back the last step of moves.
+    /// Returns the handle with which a backup keeps topic moves from completing.
     pub fn pause(&self) -> Arc<SnapshotPause> {
         Arc::clone(&self.pause)
     }

@@ -148,8 +148,8 @@ impl Link {
                         request.topic = owner.topic;
                         self.session(&owner.connect_url, &owner.broker_url).await?
                     }
-                    // No owner was named. This broker may be cut off from the others, so try
-                    // another.
+                    // The contacted broker did not name the topic's owner. It may be cut off from
+                    // its cluster, so try another broker.
                     (None, Some(other)) => self.session(other, other).await?,
                     (None, None) => break,
                 };

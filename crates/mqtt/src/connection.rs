@@ -412,8 +412,8 @@ async fn token_ended(token: Option<&StreamAuthorization>, shared: &Shared) -> bo
     token.token().is_some_and(|claims| Clock::wall() >= claims.expires_at)
 }
 
-/// Waits until the token is revoked. A session outlives an expiry, because its client can resume it
-/// with a renewed token.
+/// Waits until the client's token is revoked. Mere expiry does not end the MQTT session, because
+/// the client can resume it with a renewed token.
 async fn token_revoked(token: Option<&StreamAuthorization>, shared: &Shared) {
     let has_expired = token_ended(token, shared).await;
     if has_expired {

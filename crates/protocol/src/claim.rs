@@ -5,8 +5,8 @@
 //! fences every log, and only then reads the stored catalogs. A broker reads the claim after it has
 //! begun a log generation and before it acknowledges anything.
 //!
-//! Invariant: a broker of a superseded cluster either sees the new claim or has its generation
-//! fenced.
+//! Invariant: a broker of a superseded cluster either sees that the new cluster has claimed the
+//! storage, or has its uploads fenced.
 
 use danube_catalog::Catalog;
 use danube_core::NodeId;

@@ -4,9 +4,9 @@
 //! Invariant: a log that is known to lack acknowledged frames is opened only if an operator has
 //! accepted the loss. That consent never overrides a remote log that could not be read.
 //!
-//! Replicas store a WAL chunk while the owner syncs it, so a power loss can leave them one chunk
-//! ahead. The owner writes nothing before it has that tail, because it would give other frames the
-//! same numbers.
+//! Replicas store a WAL chunk while the log's owner is still syncing it, so a power loss can leave
+//! them one chunk ahead. The owner fetches that chunk before it writes, or it would reuse the
+//! chunk's sequence numbers.
 
 use danube_catalog::{Catalog, is_audit_topic};
 use danube_core::{Incarnation, NodeId};
@@ -22,8 +22,9 @@ pub fn holds_messages(view: &Catalog, node: NodeId) -> bool {
         })
 }
 
-/// Returns whether `node`'s log has replicas, and no operator has declared its disk lost. A group
-/// that has lost its majority for good counts, since it is formed again from a remaining replica.
+/// Returns whether `node`'s log has replicas, and no operator has declared its disk lost. That
+/// holds even if most replicas are lost for good, since their Raft group is rebuilt from a
+/// remaining one.
 pub fn has_replicas(view: &Catalog, node: NodeId) -> bool {
     view.replicates() && view.replica_set(node).is_some() && !view.is_lost(node)
 }
@@ -63,7 +64,8 @@ pub struct Evidence {
     /// Whether a later start of a standalone broker wrote the remote log. That process may still be
     /// running, so this one never fences its log.
     pub is_superseded: bool,
-    /// Whether the remote log is in replicas, which may be ahead: see [`has_replicas`].
+    /// Whether the log has replicas on other brokers, which may be ahead of the local copy: see
+    /// [`has_replicas`].
     pub is_replicated: bool,
 }
 
@@ -98,10 +100,10 @@ pub struct RemoteEnd {
 /// What the driver must do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// Close the local log if it is open, and replace it with the one in remote storage, followed
-    /// by the local frames that continue it. That fails if the restored log ends before `min_end`,
-    /// as it can when its last objects were written after a fence. It also fails if the broker run
-    /// that last wrote the result is earlier than [`Evidence::min_last_start`].
+    /// Close the local log if it is open, restore the remote log in its place, and append the local
+    /// frames that continue it. Fails if the restored log ends before `min_end`, as it can when its
+    /// last uploads came after it was fenced. Also fails if it was last written by a broker
+    /// incarnation before [`Evidence::min_last_start`].
     Replace {
         min_end: u64,
     },
@@ -109,8 +111,9 @@ pub enum Effect {
     Open {
         accept: Option<Incarnation>,
     },
-    /// Fence the remote log. If its last WAL chunk continues the open log from `end`, and nothing
-    /// shows that the chunk was ever synced here, close the log and append the missing frames.
+    /// Fence the remote log. If its last WAL chunk continues the local log from `end`, close the
+    /// local log and append the missing frames. Skip that if the chunk is known to have been synced
+    /// locally before.
     FetchTail {
         end: u64,
     },
@@ -134,8 +137,8 @@ pub enum Event {
     ReplaceInterrupted,
     /// The local log is damaged, and the remote one is complete. Sent only before any replacement.
     Damaged,
-    /// The local journal is damaged, and the remote log may have the frames. If it does not, the
-    /// local log is used as it is. Sent only before any replacement.
+    /// The local journal is damaged. The remote log replaces it if it has the affected frames;
+    /// otherwise the local log is used as it is. Not sent once a replacement has been tried.
     JournalDamaged,
     /// The local log is open and ends at `end`. `resumed_at` is where it ended when the broker
     /// first used it without checking it against remote storage. `may_lack_tail` means that a power
@@ -226,8 +229,9 @@ impl Startup {
             {
                 startup.replace(0)
             }
-            // Demand no minimum end when an interrupted replacement of the log is repeated: it may
-            // have carried over frames that were never uploaded.
+            // Replacing the local log with the remote one was interrupted, so repeat it. The remote
+            // log may be the shorter one, because the first attempt may have kept local frames that
+            // were never uploaded.
             Some((Incarnation(0), _)) => startup.replace(0),
             _ => Effect::Refuse(Refusal::Mismatch),
         };
@@ -276,13 +280,13 @@ impl Startup {
         }
         self.has_sought_tail = true;
         let Some(remote) = evidence.remote else {
-            // Wait for the replicas even if this broker has no topics: a log that is written to
-            // before it has their frames could begin no new upload generation.
+            // Wait for the replicas even if this broker has no topics. If it wrote to its log
+            // before fetching the frames that only they have, it could not resume its uploads.
             let must_wait = evidence.is_remote_unreadable && may_lack_tail;
             return must_wait.then_some(Effect::Refuse(Refusal::TailUnchecked));
         };
-        // After a power loss, the last WAL chunk can still arrive at the replicas until their log
-        // is fenced.
+        // After a power loss, the last WAL chunk may still be in flight to the replicas. They
+        // accept it until the remote log is fenced.
         let may_be_ahead = may_lack_tail || remote.end > end;
         let is_same_history = Some(remote.last_start) <= evidence.local_start;
         (may_be_ahead && is_same_history).then_some(Effect::FetchTail { end })
@@ -320,9 +324,9 @@ impl Startup {
         Effect::Open { accept: self.evidence.local_start.filter(|_| self.evidence.accepts_loss) }
     }
 
-    /// Returns the effect that replaces the local log with the remote one. `local_end` is the end
-    /// of the frames that must not be lost, as far as it is known. A remote log from a later broker
-    /// start has them all.
+    /// Returns the effect that replaces the local log with the remote one. The local frames before
+    /// `local_end` are known to be needed, and must survive that. A remote log written by a later
+    /// run of the broker has them all.
     fn replace(&mut self, local_end: u64) -> Effect {
         self.has_tried_replacing = true;
         let owed_end =

@@ -34,7 +34,8 @@ pub struct ReplicaCounters {
 pub struct ReplicaUsage {
     /// The broker whose log this replica is a copy of.
     pub owner: NodeId,
-    /// Includes the segments that the replica shares with this broker's own log.
+    /// The replica's size on disk, including the segments that it shares with this broker's own
+    /// log.
     pub disk_bytes: u64,
 }
 

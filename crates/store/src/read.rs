@@ -182,8 +182,8 @@ impl Readers {
     ) -> Result<(u64, ExtentReader), ReadFailure> {
         let ReadRange { extent, index } = range;
         let rewrites = self.shared.durability.rewrites();
-        // Match cached readers by the topic's ancestry, not only its id: a branch that moves to
-        // another broker returns without its ancestors.
+        // Match cached readers by the topic's ancestry, not only its id. A topic that was branched
+        // from another loses its ancestry if it moves to another broker and back.
         let ancestry = topic.ancestry();
         let mut open = self.open.lock();
         let cached =

@@ -301,7 +301,8 @@ pub fn record_local_end(
     Ok(owned.resumed_at.unwrap_or(end))
 }
 
-/// Undoes [`record_local_end`] for a log that has not been written to since.
+/// Clears the log end that [`record_local_end`] saved. The log must not have been written to since
+/// that call.
 ///
 /// # Errors
 /// Fails if the ownership file cannot be written.
@@ -316,9 +317,9 @@ pub fn uncompared_end(location: &str, dir: &std::path::Path) -> Option<u64> {
 }
 
 /// Allows the local log in `dir`, which ends at `end`, to replace what the broker uploaded to
-/// `location` in incarnations (process lifetimes) before `start`. With `overrides_claims`, it may
-/// also replace generations that this disk did not begin. Uploads of later incarnations stay
-/// protected, because the ownership file may be restored from a snapshot.
+/// `location` before its incarnation `start`. With `overrides_claims`, that includes uploads begun
+/// from another disk. Later uploads stay protected, because restoring a disk snapshot could bring
+/// this permission back.
 ///
 /// # Errors
 /// Fails if the ownership file cannot be written.

@@ -25,8 +25,8 @@ use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// The number of topic creations that triggers a reconcile pass. A creation itself needs no pass,
-/// but the next failover would otherwise have to process all of them first.
+/// A reconcile pass runs after this many topics are created. New topics need no pass, but a large
+/// backlog of them would delay the pass for the next failover.
 const CREATIONS_PER_PASS: u32 = 512;
 
 /// Moves topics between brokers. A standalone broker has none.
@@ -108,7 +108,7 @@ struct ReconcilePass<'a> {
     view: &'a Catalog,
 }
 
-/// The work that a reconcile pass collects for after its loop over the changed topics.
+/// The work that a reconcile pass defers until it has visited all changed topics.
 #[derive(Default)]
 struct Remaining {
     /// The topics that have moved to this broker with a log, and may need to be loaded.
@@ -160,7 +160,8 @@ impl ReconcilePass<'_> {
                 while let Some(deletion) = deletions.join_next().await {
                     ends.extend(deletion.ok().flatten());
                 }
-                // The report may wait for a quorum, which must not hold up reconciliation.
+                // Report the deleted queues' end offsets to the catalog in the background, so that
+                // reconciliation does not wait for a quorum.
                 tokio::spawn(queue_ends::report(catalog, ends));
             });
         }
@@ -182,8 +183,8 @@ impl ReconcilePass<'_> {
         let ReconcilePass { topics, mover, view, .. } = self;
         let mut release =
             release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner).boxed();
-        // Try to release the topic inline first. Only a topic with an actor or a new branch can
-        // make the release wait, and then needs a spawned task.
+        // Poll `release_topic` once before spawning a task for it. It completes at once unless the
+        // topic is loaded or is a newly created branch.
         if (&mut release).now_or_never().is_some() {
             return;
         }
@@ -218,8 +219,8 @@ impl ReconcilePass<'_> {
             handle.apply_catalog(view, name, topic).await;
         } else if is_reliable && !self.apply_without_actor(name, topic, previous, remaining) {
             topics.configure_log(view, name, topic);
-            // Ignore a failure to load the topic: the next load passes its subscriptions to the
-            // log.
+            // Ignore a failure to load the topic. Its subscriptions are registered with the log the
+            // next time it is loaded.
             let _ = topics.get_by_id(topic.id).await;
         }
         if topics.is_uninitialized_branch(topic) {
@@ -250,8 +251,8 @@ impl ReconcilePass<'_> {
             return false;
         }
         if log.is_recorded() {
-            // A new subscription needs the actor, which gives it the stored signals and the initial
-            // step logs of tasks.
+            // Load the topic for a new subscription: only the topic's actor can give it the tasks'
+            // stored signals and initial step logs.
             if previous.is_some() {
                 return false;
             }
@@ -261,7 +262,8 @@ impl ReconcilePass<'_> {
     }
 }
 
-/// Returns whether `log` has the subscriptions of `topic`, and none that only `previous` has.
+/// Returns whether `log` has all current subscriptions of `topic`, and none that were removed since
+/// `previous`.
 fn has_current_subscriptions(log: &TopicLog, previous: &Topic, topic: &Topic) -> bool {
     let mut removed = previous.subscriptions.iter().filter(|(name, record)| {
         topic.subscriptions.get(*name).is_none_or(|current| current.id != record.id)
@@ -287,8 +289,8 @@ async fn release_topic(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, o
     }
 }
 
-/// Stops a deleted topic and deletes its local log. Returns its end offset if `queue` is set, which
-/// means that the catalog awaits that offset.
+/// Stops a deleted topic and deletes its local log. If `queue` is set, returns the topic's end
+/// offset for the catalog to record.
 async fn delete(
     topics: Arc<Topics>,
     mover: Option<Mover>,

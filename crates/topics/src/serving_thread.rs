@@ -1,9 +1,9 @@
 //! Runs a single-threaded runtime whose thread writes a lone publish itself, instead of waking the
 //! log's writer and waiting to be woken by it.
 //!
-//! The serving thread leaves the runtime during the write. Any other thread may then run the
-//! runtime, with all its tasks, sockets and timers. A spare thread, the *standby thread*, does so
-//! if the write is slow.
+//! The serving thread stops driving the Tokio runtime while it writes to the log. If the write is
+//! slow, a spare thread, the *standby thread*, takes over the runtime with all its tasks, sockets
+//! and timers.
 //!
 //! Invariant: a stalled write delays other tasks by about two [`CHECK_INTERVAL`]s.
 

@@ -38,9 +38,11 @@ pub struct DeadCopy {
 /// Where the step log of a dead task is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DeadLog {
-    /// The log's last record in the steps topic, where the log lasts for `keep_finished`.
+    /// The step log's last record in the queue's steps topic, which retains it for the
+    /// `keep_finished` period.
     pub(crate) head: LogHead,
-    /// The last record of its copy in [`Companion::DeadSteps`], if that could be made.
+    /// The last record of the step log's copy in [`Companion::DeadSteps`], or `None` if it could
+    /// not be copied.
     pub(crate) copy: Option<Offset>,
 }
 
@@ -80,8 +82,8 @@ pub(crate) fn retry_wait(topic: &Topic, now: WallMs) -> RetryWait {
     RetryWait { from: now, until: WallMs(now.0 + finished_kept_ms(&policy).min(RETRY_WAIT_MS_MAX)) }
 }
 
-/// Returns the log that `message` inherits in a subscription of the partition `queue`. A retry in
-/// another partition or subscription than that of its failure has none.
+/// Returns the step log that the retry `message` inherits from its failed task. Returns `None`
+/// unless that task failed in this same partition (`queue`) and subscription.
 pub(crate) fn inherited_log(
     message: &Record,
     queue: TopicId,

@@ -21,8 +21,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 const FILES_MAX: usize = 1_000;
 /// Number of manifests in a table above which each commit logs a warning.
 const MANIFESTS_MAX: usize = 1_000;
-/// Time allowed for reading again the rows that a failed attempt dropped, before an overdue commit
-/// goes ahead.
+/// After a failed export attempt, how long an overdue commit waits for the dropped rows to be read
+/// again.
 const REREAD_TIME: Duration = Duration::from_secs(10);
 
 /// State that a failed export attempt passes to the next attempt for the same table.

@@ -149,9 +149,8 @@ impl Context {
         }
     }
 
-    /// Returns whether the partition's log is known to have been rewound behind the read
-    /// `position`: either now (`is_rewound`, which is recorded) or in an earlier call for the same
-    /// position.
+    /// Returns whether the partition's log was rewound to before the read `position`. Once
+    /// `is_rewound` has reported that, the result stays true for the same position.
     pub fn stays_rewound(&self, key: Key, position: Position, is_rewound: bool) -> bool {
         let mut all = self.seen.lock();
         let Some(seen) = all.get_mut(&key) else { return is_rewound };

@@ -63,8 +63,8 @@ async fn fetch(broker: &Broker, of: &ExportResponse, id: Id) -> Result<Option<Ge
         return Ok(None);
     }
     match broker.schema(id.0, id.1).await {
-        // The broker may deny access to another subject's schema id, which then counts as unknown.
-        // The token is at fault only if the topic's own schema id is denied too.
+        // Treat a denied schema id of another subject as unknown. Report an authorization error
+        // only if the topic's own schema is denied too.
         Err(Error::Refused(_)) if id.0 != of.schema_id => {
             broker.schema(of.schema_id, None).await.map(|_| None)
         }

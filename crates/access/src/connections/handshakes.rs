@@ -66,7 +66,7 @@ pub(super) struct Handshakes {
     pending: JoinSet<Result<AcceptedConnection, HandshakeFailure>>,
 }
 
-/// What one handshake needs of its listener.
+/// The listener's settings and limits that one TLS handshake needs.
 struct Handshake {
     acceptor: TlsAcceptor,
     slots: Arc<ConnectionSlots>,

@@ -1,4 +1,4 @@
-//! Identifies the caller against whose share a use of the broker counts.
+//! Identifies who is charged for the broker resources that a call uses.
 
 use super::rule::HolderClass;
 use danube_catalog::security::Principal;
@@ -13,7 +13,8 @@ use std::net::{IpAddr, Ipv6Addr};
 pub enum Holder {
     /// All tokens and connections of one principal.
     Principal(Principal),
-    /// One namespace, for what it keeps in the catalog, and for work whose caller is not known.
+    /// One namespace. It is charged for its catalog entries, and for work whose caller is not
+    /// known.
     Namespace(NamespaceName),
     /// The callers from one network, on a broker that requires no token.
     Network(IpAddr),

@@ -1,8 +1,8 @@
 //! Schedules work fairly among its owners, such as callers or namespaces, where only a few jobs may
 //! run at a time. A *turn* is the permit to run one job.
 //!
-//! Each owner may have at most as many jobs in the shared queue as can run at once. However large
-//! its backlog, another owner waits for only those jobs.
+//! Each owner may have at most as many jobs in the shared queue as can run at once. So an owner
+//! with a large backlog delays the others by only that many jobs.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -14,7 +14,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub struct Turns<Owner> {
     at_once: usize,
     running: Arc<Semaphore>,
-    /// Admits each owner's work to the queue for `running`.
+    /// A semaphore for each owner, which limits how many of its jobs hold or wait for a `running`
+    /// permit.
     owners: Mutex<HashMap<Owner, Weak<Semaphore>>>,
 }
 

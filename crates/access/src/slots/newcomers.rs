@@ -15,7 +15,7 @@ pub(super) struct Newcomers<T> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     connections: usize,
-    /// Greater for the network whose oldest connection is older.
+    /// Grows with the age of the network's oldest connection.
     age: u64,
     network: IpAddr,
 }

@@ -23,7 +23,8 @@ const PULLER_BYTES: usize = 640;
 pub struct PullConsumer {
     pub source: PullSource,
     pub subscription: SubscriptionName,
-    /// The principal whose bindings limit the topics of a pattern; `None` if none do.
+    /// The principal whose permissions limit which of a pattern's topics the worker pulls from.
+    /// `None` if there is no such limit.
     pub principal: Option<Principal>,
     /// An identifier that is the same for all pull requests of one worker.
     pub identity: String,
@@ -94,8 +95,8 @@ impl Activity {
         self.pulls > 0 || self.leases > 0 || now < self.answered_until
     }
 
-    /// Returns whether the worker's entry can be removed. One that is not live is kept for a while,
-    /// because each part of a pull from several topics would otherwise create it again.
+    /// Returns whether the worker's entry can be removed. It is kept for a while after the last
+    /// call, or each sub-request of a pull from several topics would create it again.
     pub(super) fn is_gone(&self, now: Tick) -> bool {
         !self.is_live(now) && now >= self.last_contact.after_ms(LIVE_AFTER_PULL_MS)
     }

@@ -35,22 +35,22 @@ use tonic::Status;
 /// Limit on unsent responses, and separately on requests that await a topic's response. At either
 /// limit the session stops reading requests. The refusals of one batch can exceed it.
 const PENDING_RESPONSES_MAX: usize = 16_384;
-/// Number of expected responses to settlements for which a frame allocates ahead.
+/// Maximum number of pending settlement responses for which an outgoing frame preallocates space.
 const SETTLED_RESERVE_LEN: usize = 63;
 /// The estimated memory of an unsent response, without its texts.
 const RESPONSE_BYTES: u64 = 64;
 /// The memory of unsent responses is charged in steps of this size. The first step is part of what
 /// every session costs.
 const CHARGE_STEP_BYTES: u64 = 16 << 10;
-/// The most bytes of text in unsent responses that may exceed the client's share. Beyond that the
-/// session ends, because responses cannot wait for memory.
+/// By how many bytes the strings in unsent responses may exceed the client's memory share. Beyond
+/// that the session ends, because responses cannot wait for memory.
 const UNCOVERED_BYTES_MAX: u64 = 64 << 10;
 
 /// The state that both halves of a session share: unsent responses and the consumers' delivery
 /// queues.
 pub(super) struct Outbox {
     state: Mutex<OutboxState>,
-    /// The client's share of unread responses.
+    /// The client's memory account, to which its unsent responses are charged.
     account: Account,
     /// Notified when the writing half has drained the buffered responses.
     drained: Notify,
@@ -63,12 +63,12 @@ pub(super) struct Outbox {
 #[derive(Default)]
 struct OutboxState {
     ready: proto::BrokerFrame,
-    /// The size of the texts and lists in the responses of `ready`.
+    /// The total size of the strings and lists in the unsent responses (`ready`).
     text_bytes: usize,
     /// The memory charged for the unsent responses in `ready`. `None` once the session has ended.
     memory: Option<Permit>,
-    /// Set once `ready` has outgrown the share. The client gets only this error from then on, so
-    /// that it sees no gap in its responses.
+    /// Set once the unsent responses exceed the client's memory share. The client gets only this
+    /// error from then on, so that it sees no gap in its responses.
     overflow: Option<Fault>,
     /// Number of batches and settlements that were passed to a topic and await its response.
     pending: usize,
@@ -232,8 +232,9 @@ impl Outbox {
         self.update_and_wake(|state| state.scheduler.add_credit(consumer, messages.into(), bytes));
     }
 
-    /// Takes back a consumer's message credit, and queues the confirmation. Deliveries are dequeued
-    /// only for a frame that is being sent, so all that used the credit precede the confirmation.
+    /// Takes back a consumer's message credit, and queues a `Withdrawn` response. No delivery that
+    /// used the credit can follow that response, because deliveries are dequeued only as their
+    /// frame is sent.
     pub(super) fn withdraw_credit(&self, consumer: u32) {
         self.update_and_wake(|state| {
             let messages = state.scheduler.withdraw_credit(consumer);
@@ -363,8 +364,8 @@ impl OutboxState {
                 self.ready.settle_refusals.push(refusals);
             }
             if self.ready.settled.is_empty() {
-                // Allocate for the pending requests too. They mostly share a journal write, so
-                // their responses share a frame.
+                // Preallocate for the responses to pending requests too. Most of them wait for the
+                // same journal write, and so will go into this frame.
                 self.ready.settled.reserve_exact(1 + self.pending.min(SETTLED_RESERVE_LEN));
             }
             self.ready.settled.push(settled);

@@ -81,7 +81,8 @@ pub(crate) async fn call(
         let offset = first.unwrap_or(task.offset);
         first_link = (offset != task.offset).then(|| TaskId { offset, ..task.clone() });
     }
-    // Every successor descends from the first task of its chain, also one that is still to come.
+    // Cancel the first task of the chain too. That reaches all its successors, even future ones,
+    // because they are its descendants.
     if let Some(first) = &first_link {
         response.interrupted += cancellation.apply(deps, &topic, first.to_string()).await?;
     }
@@ -128,7 +129,8 @@ pub(crate) async fn repeat_on(
 pub(super) struct Cancellation {
     reason: String,
     by: String,
-    /// The namespace in which the tombstone of a task applies on every task queue.
+    /// If set, cancelling a task of this namespace takes effect on all of the namespace's task
+    /// queues.
     covered: Option<NamespaceName>,
 }
 

@@ -76,7 +76,7 @@ fn invalid_cursor() -> Fault {
     Fault::invalid("`after` must be the `next` of an earlier page of the same export")
 }
 
-/// Returns where the export continues in each partition that it has not passed, in order.
+/// Returns the position from which to read each partition that is still to be exported, in order.
 async fn remaining(
     deps: &TaskDeps,
     caller: Caller,

@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Default number of tasks in a response.
 const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
-/// The end of the warning about a broker that has not responded.
+/// The text that ends the warning about an unresponsive broker.
 pub(super) const UNRESPONSIVE: &str = "did not respond, so its topics are omitted";
 const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 
@@ -381,9 +381,9 @@ impl PartitionTaskQuery<'_> {
         offsets.into_iter().take(limit(self.request)).collect()
     }
 
-    /// Finds the tasks that match the request's `key` filter. In a long queue, the newest-first
-    /// search stops before the tasks that are running or have just ended, so those that a plain
-    /// listing would show are checked too.
+    /// Finds the tasks that match the request's `key` filter. The search starts at the newest task,
+    /// and in a long queue may not reach those that are running or have just ended. So the tasks of
+    /// an unfiltered listing are checked too.
     async fn find_by_key(&self, search: &mut KeySearch<'_>) -> Result<Matches, Fault> {
         let PartitionTaskQuery { deps, name, topic, request, .. } = *self;
         let mut found = search.find(deps, name, topic, &self.log).await?;

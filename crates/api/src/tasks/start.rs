@@ -185,8 +185,8 @@ impl Starting<'_> {
             if self.signal.as_ref().is_some_and(|signal| signal.is_among(&recent)) {
                 return self.unchanged(previous.task, false).await.map(Some);
             }
-            // Carry the recent signals over to the new task, because it can start between a signal
-            // and the sender's retry of that signal.
+            // The new task inherits the list of recent signals, so that it recognizes a resent
+            // signal that the previous task has already received.
             if self.signal.is_some() || !recent.is_empty() {
                 log.push(StoredStep::origin(&self.id(previous.task), now, recent));
             }

@@ -226,9 +226,9 @@ impl Catalog {
         None
     }
 
-    /// Applies the deltas that follow a lost one in `stored` to this catalog, which may come from
-    /// another broker's log and have the lost changes. Does nothing if this catalog is newer than
-    /// `stored`. If their contents do not show which is newer, `is_newest` says that `stored` is.
+    /// If `stored` lacks a delta, applies its later deltas to this catalog, which may have the
+    /// missing changes from another broker's log. Does nothing if this catalog is newer than
+    /// `stored`. If their contents do not show which is newer, `is_newest` decides for `stored`.
     ///
     /// # Errors
     /// As [`Catalog::decode`].

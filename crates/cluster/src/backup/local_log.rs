@@ -1,8 +1,8 @@
 //! This broker's part of a backup: takes a snapshot of its log, and uploads it when the coordinator
 //! says so.
 //!
-//! A snapshot keeps files open that maintenance may delete, so their space is not freed. It is
-//! dropped when the backup ends in any way, and before that space is needed.
+//! A log snapshot keeps its files open, so deleting them frees no disk space. The snapshot is
+//! dropped when the backup succeeds or fails, or earlier if the disk needs the space.
 
 use super::{failed_at, open};
 use crate::background::blocking;

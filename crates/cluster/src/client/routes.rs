@@ -80,8 +80,9 @@ impl Routes {
         self.members.lock().iter().find(is_there).map(|member| member.node)
     }
 
-    /// Checks that this broker may relay a connection to `address`. A broker must answer there,
-    /// because anyone can add a member with any address to a cluster that is not secured.
+    /// Checks that this broker may relay a connection to `address`. It must be a member's address
+    /// at which a broker responds. Membership is not enough, because anyone can add any address to
+    /// an unsecured cluster.
     pub(super) async fn check_relay_target(
         &self,
         dialer: &Arc<Dialer>,
@@ -195,13 +196,13 @@ impl Monitor {
         is_needed
     }
 
-    /// Returns a probe on the path that replaces one that has missed a probe, or `None` to keep the
-    /// current path, for example if it is only slow.
+    /// Looks for another network path after the current one has missed a probe. Returns the new
+    /// path's probe, or `None` to keep the current path, for example if it is only slow.
     async fn successor(&mut self, current: &mut Probe) -> Option<Probe> {
         let begun = Instant::now();
         if let Some(other) = self.search(&current.path).await {
-            // Give the current path one more chance: a broker that has just started or resumed
-            // answers on every path.
+            // Probe the current path once more before switching. The remote broker may just have
+            // started or resumed, and then responds on this path too.
             let last_chance = begun.elapsed().clamp(LAST_CHANCE, PROBE_TIMEOUT);
             return (!current.answers(last_chance).await).then_some(other);
         }

@@ -79,9 +79,9 @@ pub fn route<'a>(
     })
 }
 
-/// Returns the error for a call of which an earlier attempt may have taken effect. A publisher
-/// takes `Exhausted` to mean that nothing was stored, and would send its messages again with new
-/// sequence numbers.
+/// Turns a publish's `Exhausted` error into `Retry` when an earlier attempt may have stored the
+/// messages. A publisher takes `Exhausted` to mean that nothing was stored, and would resend them
+/// with new sequence numbers.
 fn after_doubtful_attempt(method: &str, mut error: CallError) -> CallError {
     if method == PUBLISH && error.fault.kind == FaultKind::Exhausted {
         error.fault.kind = FaultKind::Retry;
@@ -276,8 +276,9 @@ async fn superseded(
     if is_idempotent && access.call != UNLOAD_TOPIC {
         return owner_changed(gateway, name, owner).await;
     }
-    // Only the former owner can tell whether the call ran before the topic moved. `UnloadTopic`
-    // moves the topic itself, so resending it to each new owner would move the topic forever.
+    // Keep waiting even if the topic moves, because only its former owner knows whether the call
+    // ran. `UnloadTopic` is idempotent, but resending it to each new owner would move the topic
+    // forever.
     gateway
         .catalog
         .until(|view| view.broker(owner).is_none_or(|broker| broker.unreachable_since.is_some()))

@@ -9,7 +9,7 @@ use danube_wire::peer::{CopyReport, ReplicationReport, StorageReport};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The state of the logs' copies, and of the quorum that their failovers need.
+/// The health of each broker log's replicas, and of the catalog quorum that a failover needs.
 pub struct ReplicationReports {
     /// The reports of the brokers that responded and are not declared dead.
     by_owner: BTreeMap<NodeId, ReplicationReport>,
@@ -36,7 +36,7 @@ impl ReplicationReports {
         self.by_owner.get(&owner)
     }
 
-    /// Returns the failures that both the log of `owner` and the catalog survive.
+    /// Returns the fault tolerance of the log of `owner` or of the catalog, whichever is lower.
     pub fn redundancy(&self, view: &Catalog, owner: NodeId) -> Redundancy {
         log_redundancy(view, owner, self.get(owner)).min(self.quorum)
     }
@@ -51,7 +51,7 @@ impl ReplicationReports {
     }
 }
 
-/// Returns the failures that the copies of the log of `owner` survive, given that broker's report.
+/// Returns the fault tolerance of the log of `owner`, from that broker's report on its replicas.
 pub fn log_redundancy(
     view: &Catalog,
     owner: NodeId,
@@ -104,7 +104,8 @@ impl HealthMonitor {
             return ReplicationReports::new(&view, &[], &[]);
         }
         let (members, responses) = tokio::join!(self.catalog.meta().members(), join_all(requests));
-        // The members are unknown only while this broker is stopping.
+        // Ignore a failure to list the Raft members, which happens only while this broker is
+        // stopping.
         let members: Vec<_> = members.iter().flatten().map(member_status).collect();
         ReplicationReports::new(&view, &members, &responses)
     }

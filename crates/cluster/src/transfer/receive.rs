@@ -146,7 +146,8 @@ impl Transfers {
         space.admit_publish(bytes)
     }
 
-    /// Appends frames that this broker has read from another log, at the rate of the upload.
+    /// Appends frames copied from another log, throttled so that the upload of this broker's log
+    /// keeps up.
     pub(crate) async fn append_frames(&self, log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
         let mut failures = self.append_all(vec![(log.clone(), frames)]).await?;
         failures.pop_first().map_or(Ok(()), |(_, fault)| Err(fault))

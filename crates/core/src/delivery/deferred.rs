@@ -195,8 +195,8 @@ impl DeliveryEngine {
             && (self.new_message_capacity() > 0 || self.next_deferred_has_state())
             && self.deferred.recalled.len() < RECALLED_MAX
         {
-            // Messages that become ready while no consumer is connected reach the first consumer in
-            // one burst, so overdue ones are limited to one second's worth.
+            // Without a consumer, make only one second's worth of overdue messages ready. The first
+            // consumer to connect gets all ready messages in one burst.
             let burst = self.tracked_len() + self.deferred.recalled.len();
             let takes_overdue =
                 self.members.any_open() || burst < self.config.queue.overdue_per_second as usize;

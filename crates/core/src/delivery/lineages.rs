@@ -79,7 +79,7 @@ impl TaskTexts {
     const EMPTY: TaskTexts = TaskTexts { entries: ChunkMap::new(), bytes: 0 };
 
     fn insert(&mut self, task: Offset, text: &Arc<str>) {
-        // Siblings follow each other, and share one allocation.
+        // Share the previous task's string if it is equal, as it is for consecutive sibling tasks.
         let previous = self.entries.floor(&task).map(|(_, previous)| previous);
         let text = Arc::clone(previous.filter(|previous| *previous == text).unwrap_or(text));
         self.bytes += ENTRY_BYTES + text.len();

@@ -1,8 +1,8 @@
 //! Pulls: leases for clients that have no stream.
 //!
-//! All pulls of a subscription are the consumer [`ConsumerId::PULL`]. Its stream has capacity only
-//! during the step that handles a pull, so nothing is prefetched. The driver detaches it when the
-//! pulls have stopped, which does not affect its leases.
+//! The engine treats all pull requests of a subscription as one consumer, [`ConsumerId::PULL`].
+//! That consumer accepts messages only while a request is being handled, so nothing is prefetched.
+//! It is detached when the requests stop, which does not affect its leases.
 //!
 //! Invariant: a pulled lease is journaled with its deadline, and no restart ends it earlier.
 
@@ -39,8 +39,8 @@ pub struct PullDemand {
     /// In `KeyShared`, whether the request takes several consecutive messages of a routing key. The
     /// key's later messages then wait until all of those deliveries have ended.
     pub batches_keys: bool,
-    /// Whether an SQS queue from now on redelivers a message group's oldest message while later
-    /// ones are leased, and lets the receipt of an earlier delivery extend the latest lease.
+    /// Enables two SQS behaviours from now on. A message group's oldest message is redelivered even
+    /// while later ones are leased. The receipt of an earlier delivery can extend the latest lease.
     pub allows_overlap: bool,
     /// Whether the client runs each task that is suspected of crashing workers alone. Until such a
     /// task starts, losing the client costs it no attempt.
@@ -80,7 +80,8 @@ impl DeliveryEngine {
         self.late_receipts.allow_leases(demand.leases_max);
         let leases = self.progress.tasks().leases.len().min(demand.leases_max as usize) as u32;
         if leases > PULLED_LEASES_MAX {
-            // Leased messages count against the look-ahead, and must not use it up.
+            // Raise the read-ahead limit, which counts leased messages too, so that new messages
+            // can still be read.
             let lookahead_min = leases.saturating_add(LOOKAHEAD_MAX);
             self.config.lookahead_max = self.config.lookahead_max.max(lookahead_min);
         }
@@ -196,8 +197,8 @@ impl DeliveryEngine {
         });
     }
 
-    /// Returns the rest of a pulled lease after a restart. A clock that was set back cannot make
-    /// that longer than the whole lease.
+    /// Returns the time left on a pull request's lease after a restart. It never exceeds the
+    /// lease's full duration, even if the clock was set back.
     pub(super) fn pulled_lease_left_ms(&self, now: Tick, lease: &Lease) -> u64 {
         lease.until.0.saturating_sub(self.clock.wall_at(now).max(lease.since).0)
     }

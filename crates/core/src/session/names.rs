@@ -77,7 +77,8 @@ pub enum Decision {
     /// The request is a duplicate of one that has already started this task or one of its
     /// predecessors.
     Repeated(Offset),
-    /// This task keeps the name. A submit gets its id, a signal goes to it, and a retry is refused.
+    /// The existing task keeps the name. A submit returns that task's id, a signal is sent to it,
+    /// and a retry of a failed task is refused.
     Held(Offset),
 }
 

@@ -35,8 +35,8 @@ use std::sync::Arc;
 pub const CHECKPOINT_LEN_MAX: usize = 64 << 10;
 /// Maximum size of the result of a task, in bytes.
 pub const RESULT_LEN_MAX: usize = 1 << 20;
-/// Maximum size of a result, a step's value or a signal that may be as large as a message, in
-/// bytes.
+/// The raised size limit, in bytes, for a result, a step's value or a signal with `allow_large`. It
+/// lets the value be as large as a message.
 pub const LARGE_VALUE_LEN_MAX: usize = 4_128_768;
 /// The content type of a text that stands in for a result above the size limit.
 pub const RESULT_TOO_LARGE: &str = "text/plain; charset=utf-8; error=too-large";

@@ -38,7 +38,7 @@ impl ChainLink {
         untaken_warning(&self.untaken_signals)
     }
 
-    /// Returns what a row of a listing says about the task.
+    /// Returns the remarks for the task's row in a listing: its name and its unconsumed signals.
     pub(super) fn remarks(&self) -> impl Iterator<Item = String> {
         let name = self.task_name.as_ref().map(|name| format!("named `{}`", one_line(name)));
         name.into_iter().chain(self.warning())

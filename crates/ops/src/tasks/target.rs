@@ -38,8 +38,9 @@ impl TaskArg {
     }
 }
 
-/// Replaces a root such as `jobs@name:order-42` by the ID of that task. If there is no such task
-/// but a task tree has this root, which is free text, returns it unchanged.
+/// Resolves a task tree's root that is given as a task name, such as `jobs@name:order-42`, to the
+/// task's ID. A root may also be free text, so it is returned unchanged if it matches a tree but no
+/// task.
 pub(super) async fn resolve_named_root(
     session: &Session,
     root: &str,

@@ -8,7 +8,8 @@ use crate::shared::{SharedLog, WriterCommand};
 use danube_core::WallMs;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The active journal file is replaced early only once it has this fraction of its full size.
+/// The active journal file is rotated early only once it has reached its maximum size divided by
+/// this value.
 const EARLY_ROLL_DIVISOR: u64 = 16;
 
 impl Compactor {

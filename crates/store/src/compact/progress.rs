@@ -41,8 +41,8 @@ struct ChainWrite {
     topic: Arc<Topic>,
     id: SubscriptionId,
     action: ChainAction,
-    /// Copies of the subscription's progress and of its stored form, taken at the same moment. The
-    /// write then updates `chain`, except for its blocks.
+    /// A snapshot of the subscription's progress, taken together with `chain`, its stored form.
+    /// Writing the progress file updates `chain`, but leaves its blocks unchanged.
     progress: Progress,
     chain: ProgressChain,
 }
@@ -201,8 +201,8 @@ impl Compactor {
     }
 }
 
-/// Copies the subscription progress of `topic` that goes into progress file `number`. Later
-/// progress records collect in memory during the write.
+/// Snapshots the subscription progress of `topic` that is to be written to progress file `number`.
+/// Changes made during that write are buffered in memory.
 fn begin_writes(topic: &Arc<Topic>, rules: &ChainRules, number: u64) -> Vec<ChainWrite> {
     let mut writes = Vec::new();
     for (id, tracked) in topic.state.lock().progress.iter_mut() {

@@ -30,7 +30,7 @@ pub(crate) struct RecordedProgress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChainPart {
     pub file: u64,
-    /// The byte offset of the first copy.
+    /// The byte offset in the progress file of the first of the blocks' two copies.
     pub position: u64,
     pub len: u32,
     pub crc: u32,
@@ -57,8 +57,8 @@ pub(crate) struct ChainFlaw {
     pub is_lost: bool,
 }
 
-/// The blocks of records that make up a subscription's large progress: first those in files, then
-/// those in memory.
+/// The stored form of subscription progress that is too large for a checkpoint: blocks of records,
+/// the older ones in files and the newer ones in memory.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ProgressChain {
     pub status: ChainStatus,
@@ -147,8 +147,8 @@ impl RecordedProgress {
         }
     }
 
-    /// Applies an imported block. The blocks of an import become the chain, so they are not encoded
-    /// again. Returns `None` if a record is malformed.
+    /// Applies an imported block of progress records, and keeps the block so that they need not be
+    /// encoded again. Returns `None` if a record is malformed.
     pub(crate) fn apply_block(&mut self, block: ProgressBlock) -> Option<()> {
         if self.chain.is_none() && self.progress == Progress::default() {
             self.chain = Some(Box::default());
@@ -167,13 +167,13 @@ impl RecordedProgress {
 
     /// Returns whether the progress of subscription `id` is too large to be in each checkpoint.
     pub(crate) fn needs_chain(&self, id: SubscriptionId, inline_bytes_max: usize) -> bool {
-        // The reserved cursors that record a topic's segment adoption and purge always stay in the
-        // checkpoint, because recovery reads them before it loads progress files.
+        // The pseudo-subscriptions `ADOPTED` and `PURGED` always stay in the checkpoint, because
+        // recovery reads their cursors before it loads progress files.
         let is_cursor = matches!(id, SubscriptionId::ADOPTED | SubscriptionId::PURGED);
         !is_cursor && self.progress.stored_bytes() > inline_bytes_max
     }
 
-    /// Returns the chain, if it has all of the progress.
+    /// Returns the chain of progress records, unless it still lacks its initial snapshot.
     pub(crate) fn complete_chain(&self) -> Option<&ProgressChain> {
         self.chain.as_deref().filter(|chain| chain.status != ChainStatus::AwaitsBase)
     }

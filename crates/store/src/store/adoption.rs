@@ -8,14 +8,15 @@ use crate::error::MaintenanceError;
 use std::io;
 
 impl Store {
-    /// Like [`rotate`](Self::rotate), and blocks until the previous file counts as full.
+    /// Starts a new journal file like [`rotate`](Self::rotate), and blocks until the previous one
+    /// counts as full and can be sealed.
     ///
     /// # Errors
     /// Returns [`MaintenanceError`] if the journal cannot be synced.
     pub fn rotate_and_wait(&self) -> Result<(), MaintenanceError> {
         self.rotate();
-        // Sync twice, because the writer completes a sync before it performs a rotation from the
-        // same group commit.
+        // The first sync may share a group commit with the file rotation, and then completes before
+        // it. Only the second is sure to follow the rotation.
         self.sync()?;
         self.sync().map(drop)
     }

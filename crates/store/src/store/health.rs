@@ -35,8 +35,8 @@ impl Store {
         self.shared.space.is_full()
     }
 
-    /// Sets or lifts the limits on the log's use of disk space. The end of [`Reclaim::Urgently`]
-    /// means that the disk is no longer [full](Self::is_full).
+    /// Sets or lifts the limits on the log's use of disk space. Leaving the mode
+    /// [`Reclaim::Urgently`] also clears the [disk-full flag](Self::is_full).
     pub fn limit_space(&self, limits: Option<SpaceLimits>) {
         let before = self.shared.tuned.set_space_limits(limits).map(|limits| limits.reclaim);
         if before == limits.map(|limits| limits.reclaim) {

@@ -147,9 +147,9 @@ fn take_blocks(snapshot: &mut TopicSnapshot) -> Vec<ProgressBlock> {
     blocks
 }
 
-/// Encodes a topic's metadata as one frame if possible, since earlier releases import no more.
-/// Otherwise the first frame has the cursors and the producers, which always fit, and the rest of
-/// the progress follows.
+/// Encodes a topic's metadata as one frame if possible, since earlier releases can import only one.
+/// Otherwise the first frame has the cursors and the producers, which always fit, and further
+/// frames have the rest of the subscription progress.
 fn encode_unchained(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
     let time = snapshot.time;
     let mut topics = TopicDirectory::from([(topic, snapshot)]);
@@ -224,8 +224,8 @@ fn frame(
     [&header.encode(NO_FILE), payload].concat()
 }
 
-/// Makes exported `frames` those of `topic`, so that they can be imported under another id. A
-/// frame's header alone decides whose it is.
+/// Sets the topic id in exported `frames` to `topic`, so that they can be imported into that topic.
+/// Only the frame headers need to change.
 pub fn relabel_frames(frames: &mut [u8], topic: TopicId) {
     let mut at = 0;
     while let Some(bytes) = frames.get_mut(at..).and_then(|rest| rest.first_chunk_mut())

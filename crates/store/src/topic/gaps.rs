@@ -21,7 +21,8 @@ fn is_jump((first, end): (u64, u64)) -> bool {
     end - first >= UNSYNCED_MESSAGES_MAX
 }
 
-/// Adds the parts of `first..end` that `gaps` lack. Recovery replays gaps that a checkpoint has.
+/// Adds the range `first..end` to `gaps`, skipping any overlap. Overlaps occur when recovery
+/// replays a gap that is already in the checkpoint.
 fn insert(gaps: &mut VecDeque<(u64, u64)>, mut first: u64, end: u64) {
     let mut at = gaps.partition_point(|(_, gap_end)| *gap_end <= first);
     while first < end {
@@ -53,9 +54,9 @@ impl TopicState {
         insert(&mut self.gaps, first, end);
     }
 
-    /// Takes over the offset jumps (from a power loss, a failover or a restore) of the log from
-    /// which the topic's messages were imported. The other offsets before the first of those
-    /// messages were deleted there, and are no gap.
+    /// After an import, copies the source log's gaps that a power loss, a failover or a restore has
+    /// caused. Other offsets before the first imported message held deleted messages, and do not
+    /// count as gaps.
     pub(super) fn import_gaps(&mut self, source: Vec<(u64, u64)>) {
         let start = self.first_stored();
         let own = std::mem::replace(&mut self.gaps, normalized(source));
@@ -65,8 +66,8 @@ impl TopicState {
         }
     }
 
-    /// Records a range of skipped offsets between a subscription's cursor and the first message,
-    /// which an earlier release has forgotten. The subscription began at `start`.
+    /// Restores a gap between a subscription's cursor and the first stored message, because earlier
+    /// releases forgot such gaps. The subscription began at `start`.
     pub(crate) fn restore_forgotten_jump(&mut self, id: SubscriptionId, start: Offset) {
         let end = self.first_stored();
         let is_far_behind = |cursor: Offset| end.saturating_sub(cursor.0) >= FAILOVER_JUMP;

@@ -14,7 +14,7 @@ use object_store::{Error, ObjectStoreExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Stored segments that are checked concurrently.
+/// How many of the segments already in backup storage are checked concurrently.
 const CONCURRENT_CHECKS: usize = 16;
 
 /// The size of an uploaded log.
@@ -28,8 +28,8 @@ pub struct UploadedLog {
 impl BackupStore {
     /// Stores the log of `broker` as its part of backup `number`, one object at a time.
     ///
-    /// What failed backups have left of this log is reused or deleted first, so that repeated
-    /// failures do not fill the location.
+    /// Objects that failed backups of this log left behind are first reused or deleted, so that
+    /// repeated failures do not fill the backup storage.
     ///
     /// # Errors
     /// `LocalLog` if the log is damaged, or the object store's error.
@@ -101,7 +101,8 @@ impl BackupStore {
     }
 }
 
-/// Returns whether a new backup can rely on a stored object. A listing also has archived objects.
+/// Returns whether a new backup can reuse a stored object. It tries a read, because a listed object
+/// may be archived and unreadable.
 async fn is_reusable(
     store: &RemoteStore,
     listed: &BTreeMap<Path, u64>,

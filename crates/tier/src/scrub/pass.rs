@@ -110,8 +110,9 @@ impl Pass {
             let found = object_state(&self.store, &object.at).await?;
             let is_intact = match found {
                 ObjectState::Readable { len } => object.len.is_none_or(|expected| expected == len),
-                // An archived ownership claim counts as intact. Its repair would begin a new
-                // generation, which has to read the claim, and so would stop the uploads.
+                // Treat the object that records the storage's owner as intact even if it is
+                // archived. A repair would restart the log's upload, which would then stall on
+                // reading that object.
                 ObjectState::Archived => object.role == ObjectRole::Claim,
                 ObjectState::Missing => false,
             };

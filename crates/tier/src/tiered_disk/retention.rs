@@ -116,8 +116,8 @@ impl TieredDisk {
     fn fetch_all_back(&self, files: &[UploadedSegment]) -> io::Result<()> {
         let Some(_guard) = self.applying_retention.try_lock() else { return Ok(()) };
         let mut outcome = Ok(());
-        // The download limit follows the free disk space with a delay, so read it once and apply it
-        // to the sum of the downloads.
+        // `download_bytes_max` lags behind the free disk space, so read it once and subtract each
+        // download from it here.
         let mut allowed = self.download_bytes_max.load(Relaxed);
         for file in files {
             if file.len > allowed {

@@ -51,7 +51,7 @@ pub(super) struct QueuedObject {
 
 /// The result of one read of the journal.
 pub(super) struct JournalRead {
-    /// The end of the journal before the read.
+    /// The journal's end position just before the WAL chunk was read.
     pub mark: JournalMark,
     /// The WAL chunk that was read, or `None` if the journal had no new frames.
     pub chunk: Result<Option<WalChunk>, MaintenanceError>,
@@ -59,8 +59,8 @@ pub(super) struct JournalRead {
     pub catalog_snapshot: Option<CatalogUpdate>,
 }
 
-/// The log objects that wait for their upload, in order. The caller reads only while the queue is
-/// empty, so it holds at most one catalog snapshot and one chunk.
+/// The log objects that wait for their upload, in order. There is at most one catalog snapshot and
+/// one WAL chunk, because the uploader reads the journal only while this queue is empty.
 pub(super) struct ChunkQueue {
     catalog_snapshot: CatalogSnapshotFn,
     /// Size limit of one WAL chunk.
@@ -154,8 +154,8 @@ impl ChunkQueue {
         let WalChunk { bytes, begin, end, .. } = chunk;
         let bytes_before = self.bytes_chunked;
         let covers_until = self.marks.on_chunk(mark, end);
-        // Chunks may include frames from before this process started, which the journal's byte
-        // count in `mark` leaves out.
+        // Cap the byte count at `mark.bytes`. That counts only this process's writes, while a chunk
+        // may also hold older frames.
         self.bytes_chunked = if bytes.len() < self.chunk_bytes {
             mark.bytes
         } else {

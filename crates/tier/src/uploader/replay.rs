@@ -1,4 +1,5 @@
-//! Tracks where a restore would start to replay the log objects, and bounds how much follows.
+//! Tracks where a restore would start to replay the uploaded journal, and limits how much it would
+//! have to replay.
 
 use super::chunk_queue::ChunkSpan;
 use std::collections::VecDeque;
@@ -7,7 +8,7 @@ use std::collections::VecDeque;
 /// backpressure. This bounds failover time: a successor replays 100 MB in about 0.4 s.
 const REPLAY_SLACK_BYTES: u64 = 32 << 20;
 
-/// A WAL chunk at which a replay could start.
+/// An uploaded WAL chunk from which a restore could start to replay the journal.
 struct ChunkStart {
     /// The chunk's object number.
     number: u64,
@@ -24,8 +25,8 @@ pub(super) struct ReplayWindow {
     replay_from: u64,
     /// The value that `replay_from` takes when the checkpoint in progress is uploaded.
     pending_replay_from: u64,
-    /// Number of the first log object whose catalog may be newer than the one in the checkpoint
-    /// that is being taken.
+    /// Number of the first uploaded object that may hold a newer catalog than the checkpoint in
+    /// progress does.
     catalog_from: u64,
 }
 
@@ -35,13 +36,14 @@ impl ReplayWindow {
         self.chunks.push_back(ChunkStart { number, span });
     }
 
-    /// Records the number of the next object before a checkpoint and its catalog are captured.
+    /// Records the number of the next object to upload. Call it before capturing a checkpoint and
+    /// its catalog.
     pub(super) fn before_checkpoint(&mut self, next_number: u64) {
         self.catalog_from = next_number;
     }
 
-    /// Returns the number of the first object to replay after a checkpoint that covers the frames
-    /// below `lsn`. `bytes_chunked` bytes of the journal have been read.
+    /// Returns the number of the first uploaded object that a restore must replay after a
+    /// checkpoint at `lsn`. `bytes_chunked` is how much of the journal has been read for upload.
     pub(super) fn begin_checkpoint(&mut self, lsn: u64, bytes_chunked: u64) -> u64 {
         while self.chunks.get(1).is_some_and(|chunk| chunk.span.begin <= lsn) {
             self.chunks.pop_front();
@@ -56,7 +58,8 @@ impl ReplayWindow {
         self.replay_from = self.pending_replay_from;
     }
 
-    /// Returns the total bytes journaled beyond which a replay would take too long.
+    /// Returns how far the journal may grow, in total bytes written, before a restore from the last
+    /// uploaded checkpoint would take too long.
     pub(super) fn limit(&self, file_bytes_max: u64) -> u64 {
         self.replay_from.saturating_add(file_bytes_max.saturating_add(REPLAY_SLACK_BYTES))
     }

@@ -30,7 +30,7 @@ pub(super) struct UploadTiming {
     read_at: Instant,
     /// Whether the last read began shortly after the one before it.
     follows_recent_read: bool,
-    /// Until when the load counts as heavy.
+    /// The time until which the uploader assumes a heavy write load, and uses its short interval.
     busy_until: Instant,
 }
 
@@ -93,7 +93,8 @@ impl UploadTiming {
         self.is_flush_requested && now < self.short_interval_end()
     }
 
-    /// Returns whether heavy load makes a read due at the end of the batching interval.
+    /// Returns whether the write load is so heavy that the next WAL chunk should be read as soon as
+    /// the batching interval ends.
     pub(super) fn is_busy(&self) -> bool {
         self.read_at < self.busy_until && !self.is_due
     }

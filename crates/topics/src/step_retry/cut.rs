@@ -20,7 +20,8 @@ const HANDLER: &str = "handler";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ending {
     DeadLettered,
-    /// The task is blocked and thus unfinished, so none of its deferred tasks has run.
+    /// The failed task is blocked instead of dead-lettered. It has not ended, so the tasks that it
+    /// deferred until its end have not run.
     Blocked,
 }
 
@@ -52,8 +53,8 @@ impl Cut {
             return Cut::without_log(options, is_guarded);
         };
         let cut = Cut::decide(log, options, Ending::DeadLettered)?;
-        // Rely on the message, not the step log, for whether a deferred task has run. A deferred
-        // task stays registered even if a seek or an earlier retry removes its step log entry.
+        // The retry's message says whether the failure started a deferred task. The step log cannot
+        // tell: a deferred task still runs if a seek or an earlier retry has removed its entry.
         if has_deferred && !options.from_start && options.from_step.is_none() {
             let failure = Cause::of(log).map(|cause| cause.call);
             return Err(may_be_undone("its failure has started a deferred task", failure));

@@ -297,8 +297,8 @@ impl TopicActor {
                 );
                 self.measure_at = None;
                 self.shared.deps.sweeps.on_activity(self.shared.topic.id);
-                // A publish can attach a producer without the actor, so check whether the
-                // producers' memory must be counted again.
+                // Recount the producers' memory if it has changed. A publish can attach a producer
+                // without going through this actor.
                 if self.shared.deps.kept.is_some()
                     && self.shared.admission.counted_bytes() != self.counted_producer_bytes
                 {

@@ -166,7 +166,8 @@ impl RateBaseline {
         producers: u64,
         sums: &SubscriptionTotals,
     ) {
-        // An increase beyond `u32::MAX` is a gap that the log has forgotten, not real messages.
+        // Ignore an increase beyond `u32::MAX`. It comes from skipped offsets that the log no
+        // longer tracks, not from real messages.
         let increase =
             |after: u64, before: u64| u32::try_from(after.saturating_sub(before)).unwrap_or(0);
         let new_messages = increase(published, self.published);

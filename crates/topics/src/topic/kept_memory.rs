@@ -17,7 +17,7 @@ use danube_store::TopicLog;
 const ENTRY_BYTES: usize = 128;
 /// The estimated memory of a range of acknowledged messages above the cursor.
 const RANGE_BYTES: usize = 64;
-/// How many producers a topic remembers even past its namespace's share.
+/// How many idempotent producers a topic tracks even if its namespace exceeds its memory share.
 const EXEMPT_PRODUCERS: usize = 8;
 /// The estimated memory of a deduplication key, or of the reason why a task ended.
 pub(super) const KEY_BYTES: usize = 96;
@@ -121,13 +121,14 @@ impl TopicDeps {
         kept.state.report(&self.catalog.view(), log.id(), name, stored_state_bytes(log));
     }
 
-    /// Returns how far the state of the topic's namespace is past its share.
+    /// Returns the limit that applies to the topic, given how far its namespace exceeds its memory
+    /// share.
     pub(super) fn state_limit(&self, topic: &TopicIdentity) -> StateLimit {
         self.kept.as_ref().map_or(StateLimit::None, |kept| kept.state.limit_of(&topic.name))
     }
 
-    /// Reserves the memory with which `log` would remember `producer`. Its ranges of sequence
-    /// numbers are counted afterwards, because a known producer is never refused.
+    /// Reserves memory for a new producer's deduplication state in `log`. Its ranges of sequence
+    /// numbers are charged only as they arise, because a known producer is never refused.
     ///
     /// # Errors
     /// `Exhausted` if the producer is new and the namespace has its share.
@@ -140,8 +141,8 @@ impl TopicDeps {
         if self.kept.is_none() || log.producer_epoch(producer).is_some() {
             return Ok(());
         }
-        // The first few producers are exempt, and at the topic's own limit a new producer replaces
-        // another and needs no more memory.
+        // Reserve no memory for a topic's first few producers, or at `PRODUCERS_MAX`, where a new
+        // producer evicts an old one.
         if !(EXEMPT_PRODUCERS..PRODUCERS_MAX).contains(&log.producer_count()) {
             return Ok(());
         }

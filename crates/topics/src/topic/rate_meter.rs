@@ -24,7 +24,8 @@ const VALID_MS: u64 = 2_500;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rate {
     pub(super) per_1000_s: u64,
-    /// When the rate becomes 0 unless there is another event. An idle topic is not measured.
+    /// When the rate expires and reads as 0, unless another event occurs. It must expire, because
+    /// an idle topic does not update its rates.
     pub(super) valid_until: Tick,
 }
 

@@ -48,7 +48,7 @@ pub enum ClientDisposition {
     Ack,
     /// An ack that is also valid after its pulled delivery has failed, until the next delivery.
     AckLatest,
-    /// An ack that is valid after any later delivery too.
+    /// An ack that is accepted even if the message has since been redelivered.
     AckAny,
     /// The task succeeded with this result.
     Complete(Box<TaskResult>),
@@ -63,16 +63,16 @@ pub enum ClientDisposition {
     },
     /// A nack whose delay replaces that of the failure policy.
     Postpone { delay_ms: u64, reason: Option<String>, error: Option<Box<TaskError>> },
-    /// Puts the lease on standby, where losing the worker costs the task no attempt, or reports
-    /// that the task starts.
+    /// Marks a leased task as waiting to start (on standby), or as started. Losing the worker of a
+    /// task on standby does not count as an attempt.
     SetStandby { is_standby: bool },
     /// Extends the lease to `by_ms` milliseconds from now. 0 returns the message without counting
     /// an attempt.
     Extend { by_ms: u64 },
     /// Gives back a message that the broker has leased for itself and has not passed on.
     Return,
-    /// A lease extension that is accepted even after the pulled delivery has failed, until the
-    /// message is delivered again.
+    /// A lease extension for a pulled message. It is accepted even after the attempt has failed, as
+    /// long as the message has not been redelivered.
     ExtendLatest { by_ms: u64 },
     /// Reports the progress of a task that is still running.
     Report(Box<TaskHeartbeat>),
@@ -80,8 +80,8 @@ pub enum ClientDisposition {
     Record(Box<StoredStep>),
     /// Appends a record to the task's output. Build it with [`emit`](super::emit).
     Emit(Box<Output>),
-    /// Replaces a step or output entry that was refused. The rest of the request has no effect on
-    /// the task.
+    /// Stands in for a `Record` or `Emit` that the broker has refused. The rest of the request then
+    /// has no effect on the task.
     Refuse(Box<LogRefusal>),
     /// Suspends the task until a person responds. `by` is the principal that the task's events
     /// show, as in `Resume` and `Unblock`.
@@ -347,7 +347,7 @@ impl SettlementOutcome {
         }));
     }
 
-    /// Adds the outcome of a part of the settlement's range.
+    /// Merges in the outcome for some of the offsets that the settlement covers.
     pub(super) fn merge(&mut self, part: SettlementOutcome) {
         self.stale.extend(part.stale);
         self.held_ms = self.held_ms.into_iter().chain(part.held_ms).min();

@@ -1,8 +1,8 @@
 //! Measures the [`Depth`] of this broker's partitions, for every interface that shows it.
 //!
-//! A partition without a backlog costs one look at its progress, and is neither loaded nor woken.
-//! Tasks that wait for a first subscription are counted by an engine that exists only for the
-//! count, so they have the same states as they will have in that subscription.
+//! A partition without a backlog is measured from its subscription progress, without loading or
+//! waking it. If a queue has no subscription yet, a temporary delivery engine counts its tasks, in
+//! the states that its first subscription will see.
 
 use super::Topics;
 use crate::scan;
@@ -34,7 +34,8 @@ const READ_TIME: Duration = Duration::from_secs(1);
 /// How long a depth query may continue after [`READ_TIME`], before it estimates what it has not
 /// counted. Together they are less than the timeout of a broker that has requested the depth.
 const COUNT_TIME: Duration = Duration::from_secs(1);
-/// A count that visits more tasks than this is reused, because it holds up the topic's actor.
+/// A depth count over more tasks than this is cached briefly, because counting blocks the topic's
+/// actor.
 const COSTLY_TASKS: usize = 20_000;
 const COSTLY_REUSE: Duration = Duration::from_secs(1);
 /// How long a count is reused for a caller that only adds it to a total.
@@ -43,8 +44,8 @@ const SURVEY_READ: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 256 <<
 /// The limit of the single read that a subscription gets after [`READ_TIME`], so that the
 /// subscriptions which are counted last do not starve.
 const LATE_READ: ReadLimit = ReadLimit { records_max: 64, bytes_max: 16 << 10 };
-/// How long after [`READ_TIME`] a call still makes reads of `LATE_READ` size, and reads for a
-/// message's age.
+/// How long after [`READ_TIME`] a depth query may still make small reads: those of `LATE_READ`
+/// size, and those that find a message's age.
 const LATE_READ_TIME: Duration = Duration::from_millis(700);
 const SINGLE_RECORD: ReadLimit = ReadLimit { records_max: 1, bytes_max: 1 };
 /// How long the index of a backlog (`Survey`) is kept after its last use, in milliseconds.
@@ -80,7 +81,8 @@ struct KeptSurvey {
 #[derive(Clone, Copy)]
 struct LastCount {
     at: Instant,
-    /// The [`Reader::start`], which can differ between subscriptions that do not exist yet.
+    /// The start offset ([`Reader::start`]) that the count assumed. It can differ between queries
+    /// for subscriptions that do not exist yet.
     start: Offset,
     depth: Depth,
 }
@@ -129,7 +131,8 @@ fn awaits_first_worker(view: &Catalog, name: &TopicName, topic: &Topic) -> bool 
 }
 
 impl Topics {
-    /// Makes the next count read the backlog again, to which a seek may have added finished tasks.
+    /// Discards the topic's cached backlog indexes, because a seek may have returned finished tasks
+    /// to the backlog.
     pub fn forget_surveys(&self, topic: &Topic) {
         let mut surveys = self.surveys.0.lock();
         for subscription in topic.subscriptions.values() {
@@ -139,8 +142,9 @@ impl Topics {
 
     /// Returns the depth of each of `partitions`, in their order. Those of other brokers fail.
     ///
-    /// With `only`, that subscription is counted, or else the messages that it would get if it
-    /// were created now. Without it, all subscriptions are counted except those of an exporter.
+    /// `only` selects one subscription. If that does not exist, its depth is what it would get if
+    /// it were created now. Without `only`, all subscriptions are counted except those of an
+    /// exporter.
     pub fn depths<'a>(
         &'a self,
         view: &'a Catalog,
@@ -186,7 +190,7 @@ struct Query<'a> {
     topics: &'a Topics,
     view: &'a Catalog,
     only: Option<&'a SubscriptionName>,
-    /// The end of [`READ_TIME`].
+    /// When the query's time for reading logs, [`READ_TIME`], runs out.
     deadline: Instant,
 }
 
@@ -219,7 +223,8 @@ impl Query<'_> {
                 let counted = timeout_at(self.deadline + COUNT_TIME, counting).await;
                 depth = counted.unwrap_or_else(|_| Ok(measurement.estimate()))?;
             }
-            // A worker that pulls from several topics may be busy with the others.
+            // Tasks are not unattended if a live worker pulls from this topic among others. It may
+            // just be busy with another topic.
             if let Some(subscription) = subscription.filter(|_| depth.unattended > 0)
                 && topics
                     .deps
@@ -312,7 +317,8 @@ impl Measurement<'_> {
         Ok(depth)
     }
 
-    /// Returns what the journal alone says, for a count that has run out of time.
+    /// Estimates the depth from the subscription's journaled progress, when an exact count has
+    /// timed out.
     fn estimate(&self) -> Depth {
         let progress = self.reader.read_progress(self.log, Progress::clone);
         Depth::estimate(&progress, self.end, Clock::wall())
@@ -335,8 +341,9 @@ impl Measurement<'_> {
         Ok(depth)
     }
 
-    /// Returns whether the backlog must be read, because the attributes of a message may keep it
-    /// from being ready. A branch has the messages of its source, but not its feature marks.
+    /// Returns whether counting must read the backlog's messages, whose attributes may keep them
+    /// from being ready. A branched topic always must: it does not inherit the flags that show
+    /// which attributes its messages use.
     fn needs_survey(&self) -> bool {
         let mark = FeatureMark::Reorders;
         !self.topic.cancelled.is_empty()
@@ -372,7 +379,7 @@ impl Measurement<'_> {
             let Some(batch) = batch.filter(|batch| batch.next > from) else { return false };
             self.survey.add(&self.query.topics.deps.catalog, self.name, self.log, from, batch);
             has_read = true;
-            // A read from the cache does not yield.
+            // Yield to other tasks, because a log read that hits the cache never does.
             tokio::task::yield_now().await;
         }
     }

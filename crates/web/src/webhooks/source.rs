@@ -46,8 +46,9 @@ impl WebhookDeps {
         }
     }
 
-    /// Records when publishes are first seen to decode CloudEvents headers, which they do once the
-    /// cluster's upgrade is finalized. Call it after each change of the catalog.
+    /// Notes the time from which published CloudEvents headers are known to be stored
+    /// percent-decoded. That begins when the cluster's upgrade is finalized, so call it after each
+    /// catalog change.
     pub(super) fn note_level(&self) {
         if cloud_events::stores_decoded(&self.catalog.view()) {
             self.decoding_seen_at.get_or_init(Clock::wall);

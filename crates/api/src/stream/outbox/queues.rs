@@ -287,7 +287,8 @@ impl OutboxState {
 
     /// Makes a queue dormant after its idle topic was unloaded.
     fn make_dormant(&mut self, queue: u32, outbox: &Arc<Outbox>) {
-        // Keep the scheduler from picking this queue, which would load the topic again.
+        // Mark the delivery queue idle, or the scheduler would pick it and reload the unloaded
+        // topic.
         self.scheduler.mark_idle(queue);
         let Some(entry) = self.queues.get_mut(&queue) else { return };
         if let QueueAttachment::Attached(attachment, _) = &entry.attachment {

@@ -41,7 +41,8 @@ pub(super) enum Origin {
     /// A client, or a broker that forwards its call. The call counts against the limit on readers
     /// while it waits for output.
     Call,
-    /// An event stream of this broker, which counts as a reader itself and paces its own reads.
+    /// An HTTP event stream on this broker. It already counts against the limit on readers, and
+    /// paces its own reads.
     Stream,
 }
 
@@ -133,8 +134,8 @@ impl Read<'_> {
             if let Some(row) = end {
                 return Ok(Progress::Ended { row, logs: Box::new(logs) });
             }
-            // If no subscription has read the task, only a lookup of its result shows that it has
-            // ended.
+            // Look up the result of a task that is not running. It may have ended even though no
+            // subscription has read its message.
             if !matches!(logs.phase, TaskPhase::Running { .. }) {
                 end = Box::pin(self.find_end(&logs)).await?;
             }
@@ -191,8 +192,8 @@ impl Read<'_> {
         Ok((logs, events))
     }
 
-    /// Returns the original offset of the reader's last record, if the output now has a copy of
-    /// that record at the same position.
+    /// Checks whether the last output record that the client read has since been copied to a new
+    /// offset, at the same position in the output. If so, returns its original offset.
     async fn copied_record(
         &self,
         topic: &TopicHandle,

@@ -25,8 +25,8 @@ impl History {
         Some(Offset(found as u64))
     }
 
-    /// Prepares a retry's inheritance of a step log, which may come late or twice, or else a copy
-    /// or a truncation of the task's own log.
+    /// Prepares a new step log for a task, by copying or truncating its own. A retry may instead
+    /// inherit the failed task's log, even late or twice.
     pub(super) fn stage_rewrite(&mut self, offset: Offset) {
         let task = &self.tasks[offset.0 as usize];
         let inherits = task.logs[0].is_empty() || self.rng.one_in(4);

@@ -1,8 +1,9 @@
 //! Collects the events of a queue's history, which are written to its history topic in the same
 //! journal frame as the queue's progress.
 //!
-//! Invariant: an ack with a result or of a task with logs, and a final nack with an error, are
-//! never journaled without their event. No other event stops the queue: see [`Need`].
+//! Invariant: these are never journaled without their history event: an ack with a result, the ack
+//! of a task with steps or output, and a final nack with an error. The queue waits for no other
+//! event: see [`Need`].
 
 use super::logs::StagedEntries;
 use super::{Completion, Completions, ReliableTopic};
@@ -37,10 +38,10 @@ const BRIEF_EVENT_BYTES: usize = 256;
 /// What becomes of an event that cannot be written at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
-    /// The event is dropped.
+    /// The history event is dropped if it cannot be written at once.
     Optional,
-    /// The event waits in memory without blocking the queue. Such an event holds the location of a
-    /// task's step log or output, so the limit on saved task state bounds how many there are.
+    /// The history event waits in memory without blocking the queue. Only tasks with a step log or
+    /// output have such events, so the limit on saved task state bounds their number.
     Kept,
     /// The queue's progress is not journaled until the event can be written with it.
     Required,
@@ -225,7 +226,7 @@ impl Unwritten {
         rounds
     }
 
-    /// Begins the write of these events, of which there is at least one.
+    /// Begins to write the history events with these `numbers`, which must not be empty.
     fn begin_write(&mut self, numbers: Vec<u64>, target: TopicHandle, end: Offset) -> HistoryWrite {
         let encode = |number| self.events.get_mut(number)?.event.record(end);
         let records = numbers.iter().filter_map(encode).collect();
@@ -273,14 +274,15 @@ impl HistoryLink<'_> {
         })
     }
 
-    /// Writes events without progress. The journal's order puts them before the next progress.
+    /// Writes history events on their own. They precede the queue's next progress record in the
+    /// journal.
     fn write_ahead(&self, HistoryWrite { number, target, records }: HistoryWrite) {
         let completions = self.completions.clone();
         let token = self.topic.writes.token();
         let sync = self.topic.wal_sync_mode().max(WalSyncMode::OsCacheFlush);
         target.write_copies(Copies { records, ..Copies::default() }, None, sync, move |result| {
-            // Reporting this as a failed progress write also delays the next attempt to write the
-            // events.
+            // Report the error as `ProgressWriteFailed`, whose backoff also delays the retry of
+            // these history events.
             if result.is_err() {
                 completions.send(Completion::ProgressWriteFailed);
             }
@@ -335,8 +337,8 @@ impl HistoryWriter {
         self.0.is_some()
     }
 
-    /// Requests that the history topic be opened now, so that a later optional event goes into the
-    /// same journal frame as its progress.
+    /// Requests that the history topic be opened in advance, so that even an optional history event
+    /// can be journaled together with the queue's progress.
     pub(super) fn prepare(&mut self) {
         self.0.get_or_insert_default().is_wanted = true;
     }
@@ -476,8 +478,8 @@ impl HistoryWriter {
         events.map(|pending| pending.task).collect()
     }
 
-    /// Calls `send` once the events so far of the tasks that `is_selected` accepts are durable.
-    /// Drops it if too many replies are waiting.
+    /// Calls `send` once the pending history events of the selected tasks are durable. Never calls
+    /// it if too many replies are already waiting.
     pub(super) fn when_durable(
         &mut self,
         is_selected: impl Fn(Offset) -> bool,

@@ -1,8 +1,9 @@
 //! Keeps a seek from reviving the finished tasks of sessions, and from erasing the signals of
 //! unfinished tasks.
 //!
-//! The name table has only the latest task of a name or a chain, and eventually forgets that too.
-//! So on a queue with sessions, every task is treated as part of a session.
+//! Once a queue has sessions (named or continued tasks), a seek treats every task as part of a
+//! session. The name table cannot say which tasks are: it keeps only each session's latest task,
+//! and only for a while.
 
 use danube_catalog::Topic;
 use danube_core::delivery::Progress;

@@ -27,8 +27,8 @@ pub(in crate::topic::reliable) fn outcome_records(
 }
 
 impl ReliableSubscription {
-    /// Reports the unfinished offsets in the log's gaps from `from` on as lost. Call it before the
-    /// engine journals a gap as finished.
+    /// Tells the delivery engine that the unfinished offsets which the log has skipped are lost,
+    /// starting at `from`. Call it before the engine journals them as finished.
     pub(in crate::topic::reliable) fn report_losses(&mut self, turn: &mut Turn<'_>, from: Offset) {
         if self.engine.config().outcome_records < OutcomeRecords::All {
             return;
@@ -39,13 +39,13 @@ impl ReliableSubscription {
         }
     }
 
-    /// Journals as finished the gaps in the log's offsets that existed when the engine was loaded.
-    /// The engine would never do so, and the stored cursor would stay before them.
+    /// Journals the log's offset gaps as finished, so that the stored cursor can pass them. The
+    /// delivery engine does not do that for gaps that existed when it was loaded.
     pub(in crate::topic::reliable) fn journal_gaps(&self, turn: &mut Turn<'_>) {
         let from = self.engine.first_covered(self.start);
         for Range { start: first, end } in turn.log.unfinished_gaps(self.id, from) {
-            // An offset gap that has arisen since the delivery engine was loaded is skipped here,
-            // and reported to the engine with the next message.
+            // Skip a gap that arose after the delivery engine was loaded. The engine learns of it
+            // when it reads the next message.
             if self.engine.progress().is_finished(first) {
                 let step = ProgressStep::Finished { first, end };
                 turn.steps.push(ProgressRecord { subscription: self.id, step });

@@ -19,8 +19,9 @@ use danube_core::{ConsumerId, Offset, SubscriptionType, WallMs};
 use std::collections::{HashMap, HashSet};
 
 impl ReliableSubscription {
-    /// Releases the pulls of the tokens that `view` has revoked, and the messages of `consumers`,
-    /// which have attached with such tokens. `namespace` pays for the memory that others still use.
+    /// Releases the pull requests with revoked access tokens, and the messages of `consumers`,
+    /// whose tokens are revoked too. Their memory that other clients still use is charged to
+    /// `namespace`.
     pub(in crate::topic::reliable) fn release_revoked(
         &mut self,
         turn: &mut Turn<'_>,
@@ -29,8 +30,8 @@ impl ReliableSubscription {
         namespace: &Account,
     ) {
         self.remove_revoked_pulls(turn, view);
-        // An open stream is about to end. Release its messages only then, or they would be
-        // delivered to it again.
+        // If a revoked consumer's stream is still open, release its messages only when it closes.
+        // Otherwise they would be redelivered on that stream.
         for (_, queue) in self.streams.iter().filter(|(id, _)| consumers.contains(*id)) {
             queue.mark_clean();
         }
@@ -58,8 +59,8 @@ impl ReliableSubscription {
         turn: &mut Turn<'_>,
         consumer: ConsumerId,
     ) -> bool {
-        // In a `KeyShared` subscription, even an absent consumer without key filters keeps the
-        // messages that match no other consumer.
+        // A `KeyShared` subscription cannot forget a disconnected consumer. Even without key
+        // filters, it is assigned the messages that match no other consumer.
         let keeps_messages =
             self.kind == SubscriptionType::KeyShared && self.absent.contains_key(&consumer);
         if keeps_messages || self.streams.contains_key(&consumer) {
@@ -72,8 +73,8 @@ impl ReliableSubscription {
         true
     }
 
-    /// Makes the timeouts of the absent consumers among `revoked` due, if their key filters stall
-    /// another consumer.
+    /// Times out the disconnected consumers among `revoked` at once, if messages held for their key
+    /// filters stall another consumer.
     pub(in crate::topic::reliable) fn end_stalling_filters(
         &mut self,
         turn: &Turn<'_>,
@@ -94,7 +95,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Releases only the leases of revoked tokens, except those of open streams.
+    /// Releases the leases held under revoked access tokens, unless their consumer's stream is
+    /// still open. It releases nothing else.
     pub(in crate::topic::reliable) fn release_revoked_leases(&mut self, turn: &mut Turn<'_>) {
         let view = turn.catalog.view();
         let mut offsets = self.take_revoked_leases(&view);
@@ -121,7 +123,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Journals from now on that `token` holds the leases of the consumer's open stream.
+    /// Sets the access token that is journaled from now on with the leases of the consumer's open
+    /// stream.
     pub(in crate::topic::reliable) fn record_stream_token(
         &mut self,
         turn: &mut Turn<'_>,
