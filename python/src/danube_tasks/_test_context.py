@@ -109,7 +109,7 @@ class TestContext(Context[Any]):
         self._store = MemoryStore()
         self._store.on_spawn = self._list_tasks
         self._with_ack: list[Submitted] = []
-        # The tasks of spawns and of `defer`, by their queue and message.
+        # The child tasks and deferred tasks that the handler has created, keyed by queue and encoded message.
         self._built: dict[tuple[str, bytes], Submitted] = {}
         self._has_failed = False
         if log is not None:
@@ -150,7 +150,7 @@ class TestContext(Context[Any]):
         self._store.arrive(entry, self._store.now + millis(after))
 
     def accept(self, reason: str) -> None:
-        """Accepts the change for which `run` has raised `Held` with this reason, as an operator would."""
+        """Accepts a workflow code change, as an operator would. `reason` comes from the `Held` error that `run` raised."""
         self._store.arrive(EntryMessage(kind="signal", tag="accept", name="accept", value=reason.encode()), self._store.now)
 
     async def run(self, worker: Worker[Any, R], *, replay: bool = False) -> R:

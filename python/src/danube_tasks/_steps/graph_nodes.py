@@ -69,8 +69,8 @@ class GraphNodes:
         self._runs: dict[int, _NodeRun] = {}
         self._calls: dict[_Place, _FirstCall] = {}
         self._hidden_runs = itertools.count()
-        # The first node to make each durable call, among nodes that may be reruns of each other (`_family_of`). The key is the
-        # call and the fingerprint of its arguments, or None for any arguments.
+        # Maps a durable call and its argument fingerprint (None for any) to the first LangGraph node that made it. Nodes that may
+        # be reruns of each other (`_family_of`) share an entry.
         self._callers: dict[tuple[_Place, str | None], str] = {}
 
     def name(self, kind: str, name: str, fingerprint: str, number: Callable[[str, str], str]) -> Named:
@@ -108,7 +108,10 @@ class GraphNodes:
         return first.name if first else None
 
     def check_race(self, calls: Sequence[Awaitable[Any]]) -> None:
-        """Refuses `ctx.race` in a node that runs again, since a race is recorded under the calls that its contestants reached."""
+        """Refuses `ctx.race` when its LangGraph node runs again, because the race could get another winner.
+
+        The step log identifies a race only by the calls that its contestants reached.
+        """
         if self.is_repeat("race", "race"):
             for call in filter(inspect.iscoroutine, calls):
                 call.close()
@@ -130,9 +133,9 @@ class GraphNodes:
 
     @property
     def _repeats_names(self) -> bool:
-        """Whether a node that runs again reuses its call names, which applies to tasks that began as workflows.
+        """Whether a LangGraph node that runs again reuses its step names. It does if the task began as a workflow.
 
-        A task keeps the rule with which it began, or its later calls would get other numbers.
+        This must not change during a task, or later calls would get other name suffixes, such as `#2`.
         """
         began = self._replay.began_as_workflow
         return self._is_workflow if began is None else began
@@ -143,7 +146,8 @@ class GraphNodes:
         if not config or not (_scratchpad_in(config) or "langgraph_node" in config.get("metadata", {})):
             return None
         if (scratchpad := _scratchpad_in(config)) is None:
-            # A runnable with its own `configurable` hides which run of the node it is in, so each call counts as a separate run.
+            # A runnable with its own `configurable` lacks the scratchpad that identifies the node's run. Treat each of its calls
+            # as a separate run.
             return _NodeRun(str(next(self._hidden_runs)), _family_of(config), None)
         if id(scratchpad) not in self._runs:
             self._runs[id(scratchpad)] = _NodeRun(_node_of(config), _family_of(config), scratchpad)
@@ -173,7 +177,7 @@ def _node_of(config: dict[str, Any]) -> str:
 
 
 def _family_of(config: dict[str, Any]) -> str:
-    """Returns a key that a node shares with the nodes that may be its earlier runs, although LangGraph does not link them."""
+    """Returns a key that is equal for node runs that may be reruns of each other, even if LangGraph gives them unrelated ids."""
     metadata = config.get("metadata", {})
     outermost, is_nested, _ = metadata.get("langgraph_checkpoint_ns", "").partition("|")
     path = metadata.get("langgraph_path")

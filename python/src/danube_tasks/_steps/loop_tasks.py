@@ -1,7 +1,7 @@
 """Finds out how the asyncio tasks of a handler depend on each other.
 
-asyncio has no public API for that before Python 3.14, so this module reads the callbacks of futures. With a callback that it does
-not know, a park is still raised in the branch that waits, and further durable calls still raise it.
+asyncio has no public API for that before Python 3.14, so this module reads the callbacks of futures. If it does not recognize a
+callback, parking still works: the waiting branch and all later durable calls raise `Parked`.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ class Observers:
     has_unknown: bool = False
 
     def interrupt(self, parked: Parked) -> None:
-        """Makes each `asyncio.wait` and `gather` that awaits the task raise `parked`."""
+        """Raises the exception `parked` in each `asyncio.wait` and `gather` that awaits the observed asyncio task."""
         for future in (*self.collectors, *self.tasks):
             future.remove_done_callback(retrieve)
             future.add_done_callback(retrieve)
@@ -65,7 +65,10 @@ def observers_of(task: asyncio.Task[Any], main: int) -> Observers:
 
 
 def has_late_sibling(task: asyncio.Task[Any], in_calls: Iterable[asyncio.Task[Any]], main: int) -> bool:
-    """Returns whether a failure of the task would cancel a member of a task group that awaits none of `in_calls`."""
+    """Returns whether a failure of `task` would cancel a `TaskGroup` member that is not waiting for a durable call.
+
+    `in_calls` are the asyncio tasks that are in such calls.
+    """
     members = {member for group in observers_of(task, main).groups for member in getattr(group, "_tasks", ())}
     for caller in in_calls if members else ():
         members.difference_update(observers_of(caller, main).tasks)
@@ -73,7 +76,7 @@ def has_late_sibling(task: asyncio.Task[Any], in_calls: Iterable[asyncio.Task[An
 
 
 def pass_on_parks(main: int) -> None:
-    """Makes each asyncio task of the handler, if `Parked` ends it, raise that in any `asyncio.wait` or `gather` that awaits it.
+    """Propagates `Parked` from each of the handler's asyncio tasks to any `asyncio.wait` or `gather` that awaits the task.
 
     That covers a `Parked` that propagates through `as_completed`, or through the task groups of another library.
     """
@@ -122,7 +125,7 @@ def _callbacks(future: object) -> list[tuple[Any, Context]]:
 
 
 def _completed_by(callback: Any) -> asyncio.Future[Any] | None:
-    """Returns the future or the task that a callback of asyncio continues."""
+    """Returns the future that an asyncio done-callback completes, or the task that it wakes."""
     owner = getattr(callback, "__self__", None)
     if isinstance(owner, asyncio.TaskGroup):
         owner = getattr(owner, "_parent_task", None)

@@ -1,9 +1,10 @@
-"""Decides whether a run of a handler has left the path that its log records. It does no I/O and reads no clock.
+"""Decides whether a handler's durable calls have diverged from its step log. It does no I/O and reads no clock.
 
-A recorded call is *unused* until the handler makes it again. The *mark* is the index of the entry that was returned last. A call
-is recorded after the mark at which it began, so an unused call after the mark of a new one shows that the code has changed. An
-unused call before the mark may be the new one, renamed and moved, unless their fingerprints show otherwise. After a failure the
-mark proves nothing: a branch that the handler had left behind may have moved it, and may now be awaited.
+A recorded call is *unused* until the handler makes it again. The *mark* is the replay position: the index of the entry whose
+result the handler got last. A call is always recorded after the mark at which it began. So if the handler makes a new call while
+an unused one lies after the mark, the code has changed. An unused call before the mark may be the new one, renamed and moved,
+unless their argument fingerprints show otherwise. After a failure the mark is unreliable: a concurrent branch that the handler
+had abandoned may have moved it, and may now be awaited.
 
 A new call that an operator has accepted is *inserted*: it does not move the mark. A *marker* is an `again` entry, which stands
 for a call that has no result but may have had its side effect.
@@ -64,11 +65,11 @@ class Call:
     """Whether the call had no entry in the step log when it began."""
     is_inserted: bool = False
     is_repeat: bool = False
-    """Whether this run has already received the call's result once, so that the replay's log index does not move."""
+    """Whether the handler has already got this call's result in this run. A repeat does not advance the replay position."""
     stored_fingerprint: str = ""
-    """The whole fingerprint to store with the call. `fingerprint` is only the hash by which the log knows its arguments."""
+    """The full argument fingerprint to store in the step log. `fingerprint` is only the hash used to match recorded calls."""
     was_reached_before: bool = False
-    """Whether the handler reached the call by recorded results alone, so that an earlier delivery has reached it too."""
+    """Whether every result before this call was replayed, which means that an earlier delivery also got as far as this call."""
 
     @property
     def follows_interruption(self) -> bool:
@@ -93,9 +94,9 @@ class Recorded:
     """The argument hashes of all tries of the call. Each try may have had other arguments, and its side effect."""
     stored_fingerprint: str = ""
     has_marker: bool = False
-    """Whether the call has an `again` entry, which says that it may have run without leaving a result.
+    """Whether the step log has a placeholder (`again`) entry for the call: it may have run without recording a result.
 
-    `last` is then that entry's index, so a later result moves the replay's log index no further.
+    `last` then stays at the placeholder's index, even if a result is recorded later.
     """
     ends_with_marker: bool = False
     all_stored: set[str] = field(default_factory=set)
@@ -140,8 +141,8 @@ class Path:
         self._recorded: dict[tuple[str, str], Recorded] = {}
         self._asked: dict[tuple[str, str], Call] = {}
         self._unused: OrderedDict[tuple[str, str], Recorded] = OrderedDict()
-        # The entries and the calls that have no counterpart with the same name and fingerprint. `_confused` has the arguments
-        # that occur among both, which shows that the calls were reordered.
+        # The step log entries without a call of the same name and arguments, and the calls without such an entry. Arguments that
+        # appear in both go into `_confused`: they show that the calls were reordered.
         self._unmatched_entries: dict[_Arguments, set[Recorded]] = {}
         self._unmatched_calls: Counter[_Arguments] = Counter()
         self._confused: dict[_Arguments, None] = {}
@@ -150,14 +151,13 @@ class Path:
         # For each divergence that an operator has accepted, by its reason: how many step log entries the handler had written when
         # it was last accepted.
         self._accepted: dict[str, int] = {}
-        # The recorded calls that a new call has presumably replaced, in a code change that an operator has accepted. The keys are
-        # their fingerprints or hashes that the new call did not match, since a later call that matches may be the real
-        # replacement.
+        # The recorded calls that were presumed replaced when an operator accepted a new call with other arguments. They are keyed
+        # by argument fingerprint or hash, because a later call that matches may be the real replacement.
         self._doubtful: dict[str, list[Recorded]] = {}
-        # The fan-outs that now have fewer items than the log has children for them.
+        # The fan-out calls that now spawn fewer children than the step log has recorded.
         self._shortened: list[Recorded] = []
-        # The fingerprints of the agent runs that were reached or replaced. The agent adapter judges their steps that were not
-        # replayed.
+        # The fingerprints of the agent runs that the handler has begun, or that an accepted code change has replaced. The
+        # Pydantic AI adapter decides whether skipping their recorded steps is a divergence.
         self._known_runs: set[str] = set()
         # For each kind and name of call: the recorded fingerprints that no call has matched yet, by their argument hash.
         self._by_name: dict[tuple[str, str], dict[str, str]] = {}
@@ -181,8 +181,8 @@ class Path:
         if not recorded.has_marker:
             recorded.last = entry.index
             recorded.has_marker = entry.tag == "again"
-        # A call with an `again` entry must be reached only if it is a step or a spawn. Only those may have had a side effect that
-        # a renamed call would repeat.
+        # A replay may skip a call that is recorded without a result (`again`), unless it is a step or a spawn. Only those may
+        # have had a side effect that a renamed call would repeat.
         if key not in self._asked and (entry.tag != "again" or kind in ("step", "spawn")):
             self._unused[key] = recorded
         if not entry.fingerprint or key not in self._unused:
@@ -241,21 +241,21 @@ class Path:
         self.highest_mark = max(self.highest_mark, self.mark)
 
     def abandon(self, call: Call, entries: int) -> None:
-        """Notes that a new call has lost a race to one that ended after `entries` log entries.
+        """Notes that an unrecorded call has lost a `ctx.race`, whose winner ended after `entries` step log entries.
 
-        If the call was only renamed, it may have won under its old name.
+        If a deploy has only renamed the call, it may have won the original race under its old name.
         """
         if call.is_new and (skipped := self._skipped_by(call)) and skipped.first < entries:
             self._abandoned[call] = entries
 
     def is_clear(self, call: Call) -> bool:
-        """Returns whether a durable call is consistent with the step log, however far concurrent branches have replayed."""
+        """Returns whether a durable call is consistent with the step log, without waiting for concurrent branches to replay."""
         if self.has_unfit_state:
             return False
         return self._skipped_by(call) is None and self.later_hold() is None and self._rename_of(call) is None
 
     def reason_for(self, call: Call) -> str | None:
-        """Returns how a durable call diverges from the step log if concurrent branches replay no further, or None."""
+        """Returns why a durable call diverges from the step log, or None. Assumes that concurrent branches replay no further."""
         skipped = self._skipped_by(call)
         if skipped and not self._is_accepted(call, skipped):
             return self._reason(call, skipped)
@@ -325,9 +325,9 @@ class Path:
         return next(self._unused_after(mark), None) if self._unused else None
 
     def unused_between(self, start: int, end: int) -> Recorded | None:
-        """Returns the first recorded call that begins in this range of log indexes and has not been replayed.
+        """Returns the first recorded call that begins in this range of step log indexes and has not been replayed.
 
-        It skips calls with an `again` entry, because that entry lies before the point at which the call returns.
+        It skips calls with a placeholder entry (`again`), because they return later than its index suggests.
         """
         first = next(
             (recorded for recorded in self._unused.values() if recorded.first >= start and not recorded.has_marker), None
@@ -341,7 +341,7 @@ class Path:
         return next((recorded for recorded in self._unused.values() if recorded.kind == call.kind), None)
 
     def lasting_obstacle(self) -> Recorded | None:
-        """Returns a recorded call that has not been replayed, and makes any new call of its kind count as a divergence.
+        """Returns a recorded call that has not been replayed, and that would conflict with any new call of the same kind.
 
         Such a call was recorded after a failure, or has no fingerprint of its arguments.
         """
@@ -365,7 +365,7 @@ class Path:
         return any(key in self._recorded for key in list(self._asked)[calls:])
 
     def _recorded_hash(self, kind: str, name: str, fingerprint: str) -> str:
-        """Returns the hash under which the log has a call's arguments, also if a deploy has added or removed one."""
+        """Returns the recorded argument hash that matches a call, even if a deploy has added or removed an argument."""
         unmatched = (
             self._by_name.get((kind, unnumbered(name))) if self._by_name and hash_in(fingerprint) and kind == "step" else None
         )
@@ -433,8 +433,8 @@ class Path:
     def _may_be_same(self, call: Call, signature: Signature, old: Recorded) -> bool:
         if old.stored_fingerprint in self._known_runs:
             return False
-        # A call that is marked to run again matches only by an equal fingerprint, because after an operator's retry even
-        # unchanged code may reach it much later, or never.
+        # If the recorded call has no result (`again`), treat the new call as its rename only if their arguments are equal. After
+        # an operator's retry, even unchanged code may reach the recorded call much later, or never.
         if old.ends_with_marker:
             return call.stored_fingerprint in old.all_stored
         return not all(map(signature.differs_from, old.signatures))

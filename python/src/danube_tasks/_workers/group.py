@@ -1,7 +1,7 @@
-"""Starts and stops the workers of one `working`, `serve` or `run`.
+"""Starts and stops the workers of one call of `working`, `serve` or `run`.
 
-Invariant: a shutdown takes at most the grace period and a few seconds, and does not need the application's event loop.
-Only a caller whose process goes on then waits for the handlers that still clean up.
+Invariant: a shutdown takes at most the grace period plus a few seconds, and does not need the application's event loop.
+Afterwards the caller waits for handlers that are still cleaning up, unless the process is about to exit.
 """
 
 import asyncio

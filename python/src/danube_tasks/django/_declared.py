@@ -30,7 +30,7 @@ def find_task(name: str) -> Task | None:
 def queue_violation(task: Task, backend: str, queue_name: str) -> str | None:
     """Returns why the option `strict_queues` keeps a task from a queue."""
     name = task.module_path
-    # The module is searched first, because for another backend's task, `_tasks` has only a copy that `using` has made.
+    # Prefer the declaration in the task's module. If it names another backend, `_tasks` has only a copy made by `Task.using`.
     declared = _in_module(name) or _tasks.get(name, task)
     if declared.backend == backend and declared.queue_name == queue_name:
         return None

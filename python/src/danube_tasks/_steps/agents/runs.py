@@ -82,7 +82,7 @@ class _Delivery:
     def objections(self, branches: ref[Branches], is_check: bool) -> Iterator[tuple[str, str]]:
         """Yields the name of each agent step at which the code has diverged from the step log, and the reason.
 
-        Once the handler has ended, a deploy check also gets the tool calls that would diverge when they are approved.
+        In `danube-tasks check`, once the handler has ended, that includes tool calls which would diverge if they were approved.
         """
         if self.tools:
             yield from self.tools.objections()
@@ -197,8 +197,8 @@ class AgentSteps:
     ) -> Any:
         """Runs or replays one call of an agent run as a step.
 
-        A call without a `position` counts as later than all others. A read-only call may be inserted into the recorded part of a
-        run.
+        A call without a `position` is ordered after all others. A new read-only call may run between recorded steps without
+        counting as a divergence.
         """
         run = self._run(run_id)
         has_run = False
@@ -218,7 +218,7 @@ class AgentSteps:
         if is_response:
             with self.tools() as tools:
                 tools.expect(run.response, has_passed=True)
-        # If an operator has accepted the first model call of a new agent run, its other steps may be inserted too.
+        # If an operator has accepted a new agent run at its first model call, the run's other steps need no acceptance.
         response = self._first_response(run.name)
         may_insert = bool(response and (is_read_only or response.is_inserted))
         if may_insert and not (is_read_only or self._steps.log.replay.find("step", name)):
@@ -233,8 +233,7 @@ class AgentSteps:
         except PermanentError:
             raise
         except Exception as error:
-            # The failed step's name is freed for the fallback or retry, so that a replay finds the successful value at its first
-            # call.
+            # Let the agent's fallback or retry reuse the failed step's name, so that a replay gets the successful value at once.
             self._release(name)
             if self._steps.is_workflow and has_run and not isinstance(error, LeaseLost):
                 run.unrecorded[name] = _Unrecorded(error, position)
@@ -288,7 +287,10 @@ class AgentSteps:
             await self._precede_inline_tool(run_id, request, call.tool_name, call.tool_call_id)
 
     def interrupt_run(self, run_id: str | None) -> None:
-        """Stops requiring a run's recorded tool calls, which may not have begun when a cancellation or a failed step ends it."""
+        """Lets the replay skip an agent run's recorded tool calls, after a cancellation or a failed step has ended the run.
+
+        The run may have ended before it began those calls.
+        """
         if not self._steps._branches.is_parked:
             with self.tools() as tools:
                 tools.excuse(self._run(run_id).response)
@@ -302,7 +304,7 @@ class AgentSteps:
                 await self._record_handled(run, name, failed.error)
 
     async def fail_run(self, run_id: str | None, error: Exception) -> NoReturn:
-        """Raises what the handler gets for the error that ends a run. A workflow parks instead while the call has tries left."""
+        """Raises an agent run's failure to the handler. A workflow parks instead if the failed call can still be retried."""
         is_permanent = isinstance(error, PermanentError) or durable.is_non_retryable(error)
         if not self._steps.is_workflow:
             if durable.is_non_retryable(error):
