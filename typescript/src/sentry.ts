@@ -80,7 +80,7 @@ class Sentry {
     return this.#guard.around(enter, work);
   }
 
-  /** Whether the caller has only the trace of the whole process, which no task should continue. */
+  /** Whether the current trace is only Sentry's process-wide default, which a submitted task should not continue. */
   get isOutsideOfTraces(): boolean {
     return !!this.#guard.call(() => !this.#tracing?.getActiveSpan() && this.#currentTraceId() === this.#processTraceId);
   }

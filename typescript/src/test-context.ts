@@ -170,7 +170,8 @@ export class TestContext<T = unknown> extends Context<T> {
 
   /** After `continueWith`, the context of the next task, with the signals that are left. It has not run yet. */
   get successor(): TestContext<T> | undefined {
-    // A handler that a test calls directly is never acknowledged, so look among the entries that its ack would store.
+    // `continueWith` takes effect with the task's ack. A handler that a test calls directly is never acknowledged, so
+    // also search the step log entries that wait for the ack.
     const withAck = this.entriesWithAck() ?? [];
     const message = this.#task.successor ?? withAck.find(({ tag }) => tag === "continue")?.spawn?.messages[0];
     return message && (this.#successor ??= this.#handOver(message, withAck));
@@ -193,15 +194,15 @@ export class TestContext<T = unknown> extends Context<T> {
     this.#addSignal(entry, this.#simulation.now + millis(options.after ?? 0));
   }
 
-  /** Accepts the change for which `run` has thrown `Held` with this reason, as an operator would. */
+  /** Accepts a workflow code change, as an operator would. `reason` comes from the `Held` error that `run` threw. */
   accept(reason: string): void {
     const value = { text: reason, content_type: "text/plain" };
     this.#task.log.add({ kind: "signal", tag: "accept", name: "x-danube-accept", value, is_failure: false });
   }
 
   /**
-   * Runs a worker or a handler to its end, and calls it again from the top after each wait. With `replay` it does so after every
-   * entry too, which shows what the handler does outside its steps.
+   * Runs a worker or a handler to its end, restarting it after each wait. With `replay` it also restarts after every
+   * step log entry, which exposes side effects outside of steps.
    *
    * Throws what the handler throws, after which calling `run` again starts the next attempt. Throws `Parked` if the
    * task needs a signal that was not sent, and `Held` if a workflow diverges from the steps that an earlier `run`
@@ -278,8 +279,8 @@ export class TestContext<T = unknown> extends Context<T> {
   }
 
   /**
-   * Stubs `submit` and `request` in a delivery's context. Each delivery has its own, so that code left over from an
-   * earlier delivery cannot act in it.
+   * Stubs `submit` and `request` in a delivery's context. Each delivery gets a new context, so that code still running
+   * from an earlier delivery cannot affect it.
    */
   #stub(ctx: Context, task: TestTask): void {
     Object.assign(ctx, {

@@ -5,7 +5,7 @@ import { setFlagsFromString } from "node:v8";
 import { runInThisContext } from "node:vm";
 import { sleep } from "../transport/async.js";
 
-/** The time that a file operation has to end. It passes in ticks, so that a pause of the whole process uses up only one. */
+/** Pending file operations get `TICKS` sleeps of this length to finish. A pause of the process uses up only one. */
 const TICK_MS = 50;
 const TICKS = 60;
 

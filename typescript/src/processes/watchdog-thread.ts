@@ -15,7 +15,7 @@ import { type Stop, TICK_MS, type ToWatchdog, type WatchdogData } from "./watchd
 const BLOCKED_TICKS = 4;
 /** How long after the grace period a blocked event loop may still recover. */
 const RECOVERY_MS = 2_000;
-/** How long after the grace period the command is ended in any case. */
+/** How long after the shutdown's grace period the watchdog ends the worker process unconditionally. */
 const OVERTIME_MS = 8_000;
 /** The time limit of each stage of a forced exit. */
 const STEP_MS = 3_000;
@@ -85,8 +85,8 @@ async function releaseLeases(cause: string): Promise<void> {
   const { urls, ...options } = route;
   const { transport } = (command ? clientOf(command, logger) : new Client(urls, { ...options, token, logger })).backend;
   const limits = { timeoutMs: STEP_MS };
-  // End the workers' pending pull requests first, or they would lease the released tasks again. A topic pattern does
-  // not support `leave`.
+  // End the workers' pending pull requests first, or they would lease the released tasks again. A pull from a topic
+  // pattern does not support the option `leave`, so it gets `interrupt`.
   await Promise.allSettled(
     sources.map(({ topic, subscription, worker }) => {
       const ending = topic.includes("*") ? { interrupt: true } : { leave: true };

@@ -42,7 +42,10 @@ export class Branch implements Contestant {
     return !(this.open.size || this.isDone || this.contest.isOver);
   }
 
-  /** Updates the set of busy branches for which the run waits. Call it after each change of `isBetweenCalls`. */
+  /**
+   * Keeps this race contestant in `busy` while it is between durable calls, so that the workflow waits for it. Call it
+   * after each change of `isBetweenCalls`.
+   */
   update(): void {
     if (this.isBetweenCalls) this.busy.add(this);
     else this.busy.delete(this);
@@ -90,7 +93,7 @@ export class Contest {
     if (this.winner !== previous) this.changed.notify();
   }
 
-  /** Returns the recorded result if this contestant is replayed as a loser. */
+  /** During a replay, returns the race's recorded result if it says that `branch` lost. */
   lossOf(branch: Branch): RaceResult | undefined {
     return this.isOver || branch === this.winner ? undefined : this.result;
   }
@@ -101,7 +104,7 @@ export class Contest {
     return isMissing && this.branches.some((branch) => branch.isBetweenCalls);
   }
 
-  /** Returns the fields of the race's entry. */
+  /** Returns the race's outcome for the step log: the winner, and the losers' returned and cancelled calls. */
   describe(winner: Branch): object {
     const returned: string[] = [];
     const cancelled: string[] = [];
@@ -113,8 +116,8 @@ export class Contest {
   }
 
   /**
-   * Yields the `ctx.wait` calls that had already returned in the losers of the race. Only the last of each name counts,
-   * because a loop that waits again has dealt with its earlier signals.
+   * Yields the `ctx.wait` calls that the race's losers had already completed. Of several waits with one name, only the
+   * last counts: a loop that waits again has handled its earlier signals.
    */
   *returnedWaitsOfLosers(winner: Branch): Generator<string> {
     for (const branch of this.branches.filter((each) => each !== winner)) {
@@ -153,7 +156,7 @@ export function placesOf(call: RacingCall): { branch: Branch; label: string | un
   return places.map((branch, depth) => ({ branch, label: call.label && ">".repeat(depth) + call.label }));
 }
 
-/** Records in each enclosing race that a call is open, has ended, or no longer belongs to its contestant. */
+/** Updates a durable call's state in each `ctx.race` that encloses it. With `removed`, the races forget the call. */
 export function register(call: RacingCall, state: "open" | "ended" | "removed"): void {
   for (const { branch, label } of placesOf(call)) {
     if (state === "open") branch.open.add(call);

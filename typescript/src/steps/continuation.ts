@@ -14,8 +14,8 @@ const LONG_NAME = "log";
 const LONG_ENTRIES = 30;
 const LONG_LEN = 1 << 20;
 /**
- * `shouldContinue` is false while a recorded call is still to be replayed. From this many step log entries, or
- * `OVERDUE_LEN` bytes, it ignores calls that the replay has skipped, which a deploy may have removed.
+ * `shouldContinue` is normally false until all recorded calls are replayed. Once the step log has this many entries, or
+ * `OVERDUE_LEN` bytes, it stops waiting for skipped calls, which a deploy may have removed.
  */
 const OVERDUE_ENTRIES = 1_000;
 const OVERDUE_LEN = 8 << 20;
@@ -28,7 +28,7 @@ export class Continuation {
   #hasHandlerEnded = false;
   /** Why the last `continueWith` has failed. The handler may not have awaited it. */
   #failure: Promise<Error | undefined> | undefined;
-  /** The refusal of the first call after `continueWith`. */
+  /** The error thrown when the handler first made a durable call after `continueWith`. */
   #misuse: StepRefused | undefined;
   /** The number of calls of `shouldContinue`. */
   #questions = 0;
@@ -50,8 +50,8 @@ export class Continuation {
   }
 
   /**
-   * Returns whether the step log is long enough for `continueWith`. Only the first true result is recorded. Without
-   * that entry, changed code could get true in the middle of a replay.
+   * Returns whether the step log is long enough for `continueWith`. The first call that returns true is recorded, so
+   * that changed code cannot get true earlier, in the middle of a replay.
    */
   shouldContinue(): Promise<boolean> {
     const { calls } = this;
@@ -65,14 +65,14 @@ export class Continuation {
       if (found) return question >= Number(fieldsOf(found).call);
       if (!this.#isLong() || this.#isReplaying()) return false;
       const entry = calls.flagged({ tag: "long", name: LONG_NAME, value: encode({ call: question }) });
-      // A replay gets the result of `shouldContinue` at once, so no other call may return while it is being recorded.
+      // Hold back other calls' results during this write. A replay does not wait here, and must see the same order.
       await run.holdTurns(() => run.writer.record(entry));
       calls.noteReturn(call);
       return true;
     });
   }
 
-  /** Refuses a durable call or a park of a handler that goes on after `continueWith`. */
+  /** Throws if the handler makes a durable call, or parks its task, after it has called `continueWith`. */
   checkCall(): void {
     if (!this.#isContinuing || this.#hasHandlerEnded) return;
     throw (this.#misuse ??= invalid("the handler goes on after `continueWith`; `return` it"));
@@ -83,7 +83,7 @@ export class Continuation {
     this.#hasHandlerEnded = true;
   }
 
-  /** Throws if a handler that has returned `value` has asked for a successor, and cannot have one. */
+  /** Called when the handler returns. Throws if its `continueWith` failed, or was followed by a call or a result. */
   async checkReturn(value: unknown): Promise<void> {
     const failure = (await this.#failure) ?? this.#misuse;
     if (failure) throw failure;

@@ -8,7 +8,7 @@ import { areDifferent, hashIn, isAlike, isReordered, type Signature, signatureOf
 import { Frontier } from "./frontier.js";
 import { type Rename, Renames } from "./renames.js";
 
-/** How many entries of a name are compared with a call whose arguments have changed. */
+/** When a step's arguments have changed, they are compared with at most this many recorded steps of its name. */
 const COMPARED_MAX = 200;
 const UNFIT_STATE = "would fail with InvalidPayload, because the data from its previous task no longer fits its type";
 /** Maps the tags of log entries to the kinds of calls that a replay must reach. */
@@ -31,8 +31,8 @@ export interface PathCall {
   /** The replay position (`Path.mark`) when the call began. */
   readonly mark: number;
   /**
-   * For a cancelled call, the number of step log entries before its cancellation. The call cannot be a renamed version
-   * of one that was recorded after them.
+   * For a cancelled call, the length of the step log at its cancellation. Calls recorded after that point are ruled out
+   * when checking whether this call was renamed.
    */
   readonly cancelledAt?: number | undefined;
 }
@@ -51,8 +51,8 @@ export interface RecordedCall {
   /** The fingerprint (the hash of the arguments) of the call's last entry that has arguments. */
   fingerprint: string;
   /**
-   * Whether the call has an `again` entry, which keeps its place in the log while it has no result. `lastIndex` is then
-   * that entry's, so a later result moves the replay position no further.
+   * Whether the step log has a placeholder (`again`) entry for the call, written while it had no result. `lastIndex`
+   * then stays at the placeholder, even if a result is recorded later.
    */
   hasMarker?: boolean;
   endsWithMarker?: boolean;
@@ -70,7 +70,7 @@ export interface Divergence {
 export class Path {
   /** The *mark*, or replay position: the index of the last log entry of the call that has returned most recently. */
   mark = -1;
-  /** The number of worker-written log entries up to the last call that an earlier delivery has recorded. */
+  /** How much of the step log there is to replay: the index after the last call that an earlier delivery recorded. */
   replayLength = 0;
   /** The names of the calls whose arguments differ from those that their log entry has recorded. */
   readonly changedArguments: string[] = [];
@@ -81,8 +81,8 @@ export class Path {
   readonly renames = new Renames();
   readonly frontier = new Frontier();
   /**
-   * The unrecorded calls that the handler has reached by replay alone. An earlier delivery must have reached them too,
-   * and been interrupted.
+   * The unrecorded calls that were preceded only by replayed results. An earlier delivery must also have got as far as
+   * these calls, and then been interrupted.
    */
   readonly #reachedBefore = new Set<PathCall>();
   #firstFailure = Infinity;
@@ -97,13 +97,13 @@ export class Path {
    */
   readonly #byArguments = new Map<string, Set<RecordedCall>>();
   /**
-   * The keys of `#byArguments` for which the handler has made a call that was not matched to an entry with those
-   * arguments.
+   * The recorded arguments (keys of `#byArguments`) that the handler has now passed to a different call, or in a
+   * different order.
    */
   readonly #mismatches = new Set<string>();
   /**
-   * The recorded calls that are presumed replaced in a code change that an operator has accepted. A later call may be
-   * the real replacement, so they are indexed by each fingerprint or hash that the accepted call did not match.
+   * The recorded calls that were presumed replaced when an operator accepted a new call with other arguments. They are
+   * keyed by argument fingerprint or hash, because a later call that matches may be the real replacement.
    */
   readonly #doubtful = new Map<string, Set<RecordedCall>>();
   /** The recorded fingerprints that no call of this run has matched yet, by kind and name. */
@@ -121,7 +121,7 @@ export class Path {
     return this.#asked.size;
   }
 
-  /** Adds a worker's entry. Call it once for each, in the order of the log. */
+  /** Adds a step log entry that a worker has written. Call it once for each entry, in order. */
   add(
     tag: string,
     name: string,
@@ -155,7 +155,7 @@ export class Path {
     if (entry.is_inserted) this.#inserted.add(key);
     if (fingerprint) recorded.fingerprints.push(fingerprint);
     if (!hashIn(fingerprint)) return;
-    // The arguments of earlier tries stay, because each may have had its effect.
+    // Keep the arguments of the step's earlier tries indexed too, because each try may have had a side effect.
     recorded.fingerprint = fingerprint;
     setIn(this.#byArguments, argumentsOf(recorded)).add(recorded);
     setIn(this.#byName, `${kind} ${quoted(recorded)}`).add(fingerprint);
@@ -238,8 +238,8 @@ export class Path {
   }
 
   /**
-   * Returns a recorded call that has not been replayed, and makes any new call of its kind count as a divergence. That
-   * applies if it was recorded after a failure, or has no fingerprint.
+   * Returns a recorded call that has not been replayed, and that would conflict with any new call of the same kind.
+   * Such a call was recorded after a failure, or has no fingerprint of its arguments.
    */
   lastingObstacle(): RecordedCall | undefined {
     const effects = this.unused().filter((old) => hasEffect(old.kind) && !old.endsWithMarker);
@@ -306,7 +306,7 @@ export class Path {
     this.#giveUpReplaced(call);
   }
 
-  /** Returns the key under which the log has a call's arguments, also if a deploy has added or removed one. */
+  /** Returns the key of the recorded arguments that match `call`, even if a deploy added or removed an argument. */
   #recordedArguments(call: PathCall, own: RecordedCall | undefined): string {
     const key = argumentsOf(call);
     if (call.kind !== "step" || this.#byArguments.get(key)?.size) return key;
@@ -374,15 +374,18 @@ export class Path {
       const reason =
         `would take a new signal in ${quoted(call)}, and may lose it to the results recorded after ${quoted(old)}; ` +
         "roll back, or use `patched`";
-      // An operator cannot accept a new `ctx.wait` for the same signal as the skipped one, because it cannot be a
-      // harmless addition.
+      // A new `ctx.wait` for the same signal as a skipped, recorded wait is never harmless. The task stays on hold even
+      // if an operator accepts the code change.
       if (`|${unnumbered(call.name)}|`.includes(`|${signal}|`)) return `${reason} (accepting has no effect)`;
       if (!this.#isAccepted(reason, old)) return reason;
     }
     return undefined;
   }
 
-  /** Yields the unreached recorded calls that block the new `call`, each until an operator accepts the change. */
+  /**
+   * Yields the recorded calls that have not been replayed and conflict with the new `call`. Each keeps the task on hold
+   * until an operator accepts the code change.
+   */
   *#obstaclesTo(call: PathCall): Generator<RecordedCall> {
     // Reconsider the recorded calls that were presumed replaced when an operator accepted a code change. `call` may be
     // their real replacement.

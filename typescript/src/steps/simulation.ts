@@ -81,7 +81,7 @@ export class Simulation {
     };
   }
 
-  /** Continues the log of a real task, at the broker's time. */
+  /** Loads a real task's saved step log, and sets the virtual clock to the broker's time `now`. */
   load(task: TestTask, entries: readonly LogEntry[], now: number): void {
     this.began = now;
     this.now = now;

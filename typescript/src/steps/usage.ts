@@ -29,7 +29,7 @@ export class LogUsage {
     this.#bytes += lengthOf(value);
   }
 
-  /** A spawn reserves an entry for its confirmation, and one for each child. */
+  /** Counts a step log entry. A spawn counts extra entries: one for the broker's confirmation, and one per child. */
   addRecorded(children: number, value: Content | undefined): void {
     this.#entries += children ? 2 + children : 1;
     this.#bytes += lengthOf(value);

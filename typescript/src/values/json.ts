@@ -17,7 +17,7 @@ const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"?|[-\w.+]+(?:\s*:)?/gs;
 /** The text of each parsed value that has a `bigint` in it. */
 const sources = new WeakMap<object, string>();
 
-/** Returns the digits of a `bigint` that is too large for a `number`. Throws `TypeError` for any other. */
+/** Formats a `bigint` for JSON. Throws `TypeError` if it would fit in a `number`, or has too many digits. */
 export function digitsOf(value: bigint): string {
   if (Number.isSafeInteger(Number(value)))
     throw new TypeError(`JSON cannot hold a BigInt below 2^53, which would arrive as a number; send a number or text`);

@@ -37,7 +37,7 @@ export function attempt(worker: Worker, ctx: Context, logger: Logger): Promise<V
       end({ failure });
     };
     onStrayError(ctx, (error) => {
-      // Parking at a wait aborts `ctx.signal`. Ignore the errors with which that ends the handler's other work.
+      // When the task parks at a wait, `ctx.signal` aborts the handler's other work. Ignore the resulting abort errors.
       if (ctx.parked?.wait && [error, (Object(error) as Error).cause].includes(ctx.parked)) return;
       if (hasEnded || ctx.cancelled || ctx.parked) logLateError(logger, ctx, error);
       if (hasEnded) return;
