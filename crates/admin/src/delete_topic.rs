@@ -58,9 +58,9 @@ async fn delete(
     Ok(proto::TopicResponse { success: true })
 }
 
-/// Awaits the deletion of `name`, and remembers its dead-letter topic at the broker that the client
-/// called. The deletion runs at the topic's owner, but a later call to delete the dead-letter topic
-/// finds no owner and is handled here.
+/// Awaits the deletion of `name` at its owner, and remembers the topic's dead-letter topic at this
+/// broker too. If that was deleted along with it, the client's later call to delete it has no owner
+/// to go to, and is handled here.
 pub(super) async fn remembering<E>(
     deps: &AdminDeps,
     name: &str,
@@ -72,8 +72,9 @@ pub(super) async fn remembering<E>(
     let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
     let response = routed.await?;
     if name.is_dead_letter() {
-        // Forget the dead-letter topic. It may have outlived its source topic, or be listed twice
-        // because this broker is the owner.
+        // Remove all entries for this dead-letter topic from `deleted_with_source`. It may be
+        // listed although it outlived its source topic, or listed twice if this broker owned that
+        // topic.
         deps.state.deleted_with_source.lock().retain(|entry| *entry != name);
     }
     if let Some(dlq) = dlq {

@@ -31,13 +31,13 @@ impl Deletion {
         topic: &TopicName,
         subscription: Option<&SubscriptionName>,
     ) -> Result<(), Fault> {
-        // Check for deferred tasks first, so that a queue that cannot be deleted is not made to
-        // refuse spawns.
+        // Deferred tasks prevent the deletion, so check for them before stopping the queue's tasks
+        // from spawning children.
         check_none_deferred(deps, topic, subscription).await?;
         deps.partitions.drain_spawns(topic, subscription).await?;
         check_none_deferred(deps, topic, subscription).await?;
-        // Drain again: a task may have ended just now, and released a deferred task that it
-        // recorded before spawning was stopped.
+        // Wait for pending children again: a task that has just finished may have triggered a
+        // deferred task that it registered before spawning was stopped.
         deps.partitions.drain_spawns(topic, subscription).await?;
         let partitions = Arc::clone(&deps.partitions);
         let topic = topic.clone();

@@ -204,7 +204,8 @@ impl ReplayPlan {
                 "a replacement payload applies to a single dead letter; specify its offset",
             ));
         }
-        // An SQS move task discards each batch that it has moved as one range.
+        // A range of dead letters may be discarded too, because an SQS move task does that after
+        // moving each batch.
         let is_range = request.from.is_some() && request.end.is_some();
         let is_selected = request.offset.is_some() || is_range;
         if request.discard && (!is_selected || request.payload.is_some()) {

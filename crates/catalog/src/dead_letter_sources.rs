@@ -54,7 +54,8 @@ impl DeadLetterSources {
         }
     }
 
-    /// Returns the topics and partitions that name `target` and whose names begin with `prefix`.
+    /// Returns the topics and partitions that have `target` as their dead-letter topic and whose
+    /// names begin with `prefix`.
     pub(crate) fn topics<'a>(
         &'a self,
         target: &'a TopicName,
@@ -75,15 +76,15 @@ impl DeadLetterSources {
         self.templates.entries(target).map(|(pattern, ())| pattern)
     }
 
-    /// Returns whether any topic or template names `target`.
+    /// Returns whether any topic or template has `target` as its dead-letter topic.
     pub(crate) fn contains(&self, target: &TopicName) -> bool {
         self.topics.group(target).is_some() || self.templates.group(target).is_some()
     }
 }
 
 /// Returns the dead-letter topics that `topic` names in its overrides, its subscriptions' failure
-/// policies and its pending policies. A policy counts whatever its poison policy, because its
-/// target may still hold earlier dead letters.
+/// policies and its pending policies. That includes policies that no longer dead-letter, because
+/// their topic may still hold earlier dead letters.
 pub(crate) fn named_targets(topic: &Topic) -> impl Iterator<Item = &TopicName> {
     let policies = topic.subscriptions.values().filter_map(|record| record.failure_policy.as_ref());
     policies
@@ -128,7 +129,8 @@ impl Catalog {
     /// Updates the index for the topics and templates that have changed since `before`.
     pub(crate) fn index_dead_letter_sources(&mut self, before: &Catalog) {
         let mut sources = before.dead_letter_sources.clone();
-        // In order of ID, a deleted topic is removed before a new one of the same name is added.
+        // Topics are visited in ID order, so a deleted topic leaves the index before a new one of
+        // the same name enters it.
         for id in self.topics.changed_since(&before.topics) {
             if let Some((name, topic)) = before.topic_by_id(id) {
                 sources.remove_topic(name, topic);

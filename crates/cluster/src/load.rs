@@ -134,7 +134,8 @@ impl LoadManager {
         Some((node, reports::decode_load(response)))
     }
 
-    /// Starts the given topic moves. Returns how many of their topics are moving or have left.
+    /// Starts the given topic moves. Returns how many of the topics are now moving or have already
+    /// left their broker.
     pub async fn start_moves(&self, moves: &[PlannedMove]) -> usize {
         let topics = moves.iter().flat_map(|planned| &planned.topics);
         let mut moves: Vec<_> = topics.map(|(_, assign)| *assign).collect();

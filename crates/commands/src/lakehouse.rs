@@ -24,8 +24,8 @@ const BAD_CONFIGURATION: i32 = 2;
 /// The pause before a restart doubles, and is reset by a run that outlasts the longest pause.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// The exporter gives up its last commit after 20 seconds. One that hangs is killed after this
-/// time.
+/// How long a stopping exporter may take before it is killed. The exporter itself abandons its
+/// final commit after 20 seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long to wait for a killed child, which a hung file system can keep from exiting.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);

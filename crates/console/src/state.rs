@@ -63,8 +63,8 @@ impl ConsoleState {
         })
     }
 
-    /// Returns the namespace for names that have none: `default`, or the first namespace of a
-    /// tenant that has no binding there.
+    /// Returns the namespace for the user's unqualified names. That is `default`, except that a
+    /// tenant without a role binding there gets its own first namespace.
     pub(crate) fn namespace(&self) -> &str {
         let grants =
             self.identity.iter().filter(|_| self.is_tenant()).flat_map(|user| &user.grants);

@@ -45,7 +45,7 @@ impl<T: 'static> SharedDefault for VecDeque<T> {
 pub struct LazyBox<T>(Option<Box<T>>);
 
 impl<T> LazyBox<T> {
-    /// The default value, for constants.
+    /// An unallocated box, like `default()` but usable in constants.
     pub const UNALLOCATED: LazyBox<T> = LazyBox(None);
 
     /// Returns whether the value has ever been written.

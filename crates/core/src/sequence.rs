@@ -17,8 +17,8 @@ use std::fmt;
 /// Maximum number of producers tracked per topic. Beyond it, the least recently used producer is
 /// evicted and must be opened again.
 pub const PRODUCERS_MAX: usize = 10_000;
-/// Number of most recently used producer epochs of edges that are exempt from eviction, because an
-/// edge may be disconnected for any length of time.
+/// How many producer epochs of edge brokers are exempt from eviction, most recently used first. An
+/// edge may reconnect after any length of time.
 const EDGE_EPOCHS_MAX: usize = 5_000;
 /// Maximum number of sequence-to-offset mappings kept per idempotent producer. It also limits a
 /// client's unacknowledged batches, because the broker must return the original offsets of any
@@ -309,7 +309,8 @@ impl ProducerSequences {
         self.len() * PRODUCER_BYTES + self.run_bytes
     }
 
-    /// Returns whether an edge's producer epoch may have been evicted after it stored messages.
+    /// Returns whether the producer table is so full that it may have evicted an edge broker's
+    /// producer epoch that had stored messages.
     pub fn evicts_edge_epochs(&self) -> bool {
         let epochs = self.producers.keys().filter(|id| self.is_used_edge_epoch(**id));
         self.len() >= PRODUCERS_MAX && epochs.count() >= EDGE_EPOCHS_MAX

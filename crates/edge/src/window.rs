@@ -1,8 +1,8 @@
 //! The send window of one producer: the batches that the cluster has neither acknowledged nor
 //! refused yet.
 //!
-//! The window starts at one batch and grows by one with each answered batch. It starts small
-//! because the cluster discards everything that follows a refused message.
+//! The send window starts at one batch and grows by one with each response. It starts small because
+//! after refusing a message, the cluster discards all later ones in flight.
 
 use std::collections::VecDeque;
 use std::ops::Range;

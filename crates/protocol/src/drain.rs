@@ -157,7 +157,8 @@ impl PacedMoves {
         self.waiting.is_empty() && self.running.is_empty()
     }
 
-    /// Returns the moves to request now. `view` must show the outcome of all earlier requests.
+    /// Returns the topic moves to request now. The catalog `view` must already reflect all earlier
+    /// requests.
     pub fn advance(&mut self, view: &Catalog) -> Vec<AssignTopic> {
         if self.waiting.is_empty() {
             // All moves are requested, so it only matters whether any is still pending. Stop at the

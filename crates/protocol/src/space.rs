@@ -13,8 +13,8 @@ const FILE_BYTES_MIN: u64 = 256 << 10;
 /// Journal files are this many times smaller while disk space is low, so that space can be freed in
 /// small increments.
 const LOW_FILE_DIVISOR: u64 = 16;
-/// Bounds of a step, the unit in which the free-space thresholds are defined. Within them, a step
-/// is a quarter of the largest journal file.
+/// Free-space thresholds are measured in *steps*. A step is a quarter of the largest journal file,
+/// clamped to these bounds.
 const STEP_BYTES_LARGEST: u64 = 16 << 20;
 const DATA_STEP_BYTES_MIN: u64 = 2 << 20;
 const LOG_STEP_BYTES_MIN: u64 = 256 << 10;
@@ -22,20 +22,21 @@ const LOG_STEP_BYTES_MIN: u64 = 256 << 10;
 /// publishes in flight, for compaction and for a failover.
 const MARGIN_FILES: u64 = 4;
 const MARGIN_STEPS_MIN: u64 = 4;
-/// The size of the emergency reserve file in steps (nominally quarters of a journal file), without
-/// the space for WAL chunks that must still be rewritten as segments.
+/// The base size of the emergency reserve file, in steps of nominally a quarter of a journal file.
+/// Space for rewriting WAL chunks as segments is reserved in addition.
 const RESERVE_STEPS: u64 = 3;
 /// How long the emergency reserve file keeps its size after a smaller one would suffice.
 const RESERVE_HOLD: Duration = Duration::from_secs(10);
-/// Until the next measurement, one log may use the usable free space divided by this value. Three
-/// logs write to a disk, each message goes there as a WAL chunk and again in a segment, and the
-/// owner has a third copy.
+/// Between two disk measurements, one log may accept writes up to the usable free space divided by
+/// this. The divisor allows for three replicated logs on a disk, each storing a message twice (WAL
+/// chunk and segment), plus the owner's local copy.
 const SHARES: u64 = 8;
 /// How many times one message is written to its owner's disk.
 const OWNER_COPIES: u64 = 3;
 /// How long a write may take to show in the free space that a follower reports.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
-/// How long admitted bytes count as in flight while the upload makes no progress.
+/// How long accepted writes still count against the free disk space while their replication is
+/// stalled.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Which of the broker's data a file system holds.
@@ -138,9 +139,9 @@ impl DiskState {
         if room.is_low { bytes.min(4 * self.step) / LOW_FILE_DIVISOR } else { bytes }
     }
 
-    /// Returns how many bytes a log with the free space `room` may compact before its next remote
-    /// checkpoint. On a nearly full disk only compactions that free space run, and they may use
-    /// more of what is left.
+    /// Returns how many bytes a log may compact before its next remote checkpoint, given the free
+    /// space `room`. A nearly full disk allows a larger fraction, because it runs only compactions
+    /// that free space.
     pub fn compaction_bytes_max(&self, room: Room) -> u64 {
         if room.is_low { (room.bytes / 2).max(self.step / 4) } else { room.bytes / SHARES }
     }
@@ -215,7 +216,7 @@ pub struct Allowance {
 /// Keeps a burst of writes from exceeding the free disk space between two measurements.
 #[derive(Debug, Default)]
 pub struct Pacer {
-    /// The total of the admitted bytes at recent times, oldest first.
+    /// Recent timestamped samples of the running total of bytes accepted for writing, oldest first.
     totals: VecDeque<(Duration, u64)>,
 }
 

@@ -8,7 +8,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// Time without a committed object after which an upload to replicas counts as stalled. One Raft
 /// entry can take this long on a slow link, and polling detects a lost majority much sooner.
 const REPLICAS_STALLED_AFTER: Duration = Duration::from_secs(15);
-/// An upload counts as having kept up if its lag was at most this long at its last commit.
+/// The largest lag behind the journal, measured at the last uploaded object, at which the uploader
+/// counts as keeping up.
 const PROMPT_LAG: Duration = Duration::from_secs(1);
 
 /// How much of the journal has been uploaded to the object store.
@@ -29,10 +30,11 @@ pub struct UploadProgress {
     pub backpressure_at: Option<u64>,
     /// When a log object was last committed, or nothing was left to upload.
     pub advanced_at: Option<Instant>,
-    /// Pacing threshold, in total bytes journaled. Beyond it, more data waits than the upload
-    /// carries in about a second, and further writes would delay those that wait for their upload.
+    /// The total of journaled bytes at which writes are slowed down. Beyond it, the upload backlog
+    /// exceeds about a second, and more writes would delay those that wait for their upload.
     pub pace_at: Option<u64>,
-    /// The backlog in bytes that pacing allows, which is also the largest sensible single write.
+    /// How many bytes may wait for upload before writes are slowed down. A single write should be
+    /// no larger.
     pub backlog_allowance: u64,
     /// Whether the upload goes to replicas on other brokers.
     pub is_replicated: bool,
@@ -43,9 +45,9 @@ impl UploadProgress {
     /// writes have been failing, if they are.
     pub fn is_advancing(&self, failing_for: Option<Duration>) -> bool {
         let Some(since_commit) = self.advanced_at.map(|at| at.elapsed()) else { return false };
-        // If the upload kept up until it stopped, take its lag behind the journal as the length of
-        // the stall. The time since its last commit is shorter, and would briefly make a stalled
-        // upload look merely slow.
+        // If the uploader was keeping up before it stopped, measure the stall by its lag behind the
+        // journal. The time since its last commit is slightly shorter, and would detect the stall
+        // late.
         let lag = self.safe_at.map(|at| at.elapsed());
         let idle = lag.filter(|lag| *lag <= since_commit + PROMPT_LAG).unwrap_or(since_commit);
         let has_only_failed = failing_for.is_some_and(|failing| failing > PROMPT_LAG);

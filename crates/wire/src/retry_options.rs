@@ -1,5 +1,5 @@
-//! What an operator has asked of a task's retry, and its stored form in an attribute of that retry.
-//! See `docs/formats/task-log.md`.
+//! The options with which an operator retries a task, and their encoding in a message attribute of
+//! the new task. See `docs/formats/task-log.md`.
 
 use crate::record::Record;
 use crate::record::header::RETRY_OPTIONS;
@@ -21,8 +21,8 @@ pub struct RetryOptions {
     pub from_step: Option<String>,
     #[prost(string, repeated, tag = "3")]
     pub new_keys: Vec<String>,
-    /// Whether the dead letter may have been retried before. This retry must then not share the
-    /// earlier retry's new idempotency keys.
+    /// Whether the dead letter may have been retried before. If so, the steps in `new_keys` must
+    /// get different idempotency keys than in that earlier retry.
     #[prost(bool, tag = "4")]
     pub is_repeat: bool,
 }

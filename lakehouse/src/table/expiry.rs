@@ -16,9 +16,9 @@ const DEFAULT_AGE_MS: u64 = 24 * 60 * 60 * 1000;
 const DEFAULT_SNAPSHOTS_KEPT: u64 = 10;
 /// Maximum number of snapshots that one commit expires.
 const EXPIRED_MAX: usize = 1_000;
-/// Maximum number of offset ranges in a table's snapshot summaries, above which the oldest
-/// snapshots expire early to keep the metadata small, unless the table sets their age. Each
-/// snapshot records one range for each topic partition that it exported from.
+/// Maximum number of offset ranges in a table's snapshot summaries. Each snapshot records one range
+/// per exported topic partition. Above this limit, the oldest snapshots expire early to keep the
+/// metadata small, unless the table sets its own maximum snapshot age.
 const RANGES_MAX: usize = 100_000;
 
 pub type References = BTreeMap<String, SnapshotReference>;

@@ -19,7 +19,7 @@ pub struct Garbage {
     /// The table's UUID, so that this list of files to delete is ignored if the table's properties
     /// are copied to another table.
     table: String,
-    /// The highest sequence number among the snapshots of `lists`.
+    /// The highest sequence number among the expired snapshots whose manifest lists are in `lists`.
     sequence: i64,
     /// The manifest lists that may name a manifest which no retained snapshot has.
     pub lists: Vec<String>,
@@ -43,10 +43,10 @@ impl Garbage {
         serde_json::to_string(self).expect("strings and numbers can be encoded")
     }
 
-    /// Records the files of the snapshots that are about to expire, and removes from `snapshots`
-    /// those beyond the limit on recorded paths. Returns the manifest lists that need no record: an
-    /// exporter's snapshot keeps all manifests of its parent, so only that parent's manifest list
-    /// has to be deleted.
+    /// Records the files of the expiring `snapshots` for deletion, and drops from that list the
+    /// snapshots that exceed the limit on recorded paths. Returns the manifest lists that can be
+    /// deleted without a record, because a child snapshot written by an exporter still has all
+    /// their manifests.
     pub fn add(&mut self, table: &TableMetadata, snapshots: &mut Vec<SnapshotRef>) -> Vec<String> {
         let exports = table.snapshots().filter(|snapshot| is_export(snapshot));
         let parents: HashSet<i64> = exports.filter_map(|of| of.parent_snapshot_id()).collect();
@@ -81,9 +81,9 @@ impl Garbage {
         before - self.len()
     }
 
-    /// Returns the retained snapshots to read, oldest first, to learn which candidates for deletion
-    /// are still in use. Skips each later snapshot that an exporter has made from a retained
-    /// parent: it has only its parent's files, and files that are newer than the expired snapshots.
+    /// Returns the retained snapshots that must be read, oldest first, to learn which files are
+    /// still in use. Skips an exporter's snapshot that is newer than the expired ones and has a
+    /// retained parent, because it only adds new files to that parent's.
     pub fn snapshots_to_check<'a>(&self, table: &'a TableMetadata) -> Vec<&'a SnapshotRef> {
         let is_implied = |snapshot: &SnapshotRef| {
             let parent = snapshot.parent_snapshot_id().and_then(|id| table.snapshot_by_id(id));

@@ -33,14 +33,15 @@ enum CallKind {
     Deliveries,
     /// Streams in both directions. The service authenticates the call before it reads.
     Session,
-    /// Streams in both directions, like `Session`. The responses are deliveries, which may come
-    /// from another broker.
+    /// A bidirectional stream whose responses are deliveries, possibly forwarded from another
+    /// broker.
     Consume,
     /// A health check or a watch of the health, which needs no token.
     Health,
     /// gRPC reflection, which streams in both directions and needs no token.
     Reflection,
-    /// A call between brokers, which its service authenticates before it reads.
+    /// A call between brokers. Its handler authenticates the caller before reading the request
+    /// body.
     Peer,
 }
 
@@ -175,8 +176,8 @@ async fn serve_one_request(
         Err(BodyError::Refused(fault)) => return Err(fault),
     };
     check_request_entries(body.bytes.get(GRPC_PREFIX_LEN..).unwrap_or_default())?;
-    // Take only the bytes. `body` keeps their memory charged, because the handler holds the request
-    // in decoded form.
+    // Move the bytes out but keep `body` alive, so that their memory stays charged while the
+    // handler holds the decoded request.
     let bytes = std::mem::take(&mut body.bytes);
     let request = Request::from_parts(head, bytes.into());
     if kind == CallKind::Deliveries {

@@ -13,7 +13,8 @@ use tonic::Status;
 /// A chunk that has just arrived.
 pub(super) struct Chunk {
     pub len: usize,
-    /// The whole length of the message that the chunk leaves incomplete, or 0.
+    /// If the chunk ends in the middle of a gRPC message, that message's announced length.
+    /// Otherwise 0.
     pub announced_len: usize,
 }
 

@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// The size from which a chunk is charged on its own. Smaller chunks count as part of a stream's
 /// buffers, and take no lock unless the socket is blocked.
 const COUNTED_LEN_MIN: usize = 16 << 10;
-/// What HTTP/2 needs to queue a chunk, apart from its bytes.
+/// The memory overhead of each chunk in the HTTP/2 send queue, in bytes.
 const QUEUE_ENTRY_LEN: u64 = 512;
 /// The chunk size from which a stream frees its encoding buffer. After a smaller chunk, it keeps
 /// the buffer.
@@ -39,15 +39,16 @@ impl CallBudget {
         })
     }
 
-    /// Charges the chunks of a stream that carries acks, which must flow even while its caller's
-    /// share is used up. Its service holds back deliveries with a [`DeliveryGate`] of its own.
+    /// Charges a session stream's response chunks to the caller's memory share. The stream is never
+    /// paused, because it carries acks. Its handler pauses only deliveries, with a
+    /// [`DeliveryGate`].
     pub(super) fn count_session(&self, response: Response, buffers: Permit) -> Response {
         count_chunks(response, self.identity.responses.clone(), self.peer.clone(), buffers)
     }
 }
 
-/// Counts a response's chunks against `account`. If the account is well over its share, a large
-/// chunk ends the call.
+/// Charges the memory of a response's chunks to `account`. If the account is far over its share, a
+/// large chunk fails the call.
 pub(super) fn count_chunks(
     response: Response,
     account: Account,
@@ -95,7 +96,8 @@ struct ResponseStream {
     gate: Option<DeliveryGate>,
     peer: Peer,
     buffers: Permit,
-    /// Tracks whether the client reads. Set at the first chunk that counts against `account`.
+    /// Tracks whether the client keeps reading the response. Set when the first chunk is charged to
+    /// `account`.
     progress: Option<Arc<StreamProgress>>,
 }
 
@@ -142,8 +144,8 @@ impl ResponseStream {
         Ok(Bytes::from_owner(CountedChunk { bytes, _memory: memory, _unwritten: unwritten }))
     }
 
-    /// Ends the call, and returns its trailers. A chunk holds whole messages, so the client has no
-    /// part of a dropped one.
+    /// Drops the rest of the response, and returns the gRPC trailers that report the error. Chunks
+    /// hold whole messages, so the client never receives a partial message.
     fn end(&mut self, refusal: &Fault) -> Result<Frame<Bytes>, axum::Error> {
         self.body = Body::empty();
         let fault = Fault::retry(format!("a response was dropped, because {}", refusal.message))

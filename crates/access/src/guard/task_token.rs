@@ -34,7 +34,8 @@ fn not_for_this_task(scope: &TaskScope) -> Fault {
     Fault::new(FaultKind::Denied, message)
 }
 
-/// Checks that a token may be used for the RPC with the path `call`, on some task.
+/// Checks that the token may call the RPC with the path `call`. A task token may only read output
+/// and cancel; its task is not checked here.
 ///
 /// # Errors
 /// `Unauthenticated`.
@@ -45,8 +46,9 @@ pub(super) fn check_call(claims: &TokenClaims, call: &str) -> Result<(), Fault> 
     Err(not_for_this_call())
 }
 
-/// Checks that a token may be used for a call that concerns only `task`. Only the owner of its
-/// partition knows whether a later task is a successor, so the handler must check that.
+/// Checks that a token may be used for a call about `task`. A task token also covers its task's
+/// successors, which only the partition's owner knows. So any later task in the partition passes
+/// here, and the handler must check it.
 ///
 /// # Errors
 /// `Unauthenticated` for an RPC that takes no task token, or `Denied`.

@@ -1,4 +1,4 @@
-//! What a connection holds of the broker's memory, and against whose share that counts.
+//! Tracks the broker memory that a connection uses, and the caller to which it is charged.
 
 use crate::shares::{Account, Holder, Resource, Shares};
 use danube_keys::TokenClaims;
@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
-/// The memory of requests and responses that a connection may hold outside the broker's pools. It
-/// keeps small calls off the pools' locks, and lets probes through when a share is used up.
+/// Bytes of requests and responses that a connection may hold without charging the shared memory
+/// pools. Small calls thus avoid the pools' locks, and health probes pass even if their caller's
+/// share is used up.
 const ALLOWANCE_LEN_MAX: u64 = 64 << 10;
 /// A connection that has carried the tokens of more subjects than this is taken to be a proxy's.
 const TRACKED_SUBJECTS: usize = 8;
@@ -16,7 +17,7 @@ const TRACKED_SUBJECTS: usize = 8;
 /// flow-control windows add up to half of the connection's.
 const LONG_WAITS_MAX: u32 = 2;
 
-/// A caller, with its accounts in the pools of memory.
+/// A caller, with the accounts to which the memory of its requests and responses is charged.
 pub(crate) struct Identity {
     /// `None` for a caller without a token.
     pub(crate) claims: Option<TokenClaims>,

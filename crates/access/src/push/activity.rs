@@ -127,7 +127,8 @@ impl RequestGate {
 impl Drop for RequestGate {
     fn drop(&mut self) {
         let mut gates = self.gates.lock();
-        // The partition may already have a new gate.
+        // Remove the partition's map entry, unless a new `RequestGate` has already replaced this
+        // one.
         if gates.get(&self.partition).is_some_and(|gate| gate.strong_count() == 0) {
             gates.remove(&self.partition);
         }

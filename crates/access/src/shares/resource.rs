@@ -1,6 +1,6 @@
 //! Lists the resources that all callers of a broker share, and their limits.
 
-/// What a limit counts.
+/// The unit in which a resource's limit is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     Count,

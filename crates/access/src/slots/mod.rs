@@ -4,9 +4,9 @@
 //! first admitted call *establishes* it, and from then on it counts against its caller's share.
 //! Probes remain newcomers.
 //!
-//! Invariant: a new connection gets a slot, from an older newcomer if necessary, so callers that
-//! stall or hold their whole share cannot keep out a probe or an administrator, even at the same
-//! address. An established connection is never closed to make room.
+//! Invariant: a new connection always gets a slot, if necessary by evicting an older one that has
+//! had no call admitted yet. So stalled or greedy callers cannot lock out a health probe or an
+//! administrator, even from the same address. An established connection is never evicted.
 
 mod newcomers;
 mod socket;
@@ -24,22 +24,23 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::net::TcpStream;
 
-/// While a listener has fewer connections than this that are not established yet, a new one may use
-/// the capacity reserved for operators.
+/// A new connection may use the capacity reserved for operators while fewer than this many
+/// connections await their first admitted call.
 const RESERVED_NEWCOMERS: usize = 4;
 /// The memory charged for a connection that is not established yet. It covers an idle connection of
 /// any kind, so a probe needs no more.
 pub(crate) const NEWCOMER_LEN: u64 = 512 << 10;
-/// Connections that this broker opens to other brokers on behalf of callers are limited to a
-/// listener's slots divided by this. They are optional, and each also takes a slot at the other
-/// broker, where no share limits it.
+/// A listener's slot count divided by this is the limit on connections that this broker opens to
+/// other brokers for callers. Such connections are optional, and each also takes a slot at the
+/// other broker, outside any caller's share.
 const OUTGOING_DIVISOR: u64 = 16;
 
 /// The pool for the buffers of a listener's connections.
 #[derive(Clone)]
 pub(crate) struct BufferMemory {
     pub(crate) pool: Pool,
-    /// Whether the broker requires tokens, even if this listener keeps connections without one.
+    /// Whether the broker requires authentication. This listener may still allow connections
+    /// without a token.
     pub(crate) is_secured: bool,
 }
 
@@ -56,7 +57,8 @@ impl BufferMemory {
 struct Permits {
     slot: Permit,
     memory: Permit,
-    /// The size of the connection's buffers. Until its first admitted call, `memory` may be larger.
+    /// The size of the connection's buffers. Until its first call is admitted, `memory` may reserve
+    /// more than this.
     buffers_len: u64,
 }
 
@@ -77,19 +79,21 @@ pub(crate) struct Slots {
     /// Whether the listener requires tokens. Until its first admitted call, a connection then
     /// counts against the small share of an unauthenticated network.
     requires_token: bool,
-    /// The slots to which a connection moves at its first admitted call. `None` if it stays here.
+    /// The pool of slots that takes over a connection once its first call is admitted. `None` if
+    /// connections stay in this pool.
     established: Option<Arc<Slots>>,
     newcomers: Mutex<Newcomers<Arc<Slot>>>,
     next_number: AtomicU64,
     refused: AtomicU64,
 }
 
-/// Which slots a connection may use when it is established.
+/// Which of a listener's connection slots a caller may use once its first call is admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Priority {
     /// Only the slots within the caller's own share.
     Tenant,
-    /// The caller's share and the slots reserved for operators, except one for new connections.
+    /// The caller's own share of slots, plus those reserved for operators. One slot is always left
+    /// for new connections.
     Administrator,
 }
 
@@ -100,7 +104,7 @@ pub(crate) struct Slot {
     /// The connection's sequence number, in the order of arrival.
     number: u64,
     stream: SharedStream,
-    /// The reserved slot and memory. `None` once the connection is closed.
+    /// The connection's reserved listener slot and buffer memory. `None` once it is closed.
     permits: Mutex<Option<Permits>>,
     is_established: AtomicBool,
     is_evicted: AtomicBool,
@@ -253,16 +257,16 @@ impl Slot {
         Ok(())
     }
 
-    /// Protects another broker's connection from eviction, and never refuses it. The connection
-    /// stays evictable while it has the last slot that new connections can use.
+    /// Protects another broker's connection from eviction, unless that would leave no slot for new
+    /// connections. The connection is never refused.
     pub(crate) fn establish_as_broker(&self) {
         if self.is_established() || !self.slots.has_spare_slot() {
             return;
         }
         let mut newcomers = self.slots.newcomers.lock();
         if let Some(permits) = self.permits.lock().as_mut() {
-            // Moving the permits cannot fail: the operator's account may take all of a pool,
-            // including what this connection gives back.
+            // Charging the connection to the operator's account cannot fail: that account may use a
+            // whole pool, and the connection's previous charge is released.
             let _ = permits.slot.try_move(&self.slots.pool.account(&Holder::Operator));
             let _ = permits.memory.try_move(&self.slots.memory.pool.account(&Holder::Operator));
         }

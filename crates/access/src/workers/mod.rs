@@ -44,8 +44,8 @@ const FORGET_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The record of one broker's workers.
 pub struct Workers {
-    /// The pool to which the entries of pulling workers are charged. The limit on open streams
-    /// bounds the other workers.
+    /// The memory pool that limits how many pulling workers are tracked. Streaming workers are
+    /// bounded by the limit on open streams.
     pool: Pool,
     clock: Clock,
     streams: Mutex<Vec<Stream>>,
@@ -104,8 +104,8 @@ pub struct PullingClient {
 }
 
 impl PullingClient {
-    /// Describes a pulling worker. `principal` is the one whose role bindings restrict the caller,
-    /// and `worker` is the name that the caller gives.
+    /// Describes a worker that pulls messages. `principal` is set if role bindings restrict its
+    /// access, and `worker` is its self-reported name.
     pub fn new(
         client: Client,
         token: Option<TokenRef>,
@@ -182,7 +182,8 @@ impl Workers {
         Workers { pool, clock, streams: Mutex::default(), pulls: Mutex::default() }
     }
 
-    /// Lists `client` as a worker of the consumers that `roles` reports, until that is dropped.
+    /// Registers a streaming `client`, whose consumers are looked up through `roles`. It stays
+    /// registered until `roles` is dropped.
     pub fn add_stream(&self, client: Client, roles: Weak<dyn RoleSource>) {
         let mut streams = self.streams.lock();
         if streams.len() == streams.capacity() {

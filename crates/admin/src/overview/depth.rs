@@ -4,11 +4,11 @@ use super::PartitionSnapshot;
 use crate::deps::AdminDeps;
 use danube_catalog::{Catalog, Topic};
 
-/// Measures the partitions that `is_wanted` selects. Tasks that wait for a first subscription are
-/// added to the backlog, because no subscription's gauge has them.
+/// Measures the queue depth of the partitions that `is_wanted` selects. Tasks in a queue with no
+/// subscription yet are added to the backlog, because no subscription's metrics count them.
 ///
-/// The partitions that `is_shown` selects are counted first and anew. The others may get a recent
-/// cached count.
+/// The partitions that `is_shown` selects are measured first, bypassing the cache. The others may
+/// get a recently cached depth.
 pub(super) async fn measure(
     deps: &AdminDeps,
     view: &Catalog,

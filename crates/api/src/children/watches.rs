@@ -1,5 +1,5 @@
-//! Decides whose step logs to read, which children to watch in which calls, and which outcomes to
-//! append.
+//! Tracks child tasks until their outcomes are in their parents' step logs. Decides which step logs
+//! to read, how to batch the calls that wait for children, and which outcomes to append.
 //!
 //! Invariant: a parent has at most one read or append in progress, and an append is conditional on
 //! the version ([`Stamp`]) of the step log that lacks its outcomes. If an append's result is
@@ -25,12 +25,12 @@ pub(super) use shared::SharedChild;
 
 /// The most children that one call watches.
 pub(super) const CALL_CHILDREN: usize = 1_000;
-/// The most watch calls to one partition that have fewer than `CALL_CHILDREN` children. Beyond
-/// that, new children join the smallest call.
+/// Maximum number of partly filled watch calls that may be open to one partition. At this limit,
+/// the smallest call is restarted with the new children added.
 const PARTIAL_CALLS: usize = 4;
 const CONCURRENT_LOADS: usize = 16;
 const CONCURRENT_APPENDS: usize = 256;
-/// The size at which an append takes no further outcome.
+/// Outcomes of child tasks are batched into one step log append until it reaches this size.
 const APPEND_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,7 +60,7 @@ impl Stamp {
     }
 }
 
-/// A child without an outcome in its parent's log.
+/// A child task whose outcome is not yet recorded in its parent's step log.
 #[derive(Debug, Clone)]
 pub(super) struct OpenChild {
     /// The name of the step that spawned the child.
@@ -108,7 +108,7 @@ struct Child {
     /// duplicates.
     watched: Option<Offset>,
     duplicates: u32,
-    /// Whether `watched` is the original of a duplicate.
+    /// Whether the child was deduplicated, so that `watched` is the earlier task with the same key.
     is_duplicate: bool,
     /// The offset of the cancelled task that this child duplicates, while it is set aside as a
     /// [`SharedChild`].
@@ -154,8 +154,8 @@ impl Target {
         }
     }
 
-    /// Returns the smallest watch call, if a new one would exceed `PARTIAL_CALLS` and must replace
-    /// it.
+    /// Returns the smallest open watch call if the `PARTIAL_CALLS` limit is reached. The next call
+    /// then takes over its children.
     fn call_to_replace(&self) -> Option<u64> {
         let partial = || self.calls.iter().filter(|(_, offsets)| offsets.len() < CALL_CHILDREN);
         let smallest = partial().min_by_key(|(_, offsets)| offsets.len())?;
@@ -165,7 +165,7 @@ impl Target {
 }
 
 pub(super) struct Watches {
-    /// The partition of the parents.
+    /// The queue partition that holds the parent tasks.
     queue: TopicName,
     parents: BTreeMap<ParentId, Parent>,
     /// The children that were dead at their last check, and may yet be retried.
@@ -239,8 +239,8 @@ impl Watches {
         *known = after.min(*known);
     }
 
-    /// Stops watching the current parents, and queues them behind those whose step logs have not
-    /// been read yet.
+    /// Gives other parent tasks a chance to be watched: stops watching the current ones, and moves
+    /// them to the back of the queue of step logs to read.
     pub(super) fn rotate(&mut self) {
         for parent in Vec::from_iter(self.parents.keys().copied()) {
             self.abandon(parent);
@@ -310,8 +310,8 @@ impl Watches {
         self.read(load.parent, load.after);
     }
 
-    /// Handles the result of reading a parent's step log, which is `None` if no child lacks an
-    /// outcome.
+    /// Handles the result of reading a parent task's step log. `loaded` is `None` if the log
+    /// already has the outcomes of all children.
     pub(super) fn on_loaded(&mut self, Load { parent: id, after }: Load, loaded: Option<Loaded>) {
         self.loading.remove(&id);
         self.resume(id);
@@ -472,8 +472,8 @@ impl Watches {
         true
     }
 
-    /// Watches the dead children again to see whether they were retried, for the last time if the
-    /// deadline for a retry has passed. Returns their parents.
+    /// Watches the permanently failed children again, to see whether they were retried. A child
+    /// whose retry deadline has passed gets one last check. Returns the children's parents.
     pub(super) fn check_dead_children(&mut self, now: WallMs) -> Vec<ParentId> {
         let dead = std::mem::take(&mut self.dead);
         let parents = dead.keys().copied().collect();

@@ -28,8 +28,8 @@ const PULLED_BYTES_MAX: u32 = 2 << 20;
 /// The format level from which all brokers know `peek` and `interrupt`.
 pub const PULL_OPTIONS_LEVEL: u32 = 20;
 
-/// Checks the options that make a pull lease nothing. This must precede forwarding, because a
-/// broker of an earlier release would ignore them.
+/// Validates a pull's `peek` and `interrupt` options. Call it before forwarding the pull, because
+/// an older broker would ignore them and lease messages.
 pub(super) fn check_options(deps: &QueueDeps, request: &Pull) -> Result<(), Fault> {
     if !request.peek && !request.interrupt {
         return Ok(());
@@ -226,7 +226,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns the leased messages, which are none for a peek, or `None` if there is no message.
+    /// Returns the leased messages, or `None` if none is ready. A peek leases nothing, and returns
+    /// an empty list if a message is ready.
     async fn run(&self, waits: bool) -> Result<Option<Vec<PulledMessage>>, Fault> {
         let Search { deps, origin, name, subscription, demand, is_peek } = *self;
         let topics = &deps.topics;

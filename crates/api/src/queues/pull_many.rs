@@ -1,11 +1,12 @@
-//! A pull from a pattern or a partitioned topic, at the broker that receives it.
+//! Coordinates a pull from a topic pattern or a partitioned topic, on the broker that the client
+//! called.
 //!
 //! It asks the owners which partitions are ready, and then pulls from those without waiting. It
 //! therefore never leases more than it returns.
 //!
 //! Each broker's topics are served round-robin: the search for ready topics resumes where the last
-//! one ended, and stops once it can fill the request. All topics are listed only for a request that
-//! waits for messages, and for the first of a series of equal requests.
+//! one ended, and stops once it can fill the request. The full list of matching topics is built
+//! only for a pull that has to wait, or that has no round-robin position yet.
 
 use super::find_ready::PULLED_TOPICS_MAX;
 use super::interrupt::{self, unless_interrupted};
@@ -90,8 +91,8 @@ async fn run(
     let deps = &this.deps;
     let limits = PullLimits::of(deps, &request)?;
     let selection = Selection::parse(&request.source.to_string())?;
-    // Keep a separate round-robin position per principal, and for peeks. With a shared one, they
-    // would make each other skip topics.
+    // Keep a separate round-robin position for each principal, and for peeks. Requests that shared
+    // a position would make each other skip topics.
     let principal = caller.token().map(|claims| claims.principal.to_string());
     let (series, is_known) = deps.pull_positions.series((
         &request.source,
@@ -298,9 +299,9 @@ impl ManyPull<'_> {
         window
     }
 
-    /// Waits until some of `partitions` have messages, and returns those. Returns none once the
-    /// list, taken from `view`, is outdated. Fails if an owner has reached its limit on waiting
-    /// calls.
+    /// Waits until some of `partitions` have messages, and returns those. Returns none if a catalog
+    /// change since `view` makes `partitions` outdated. Fails if an owning broker has too many
+    /// waiting calls.
     async fn until_ready(
         &self,
         mut view: Arc<Catalog>,

@@ -63,8 +63,8 @@ impl ConsumerOptions {
         Ok(ConsumerOptions { subscribe, start, wire, retry })
     }
 
-    /// Returns how much the consumer, and each topic that it joins, counts under the limit on
-    /// session members: one, plus one for each KiB of key filters, which each join copies.
+    /// Returns the consumer's weight under the limit on session members: one, plus one per KiB of
+    /// key filters. Each topic that it joins copies the filters, and is charged the same weight.
     pub(super) fn weight(options: &Result<ConsumerOptions, Fault>) -> u64 {
         let filters = options.iter().flat_map(|options| &options.subscribe.key_filters);
         1 + filters.map(|filter| size_of::<String>() + filter.len()).sum::<usize>() as u64 / 1024

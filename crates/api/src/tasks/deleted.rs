@@ -1,5 +1,5 @@
-//! Answers for the ids of tasks whose queue was deleted. They have expired, whether or not a topic
-//! has that name now.
+//! Handles requests for tasks whose queue was deleted. Such tasks are reported as expired, even if
+//! a new topic has the queue's name.
 
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
@@ -21,13 +21,13 @@ pub(super) async fn is_expired(deps: &TaskDeps, id: &TaskId) -> bool {
     if !deps.catalog.view().is_of_deleted_queue(id) {
         return false;
     }
-    // A lagging catalog replica may know only an upper bound of the deleted queue's offsets, and
-    // lack the new queue of the same name.
+    // Catch up and check again: a lagging catalog replica could mistake a task of a new queue for
+    // one of a deleted queue with the same name.
     deps.catalog.catch_up_if_missing(&id.topic).await;
     deps.catalog.view().is_of_deleted_queue(id)
 }
 
-/// Like [`is_expired`], for a text that need not be an id.
+/// Returns whether `text` parses as the id of a task whose queue was deleted.
 pub(super) async fn names_expired(deps: &TaskDeps, text: &str) -> bool {
     let Ok(id) = text.parse::<TaskId>() else { return false };
     is_expired(deps, &id).await
@@ -44,7 +44,8 @@ pub(super) async fn check_not_expired(deps: &TaskDeps, id: &TaskId) -> Result<()
     Ok(())
 }
 
-/// Lists the task or the root that `request` names, which has expired.
+/// Responds to a listing of one task or task tree whose queue was deleted, with a single row that
+/// shows it as expired.
 pub(super) async fn list(
     deps: &TaskDeps,
     caller: Caller,
@@ -63,8 +64,8 @@ pub(super) async fn list(
     })
 }
 
-/// Returns the expired tasks of `request` if it has any, and otherwise what `find` returns. The
-/// client asks again for the offsets that a response leaves out.
+/// Reports the requested tasks as expired if their queue was deleted, and otherwise looks up their
+/// results with `find`. If only some have expired, the client asks again for the rest.
 pub(super) async fn results_or<F>(
     deps: &TaskDeps,
     request: GetResultsRequest,

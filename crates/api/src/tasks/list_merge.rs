@@ -31,8 +31,8 @@ fn from_earlier_release(
     let wanted = response.states.iter().filter(|(state, _)| is_wanted(state));
     let examined: u64 = wanted.map(|(_, count)| count).sum();
     ListTasksResponse {
-        // An earlier release's `gaps` do not distinguish a limit from a failure, so any gap counts
-        // as truncation.
+        // An older broker reports both a reached limit and a failure in `gaps`, so treat any entry
+        // there as truncation.
         is_truncated: !response.gaps.is_empty()
             || examined.max(response.total.unwrap_or(0)) > limit(request) as u64,
         tasks: response.tasks.into_iter().map(row::with_signals).collect(),
@@ -88,7 +88,7 @@ pub(super) fn merge(
         all.gaps.extend(gaps);
     }
     if !request.task.is_empty() && !all.tasks.is_empty() {
-        // The requested task's owner has responded, so unresponsive brokers do not matter.
+        // The one requested task was found, so drop the warnings about unresponsive brokers.
         all.gaps.retain(|gap| !gap.ends_with(UNRESPONSIVE));
     }
     // Make the order independent of which broker owns which partition.

@@ -23,9 +23,9 @@ const END_CHECK_LEVEL: u32 = 21;
 /// Transfers topics to the proposer, which has fenced the old owner's log in remote storage and
 /// copied them. Topics whose failover was superseded are skipped, so the change is idempotent.
 ///
-/// A topic is also skipped if the restored log was rolled back and that loss was not accepted. The
-/// proposer checks this too, but its catalog replica may lack the last upload position that the old
-/// owner recorded.
+/// A topic is not taken over if the restored log ends before the old owner's last recorded upload,
+/// unless that loss was accepted. The proposing broker checks this too, but its catalog replica may
+/// be stale.
 ///
 /// The members of a [unit](Catalog::move_unit) that store messages are transferred together or not
 /// at all.
@@ -84,7 +84,8 @@ impl TakeOver {
             buffer.is_some_and(|buffer| buffer.on_wait_timeout == OnWaitTimeout::Fail);
         let mut moved = 0;
         for copied in self.whole_units(catalog, stamp.node) {
-            // A topic that is listed twice has no pending failover the second time, and is skipped.
+            // This also skips a repeated entry for a topic, because the first entry has completed
+            // its failover.
             let Some((topic, failover)) = self.pending(catalog, copied, stamp.node) else {
                 continue;
             };
@@ -113,7 +114,8 @@ impl TakeOver {
         Ok(Outcome::BrokerChanged { moved })
     }
 
-    /// Returns the record and the failover of a copied topic, if `successor` may take it over.
+    /// Returns a copied topic's catalog entry and its pending failover, if the broker `successor`
+    /// may take the topic over.
     fn pending<'a>(
         &self,
         catalog: &'a Catalog,

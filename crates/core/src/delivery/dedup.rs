@@ -43,7 +43,7 @@ impl DedupExpiries {
         self.0.len() >= DEDUP_KEYS_MAX
     }
 
-    /// Removes the key that expires first, if its time has come or there are too many keys.
+    /// Removes the deduplication key that expires first, if it is due or there are too many keys.
     fn pop_due(&mut self, now: WallMs) -> Option<KeyHash> {
         self.0.first().filter(|(at, _)| self.is_full() || *at <= now)?;
         self.0.pop_first().map(|(_, key)| key)

@@ -36,10 +36,11 @@ pub struct LeaseOffer {
     /// The lease epoch at the time of the prediction. A seek changes the epoch, and so invalidates
     /// the predicted lease.
     epoch: u32,
-    /// The length of a pulled lease. The lease of a stream is journaled without an end.
+    /// The lease's duration if it goes to a pull request. `None` for a streaming consumer, whose
+    /// lease is journaled without a deadline.
     pulled_ms: Option<u64>,
-    /// The engine's counter of send queue entries at the time of the prediction. A send queue is
-    /// released in order, so any other delivery in between invalidates the predicted lease.
+    /// The number of the last send queue entry when the lease was predicted. Queued deliveries are
+    /// sent in order, so queueing any other delivery invalidates the prediction.
     last_ticket: u64,
     is_fair: bool,
 }
@@ -161,16 +162,16 @@ impl DeliveryEngine {
     }
 
     fn end_offered_lease(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
-        // If the message has a lease or an attempt, that record has already replaced the predicted
-        // lease in the journal.
+        // Journal the end of the predicted lease, unless the record of a real lease or attempt has
+        // already replaced it.
         if self.lease(offset).is_none() && self.progress.attempts(offset).is_none() {
             self.record(ProgressStep::Delivered { offset, attempt: 0 }, out);
         }
     }
 
-    /// Grants the lease that was journaled in advance for a message that is about to go to
-    /// `consumer`, and returns the lease's age in milliseconds. Ends that lease instead if it is
-    /// not the one that the delivery needs.
+    /// Grants `consumer` the lease that was journaled in advance with a message's publish, and
+    /// returns the lease's age in milliseconds. If the lease does not match the actual delivery,
+    /// ends it and returns `None`.
     pub(super) fn grant_offered_lease(
         &mut self,
         now: Tick,
@@ -183,8 +184,8 @@ impl DeliveryEngine {
             self.written_offer.take_if(|taken| taken.offer.offset == slots.get(id).offset)?;
         let LeaseOffer { offset, token, pulled_ms, .. } = taken.offer;
         let needed = match consumer {
-            // Assume that the pull request has the same authentication token as the predicted
-            // lease. The engine's driver checks that.
+            // Assume that the pull request has the authentication token for which the lease was
+            // predicted. The engine's caller checks that.
             ConsumerId::PULL => {
                 Some(self.offer_to_pull(offset, WaitingPull { demand: self.pull, token }))
             }

@@ -1,8 +1,8 @@
 //! Commits entries to the [logs](super::task_log) of tasks, and begins and ends the waits for them.
 //!
 //! Invariant: only the holder of a task's current lease commits a step or output. A task that waits
-//! for its step log resumes with the first commit that satisfies the wait, or at once if an entry
-//! that its worker has not seen already does.
+//! for a step log entry resumes when a matching entry is committed. It resumes at once if the log
+//! already has a match that its worker has not seen.
 
 use super::dispatcher::Dispatcher;
 use super::event::{AttemptId, EventOutcome};
@@ -50,8 +50,8 @@ impl DeliveryEngine {
         Ok(LogDraft::new(task, self.task_log(task).as_ref(), author))
     }
 
-    /// Begins the append that confirms to a parent that a spawn's children are published. Returns
-    /// `None` if the step log that recorded the spawn has ended.
+    /// Begins the append that records in a parent's step log that the children of `spawn` are
+    /// published. Returns `None` if the parent has finished, or a seek or retry has ended that log.
     ///
     /// Unlike other appends, this is allowed for a task that is about to be dead-lettered, because
     /// dead-lettering waits until its children are confirmed as published.
@@ -115,9 +115,9 @@ impl DeliveryEngine {
         let task = rewrite.task();
         match self.check_author(task, None) {
             Ok(()) => {}
-            // A task that is being dead-lettered may still have its step log replaced by an exact
-            // copy. The dead letter points to the log's end, but is not written until the task's
-            // children are confirmed as published.
+            // A dead letter records where its task's step log ends, but is not written until the
+            // task's children are confirmed as published. Until then, the step log may still be
+            // replaced by an exact copy.
             Err(NoDraft::DeadLettering)
                 if self.has_unconfirmed_spawns(task) && !rewrite.changes_entries() => {}
             Err(_) => return EventOutcome::Stale,
@@ -219,8 +219,8 @@ impl DeliveryEngine {
         if !self.is_waiting(task) || self.parked(task).is_none() {
             return;
         }
-        // A task that is on hold after a code change stays on hold, and is only delivered sooner to
-        // recheck its code. No task event is recorded for that.
+        // Record no wake-up event for a task that is on hold after a code change. It stays on hold,
+        // and is only delivered sooner so that a worker can check the code again.
         if self.hold(task).is_none() {
             self.note_end_of_wait(task, principal, detail, out);
         }
@@ -276,8 +276,8 @@ impl DeliveryEngine {
         attempts.saturating_sub(self.task_log(task).map_or(0, |log| log.retry_base))
     }
 
-    /// Makes all of a task's attempts count against its failure policy again, because its attempt
-    /// numbers start anew.
+    /// Forgets which of a task's attempts were exempt from its retry limit. Call it when the task's
+    /// attempt counter is reset.
     pub(super) fn reset_retry_base(&mut self, task: Offset, out: &mut Vec<EngineEffect>) {
         if let Some(log) = self.task_log(task).filter(|log| log.retry_base > 0) {
             self.record_log(task, TaskLog { retry_base: 0, ..log }, out);
@@ -302,8 +302,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns the steps that restore pending spawns and cancellations after a seek to `to`. An
-    /// unfinished task that starts afresh loses its spawns, because it will spawn again.
+    /// Returns the progress records that preserve pending spawns and cancellations of child tasks
+    /// across a seek to `to`. An unfinished task that the seek restarts loses its spawns, because
+    /// it will repeat them.
     pub(super) fn spawn_steps_after_seek(&self, to: Offset) -> impl Iterator<Item = TaskStep> {
         let is_kept = move |spawn: &PendingSpawn| {
             spawn.is_detached || spawn.task < to || self.progress.is_finished(spawn.task)

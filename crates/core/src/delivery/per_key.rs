@@ -354,10 +354,10 @@ impl PerKeyDispatcher {
         queue.sent_end = queue.sent_end.max(slot.offset.next());
     }
 
-    /// Returns whether a late extension may lease a requeued message to its last client again
-    /// without breaking per-key order. The message must be next for its key, or part of the key's
-    /// latest batch. Every batch begins with the oldest message, so that covers all offsets below
-    /// `sent_end`.
+    /// Returns whether a late lease extension may give a requeued message back to its last client
+    /// without breaking per-key order. The message must be next for its key, or in the key's latest
+    /// batch. That batch covers the key's offsets below `sent_end`, because batches begin with the
+    /// oldest message.
     pub fn may_revive(&self, slots: &Slots, id: SlotId) -> bool {
         let slot = slots.get(id);
         let queue = &self.queues[slot.key as usize];

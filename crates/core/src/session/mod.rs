@@ -1,4 +1,5 @@
-//! The rules for named tasks, signals with start and successors. See `docs/design/sessions.md`.
+//! The rules for sessions: named tasks, signals that can start a task, and tasks that continue as a
+//! new task. See `docs/design/sessions.md`.
 
 mod names;
 mod signals;

@@ -52,7 +52,8 @@ pub struct TokenKeyError {
 /// Why a token was rejected. The messages complete a sentence whose subject is the token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// The token is too long, has neither form, or has missing or invalid claims.
+    /// The token is too long, is neither a JWT nor a compact token, or has missing or invalid
+    /// claims.
     #[error("it is malformed")]
     Malformed,
     #[error("it was not signed with this cluster's secret")]
@@ -81,7 +82,8 @@ pub struct TokenClaims {
     pub issued_at: Option<WallMs>,
     /// The time from which the token is rejected as expired.
     pub expires_at: WallMs,
-    /// Set for a task token, whose other claims are those of its issuer.
+    /// The task to which the token is restricted, if any. Such a token takes its other claims from
+    /// the caller that issued it.
     pub scope: Option<Arc<TaskScope>>,
 }
 

@@ -1,7 +1,7 @@
 //! A redb backend whose writes can wait for disk space.
 //!
-//! One failed write closes a redb database and stops Raft until the broker restarts. A cluster
-//! member frees its reserve soon after its disk has filled up, so the write is repeated instead.
+//! One failed write closes a redb database and stops Raft until the broker restarts. So a write to
+//! a full disk is retried: a cluster member soon frees space by deleting its reserve file.
 
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};

@@ -29,8 +29,8 @@ const APPLY: (&str, &str) = ("", "apply");
 struct RetentionChange {
     topic: TopicName,
     setting: &'static str,
-    /// The new limit, where 0 is unlimited. `None` returns to the inherited one, which may be
-    /// lower.
+    /// The new retention limit, where 0 is unlimited. `None` removes the topic's override, and the
+    /// inherited limit may be lower.
     limit: Option<u64>,
 }
 

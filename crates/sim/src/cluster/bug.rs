@@ -34,8 +34,8 @@ pub enum Bug {
     TrustsDisk,
     /// A starting broker ignores the end of its log that the catalog records.
     IgnoresRecordedEnd,
-    /// A starting broker accepts any remote log that reaches the end that the catalog records,
-    /// whichever broker start wrote it.
+    /// A starting broker checks only that the remote log is as long as the catalog says, and not
+    /// which run of the broker wrote it.
     IgnoresLastWriter,
     /// A broker does not check which cluster owns remote storage.
     IgnoresClaim,
@@ -47,18 +47,18 @@ pub enum Bug {
     HidesFailingUploads,
     /// A returning broker does not republish what its successor lacks.
     DropsSuffix,
-    /// A returning broker does not republish what its successor lacks, but only for topics whose
-    /// publishes wait for their upload.
+    /// A broker that returns after a failover does not republish the messages that the new owner
+    /// lacks. This bug affects only topics whose publishes wait for their upload.
     DropsTierSuffix,
     /// A broker that returns after a failover treats its unreplicated messages as acknowledged once
     /// it has uploaded them.
     ConfirmsOwnSuffix,
     /// The successor does not compare the restored log with the end that the catalog records.
     IgnoresUploadedEnd,
-    /// Only the successor compares the restored log with the recorded log end, using its own,
-    /// possibly stale, copy of the catalog.
+    /// In a failover, the catalog does not check that the restored log is complete. Only the new
+    /// owner checks it, against a catalog copy that may be stale.
     TrustsOwnView,
-    /// A repaired log is uploaded in place of its intact copy.
+    /// A broker uploads its locally repaired log, replacing the intact copy in remote storage.
     TrustsRepair,
     /// No broker is ever declared dead.
     NeverDetects,
@@ -66,7 +66,7 @@ pub enum Bug {
     NeverEvacuates,
     /// A WAL chunk counts as uploaded before its local sync has finished.
     AcknowledgesBeforeSync,
-    /// A WAL chunk is uploaded before its local sync although other objects are in flight.
+    /// A broker uploads a WAL chunk before its local fsync even while other uploads are in flight.
     UploadsSeveralUnsynced,
     /// After a failed sync, later frames reuse the failed frames' sequence numbers, and the upload
     /// goes on.

@@ -77,8 +77,8 @@ pub(super) fn replace_disk(world: &Rc<World>, machine: &Machine) {
 /// Accepts the loss of what remote storage lacks of an unreachable broker's topics.
 pub(super) fn force_move(world: &World, broker: NodeId) {
     let catalog = current_catalog(world);
-    // Force no move while a broker lacks the shared storage mount. As the successor it would find
-    // no data, and the operator has no reason to accept that loss.
+    // Do not force a move while any broker lacks the shared storage mount. If that broker took
+    // over, it would find no data, a loss that an operator has no reason to accept.
     let is_mounted =
         members(world).iter().all(|machine| machine.store(world.now()) == SHARED_STORE);
     if is_mounted && catalog.broker(broker).is_some_and(|entry| entry.unreachable_since.is_some()) {
@@ -141,8 +141,8 @@ pub(super) fn force_recovery(world: &Rc<World>, machine: &Machine) {
     (0..2).for_each(|_| drop(add_broker(world, cluster)));
 }
 
-/// Makes a new cluster the current one. Only the messages that are guaranteed to be in remote
-/// storage must still survive.
+/// Replaces the simulated cluster with a new one that starts from `catalog`. Messages that were not
+/// guaranteed to be in remote storage may now be lost.
 fn supersede(world: &World, name: String, catalog: Rc<Catalog>) -> usize {
     world.note("cluster superseded", format_args!("by {name}"));
     let before = current_catalog(world);

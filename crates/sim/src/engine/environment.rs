@@ -35,7 +35,7 @@ pub(super) struct Stream {
 #[derive(Debug)]
 pub(super) struct QueueEntry {
     pub ticket: u64,
-    /// `None` once the entry is cancelled.
+    /// The queued delivery, or `None` once it is cancelled.
     pub receipt: Option<Receipt>,
 }
 

@@ -6,8 +6,8 @@ use crate::format::batch::RecordBatch;
 use bytes::{Bytes, BytesMut};
 use danube_core::Offset;
 
-/// A read from the disk keeps buffers of up to this many times its size. Sequential reads stay
-/// below that, so a subscription that catches up copies little.
+/// The records of a disk read are copied if they would keep buffers of more than this many times
+/// their size in memory. Sequential reads stay below that, so catching up copies little.
 const SHARED_BUFFERS_FACTOR: usize = 4;
 
 /// Limits on the size of one read. The first record is returned even if it exceeds them.
@@ -51,7 +51,7 @@ impl ReadBatch {
         self
     }
 
-    /// Records that some of the records are slices of a further buffer of `len` bytes.
+    /// Accounts for one more buffer of `len` bytes that the batch's records keep in memory.
     pub(crate) fn add_buffer(&mut self, len: usize) {
         self.buffer_bytes += len;
     }

@@ -1,5 +1,4 @@
-//! Puts a checkpoint's sealed segments into a restored log, and goes on without those that are
-//! lost.
+//! Restores a checkpoint's sealed segments from remote storage, and skips those that are lost.
 
 use super::{RestoreError, RestoreMode};
 use crate::objects::{self, DownloadError};

@@ -1,9 +1,9 @@
 //! Replaces the segment copies in this broker's replica of its own log with hard links to the log's
 //! local segments.
 //!
-//! Linking does not change the log, which never depends on the local replica. The pass over all
-//! segments is repeated because a replica can lag or be rebuilt, and because a segment that is
-//! downloaded again is a new file.
+//! Hard-linking changes only the local replica, on which the log never depends. All segments are
+//! checked periodically, because a replica can lag or be rebuilt, and a segment that is downloaded
+//! again is a new file.
 
 use super::TieredDisk;
 use super::retention::UploadedSegment;
@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long to wait for a new remote checkpoint before checking the segments' hard links anyway.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause after a pass, for each segment in it. It bounds the checks per second of a large log.
+/// After checking all hard links, pause this long per segment, which limits the rate of checks on a
+/// large log.
 const PAUSE_PER_SEGMENT: Duration = Duration::from_millis(10);
 
 /// Replaces the local replica's copy of the named object with a hard link to the given file.
@@ -59,7 +60,8 @@ impl TieredDisk {
         let error = match linker(segment.object.clone(), segment.path.clone()).await {
             Ok(false) => return ControlFlow::Continue(()),
             Ok(true) => {
-                // Linking reads the segment, so leave the disk to others for half of the time.
+                // Linking reads the segment. Sleep as long as it took, so that linking uses the
+                // disk at most half of the time.
                 sleep(begun.elapsed()).await;
                 return ControlFlow::Continue(());
             }

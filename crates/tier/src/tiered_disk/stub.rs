@@ -16,7 +16,7 @@ use std::sync::mpsc;
 /// needs no request.
 pub(super) const STUB_EDGE_BYTES: usize = 64;
 
-/// Looks up the object of the segment with a given file number in a remote log.
+/// Finds a segment's path in remote storage from its file number.
 pub(crate) type SegmentFinder = fn(RemoteStore, u64) -> BoxFuture<'static, Option<ObjectPath>>;
 
 /// An offloaded segment's object name, length, and first and last bytes.

@@ -12,8 +12,9 @@ use danube_wire::task_log::{StoredStep, kind, tag};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For one signal name, the highest ordinal number consumed by the waits that a retry keeps, and by
-/// those that it drops.
+/// How far a task's waits have consumed the signals of one name, which are numbered in order.
+/// `kept` is the highest number among the waits that a retry keeps, and `dropped` among those that
+/// it discards.
 #[derive(Default)]
 struct Taken {
     kept: u64,
@@ -22,9 +23,9 @@ struct Taken {
 
 pub(super) struct UsedSignals(BTreeMap<String, Taken>);
 
-/// Returns the names of the signals that are a session's input: those sent with a request to start
-/// the task, before its first step, or more than once. A retry keeps them all. Otherwise later
-/// signals would be processed in their place, by steps with the same idempotency keys.
+/// Returns the names of the signals that count as a session's input. A signal counts if it was sent
+/// with a request to start the task, before the task's first step, or more than once. A retry keeps
+/// these signals, or its steps would process later ones under the same idempotency keys.
 fn input_names<'a>(log: &'a [StoredStep], cut: &Cut) -> BTreeSet<&'a str> {
     let mut names = BTreeSet::new();
     let mut last_ids = BTreeMap::new();

@@ -65,8 +65,8 @@ pub(crate) trait TopicRouter: Send + Sync {
     fn volatile_offsets(&self, id: TopicId, epoch: Epoch) -> VolatileOffsets;
 }
 
-/// A broker-wide condition for publishing to reliable topics, such as the limit of an edge's
-/// backlog.
+/// A broker-wide check that can refuse publishes to reliable topics, for example when an edge
+/// broker's backlog is full.
 pub trait PublishLimit: Send + Sync {
     /// Called before each batch is appended. Must not block.
     ///

@@ -60,7 +60,8 @@ pub(super) trait Dispatch: Send {
     /// `advance`, it lets no lease expire, because a renewal may be waiting in the actor's mailbox.
     fn advance_reload(&mut self, _now: Tick) {}
 
-    /// Returns a counter that grows by one with each message, also where offsets jump.
+    /// Returns a counter of published messages. Unlike offsets, which can jump, it grows by exactly
+    /// one per message.
     fn published(&self) -> u64 {
         self.range().next.0
     }
@@ -160,8 +161,8 @@ pub(super) trait Dispatch: Send {
     /// stall delivery to other consumers.
     fn end_stalling_filters(&mut self, _now: Tick, _revoked: &[ConsumerId]) {}
 
-    /// Drops what is kept of a revoked consumer. Returns `false`, and changes nothing, while it is
-    /// connected or messages are kept for it.
+    /// Drops the state of a consumer whose token was revoked. Returns `false`, and changes nothing,
+    /// while it is connected or messages are kept for it.
     fn forget_consumer(
         &mut self,
         _now: Tick,
@@ -178,8 +179,8 @@ pub(super) trait Dispatch: Send {
     /// deadlines. Returns the subscriptions that have been idle for too long and must be removed.
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName>;
 
-    /// Limits the subscriptions if their namespace exceeds its share of `limits.state_bytes`, or
-    /// lifts that limit. The actor calls it before its first iteration after each
+    /// Throttles the subscriptions while their namespace exceeds its share of `limits.state_bytes`,
+    /// and lifts the throttle afterwards. The actor calls it at its next wake-up after each
     /// [`Dispatch::measure`].
     fn check_share(&mut self, _now: Tick) {}
 
@@ -190,7 +191,8 @@ pub(super) trait Dispatch: Send {
     /// Submits the output that was batched during the current actor turn.
     fn flush(&mut self, now: Tick);
 
-    /// Lets the next publish journal the lease of a waiting worker. Call it after the flush.
+    /// Predicts the lease that a waiting worker will get, so that the next publish can journal it
+    /// with its message. Call it after `flush`.
     fn offer_lease(&mut self, _now: Tick) {}
 
     /// Returns when [`Dispatch::advance`] must next be called if no event occurs first.

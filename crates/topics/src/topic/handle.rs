@@ -384,7 +384,8 @@ impl TopicHandle {
     /// revocation can free its slot. `token` is called only for such a producer.
     pub fn claim_producer(&self, producer: ProducerId, token: impl FnOnce() -> TokenRef) {
         if self.0.admission.claim(producer, token) {
-            // The publish may have been admitted just before the revocation.
+            // The token may have been revoked since the publish was authorized, so check for that
+            // now.
             let deps = &self.0.deps;
             self.0.admission.release_revoked(deps.clock.now(), &deps.catalog.view());
         }

@@ -52,7 +52,8 @@ impl TopicHandle {
 
     fn check_publishable(&self) -> Result<(), Fault> {
         let name = &self.identity().name;
-        // Taking the catalog's view for every publish would make all threads share its lock.
+        // Consult the catalog only for system topics, so that ordinary publishes do not contend on
+        // its lock.
         if !name.is_in(SYSTEM_NAMESPACE) {
             return Ok(());
         }

@@ -114,8 +114,8 @@ pub struct TopicIdentity {
     /// Whether other brokers hold copies of the topic, from which it fails over if its log is
     /// damaged.
     is_replicated: AtomicBool,
-    /// Set from a failed write of subscription progress until all progress has been rewritten.
-    /// Later writes may succeed meanwhile, but the log lacks state on which their responses depend.
+    /// Set when a write of subscription progress fails, and cleared once all progress has been
+    /// rewritten. Meanwhile even a successful write may depend on state that the log lacks.
     is_progress_unwritten: AtomicBool,
 }
 

@@ -15,8 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const READ_BYTES: usize = 1 << 20;
 
 impl TopicHandle {
-    /// Marks the expired tasks as discarded, and sets the next expiry. `asked_at` must not be later
-    /// than the inspection.
+    /// Marks the unread tasks in `inspection` as discarded if they have expired, and records when
+    /// the next one expires. `asked_at` must not be later than the time at which `inspection` was
+    /// taken.
     pub(super) async fn apply_unread_expiries(
         &self,
         inspection: &mut TaskInspection,

@@ -1,8 +1,8 @@
 //! Creates and loads the *companions* of a queue: its internal topics for history, steps, output
 //! and retries.
 //!
-//! Companions move with their queue. Only a cluster whose format level is too low for that, or was
-//! until recently, can have them on another broker.
+//! A queue's companion topics move between brokers with it. They can be on another broker only if
+//! the cluster's format level is, or recently was, too low for joint moves.
 
 use super::Topics;
 use crate::topic::TopicHandle;
@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long a queue waits for a companion topic on another broker before it requests a move, at a
-/// format level at which the two move separately.
+/// How long a queue waits for one of its internal topics to arrive from another broker before
+/// requesting its move. This applies only at old format levels, where they move separately.
 const SEPARATION_MAX: Duration = Duration::from_secs(1);
 
 impl Topics {
@@ -124,7 +124,8 @@ impl Topics {
         self.load(self.id_of(&name)?, &name).await.map(drop)
     }
 
-    /// Waits for a companion of `queue` that another broker still has.
+    /// If the internal topic `kind` of `queue` is still on another broker, waits until it has moved
+    /// here.
     pub(super) async fn await_companion(
         &self,
         queue: TopicId,

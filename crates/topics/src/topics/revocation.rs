@@ -9,7 +9,8 @@ use danube_core::name::PrincipalName;
 use std::sync::Arc;
 
 impl Topics {
-    /// Starts the task that acts on each revocation. It ends with the catalog.
+    /// Spawns the task that releases the resources of each revoked token. It runs until the catalog
+    /// shuts down.
     pub(crate) fn start_releasing_revoked(self: &Arc<Topics>) {
         let mut changes = self.deps.catalog.meta().watch_security();
         let mut handled = revocations(&self.deps.catalog.view());

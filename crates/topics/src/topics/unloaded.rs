@@ -1,5 +1,5 @@
-//! Applies the catalog to topics without loading them, in the same way after a start, a move and a
-//! failover.
+//! Applies catalog settings to topics without loading them. The same code runs after a broker
+//! start, a topic move and a failover.
 //!
 //! Invariant: while a topic has an actor, only that actor sets the subscriptions of its log.
 
@@ -23,8 +23,8 @@ impl Topics {
         self.deps.store.has_topic(id)
     }
 
-    /// Sets the first offset of an owned topic's log, and registers the topic with the sweeps. Call
-    /// it before the log is used or gets its retention policy.
+    /// Sets the first offset of an owned topic's log, and registers the topic for background
+    /// cleanup (sweeps). Call it before the log is used or gets its retention policy.
     pub(crate) fn prepare_log(&self, view: &Catalog, name: &TopicName, topic: &Topic) {
         self.begin_log(topic);
         if topic.first_offset > Offset(0) {
@@ -42,19 +42,19 @@ impl Topics {
         log.set_persistence(settings.persistence.value);
     }
 
-    /// Gives the log of a reliable topic its subscriptions and settings, and accounts for the
-    /// memory of its stored state. Returns false, and does nothing, if the topic is loading,
+    /// Applies an unloaded reliable topic's subscriptions and settings to its log, and accounts for
+    /// the memory of its stored state. Returns false, and does nothing, if the topic is loading,
     /// loaded, unloading or blocked from loading.
     pub(crate) fn register_log(&self, topic: &Topic) -> bool {
         self.table.while_unloaded(topic.id, || {
-            // An actor may have come and gone since `topic` was read, and stored the progress of a
-            // newer subscription.
+            // Read the catalog again. Since `topic` was read, the topic may have been loaded and
+            // unloaded, and have stored the progress of a newer subscription.
             let current = self.deps.catalog.view();
             let entry = current.topic_by_id(topic.id).filter(|(_, now)| now.epoch == topic.epoch);
             let Some((name, topic)) = entry else { return };
             let log = self.deps.store.topic(topic.id, topic.epoch);
-            // If the log already has a retention policy, that must be updated before its last
-            // subscription is removed.
+            // Update an existing retention policy first, so that the old policy never applies to a
+            // log whose last subscription was removed.
             if log.is_recorded() {
                 self.configure_log(&current, name, topic);
             }
@@ -110,8 +110,8 @@ impl Topics {
     ) {
         let prefix = format!("/{namespace}/");
         let is_inside = |name: &TopicName| name.as_str().starts_with(&prefix);
-        // List the loaded queues first, so that none is missed: an unloading queue is added to
-        // `deferring_queues` before it leaves the table.
+        // List the loaded queues before `deferring_queues`. A queue with deferred tasks joins that
+        // set before it is unloaded, so this order cannot miss it.
         let loaded = self.table.ids_where(|handle| is_inside(&handle.identity().name));
         let mut candidates = self.deps.spawn_board.deferring_queues();
         candidates.extend(loaded);

@@ -65,14 +65,14 @@ impl LabelChange {
         Ok(LabelChange { set: tags, remove: Vec::new() })
     }
 
-    /// Returns the removed labels as the names of topic settings.
+    /// Returns the topic settings to clear: `labels.KEY` for each removed label.
     pub(super) fn cleared_settings(&self) -> Vec<String> {
         self.remove.iter().map(|key| format!("labels.{key}")).collect()
     }
 
-    /// Checks the topic's number of labels, and first drops the [`REDRIVE_ARN`] if there are too
-    /// many. The queue works without it, and earlier releases left that label's space to the
-    /// application.
+    /// Checks that the topic stays within its label limit, dropping the optional [`REDRIVE_ARN`]
+    /// label if necessary. Earlier releases did not store that label, so an application may already
+    /// use all labels.
     pub(super) fn fit(&mut self, current: &TextMap) -> Result<(), SqsError> {
         if self.check(current).is_ok() {
             return Ok(());

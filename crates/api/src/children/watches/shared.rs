@@ -16,8 +16,8 @@ pub(in crate::children) struct SharedChild {
 }
 
 impl Watches {
-    /// Sets a child aside if `outcome` is the cancellation of the task that it duplicates. Returns
-    /// whether it did.
+    /// Withholds `outcome` from the parent if the child was deduplicated against a task that is now
+    /// cancelled, since the child may be published again. Returns whether it was withheld.
     pub(super) fn set_aside_if_shared(
         &mut self,
         parent: ParentId,
@@ -41,8 +41,8 @@ impl Watches {
         self.shared.pop_first()
     }
 
-    /// Watches the republished `copy` of a child whose original was cancelled. Without a copy, the
-    /// child ends as cancelled.
+    /// Resumes watching a child that was deduplicated against a cancelled task. `copy` is the
+    /// offset at which the child was republished. If it is `None`, the child ends as cancelled.
     pub(in crate::children) fn on_shared(
         &mut self,
         parent: ParentId,

@@ -14,7 +14,8 @@ pub(in crate::tasks) struct TaskQuery {
     /// The fairness, routing or deduplication key that tasks must have. Empty if the request has
     /// none.
     key: String,
-    /// The requested root and its former ids, if there is one.
+    /// The root of the requested task tree, followed by its ids from before its queue was restored
+    /// under a new name. Empty if no tree is requested.
     roots: Vec<String>,
 }
 
@@ -107,8 +108,8 @@ impl TaskQuery {
         }
     }
 
-    /// Prepares a row for the response. Only the listing of a tree keeps the timeline spans, and it
-    /// shows a parent that is the root under the requested id.
+    /// Prepares a task for the response. Timeline spans are kept only when a task tree is listed.
+    /// If the task's parent is a former id of the tree's root, it is replaced by the requested id.
     pub(super) fn present(&self, task: &mut Task) {
         match self.roots.first() {
             None => task.spans = Vec::new(),

@@ -6,7 +6,8 @@ use danube_store::TopicLog;
 use danube_wire::proto::control::RestoredTopic;
 use std::collections::BTreeSet;
 
-/// Returns the largest backlog of a subscription, or all messages if there is none.
+/// Returns the largest backlog among the topic's subscriptions, or its message count if it has no
+/// subscription.
 fn unfinished(log: &TopicLog, topic: &Topic) -> u64 {
     let subscriptions = topic.subscriptions.iter().filter(|(name, _)| !topic.is_for_export(name));
     let backlogs = subscriptions

@@ -80,17 +80,17 @@ struct UpdateChain {
     last: Option<(Arc<Catalog>, Instant)>,
     /// The sequence number of the latest encoded version of the catalog.
     number: u64,
-    /// The size of the last snapshot less that of the deltas since, before compression. At 0 a new
-    /// snapshot is cheaper to read.
+    /// How many more bytes of deltas may follow the last catalog snapshot, before compression. Once
+    /// the deltas are as large as that snapshot, a new snapshot is cheaper to read.
     delta_budget: usize,
-    /// How many more catalog updates must be full snapshots. They repeat a change that has no
-    /// delta, in case an upload is lost.
+    /// How many more catalog uploads must be full snapshots. A change that cannot be encoded as a
+    /// delta is sent in several snapshots, in case an upload is lost.
     snapshots_due: usize,
     /// The snapshot or delta that leads from the uploader's last catalog update to the latest
     /// version.
     unsent: Option<CatalogUpdate>,
-    /// The catalog changes that the uploader has not taken yet, as deltas, even if `unsent` has
-    /// them as a snapshot.
+    /// The deltas of the catalog changes that await upload. They are kept even if `unsent` is a
+    /// full snapshot.
     unsent_deltas: Vec<u8>,
     /// The deltas of the last [`REPEATED_UPDATES`] catalog updates that the uploader has taken,
     /// oldest first.
@@ -98,8 +98,8 @@ struct UpdateChain {
 }
 
 impl UpdateChain {
-    /// Returns whether `view` must be encoded as the next version of the catalog. A change on which
-    /// the journal frames of `node` cannot depend may wait.
+    /// Returns whether the catalog `view` must be encoded for upload now. Changes that cannot
+    /// affect the journal of the broker `node` may be uploaded later.
     fn is_due(&self, request: CatalogRequest, node: NodeId, view: &Catalog, now: Instant) -> bool {
         let Some((last, at)) = &self.last else { return true };
         match request {

@@ -1,4 +1,4 @@
-//! The engine asks only for what a broker can do.
+//! Checks that the delivery engine emits only effects that a broker can carry out.
 
 use super::{Observation, State, Verdict};
 use danube_core::ConsumerId;
@@ -24,7 +24,8 @@ pub fn bodies(State { env, .. }: &State<'_>, observation: Observation<'_>) -> Ve
     Ok(())
 }
 
-/// There is one fetch at a time, within the log. Streams are open, and their queues never overflow.
+/// Checks that the engine requests one log read at a time and only within the log, and delivers
+/// only to open streams whose send queues have space.
 pub fn can_be_performed(State { env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Effect(effect) = observation else { return Ok(()) };
     let is_possible = match *effect {

@@ -180,7 +180,8 @@ impl TaskWorkload {
         self.driver.send([event]);
     }
 
-    /// Starts a recent delivery or puts it on standby, even if it is stale.
+    /// Marks a recent delivery as running or as only waiting (on standby), even if its lease has
+    /// ended.
     fn change_standby(&mut self) {
         let recent = self.driver.env.received.iter().nth_back(self.rng.below(6) as usize);
         let Some(&Receipt { offset, attempt }) = recent else { return };
@@ -209,7 +210,8 @@ impl TaskWorkload {
         self.driver.send([EngineEvent::Resumed { offset, answer: [].into() }]);
     }
 
-    /// Retries the latest dead task, or else any task, which must then be refused.
+    /// Retries a blocked or dead-lettered task. If there is none, tries an arbitrary task, whose
+    /// retry the engine must refuse.
     fn retry(&mut self) {
         if self.driver.ledger.unfinished.len() >= BACKLOG_MAX {
             return;

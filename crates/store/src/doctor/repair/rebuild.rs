@@ -188,8 +188,8 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// Returns the topics of the new checkpoint. Messages that cannot be used where they are, as in
-    /// overlapping segments, are written to the new file `merged`.
+    /// Returns the topics of the rebuilt checkpoint. Messages that cannot stay in their files, such
+    /// as those in overlapping segments, are copied to the new file `merged`.
     fn choose_extents(
         &mut self,
         found: &FoundTopics,

@@ -1,8 +1,8 @@
 //! Brings the stored progress of a topic up to date after a failed write, whatever its size.
 //!
-//! A snapshot of a subscription begins by erasing its progress, so a crash between two frames of it
-//! would lose the rest. If the snapshots do not fit into one frame, only what the log lacks is
-//! written.
+//! A snapshot of a subscription's progress first erases the old progress, so a crash midway through
+//! a snapshot of several journal frames would lose state. If the snapshots do not fit into one
+//! frame, only the differences from the stored progress are written.
 
 use super::TopicLog;
 use crate::format::frame::FRAME_PAYLOAD_MAX;
@@ -27,7 +27,8 @@ pub struct Restatement {
 }
 
 impl TopicLog {
-    /// Plans the next write that leads to the `wanted` progress, and then to the records `others`.
+    /// Plans the next journal write towards storing the subscription progress `wanted`. The records
+    /// `others` are written after that progress.
     pub fn restate(
         &self,
         wanted: &[(SubscriptionId, Progress)],
@@ -85,16 +86,16 @@ fn ended_task(step: &ProgressStep) -> Option<Offset> {
     }
 }
 
-/// Moves the boundary between two writes back from `records[at]`, so that it does not separate a
-/// task's end from the records that it causes.
+/// Returns the index, at or before `at`, at which to split `records` into two writes, so that the
+/// records of one task's completion stay together.
 fn cut_between_tasks(records: &[ProgressRecord], at: usize) -> usize {
     let Some(task) = ended_task(&records[at].step) else { return at };
     let other = records[..at].iter().rposition(|record| ended_task(&record.step) != Some(task));
     other.map_or(at, |last| last + 1)
 }
 
-/// Puts the record that finishes each task right after the records of its handover to a successor
-/// and of its deferred tasks. After a crash between two writes, a deferred task could otherwise run
+/// Adds the record that marks each task as finished, right after the records for its successor and
+/// its deferred tasks. If they went into separate writes, a crash could let a deferred task run
 /// while its parent is unfinished.
 fn with_ends(
     mut steps: Vec<ProgressStep>,
@@ -107,7 +108,8 @@ fn with_ends(
     let tasks: BTreeSet<Offset> = steps.iter().filter_map(ending).collect();
     steps
         .extend(tasks.into_iter().map(|first| ProgressStep::Finished { first, end: first.next() }));
-    // The sort is stable, and leaves the records that belong to no task's end in front.
+    // Group the records by the task that they finish. The stable sort keeps all other records in
+    // front, in their order.
     steps.sort_by_cached_key(ending);
     steps
 }
@@ -171,8 +173,8 @@ fn changed_attempts(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
 }
 
 fn changed_tasks(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
-    // Records are compared by hash. A collision would leave one out, which the final comparison in
-    // `difference` notices.
+    // Progress records are compared by hash. A collision would omit a changed record, which the
+    // final check in `difference` detects.
     let hasher = foldhash::quality::RandomState::default();
     let mut encoded = Vec::new();
     let mut hash = |step: &ProgressStep| {
@@ -216,9 +218,9 @@ fn newly_finished(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
         .collect()
 }
 
-/// Returns the records that correct the stored handovers, which are the step logs kept for finished
-/// tasks until their signals and successors are dealt with. Recording a task as finished can itself
-/// add one.
+/// Returns the records that bring the stored handovers up to `wanted`. A handover keeps a finished
+/// task's step log until its signals are passed on and its successor is published. Recording a task
+/// as finished can create one as a side effect.
 fn changed_handovers(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
     let new = &wanted.tasks().logs;
     let all = stored.tasks().logs.handovers();

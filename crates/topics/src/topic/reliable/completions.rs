@@ -39,7 +39,8 @@ pub(super) enum Completion {
         from: Offset,
         result: Result<ReadBatch, ReadError>,
     },
-    /// The first message that is younger than `age_ms` was found.
+    /// The search for expired messages has ended. Its result is the offset of the first message
+    /// younger than `age_ms`.
     ExpiredFound {
         subscription: SubscriptionId,
         age_ms: u64,
@@ -56,7 +57,8 @@ pub(super) enum Completion {
         write: u64,
         is_durable: bool,
     },
-    /// The records of the current batch of steps or output were written, from this offset on.
+    /// The write of a batch of step log or output records has ended. Its result is the first
+    /// record's offset.
     LogWritten {
         kind: LogKind,
         result: Result<Offset, Fault>,

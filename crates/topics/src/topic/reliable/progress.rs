@@ -42,15 +42,15 @@ pub(super) struct ProgressJournal {
     /// Responses to send once `steps` are durable.
     pub(super) waiting: Few<JournalWaiter>,
     journaled: ProgressJournalState,
-    /// Tracks the rewrite of all progress that follows a failed write. The reference is alive while
-    /// a write of that rewrite is in flight.
+    /// After a failed write, all progress is rewritten. This reference can be upgraded while a part
+    /// of that rewrite is being written.
     rewrite: Weak<()>,
 }
 
 impl ProgressJournal {
-    /// Writes the collected progress to the journal. `restate` plans a rewrite of the topic's
-    /// progress, for recovery from a failed write. `history` returns the events that go with a
-    /// write, given whether it is such a rewrite.
+    /// Writes the collected subscription progress to the journal. After a failed write, it calls
+    /// `restate` to plan a full rewrite. `history` supplies the task history events for a write,
+    /// and is passed `true` for a rewrite.
     pub(super) fn flush(
         &mut self,
         now: Tick,
@@ -105,7 +105,8 @@ impl ProgressJournal {
         });
     }
 
-    /// Returns whether [`flush`](Self::flush) has nothing to do, unless there are history events.
+    /// Returns whether [`flush`](Self::flush) has no progress to write and no response to send.
+    /// History events are not considered.
     pub(super) fn is_idle(&self) -> bool {
         self.steps.is_empty() && self.waiting.is_empty() && self.is_in_sync()
     }
@@ -226,8 +227,8 @@ impl PendingWrite {
     }
 }
 
-/// Journals progress atomically with its history `events`, and reports a failure to the actor.
-/// Without either, it waits for the topic's earlier writes.
+/// Journals progress atomically with its history `events`, and reports a failure to the actor. If
+/// there is nothing to write, it only waits for the topic's earlier writes.
 fn write(
     topic: &Arc<TopicIdentity>,
     log: &TopicLog,

@@ -34,10 +34,10 @@ pub(super) struct Expiry {
 
 #[derive(Clone, Copy)]
 enum ExpiryState {
-    /// Any message may have expired.
+    /// It is not known whether the backlog has expired messages.
     Unknown,
-    /// The backlog was empty at the last check. An append wakes the actor, so any message in the
-    /// backlog now is new.
+    /// The backlog was empty at the last check. Each append triggers another check, so no message
+    /// has had time to expire since.
     Drained,
     /// No message had expired at this time.
     Checked(Tick),
@@ -60,8 +60,8 @@ impl Expiry {
         self.is_older_than(2, now)
     }
 
-    /// Returns whether a read from the log must wait for the next search for expired messages. If
-    /// so, it is made after that search.
+    /// Postpones a log read until the next search for expired messages, if the last search is
+    /// outdated. Returns whether the read was postponed.
     pub(super) fn holds_fetch(&mut self, now: Tick, from: Offset, max: u32) -> bool {
         self.held_fetch = self.is_outdated(now).then_some((from, max));
         self.held_fetch.is_some()
@@ -133,8 +133,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Drops the messages before the offset that a search for `age_ms` has found. After an error,
-    /// delivery continues until the next search.
+    /// Drops the messages older than `age_ms`, which end at the offset in `result`. If the search
+    /// for that offset has failed, delivery continues until the next search.
     pub(in crate::topic::reliable) fn expired_found(
         &mut self,
         turn: &mut Turn<'_>,

@@ -110,7 +110,8 @@ pub(super) fn has_state(engine: &DeliveryEngine, offset: Offset) -> bool {
 }
 
 impl ReliableSubscription {
-    /// Returns an event with what is known of the message at `offset`.
+    /// Returns a history event with the fields of the message at `offset`, taken from its cached
+    /// body or its summary.
     pub(super) fn summary(&self, offset: Offset) -> TaskEvent {
         let kept = || self.summaries.get(offset);
         self.bodies.get(offset).map(summarize).or_else(kept).unwrap_or_default()

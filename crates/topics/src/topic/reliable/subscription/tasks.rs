@@ -108,8 +108,8 @@ impl ReliableSubscription {
             task.is_cancelled = view.cancellation(&turn.topic.name, task.lineage()).is_some();
         }
         if self.engine.config().outcome_records == OutcomeRecords::None {
-            // Ignore the task's expiry time during an upgrade: a broker of an earlier release has
-            // accepted the task, and could not read a journal record that says it has expired.
+            // Ignore the task's expiry time during an upgrade. The task was accepted by an older
+            // release, which could not read the journal record of an expiry.
             task.expires_at = None;
         }
         if task.dedup_key.is_some() && record.attribute(SQS_FIFO).is_some() {

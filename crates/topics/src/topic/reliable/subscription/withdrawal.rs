@@ -24,8 +24,8 @@ impl ReliableSubscription {
         is_needed
     }
 
-    /// Ends delivery, and releases the leases of tasks that no worker was sent. The topic's next
-    /// actor could not tell them from running ones, and would count an attempt if the worker died.
+    /// Stops delivery, and releases the leases of tasks that are still in a send queue. After a
+    /// reload they would look like running tasks, and lose an attempt if their worker died.
     pub(in crate::topic::reliable) fn withdraw_at_stop(&mut self, turn: &mut Turn<'_>) {
         if self.engine.has_unsent_leases() {
             let mut events = self.withdraw_all();
@@ -34,8 +34,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Empties the queues, and returns the events that report it. The connections take deliveries
-    /// concurrently, and the engine must know exactly which ones they have.
+    /// Empties the consumers' send queues, and returns the events for the engine. They tell it
+    /// exactly which deliveries the connections, which run concurrently, had already taken.
     fn withdraw_all(&self) -> Vec<EngineEvent> {
         let mut events = Vec::new();
         for (consumer, queue) in self.streams.iter() {
