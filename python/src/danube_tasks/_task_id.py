@@ -1,7 +1,7 @@
-"""The id of a task, and what is known about its result.
+"""Task ids, and the result type that is expected of each.
 
-An id is an exact `str`, because YAML writers, some database drivers and some JSON encoders refuse a subclass. What is known
-about it is therefore kept in a table by the identity of the string, until nothing else refers to that string.
+An id is a plain `str`, because YAML writers, some database drivers and some JSON encoders refuse a subclass. Its result type is
+therefore kept in a side table, keyed by the string's object identity, until nothing else refers to the string.
 """
 
 import sys
@@ -36,7 +36,7 @@ UNTYPED = Expected()
 
 
 class Returns(Protocol[R_co]):
-    """A `Worker` or a `Queue`, seen as the source of results."""
+    """An object that declares the result type of its tasks: a `Worker` or a `Queue`."""
 
     def _result(self) -> R_co: ...
 

@@ -77,7 +77,7 @@ class Trees:
             log.warning("%r may go on elsewhere: %s", root, gap)
         topics = [PARTITION.sub("", partition) for partition in found.topics]
         if found.gaps and _FULL_ID.fullmatch(root):
-            # The root task's queue is added, because it may be on a broker that has not responded to the search.
+            # Some brokers may not have responded to the search for the tree's topics, so always include the root task's queue.
             topics.append(_queue_of(root))
         return topics
 

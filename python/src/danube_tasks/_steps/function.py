@@ -21,7 +21,7 @@ from .fingerprint import fingerprint_of
 from .policy import StepPolicy
 from .targets import target_of
 
-# The threads for the `def` steps of an event loop. Its default executor has only four more than there are cores.
+# The maximum number of threads for `def` steps per event loop. asyncio's default, the core count plus four, is too low.
 STEP_THREADS = 1_024
 # The attribute of a function in which the `@step` decorator stores its options, as a `Declared`.
 DECLARED = "_danube_step"
@@ -180,7 +180,10 @@ def _warn_of_lost_type(name: str, kind: str) -> None:
 
 
 async def call_step_function(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-    """Keeps a `def` off the event loop, and gives an `async def` a loop of its own in a `def` handler."""
+    """Calls a step's function.
+
+    In an async handler, a plain `def` runs on a thread. In a sync handler, an `async def` gets its own event loop.
+    """
     if is_blocking():
         return unblocked(partial(_call_to_end, partial(function, *arguments, **named)))
     if inspect.iscoroutinefunction(function):

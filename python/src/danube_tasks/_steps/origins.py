@@ -21,7 +21,10 @@ class Origins:
         self._known[id(error)] = (error, origin)
 
     def find(self, error: BaseException | None) -> Origin | None:
-        """Returns the call that has raised the error, or else one of its group members or causes, the nearest first."""
+        """Returns the durable call that raised `error`.
+
+        If there is none, searches the error's exception group members and causes, breadth first.
+        """
         errors = [error]
         seen = set()
         for candidate in errors:

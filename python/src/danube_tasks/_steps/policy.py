@@ -33,7 +33,7 @@ class StepPolicy:
         )
 
     def delay_ms(self, tries: int, failure: Failure) -> int | None:
-        """Returns the time until the next try after that many have failed, or None if there is none."""
+        """Returns the delay before a step's next try after `tries` failures, or None if the step is not retried."""
         if failure.is_permanent or tries > (_RETRIES if self.retries is None else self.retries):
             return None
         first = _BACKOFF_MS if self.backoff_ms is None else self.backoff_ms

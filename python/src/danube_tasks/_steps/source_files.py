@@ -31,9 +31,9 @@ class Contents:
         self.steps: list[ast.expr] = []
         """The first argument of each `.step(...)`."""
         self.helpers: set[str] = set()
-        """The names of the functions that pass the parameter after their context on as the name of a step."""
+        """The names of helper functions such as `helper(ctx, name)`, which use `name` as the name of a step."""
         self.calls: list[tuple[str, ast.expr]] = []
-        """The function and the literal of each `function(ctx, "literal")`."""
+        """The function name and the string argument of each call of the form `function(ctx, "literal")`."""
         self.constants: dict[str, str] = {}
         self.imports: list[tuple[str, str]] = []
         """Each imported name as the module knows it, or `*`, with its absolute dotted name."""
@@ -99,7 +99,7 @@ class Source:
         return None
 
     def _owners(self, name: str) -> Iterator[tuple["Source", str]]:
-        """Yields the innermost module of an absolute name, if the application has one, with the rest of the name."""
+        """Splits a dotted name into its longest prefix that is an application module and the rest. Yields both, if found."""
         module = name
         while module and not _spec_of(module, self._application):
             module = module.rpartition(".")[0]
@@ -148,7 +148,7 @@ def _spec_of(module: str, application: _Application) -> ModuleSpec | None:
         if not parent:
             spec = find_spec(name)
         elif (outer := _spec_of(parent, application)) and outer.submodule_search_locations:
-            # `find_spec` would import the parent.
+            # Use `PathFinder`, because `importlib.util.find_spec` would import the parent package.
             spec = PathFinder.find_spec(name, list(outer.submodule_search_locations))
         else:
             return None

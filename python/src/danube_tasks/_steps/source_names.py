@@ -28,7 +28,7 @@ def step_names_of(handler: Callable[..., Any]) -> tuple[str, ...]:
     helpers = {helper for source in sources for helper in source.contents.helpers}
     names: list[str] = []
     for source in sources:
-        # Only the literals for functions that name a step are stored. A literal for any other function may be a secret.
+        # Keep only the string arguments that a helper uses as a step name. Strings passed to other functions may be secrets.
         literals = [literal for function, literal in source.contents.calls if function in helpers]
         names += _names_in(source, (*source.contents.steps, *literals))
     return tuple(sorted(names[:_NAMES_MAX]))

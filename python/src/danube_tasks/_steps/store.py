@@ -18,7 +18,7 @@ _ALLOWED_AHEAD_S = 1.0
 
 
 class DryRun(Protocol):
-    """Takes the findings of a replay in which no step runs."""
+    """Receives the mismatches between code and step log that a dry run finds. A dry run replays without running steps."""
 
     def diverged(self, reason: str) -> None: ...
     def misfit(self, tag: str, name: str, message: str) -> None: ...
@@ -33,7 +33,7 @@ class StepStore(Protocol):
     unsupported: str
     # Whether the handler is restarted from the top after each step log entry, to test its replay.
     restarts: bool
-    # Whether the log outlasts the process, so that other code may continue it.
+    # Whether the step log outlasts the process, so that a later version of the handler may replay it.
     is_durable: bool
 
     @property
@@ -42,7 +42,7 @@ class StepStore(Protocol):
     def dry_run(self) -> DryRun | None: ...
 
     def allow(self, duration_s: float) -> None:
-        """Extends the time limit of a workflow's delivery, so that it does not end a step's try within the next `duration_s`."""
+        """Extends the time limit of a workflow's delivery, so that a step can run for another `duration_s` seconds."""
 
     async def append(self, settle: Any) -> Refusal | None: ...
     async def read(self, after: int) -> Any: ...

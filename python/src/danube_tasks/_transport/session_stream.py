@@ -35,7 +35,7 @@ class SessionStream:
         self.call, self.limit = stream, channel.body_limit
         self.is_full = False
         self.last_frame: Callable[[], bytes] = bytes
-        # For each consumer, a callback to await before the stream is ended at the proxy's size limit.
+        # For each consumer, a callback that is awaited before the stream closes to stay under a proxy's request size limit.
         self.before_end: dict[int, Callable[[], Awaitable[None]]] = {}
         self._loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[DanubeError | None] = self._loop.create_future()

@@ -17,9 +17,9 @@ _JSON_TYPES = (str, int, float, bool, NoneType, dict, list, tuple)
 
 
 def check_intact(sent: Any, arrived: Any, kind: Any, path: str = "data") -> None:
-    """Raises `InvalidPayload` if decoding has changed a value.
+    """Raises `InvalidPayload` if a JSON round trip has changed a value.
 
-    A JSON value may become the declared type, as a dict a dataclass.
+    Conversion of plain JSON data to the declared type, such as a dict to a dataclass, is allowed.
     """
     kind = unwrap(kind)
     if choices := [unwrap(choice) for choice in choices_of(kind)]:
@@ -125,7 +125,7 @@ def _check_items(sent: abc.Collection[Any], arrived: abc.Collection[Any], kind: 
     if not isinstance(arrived, abc.Set):
         for index, (item, new_item, hint) in enumerate(zip(sent, arrived, hints, strict=False)):
             check_intact(item, new_item, hint, f"{path}[{index}]")
-    # The items of two sets cannot be paired.
+    # Sets are unordered, so compare their sizes and item types instead of item by item.
     elif isinstance(sent, abc.Set) and Any not in hints[:1] and sent != arrived:
         if len(sent) != len(arrived) or set(map(type, sent)) != set(map(type, arrived)):
             raise InvalidPayload(f"{path} would arrive with other items")

@@ -24,7 +24,7 @@ _PART_LEN_MAX = 255
 _TIME_MS_MAX = 7_258_118_399_999
 _DURATION_MS_MAX = 36_525 * 86_400_000
 
-# Bytes that encode an attribute besides its texts, at most.
+# The maximum encoding overhead of one attribute, in bytes, beyond its name and value.
 _ATTRIBUTE_OVERHEAD = 12
 # Bytes for what the relay adds: `outbox-id`, the publish time and the schema.
 _RELAY_OVERHEAD = 256

@@ -113,7 +113,7 @@ class RelayLoop:
         self._running = spawn(self._run())
 
     async def stop(self) -> None:
-        """Lets publishes end, and then finishes or releases every batch."""
+        """Stops the relay: waits for running publishes, and then completes or releases each claimed batch of rows."""
         self._is_stopping = True
         self._has_work.set()
         try:
@@ -148,8 +148,8 @@ class RelayLoop:
                     return
                 failures += 1
                 self._warn("database", "cannot relay the outbox: %s; trying again", _describe(error))
-                # The relay polls and looks for abandoned batches again, because the failed call may have been a poll, or a claim
-                # that has committed.
+                # The failed database call may have been a poll, or a claim of rows that committed anyway. So poll again, and look
+                # for abandoned batches.
                 self._polls.hurry(time.monotonic())
                 self._take_over_at, is_announced = 0.0, False
                 resume_at = time.monotonic() + backoff_s(failures)
@@ -248,7 +248,7 @@ class RelayLoop:
             self._held[stamp.topic] = held
 
     def _choose_topics(self, listed: list[str]) -> list[str]:
-        """Returns the topics to claim, and notes where the listing continues."""
+        """Returns the topics whose rows to claim, and saves the position at which the next listing of topics starts."""
         topics: list[str] = []
         for topic in listed:
             if len(topics) == CLAIM_TOPICS:
@@ -265,8 +265,8 @@ class RelayLoop:
 
     async def _take_over(self) -> None:
         former = list(self._numbering.former)
-        # A batch with several producer names is listed once for each, and the limit allows for that. If an expired batch were
-        # left out, newer rows of its topic would overtake it.
+        # The query returns a batch once per producer name, so the limit is multiplied by `PARTS_MAX`. If it missed a batch with
+        # an expired claim, newer rows of that topic would be published first.
         expired = await self._thread.call(self._store.expired, former, HELD_MAX * PARTS_MAX)
         self._take_over_at = time.monotonic() + self._settings.claim_s / 10
         principal = await self._sender.principal() if expired else ""
@@ -302,7 +302,7 @@ class RelayLoop:
                 # A batch that has no rows left was finished by another relay.
                 if stamp not in remaining and self._held[stamp.topic].is_waiting:
                     del self._held[stamp.topic]
-        # A slow renewal must leave time for the other work.
+        # Wait at least as long as this renewal took, so that slow renewals of claims do not starve the relay's other work.
         self._renew_at = max(began + self._settings.claim_s / 3, 2 * time.monotonic() - began)
 
     async def _start_sending(self) -> None:
@@ -324,8 +324,8 @@ class RelayLoop:
                 elif ending := held.progress.ending():
                     held.ending, held.progress.obstacle = ending, "the token now has another principal"
                 else:
-                    # The token now has another principal. The batch's claim expires, and it waits for a relay with the original
-                    # principal.
+                    # The relay's principal has changed since it claimed the batch. Let the claim expire, so that a relay with the
+                    # original principal can take over.
                     del self._held[held.batch.stamp.topic]
                     self._numbering.rename()
 
