@@ -125,7 +125,10 @@ function checkDatabase(db: unknown): void {
     throw new TypeError("the first argument is a database connection with a method `query(text, values)`");
 }
 
-/** Passes on a driver's errors, by which an application decides to repeat its transaction. */
+/**
+ * Runs a query. Driver errors other than a missing outbox table are rethrown unchanged, because applications use them
+ * to decide whether to retry a transaction.
+ */
 async function run(db: Database, text: string, values: (string | null)[]): Promise<unknown> {
   try {
     return await db.query(text, values);

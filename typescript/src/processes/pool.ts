@@ -67,7 +67,8 @@ export class Pool implements Executor {
     private readonly graceMs: number,
   ) {
     this.size = limits.processes;
-    // The children start together, and may have to share one core.
+    // Scale the startup timeout with the pool's size, because the child processes start together and may share one
+    // core.
     this.#startLimitMs = Math.max(START_MS, Math.max(START_FACTOR, 2 * this.size) * performance.now());
     this.#slots = Array.from({ length: this.size }, () => this.#keepSlot());
   }
@@ -163,8 +164,8 @@ export class Pool implements Executor {
       if (entry) await this.#runIn(child, entry);
     }
     this.#readyChildren--;
-    // A child process blocks its slot in the pool while it exits, so it gets the grace period only if the user has
-    // raised that above the default.
+    // An exiting child process cannot be replaced until it is gone. So grant it the shutdown grace period only if the
+    // user has configured a longer one than the default.
     const graceEndsAt = this.graceMs > millis(DEFAULT_GRACE) ? performance.now() + this.graceMs : 0;
     await child.retire(() => this.#hasGrace() && performance.now() < graceEndsAt);
   }

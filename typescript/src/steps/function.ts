@@ -93,7 +93,9 @@ export class StepFunctions {
     void Promise.allSettled([...this.#running].map((call) => this.#recordMarker(call)));
   }
 
-  /** Resolves once the log lists the step names of the running code. */
+  /**
+   * Records the step names of the current code in the step log, if needed, so that later code can detect renamed steps.
+   */
   async #recordNames(call: Call): Promise<void> {
     const { run } = this.calls;
     const { renames } = run.log.path;
@@ -175,7 +177,10 @@ export class StepFunctions {
     }
   }
 
-  /** Rejects as soon as the time is up or a race is lost. The function cannot be stopped, but its signal is aborted. */
+  /**
+   * Runs a step's function, and rejects as soon as the step times out or loses a race. The function cannot be stopped,
+   * but its `AbortSignal` fires.
+   */
   #invoke(call: Call, fn: () => unknown, timeoutMs: number): Promise<unknown> {
     const step: CurrentStep = { owner: this.calls, name: call.name, isRunning: true };
     const invoke = async () => {

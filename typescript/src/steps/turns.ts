@@ -1,8 +1,8 @@
 // Lets the durable calls of a handler return one at a time, in the order in which they have ended according to the step
 // log. A call's *turn* is its permission to return.
 //
-// The first run follows the same order as a replay, so both see the same winner of a race. Only calls that have been
-// made are ordered, so an entry that the code no longer uses holds back nothing.
+// A handler's first run and its replays return calls in the same order, so they agree on the winner of a race. A step
+// log entry for a call that the code no longer makes does not block later calls.
 
 import { Condition, Deferred, nextTurn } from "../transport/async.js";
 import { compareMoments, type Moment } from "./replay.js";
@@ -28,7 +28,10 @@ export class Turns {
     return released.promise;
   }
 
-  /** Lets no durable call return while `work` runs, because `work` may find one that must return first. */
+  /**
+   * Keeps all durable calls from returning while `work` runs, because `work` may discover a call that ended earlier and
+   * must return first.
+   */
   async hold(work: () => Promise<void>): Promise<void> {
     this.#holds++;
     try {

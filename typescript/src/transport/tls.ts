@@ -53,7 +53,7 @@ function responseOf(url: string, incoming: IncomingMessage, signal: AbortSignal)
   const hasBody = !BODILESS_STATUSES.includes(status);
   if (!hasBody) incoming.resume();
   const response = new Response(hasBody ? bodyOf(incoming, signal) : null, { status, headers });
-  // Set the URL, or the response could pass for that of a mock, whose form is not checked.
+  // Set the URL, because the client may take a response without one for a mock's, and skip validating it.
   return Object.defineProperty(response, "url", { value: url });
 }
 

@@ -1,4 +1,4 @@
-// The broker's limits on a result, the value of a step and a signal.
+// The broker's size limits for task results, step values and signals.
 
 import { Refused } from "../errors.js";
 import type { Content } from "../transport/wire.js";

@@ -31,7 +31,7 @@ import { type Answer, type Call, OVERDUE_MAX } from "./scheduler.js";
 const CLEANUP_MS = 1_000;
 /** The time that workflows get, even without a grace period, to record which steps are running. */
 const MARKING_MS = 250;
-/** The time limit of a paused handler is extended in steps of at least this. */
+/** The smallest extension of a handler's time limit to make up for time in which the scheduler paused it. */
 const EXTENSION_MS_MIN = 100;
 
 export class Runner implements Intake, Receiver, ScheduledWorker {
