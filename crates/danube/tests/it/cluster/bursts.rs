@@ -114,7 +114,7 @@ async fn a_queue_keeps_serving_while_a_failover_copies_over_a_slow_link() {
     faults.set(&cluster, 0, Fault::Slow(200_000));
     cluster.nodes[LOST].kill();
     cluster.ctl_target = 0;
-    cluster.until_declared_dead(LOST);
+    cluster.until_failover_begins(LOST);
     let mut acknowledged = Vec::new();
     while cluster.owner(BULK) == LOST {
         let payload = format!("job-{}", acknowledged.len());

@@ -84,7 +84,7 @@ fn a_just_moved_topic_survives_its_new_owner_and_a_dead_voter_is_replaced() {
     let lost = cluster.owner(JOBS);
     cluster.nodes[lost].kill();
     cluster.avoid(lost);
-    cluster.until_declared_dead(lost);
+    cluster.until_failover_begins(lost);
     assert_eq!(cluster.payloads(JOBS), ["kept"]);
     let remove = format!("cluster remove-node --node-id {}", cluster.ids[lost]);
     let status = cluster.ok("cluster status");
@@ -143,7 +143,7 @@ async fn a_fenced_and_isolated_owner_acknowledges_nothing_and_reports_why() {
         cluster.client(owner).producer(JOBS).timeout(super::TIMEOUT).open().await.expect("opens");
     cluster.nodes[owner].signal(Signal::STOP);
     cluster.avoid(owner);
-    cluster.until_declared_dead(owner);
+    cluster.until_failover_begins(owner);
     cluster.ok(&format!("topics publish {JOBS} -m heir"));
     let late = tokio::spawn(async move { producer.send("late", None).await });
     let others = [1, 2].map(|other| &cluster.nodes[(owner + other) % 3]);

@@ -9,6 +9,7 @@ use crate::harness::{Node, address};
 use std::net::SocketAddrV4;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
+use std::sync::LazyLock;
 use tempfile::TempDir;
 
 /// Size of a control file, which holds the `faults` structure of `faults.c`.
@@ -47,22 +48,29 @@ pub(super) enum Fault<'a> {
     SlowSyncs(i64),
 }
 
+fn compile_library() -> Vec<u8> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let source = dir.path().join("faults.c");
+    let library = dir.path().join("faults.so");
+    std::fs::write(&source, include_str!("faults.c")).expect("written");
+    let built = Command::new("cc")
+        .args(["-shared", "-fPIC", "-o"])
+        .args([&library, &source])
+        .arg("-ldl")
+        .status();
+    assert!(built.expect("`cc` is installed, because Rust links with it").success());
+    std::fs::read(library).expect("readable")
+}
+
 /// Holds one control file per broker. `faults.c` maps it to learn which fault to inject.
 pub(super) struct Faults(TempDir);
 
 impl Faults {
-    /// Compiles the library.
+    /// Writes the library to a new directory. Only the first call compiles it.
     pub(super) fn build() -> Faults {
+        static LIBRARY: LazyLock<Vec<u8>> = LazyLock::new(compile_library);
         let dir = tempfile::tempdir().expect("a directory");
-        let source = dir.path().join("faults.c");
-        let library = dir.path().join("faults.so");
-        std::fs::write(&source, include_str!("faults.c")).expect("written");
-        let built = Command::new("cc")
-            .args(["-shared", "-fPIC", "-o"])
-            .args([&library, &source])
-            .arg("-ldl")
-            .status();
-        assert!(built.expect("`cc` is installed, because Rust links with it").success());
+        std::fs::write(dir.path().join("faults.so"), LIBRARY.as_slice()).expect("written");
         Faults(dir)
     }
 

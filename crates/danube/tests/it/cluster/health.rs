@@ -2,7 +2,7 @@
 //! many topics hands them all over before it stops.
 
 use super::faults::{Fault, Faults};
-use super::{Cluster, TIMEOUT};
+use super::{Cluster, TIMEOUT, pause_between_polls};
 use crate::disk_full::SmallDisk;
 use crate::harness::{Node, command, get};
 use crate::untrusted::mocks::Mocks;
@@ -129,6 +129,7 @@ impl Scene {
                 Ok(codes) if code.map_or(codes.is_empty(), |code| codes.contains(code)) => return,
                 other => assert!(begun.elapsed() < TIMEOUT, "expected {code:?}: {other:?}"),
             }
+            pause_between_polls();
         }
     }
 }

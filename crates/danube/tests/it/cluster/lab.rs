@@ -98,7 +98,7 @@ fn inject_process_fault(cluster: &mut Cluster, victim: usize, fault: u64) -> &'s
             let description = match fault {
                 0 => "is killed and restarted at once",
                 1 | 2 => {
-                    cluster.until_declared_dead(victim);
+                    cluster.until_failover_begins(victim);
                     "is killed and restarted during its failover"
                 }
                 _ => {
@@ -112,7 +112,7 @@ fn inject_process_fault(cluster: &mut Cluster, victim: usize, fault: u64) -> &'s
         }
         6 | 7 => {
             cluster.nodes[victim].signal(Signal::STOP);
-            cluster.until_declared_dead(victim);
+            cluster.until_failover_begins(victim);
             if fault == 6 {
                 cluster.until_moves_finish();
             }

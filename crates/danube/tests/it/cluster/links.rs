@@ -103,7 +103,7 @@ fn queues_leave_a_broker_whose_calls_succeed_in_only_one_direction() {
     for step in [1, 2] {
         faults.set(&cluster, (deaf + step) % 3, Fault::PartitionedFrom(&[deaf]));
     }
-    cluster.until("it is declared dead", |cluster| cluster.member(deaf)["state"] == "away");
+    cluster.until_declared_dead(deaf);
     traffic.await_progress(&cluster, TOPICS.len());
     faults.clear();
     cluster.until_healthy();

@@ -2,7 +2,7 @@
 //! Every acknowledged topic and message survives, and a broker that cannot start says why.
 
 use super::operator_errors::{JOBS, put_back};
-use super::{Cluster, TIMEOUT, raft_address};
+use super::{Cluster, TIMEOUT, pause_between_polls, raft_address};
 use crate::harness::{Node, danube, get};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
@@ -186,6 +186,7 @@ fn a_broker_without_a_majority_says_which_brokers_are_missing() {
         scope.spawn(|| first.restart());
         let begun = Instant::now();
         let mut statuses = std::iter::repeat_with(|| {
+            pause_between_polls();
             danube(&["ctl", "cluster", "status", "--endpoint", &endpoint])
         });
         let status =

@@ -254,11 +254,19 @@ impl Cluster {
         }
     }
 
-    /// Polls without a pause, so that the caller can act while the failover is still running.
+    fn is_declared_dead(&self, at: usize) -> bool {
+        self.member(at)["state"] == "away"
+    }
+
     #[track_caller]
     fn until_declared_dead(&self, at: usize) {
-        let is_dead = |cluster: &Cluster| cluster.member(at)["state"] == "away";
-        self.poll("the broker is declared dead", || (), is_dead);
+        self.until("the broker is declared dead", |cluster| cluster.is_declared_dead(at));
+    }
+
+    /// Polls without a pause, so that the caller can act while the failover is still running.
+    #[track_caller]
+    fn until_failover_begins(&self, at: usize) {
+        self.poll("the broker is declared dead", || (), |cluster| cluster.is_declared_dead(at));
     }
 
     #[track_caller]

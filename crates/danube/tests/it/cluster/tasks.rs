@@ -26,7 +26,7 @@ async fn a_lease_a_tombstone_and_a_schedule_survive_three_failovers_and_a_move()
         if is_killed {
             cluster.nodes[owner].kill();
             cluster.avoid(owner);
-            cluster.until_declared_dead(owner);
+            cluster.until_failover_begins(owner);
             cluster.nodes[owner].restart();
         } else {
             cluster.ok(&format!("topics unload {JOBS}"));
