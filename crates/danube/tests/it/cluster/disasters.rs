@@ -87,8 +87,14 @@ const DISASTERS: [Disaster; 19] = [
     Disaster::KilledOnSlowDisks,
     Disaster::DisksFilled,
 ];
-/// The rounds of a short run, which leaves the other disasters to `moves`, `links` and `space`.
-const SHORT_ROUNDS: usize = 8;
+/// A short run leaves the other disasters to `replication`, `moves`, `links` and `space`.
+const SHORT_RUN: [Disaster; 5] = [
+    Disaster::AllLosePower,
+    Disaster::DataFilesDamaged { truncates: false },
+    Disaster::SnapshotsDamaged { truncates: true },
+    Disaster::PowerLossWithPauses,
+    Disaster::ReplacedDuringPartition,
+];
 
 struct Scene<'a> {
     traffic: Traffic,
@@ -106,7 +112,8 @@ fn no_disaster_loses_an_acknowledged_message() {
     let (mut random, seed) = Random::seeded();
     println!("faults from DANUBE_TEST_SEED={seed}");
     let count = std::env::var("DANUBE_TEST_ROUNDS")
-        .map_or(SHORT_ROUNDS, |text| text.parse().expect("a number"));
+        .map_or(SHORT_RUN.len(), |text| text.parse().expect("a number"));
+    let disasters: &[Disaster] = if count <= SHORT_RUN.len() { &SHORT_RUN } else { &DISASTERS };
     // A round costs more as the logs grow.
     let rounds_per_cluster = if is_light() { DISASTERS.len() } else { ROUNDS_PER_CLUSTER };
     let mut coverage = Coverage::default();
@@ -132,7 +139,7 @@ fn no_disaster_loses_an_acknowledged_message() {
         };
         for round in rounds {
             if remaining.is_empty() {
-                remaining.extend(DISASTERS.into_iter().take(count));
+                remaining.extend(disasters.iter().take(count).copied());
             }
             let disaster = remaining.swap_remove(scene.pick(remaining.len()));
             let begun = Instant::now();

@@ -13,7 +13,10 @@ use crate::crash::Random;
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
-const ROUNDS: u64 = FAULT_KINDS / 2;
+const ROUNDS: u64 = 5;
+/// The faults of a short run, without and with TLS. It leaves one-way links to `links`, restarts
+/// and drains to `upgrade`, and a freeze that outlasts the failover to `disasters`.
+const SHORT_RUN_FAULTS: [[u64; ROUNDS as usize]; 2] = [[0, 2, 10, 14, 16], [3, 7, 13, 15, 17]];
 /// Number of fault kinds. A run with at least this many rounds injects each of them.
 const FAULT_KINDS: u64 = 18;
 /// Name, intent and persistence level of each topic. The local-only topic must be last.
@@ -57,11 +60,11 @@ fn run((mut cluster, faults): (Cluster, Faults), has_shared_storage: bool) {
     let mut remaining_faults = Vec::new();
     for round in 1..=rounds {
         if remaining_faults.is_empty() {
-            // In a short run each pair of tests splits the faults, so that each fault occurs once.
-            let parity = u64::from(cluster.is_secured);
-            remaining_faults.extend(
-                (0..FAULT_KINDS).filter(|fault| rounds >= FAULT_KINDS || fault % 2 == parity),
-            );
+            if rounds <= ROUNDS {
+                remaining_faults.extend(SHORT_RUN_FAULTS[usize::from(cluster.is_secured)]);
+            } else {
+                remaining_faults.extend(0..FAULT_KINDS);
+            }
         }
         let victim = cluster.owner(TOPICS[random.below(TOPICS.len() as u64) as usize].0);
         let begun = Instant::now();
