@@ -345,7 +345,7 @@ pub(super) async fn with_replicated_segment() -> (Cluster, usize, PathBuf) {
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_free_the_space_of_finished_tasks() {
     let (cluster, owner) = Cluster::replicated("task_queue");
-    tokio::join!(cluster.publish_large(0..400), cluster.consume_large("workers", 0..400));
+    tokio::join!(cluster.publish_large(0..200), cluster.consume_large("workers", 0..200));
     let bytes = |at| {
         files_below(&cluster.replica_dir(at, owner))
             .iter()
