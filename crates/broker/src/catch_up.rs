@@ -72,7 +72,8 @@ impl RemoteLog {
         }
         let store = destination.open(meta.node(), replicas)?;
         let location = destination.url(meta.node())?;
-        // An empty mount point does not show that there is no log.
+        // Empty remote storage may be an unmounted volume, so fail if this broker has uploaded a
+        // log there before.
         if matches!(destination, Destination::Storage(_))
             && danube_tier::prefixes(&store).await?.is_empty()
         {
@@ -88,9 +89,9 @@ impl RemoteLog {
             return Ok(None);
         }
         let Some(mut end) = danube_tier::remote_log_end(&store).await? else { return Ok(None) };
-        // Ignore a remote log that the local log was allowed to replace, unless the local log was
-        // repaired. Until the first upload after a replacement, the remote log may have the only
-        // copy of what the repair removed.
+        // Ignore the remote log if the local log has been accepted as its replacement, except after
+        // a repair of the local log. Until the next upload, the remote log may have the only copy
+        // of what the repair removed.
         if danube_tier::is_given_up(&location, dir, end.last_start)
             && !danube_tier::is_marked_repaired(dir)
         {

@@ -33,7 +33,8 @@ const ID_PERIOD: u64 = 1 << 22;
 /// After a restore, schema versions equal the clock modulo this period. Some clients read them as
 /// signed 32-bit integers.
 const VERSION_PERIOD: u64 = 1 << 20;
-/// The schema version numbers that a restore skips: more than a subject gets after a backup.
+/// How many schema version numbers a restore skips. This is more than a subject is expected to have
+/// registered since the backup.
 const VERSION_GAP: u64 = 1 << 16;
 
 /// Returns the first of `clock`, `clock + period` and so on that is at least `value`.
@@ -89,9 +90,9 @@ impl Topic {
 }
 
 impl Catalog {
-    /// Skips the ids of the queues and schemas that were created after this catalog was stored.
-    /// That is enough if the restored broker goes on writing to the same storage location, because
-    /// the next restore continues from what it has written.
+    /// Advances the ids past those of any queues and schemas created since this catalog was saved.
+    /// A restored broker that keeps writing to the same storage location needs no more, because a
+    /// later restore sees the ids that it has used.
     pub fn skip_ids_of_lost_objects(&mut self, now: WallMs) {
         self.raise_floors(|floor| advance_offset(floor, now));
         self.raise_floor_of_new_namespaces(|floor| offset_after_restore(Offset(floor), now).0);
@@ -108,8 +109,8 @@ impl Catalog {
         self.level = self.level.max(RESTORED_IDS_LEVEL);
         self.skip_ids_of_lost_objects(now);
         self.next_topic.0 = advance_u32(self.next_topic.0.into(), now, ID_PERIOD)?;
-        // Start from the offsets that earlier lost logs have skipped. Otherwise `AcceptLog` would
-        // raise the topics of every restore to the same offset.
+        // Start above the offsets that were skipped for lost logs. `AcceptLog` raises lower offsets
+        // to a fixed minimum, which would be the same in every restore.
         let lowest = self.logs_lost.saturating_mul(LOST_LOG_OFFSET_GAP);
         let reliable = self.topics().filter(|(_, topic)| topic.delivery == Delivery::Reliable);
         let names: Vec<TopicName> = reliable.map(|(name, _)| name.clone()).collect();
@@ -122,8 +123,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Advances the numbers that programs may expect to be small: schema versions, and the offsets
-    /// of topics that are neither in the backup nor queues. Call it after
+    /// Advances the counters that applications may expect to stay small: schema versions, and the
+    /// offsets of non-queue topics that the backup lacks. Call it after
     /// [`skip_ids_of_other_restores`](Self::skip_ids_of_other_restores).
     ///
     /// # Errors
@@ -140,9 +141,9 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns a clock-derived shift for `NonReliable` topics within the offset range of one broker
-    /// start. It is needed because two restores of a backup repeat the same start numbers, and so
-    /// the same ranges.
+    /// Returns an amount, derived from the time of the restore, to add to the offsets of
+    /// `NonReliable` topics. Those offsets depend on the broker's incarnation number, which two
+    /// restores of one backup would repeat.
     pub fn volatile_offset_shift(&self) -> u64 {
         let elapsed_ms = self.deleted_queues.restored_at.map_or(0, clock_ms);
         elapsed_ms * OFFSETS_PER_MS % (LOST_LOG_OFFSET_GAP / 2)

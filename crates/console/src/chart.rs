@@ -63,7 +63,7 @@ pub(crate) fn chart(
         Unit::PerSecond => round_up(1.0, highest),
         // Start at 2 so that the label at half height is also an integer.
         Unit::Count => round_up(2.0, highest),
-        // Whole minutes and hours keep the labels short.
+        // End the axis at whole minutes or hours, to keep its labels short.
         Unit::Seconds if highest > 3_600.0 => round_up(7_200.0, highest),
         Unit::Seconds if highest > 50.0 => round_up(120.0, highest).min(3_600.0),
         Unit::Seconds => round_up(0.01, highest),

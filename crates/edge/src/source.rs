@@ -79,7 +79,8 @@ impl Source {
         }
     }
 
-    /// Makes the forwarder measure this topic and save its progress, even if it was idle.
+    /// Makes the forwarder measure this topic's backlog and save its forwarding progress, even if
+    /// the topic was idle.
     pub(crate) fn report_change(&self) {
         self.changed.report(&self.name);
     }

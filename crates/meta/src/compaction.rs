@@ -24,8 +24,8 @@ pub(crate) struct LogGrowth {
     pub bytes: usize,
     /// Size of the last snapshot before compression, or `None` while one is being built.
     pub snapshot_len: Option<usize>,
-    /// Whether topics are moving or failing over. A snapshot would slow that down, so it waits
-    /// until the log is as large as the last snapshot.
+    /// Whether topics are moving or failing over. A snapshot would slow them down, so it is
+    /// postponed until the Raft log is as large as the last snapshot.
     pub is_changing_owners: bool,
 }
 

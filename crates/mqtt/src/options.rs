@@ -18,8 +18,8 @@ pub struct MqttOptions {
     /// a cluster. `None` if the broker is not an edge.
     pub edge_name: Option<NamespaceName>,
     pub max_payload_size: usize,
-    /// The number of connections that a lone tenant can have, and of sessions that are kept
-    /// without a connection. See [`connection_limit`](Self::connection_limit).
+    /// Maximum number of connections of a single tenant, and also of disconnected sessions that are
+    /// kept. See [`connection_limit`](Self::connection_limit).
     pub max_connections: usize,
     /// Whether SUBSCRIBE succeeds. Nothing is ever delivered.
     pub grant_subscriptions: bool,

@@ -12,8 +12,8 @@ use std::hash::{BuildHasher, RandomState};
 /// The number of recent refusals that are certain to be remembered.
 const GENERATION_LEN: usize = 16_384;
 
-/// What a refused message has in common with its repeat. Many devices choose a new client id for
-/// each connection, and do not set the DUP flag, so neither is used.
+/// The key by which a refused message is recognized when it is resent. It omits the client id and
+/// the DUP flag, because many devices change the id on each connection and never set the flag.
 #[derive(Hash)]
 pub(crate) struct RefusalKey<'a> {
     pub(crate) holder: &'a Holder,
@@ -22,8 +22,8 @@ pub(crate) struct RefusalKey<'a> {
     pub(crate) kind: RefusalKind,
 }
 
-/// The limit or rule that a message breaks. A missing permission or a lack of capacity is not among
-/// them, because a message must never be dropped for those.
+/// Why a message can never be stored. There is no variant for a missing permission or a lack of
+/// capacity, which must never cause a message to be dropped.
 #[derive(Hash)]
 pub(crate) enum RefusalKind {
     PacketLen,

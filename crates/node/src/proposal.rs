@@ -1,4 +1,5 @@
-//! Proposes a catalog change, and settles the outcome of a deletion that may still be applied.
+//! Proposes catalog changes. If a proposed deletion has an unknown outcome, waits until it is
+//! applied or can no longer be.
 
 use crate::fault_points;
 use danube_broker_telemetry::Clock;
@@ -59,8 +60,8 @@ pub(crate) fn is_in_doubt(fault: &Fault) -> bool {
 
 /// Waits until a failed proposal is in the local catalog or never will be, or the catalog closes.
 ///
-/// Without a `fence`, which invalidates a late proposal, the wait covers only a proposal that has
-/// reached the leader. On a standalone broker, every proposal has.
+/// A `fence` invalidates a proposal that is still on its way to the leader. Without one, such a
+/// proposal may be applied after this returns, except on a standalone broker.
 pub(crate) async fn settle(meta: &Meta, fence: Option<Incarnation>) {
     let settled = async {
         while fence.is_none_or(|fence| meta.view().incarnation() == fence) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Maximum upload lag before publishes to topics that need remote storage are rejected.
 pub const UPLOAD_LAG_MAX: Duration = Duration::from_secs(5);
 /// Maximum upload lag while the upload is slow but advances. Publishes then wait for their upload,
-/// and a unary call would time out in a longer wait.
+/// so a larger lag would make unary RPCs time out.
 const SLOW_UPLOAD_LAG_MAX: Duration = Duration::from_secs(20);
 /// Maximum upload lag for `wal_buffered` topics, whose messages are also in the write buffer.
 const BUFFERED_UPLOAD_LAG_MAX: Duration = Duration::from_mins(1);
@@ -26,8 +26,8 @@ pub enum UploadPhase {
     Opening { has_failed: bool },
     /// A new log generation is being created.
     Beginning { is_failing: bool },
-    /// The log is being uploaded. `lag` is `None` until it can be restored from this generation.
-    /// `is_advancing` tells a slow upload from a stalled one.
+    /// The log is being uploaded. `lag` is `None` until enough of the current log generation is
+    /// uploaded for a restore. `is_advancing` distinguishes a slow upload from a stalled one.
     Uploading { lag: Option<Duration>, is_failing: bool, is_advancing: bool },
     /// The log was fenced, and the broker cannot reach the catalog leader to learn which of its
     /// topics failed over.
@@ -102,9 +102,9 @@ impl UploadPhase {
     }
 
     /// Returns whether a `wal_shipped` publish must wait for its upload, which it normally does
-    /// not. It waits during the initial upload, because an earlier run may have used up the allowed
-    /// lag, while a slow upload exceeds that lag, and as backpressure while checkpoints are
-    /// `backed_up`.
+    /// not. It waits while the upload lags too far or checkpoints are backed up. It also waits
+    /// during the initial upload, because the lag from before the restart may already be at the
+    /// limit.
     pub fn delays_shipped_publishes(self, is_backed_up: bool) -> bool {
         is_backed_up || !self.keeps_up_with(Persistence::WalShipped)
     }

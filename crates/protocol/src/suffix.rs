@@ -42,9 +42,9 @@ pub fn decide(suffix: UnreplicatedSuffix, confirmed_end: u64) -> Disposition {
     }
 }
 
-/// Returns whether `node` may record an upload that was confirmed before `view` was read. A broker
-/// that returns after a failover uploads its unreplicated messages with the rest of its log, which
-/// must not make them count as acknowledged.
+/// Returns whether `node` may advance its record of confirmed uploads. Read `view` after the upload
+/// is confirmed. A broker that returns after a failover also uploads its unreplicated messages, and
+/// recording that would make them count as acknowledged.
 pub fn may_record_confirmed_end(view: &Catalog, node: NodeId) -> bool {
     let mut suffixes =
         view.broker(node).into_iter().flat_map(|me| me.unreplicated_suffixes.values());

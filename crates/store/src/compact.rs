@@ -40,10 +40,10 @@ pub(crate) use throttle::flush;
 /// How many topics the retention checks visit in a second, on average. With more topics, the checks
 /// run less often.
 const VISITS_PER_SECOND: usize = 2_000;
-/// The number of ranges of acknowledged messages that cost a retention check as much as one topic
-/// does.
+/// In the estimated cost of a retention check, this many ranges of acknowledged messages count as
+/// one topic.
 const RANGES_PER_VISIT: usize = 32;
-/// Interval between the retention checks of an idle log, unless they must be rarer.
+/// Interval between the retention checks of an idle log. With very many topics, it is longer.
 const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of journal files that one maintenance round seals, and of compacted files that it
 /// writes. Short rounds free disk space sooner.
@@ -236,8 +236,8 @@ impl Compactor {
         if !self.out_of_space && !self.shared.space.is_full() {
             ensure_reserve_file(&self.shared);
             let SharedLog { disk, options, .. } = &*self.shared;
-            // Reserve extra space: if no progress file can be written, the checkpoint itself holds
-            // the newest records of large subscription progress.
+            // Reserve extra disk space for the checkpoint, which has to hold the latest
+            // subscription progress if the separate progress files cannot be written.
             let tails = self.progress.chained_bytes.min(options.file_bytes_max / 2);
             checkpoint::keep_reserve(&**disk, &options.dir, self.checkpoint_bytes + tails);
         }

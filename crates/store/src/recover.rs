@@ -196,7 +196,8 @@ pub(crate) fn replay_journal(
 /// deletion.
 fn counter_of(number: u64) -> Option<u64> {
     let (level, count) = level_and_count(number);
-    // Other files of level 0 have a journal sequence number in place of the counter.
+    // At compaction level 0, only adopted segments are numbered by the compactor. The other files
+    // have a journal sequence number.
     (level > 0 || is_adopted(number)).then_some(count)
 }
 

@@ -1,8 +1,8 @@
 //! Records where a queue's history begins to have results, and an event for every worker's ack.
 //!
-//! Before the marked point, an ack without a result writes a history event only with
-//! `keep_finished`, so that recording failures does not make every success cost a write. After that
-//! point, a successful task without an event may have had a result that has since expired.
+//! Before the point that `ResultsMark` records, an ack without a result writes a history event only
+//! if `keep_finished` is set, so that a queue that records only failures needs no write for each
+//! success. After that point, a missing event may mean that a successful task's result has expired.
 //!
 //! Invariant: the mark is in the queue's log no later than the ack of its first result.
 

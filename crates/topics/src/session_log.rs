@@ -17,7 +17,7 @@ const UNTAKEN_NAMES_MAX: usize = 20;
 #[derive(Default)]
 pub(crate) struct LogSummary {
     pub(crate) signals: SignalLedger,
-    /// The positions of the entries with deferred tasks or with a successor.
+    /// The step log positions of the entries that defer tasks or declare the task's successor.
     pub(crate) for_successor: BTreeSet<u32>,
     pub(crate) bytes: usize,
 }
@@ -59,8 +59,8 @@ pub(crate) struct NextTask {
 
 impl NextTask {
     /// Builds a session's next task from the step log `entries` that the finished task passes on.
-    /// If none declares a successor, the message comes from the first signal, and is removed from
-    /// it so that the signal starts only one task.
+    /// Without a declared successor, it takes the task message that the first signal carries. That
+    /// message is removed, so that the signal starts only one task.
     pub(crate) fn of(entries: Vec<StoredStep>) -> Option<NextTask> {
         let (mut signals, mut others): (Vec<_>, Vec<_>) =
             entries.into_iter().partition(|step| step.entry.kind == kind::SIGNAL);
@@ -82,7 +82,8 @@ impl NextTask {
     }
 }
 
-/// Counts signals as `Task.untaken_signals` shows them.
+/// Counts signals by name, for `Task.untaken_signals`. Names beyond the limit are counted under the
+/// empty name.
 pub(crate) fn count_by_name(signals: &[&SentSignal]) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
     for SentSignal { name, .. } in signals {

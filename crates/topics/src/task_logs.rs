@@ -37,7 +37,7 @@ pub struct Follow {
     pub output_len: u32,
 }
 
-/// Where the logs of a task end.
+/// A task's state, and the current end positions of its step log and output.
 pub struct TaskLogs {
     /// `None` if the topic has no subscription.
     pub subscription: Option<SubscriptionId>,
@@ -49,8 +49,8 @@ pub struct TaskLogs {
     pub last_event: Option<TaskEvent>,
     /// Whether the task has finished, and its final event has expired from the history.
     pub is_expired: bool,
-    /// When the task expires, if no subscription has read it. Such an expiry does not wake the
-    /// callers that follow the task.
+    /// The task's expiry time, if no subscription has read the task yet. A waiting caller must
+    /// check again at that time, because nothing wakes it.
     pub next_expiry: Option<WallMs>,
 }
 
@@ -83,7 +83,8 @@ pub struct LogPage<T> {
 }
 
 impl<T> LogPage<T> {
-    /// Returns the page after the position `after` of a log that is no longer kept.
+    /// Returns an empty page for an expired log. It reports a gap if the log had entries past the
+    /// position `after`.
     pub(crate) fn expired(head: LogHead, after: u32) -> LogPage<T> {
         LogPage { entries: Vec::new(), has_gap: after < head.len, preceding_record: None }
     }
@@ -96,7 +97,8 @@ struct FoundRecord {
 }
 
 impl FoundRecord {
-    /// Returns the offset at which the entry at `position` was first written, if it is here.
+    /// Returns the offset at which the entry at `position` was first written, if this record
+    /// contains that entry.
     fn origin(&self, position: u32) -> Option<Offset> {
         let index = position.checked_sub(self.link.first)? as usize;
         let origin = self.record.origins.get(index).copied().unwrap_or(self.link.record);
@@ -203,7 +205,7 @@ impl<'a> LogReader<'a> {
         Ok(current)
     }
 
-    /// Returns the records from `end` back to `start`, as far as they are kept.
+    /// Returns the records from `end` back to `start`, stopping early at one that has expired.
     async fn walk_back(
         &mut self,
         end: FoundRecord,

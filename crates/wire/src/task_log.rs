@@ -100,8 +100,8 @@ pub struct StoredStep {
     /// Whether `messages` holds the task's successor: one task that continues it.
     #[prost(bool, tag = "11")]
     pub is_successor: bool,
-    /// In an entry that starts a successor: the task's entries with deferred tasks that a seek of
-    /// the subscription has removed from its step log.
+    /// Set in an entry that starts a successor task. Holds the entries of deferred tasks that were
+    /// removed from the step log by a seek of the subscription.
     #[prost(message, repeated, tag = "12")]
     pub detached: Vec<StoredStep>,
     /// For a signal: the encoded message of a new task, which is published if the signalled task
@@ -118,7 +118,8 @@ pub struct StoredStep {
 /// children too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryWait {
-    /// When the parent was retried. It does not wait for a child that dies later.
+    /// When the parent was retried. The parent does not wait for the retry of a child that is
+    /// dead-lettered after this time.
     pub from: WallMs,
     pub until: WallMs,
 }
@@ -136,14 +137,14 @@ impl StoredStep {
         !self.messages.is_empty() && !self.entry.on.is_empty()
     }
 
-    /// Returns whether the entry's messages inherit from their parent task, as a workflow's
-    /// children, deferred tasks and a successor do.
+    /// Returns whether the entry's tasks inherit settings, such as the priority, from their parent.
+    /// A workflow's children, deferred tasks and successors do.
     pub fn inherits(&self) -> bool {
         self.defers() || self.is_successor || (self.entry.is_workflow && !self.messages.is_empty())
     }
 
-    /// Returns the terms of the entry's deferred tasks, which are published when their parent ends,
-    /// or `None` if it has none.
+    /// Returns the trigger condition, count and digest of the tasks that the entry defers until
+    /// their parent ends, or `None` if it defers none.
     pub fn deferral(&self) -> Option<DeferralTerms> {
         let on = EndSet::parse(&self.entry.on).ok().filter(|_| self.defers())?;
         let names = [&self.entry.name, &self.entry.topic].map(|name| Bytes::from(name.clone()));

@@ -44,7 +44,8 @@ pub struct Store {
     /// the table.
     #[serde(skip)]
     vended: Arc<Mutex<Vended>>,
-    /// The newest clients, so that their connections outlive a reload of the table.
+    /// A cache of the latest S3 clients, so that their connections are reused after the table is
+    /// reloaded.
     #[serde(skip)]
     clients: Arc<Mutex<VecDeque<Client>>>,
 }

@@ -42,8 +42,8 @@ pub struct Caller {
     pub peer: Option<Peer>,
     /// The id of the client's own connection, even if another broker forwarded the call.
     pub connection: Option<Connection>,
-    /// The tenant against whose shares the call counts, if a broker makes it on that tenant's
-    /// behalf.
+    /// If a broker makes the call for a tenant, that tenant. The call uses its shares of the
+    /// broker's limits.
     pays: Option<Box<Holder>>,
 }
 
@@ -73,7 +73,8 @@ impl Caller {
         Caller { pays: Some(Box::new(holder)), ..Caller::default() }
     }
 
-    /// Returns the caller of a call that is authorized elsewhere, to count it against its shares.
+    /// Identifies the caller without authorizing the call, so that the call can be charged to the
+    /// caller's shares of the broker's limits.
     pub fn identify(control: &AccessControl, context: &CallContext) -> Caller {
         let claims = control.identify(&context.headers, context.peer.as_ref());
         Caller::of(context, claims.unwrap_or_default())
@@ -211,7 +212,8 @@ fn sanitize_name(name: &str) -> Option<String> {
     (!name.is_empty()).then_some(name)
 }
 
-/// The brokers that did not respond to a cluster-wide query. The list is never forwarded.
+/// The brokers that did not respond to a cluster-wide query. The list stays on the broker that ran
+/// the query.
 #[derive(Debug, Clone)]
 pub struct UnresponsiveBrokers(pub Arc<[NodeId]>);
 

@@ -14,8 +14,8 @@ use std::sync::Arc;
 /// What a request's URL reveals about the call, before its body is read.
 #[derive(Debug, Clone, Copy)]
 pub struct CallHead<'a> {
-    /// The path of the RPC. With any other text, such as a protocol's name, the caller only needs
-    /// at least one permission of any kind.
+    /// The path of the RPC, or a label such as a protocol's name. If it names no RPC, any
+    /// permission passes the check that precedes reading the body.
     pub call: &'a str,
     /// The topic that the URL names, if it names one.
     pub topic: Option<&'a str>,
@@ -47,8 +47,8 @@ impl AccessControl {
         Ok(identity)
     }
 
-    /// Returns the caller against whose shares a call with `token` counts. Without a valid token,
-    /// that is the connection's network.
+    /// Returns the identity that is charged for the resources of a call with `token`. Without a
+    /// valid token, that is the client's network.
     pub(crate) fn identity(&self, peer: &Peer, token: Option<&str>) -> Arc<Identity> {
         let is_secured = self.security.tokens.is_some();
         if let Some(token) = token.filter(|_| is_secured)
@@ -123,8 +123,8 @@ impl AccessControl {
         let has = |permission| self.may(view, claims, permission, &AuthResource::Unknown);
         match CALLS.iter().find(|access| access.call == head.call) {
             Some(access) if access.resource == Resource::Caller => Ok(()),
-            // For an RPC that normally requires `Lookup`, accept any permission here, because edge
-            // brokers call such RPCs without it.
+            // Edge brokers make lookup RPCs without the `Lookup` permission, so any permission is
+            // enough for those RPCs here.
             Some(access) if access.permission != Permission::Lookup => {
                 self.authorize_call(view, claims, access, target)
             }
@@ -143,7 +143,7 @@ impl AccessControl {
         self.catalog.meta().watch_security()
     }
 
-    /// Keeps those of `peers` that have carried only tokens that are now revoked.
+    /// Reduces `peers` to the client connections whose tokens have all been revoked.
     pub(crate) fn retain_revoked(&self, peers: &mut Vec<Peer>) {
         let view = self.catalog.view();
         let is_revoked = |claims: &TokenClaims| view.is_revoked(&claims.subject, claims.issued_at);

@@ -22,7 +22,7 @@ pub use turns::{Turn, Turns};
 
 use danube_core::Fault;
 
-/// The pools of one broker.
+/// One broker's resource pools, each of which divides a broker-wide limit among the callers.
 #[derive(Debug, Clone)]
 pub struct Shares([Pool; Resource::ALL.len()]);
 

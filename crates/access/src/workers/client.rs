@@ -14,7 +14,7 @@ use std::net::IpAddr;
 pub enum Protocol {
     Native,
     Compatible,
-    /// The HTTP API's pull requests and attached consumers, and their gRPC equivalents.
+    /// The worker polls with pull or receive requests, over the HTTP API or its gRPC equivalent.
     Http,
     Sqs,
 }
@@ -79,7 +79,8 @@ impl Client {
         }
     }
 
-    /// Returns the name under which a worker that gives none is listed among the consumers.
+    /// Returns the consumer name to show for an unnamed worker: its host and process id, or else
+    /// its address.
     pub(super) fn default_name(&self) -> String {
         match &self.process {
             Some(Process { host, pid, .. }) if !host.is_empty() => {

@@ -1,4 +1,5 @@
-//! Remembers which dead letters may have been replayed, after `--again` has cleared that progress.
+//! Remembers which dead letters may already have been replayed, even after the `--again` flag has
+//! reset the replay's progress.
 //!
 //! A second retry of a workflow needs new idempotency keys that differ from those of its first
 //! retry. Even a replay without `--again` can publish a second retry, if an earlier one with
@@ -15,8 +16,8 @@ use danube_store::TopicLog;
 /// progress was last cleared.
 const CLEARED: KeyHash = KeyHash([0; 16]);
 
-/// Returns the journal step which records that the replay progress below `end` was cleared. It must
-/// follow the step that clears the progress.
+/// Returns a journal entry which records that the replay progress below offset `end` was cleared.
+/// Write it after the entry that clears the progress.
 pub(super) fn mark_cleared(end: Offset) -> ProgressStep {
     TaskStep::Dedup(CLEARED, Some(DedupEntry { offset: end, ..DedupEntry::default() })).into()
 }

@@ -74,7 +74,7 @@ async fn count_running(deps: &AdminDeps, view: &Catalog, scope: &Scope<'_>) -> R
     let queries = stream::iter(busy).map(|topic| async move { topic.count_running().await });
     let counts: Vec<_> = queries.buffer_unordered(CONCURRENT_QUERIES).boxed().collect().await;
     let mut running = Running::default();
-    // A topic that does not respond is unloading.
+    // Skip the topics whose query has failed, because they are being unloaded.
     for count in counts.into_iter().flatten() {
         running.by_stream.extend(count.by_stream);
         for (consumer, tasks) in count.by_pull {
@@ -96,7 +96,8 @@ fn add_streams(
         for role in roles {
             let Role::Consumer { topic, subscription, id, pattern } = role else { continue };
             let Some((name, entry)) = view.topic_by_id(topic) else { continue };
-            // The catalog does not have the subscription on which a client waits for replies.
+            // Skip subscriptions that are not in the catalog, such as a client's subscription for
+            // replies.
             if entry.subscriptions.contains_key(&subscription) && scope.contains(name) {
                 let source = pattern.map_or_else(|| scope.whole_topic(name), PullSource::Pattern);
                 let tasks = id.and_then(|id| running.by_stream.get(&id)).copied().unwrap_or(0);

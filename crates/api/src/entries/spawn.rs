@@ -1,4 +1,4 @@
-//! Checks the children of a spawn when it is recorded, as their publish would.
+//! Validates child tasks when their parent spawns them, with the same checks as a publish.
 //!
 //! The broker publishes the children later, when their worker can no longer be told of a mistake.
 //! Their topic may be on another broker, so the checks use only the catalog.
@@ -40,7 +40,8 @@ impl EntryAdmission<'_> {
         self.catalog.view().partitions(name).is_empty()
     }
 
-    /// Applies the rules of the topic's first partition, which the others share.
+    /// Validates `messages` against the settings of the topic's first partition. All partitions
+    /// have the same rules.
     fn check_rules(&self, name: &TopicName, messages: &mut [Message]) -> Result<(), Fault> {
         let view = self.catalog.view();
         let partitions = view.partitions(name);

@@ -113,8 +113,8 @@ impl QueueDeps {
         })
     }
 
-    /// Returns the permit that a call must hold while it waits at this many topics. The broker's
-    /// own calls need none, because their number does not depend on clients.
+    /// Returns the permit that a call must hold while it long-polls this many topics. The broker's
+    /// own calls are exempt, because their number does not depend on clients.
     pub(super) fn admit_waiting(&self, holder: &Holder, topics: usize) -> Result<Permit, Fault> {
         let weight =
             if *holder == Holder::Operator { 0 } else { topics.div_ceil(TOPICS_PER_PERMIT) };

@@ -58,7 +58,7 @@ pub struct QueueService {
     pub deps: Arc<QueueDeps>,
 }
 
-/// A call of the [`QueueService`] whose request its caller must parse.
+/// The [`QueueService`] operations for which a front end, such as the HTTP API, parses the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Publish,
@@ -114,14 +114,14 @@ impl QueueService {
         Box::pin(settle::call(self, context, request))
     }
 
-    /// Reads one partition, and can wait at its end.
+    /// Reads messages from one partition. At the partition's end, it can wait for new ones.
     pub fn read<'a>(&'a self, context: &'a CallContext, request: Read) -> CallFuture<'a, Page> {
         let pacing = if context.is_forwarded() { Pacing::ByCaller } else { Pacing::ByRead };
         Box::pin(read::call(self, context, request, pacing))
     }
 
-    /// Like [`read`](Self::read), for an event stream, which does its own waiting for response
-    /// memory.
+    /// Like [`read`](Self::read), but does not wait while the client has many unread responses. An
+    /// event stream applies that backpressure itself.
     pub fn read_for_stream<'a>(
         &'a self,
         context: &'a CallContext,
@@ -165,8 +165,8 @@ impl QueueService {
         Box::pin(self.dispatcher.routed(method, context, request, wire::decode_counts, handler))
     }
 
-    /// Returns the error for a request that could not be parsed: its fault, unless the caller may
-    /// not make the call. The call is counted and audited like any other.
+    /// Rejects a malformed request with its parse error, or with an authorization error if the
+    /// caller may not make the call. The call is counted and audited like any other.
     pub fn refuse<'a>(
         &'a self,
         context: &'a CallContext,

@@ -93,8 +93,8 @@ fn call_partition<'a>(
 
 /// Returns the partitions of `topic`, or `None` if it is missing or has none.
 ///
-/// The topic may have appeared since the request arrived. Splitting a request for a topic without
-/// partitions would rename its producer, and a repeat that is not split would be stored again.
+/// An unpartitioned topic may have been created since the request arrived. Its requests must not be
+/// split: splitting changes the producer name, so an unsplit resend would not be deduplicated.
 fn partitions_of(view: &Catalog, topic: &TopicName) -> Option<Vec<TopicName>> {
     let partitions = view.partitions(topic);
     (partitions.first()? != topic).then_some(partitions)

@@ -1,9 +1,11 @@
 //! Follows the links from a task to its retries and successors.
 //!
-//! A request for the result of a retried or continued task gets that of the last task of its chain.
-//! The response keeps the ids of the request, so a client needs no knowledge of the links.
+//! A task, its retries and the tasks that continue it form a *chain*. A request for a task's result
+//! gets the result of the chain's last task, under the requested id, so clients need not know about
+//! chains.
 //!
-//! Invariant: a link leads to a later offset of the same partition, so every chain ends.
+//! Invariant: a task's retry or successor has a later offset in the same partition, so following
+//! them cannot loop.
 
 use super::chain::offset_of;
 use super::results::{Awaited, WAIT_MAX, look_up};
@@ -22,10 +24,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The size at which a response takes no further task. Many ids can lead to one large result.
+/// The size at which no more tasks are added to a response. Many requested ids can resolve to the
+/// same large result.
 const RESPONSE_BYTES: usize = 2 << 20;
 
-/// Returns the first id of `task`, if it is a retry in the same partition and its message is kept.
+/// If `task` is a retry, returns the id of the task that failed first. Returns `None` if that is in
+/// another partition, or if the retry's message has been deleted.
 pub(super) async fn first_failed_task(
     deps: &TaskDeps,
     caller: &Caller,
@@ -70,7 +74,8 @@ pub(super) async fn results_when(
     let mut chains = Chains::new(&request.offsets);
     let mut next = chains.advance(&deps.topics.get(&name).await?, &response.tasks);
     while !next.is_empty() {
-        // Find the ends of the chains first, without the other tasks and their results.
+        // First find each task's last retry or successor, without reading the other requested tasks
+        // again.
         request.wait_ms = 0;
         while !next.is_empty() {
             if !chains.continued.is_empty() && deadline + WAIT_MAX <= Instant::now() {
@@ -95,13 +100,13 @@ pub(super) async fn results_when(
     Ok(chains.rename(response))
 }
 
-/// How far the chains of the requested tasks have been followed.
+/// The state of a search for the last retry or successor of each requested task.
 struct Chains {
-    /// The latest known task of each chain, by the requested offset.
+    /// Maps each requested task to its latest known retry or successor, or else to itself.
     ends: BTreeMap<Offset, Offset>,
-    /// The subscription in which each retry replaces its failed task.
+    /// For each retry's offset, the subscription in which the retried task had failed.
     subscriptions: BTreeMap<Offset, SubscriptionName>,
-    /// The requested tasks whose chains have a successor.
+    /// The requested tasks that have been continued by a successor, directly or after a retry.
     continued: BTreeSet<Offset>,
 }
 
@@ -139,7 +144,8 @@ impl Chains {
         links.into_values().map(|retry| retry.0).collect()
     }
 
-    /// Turns a response about the ends of the chains into one about the requested tasks.
+    /// Rewrites a response about the last retries or successors so that it has the ids that the
+    /// client requested.
     fn rename(&self, found: GetResultsResponse) -> GetResultsResponse {
         let by_offset: BTreeMap<_, _> =
             found.tasks.iter().map(|task| (offset_of(&task.id), task)).collect();

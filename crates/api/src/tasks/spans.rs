@@ -6,9 +6,9 @@ use danube_core::delivery::notes::NoteKind;
 use danube_core::task::{SpanKind, TaskState};
 use danube_wire::proto::task::{Span, Task};
 
-/// Sets the spans and durations of a task that has its attempts and events. `queued` is when it
-/// began to wait, or 0 if that is unknown, and `due` is the end of its delay. A time without a
-/// recorded activity counts as waiting only if every attempt is known.
+/// Computes a task's spans and durations from its attempts and events. `queued` is when the task
+/// began to wait, or 0 if unknown, and `due` is the end of its delay. Gaps between spans count as
+/// waiting only if every attempt is known.
 pub(super) fn add(task: &mut Task, queued: WallMs, due: WallMs, now: WallMs) {
     let mut spans = activities(task, now.0);
     if has_all_attempts(task) {
@@ -63,9 +63,11 @@ fn has_all_attempts(task: &Task) -> bool {
     timed >= ended_attempts as usize && (task.since > 0 || !task.state().has_ended())
 }
 
-/// Fills the time before, between and after `activities`.
+/// Adds spans for the time that the task has waited before, between and after its `activities`
+/// (runs and parks).
 fn with_waits(task: &Task, activities: Vec<Span>, queued: u64, due: u64, now: u64) -> Vec<Span> {
-    // The attempts before a task was unblocked are no longer listed.
+    // Start at the last time that the task was unblocked, because its earlier attempts are no
+    // longer listed.
     let unblocked = task.events.iter().rfind(|event| event.kind == "unblocked");
     let mut idle_since = unblocked.map_or(queued, |event| event.at);
     let mut spans = Vec::new();

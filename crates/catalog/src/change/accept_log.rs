@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["accepted", "accepted empty log"];
 
-/// Maximum number of accepted losses of a log. Each loss skips a range of offsets, and this many
-/// ranges keep offsets below 2^53.
+/// Maximum number of times that an operator can accept the loss of a log. Offsets jump ahead each
+/// time, and must stay below 2^53.
 const LOSSES_MAX: u64 = 8_191;
 
 /// Adopts a log that does not match the catalog, after an operator has accepted the data loss.

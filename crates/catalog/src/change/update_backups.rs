@@ -19,8 +19,8 @@ const RETRY_AFTER_MS: u64 = 60_000;
 pub enum UpdateBackups {
     /// Sets the id that marks this cluster's backups, unless it has one.
     Identify { owner_id: String },
-    /// Begins a backup that the proposer coordinates, unless one is running or has begun since
-    /// backup `after`.
+    /// Begins a backup, coordinated by the proposing broker. It does not begin if a backup is
+    /// running, or if one newer than number `after` has begun.
     Begin { number: u64, after: u64, location: String, is_scheduled: bool },
     /// Ends the running backup, which is complete. Replaces the schedule if one is given.
     Succeed { number: u64, size: BackupSize, schedule: Option<BackupSchedule> },

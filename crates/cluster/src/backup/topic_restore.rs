@@ -64,11 +64,11 @@ pub struct RestoreRequest {
     pub target: TopicName,
     /// Whether topics that have stored messages may be replaced.
     pub replaces: bool,
-    /// The author, for the catalog's history.
+    /// Who has requested the restore, as shown in the catalog's change history.
     pub by: String,
 }
 
-/// One restore, from the moment at which its backup is known to have the topic.
+/// A topic restore in progress. It is created once the topic has been found in the backup.
 struct Restore {
     restorer: Arc<TopicRestorer>,
     request: RestoreRequest,
@@ -132,7 +132,8 @@ impl TopicRestorer {
         Command::new(change.into(), Clock::wall()).from_node(self.catalog.node())
     }
 
-    /// Abandons restore `number` unless it has ended, and waits until the catalog shows its end.
+    /// Abandons the restore with this `number` if it is still running, and waits until the catalog
+    /// shows it as ended.
     async fn settle(&self, number: u64) -> Result<(), Fault> {
         let settled = async {
             while !self.catalog.view().topic_restores().has_ended(self.catalog.node(), number) {
@@ -223,8 +224,8 @@ impl Restore {
         let backup = self.manifest.number;
         tracing::info!(topic = %self.request.target, backup, "restored a topic from a backup");
         notes.extend(self.notes(&before, &after));
-        // Warn that the clean-up tasks deferred by tasks of the replaced queue are dropped. Running
-        // them would undo the steps of tasks that now continue from the backup.
+        // Warn that the replaced queue's deferred clean-up tasks are dropped. Running them would
+        // undo steps of the tasks that now resume from the backup.
         if deferring > 0 {
             let note = format!(
                 "replaced tasks with deferred tasks: {deferring}. What they have deferred after \

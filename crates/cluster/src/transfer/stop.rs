@@ -1,4 +1,4 @@
-//! Keeps the topics of a batch stopped during the last step of their move.
+//! Keeps a batch of topics stopped during the last step of their move to another broker.
 
 use super::Transfers;
 use danube_broker_access::push::DrainedGate;

@@ -296,9 +296,9 @@ pub enum EngineEvent {
     /// The topic has had a task with an expiry time. From now on the log is read even without a
     /// consumer, so that such tasks are discarded on time.
     UsesExpiry,
-    /// Whether the broker is short of memory for this subscription. While it is, the engine keeps
-    /// about [`SHORT_MEMORY_BYTES`](super::SHORT_MEMORY_BYTES) of bodies, and as much in each send
-    /// queue.
+    /// Whether the broker is short of memory for this subscription. If so, the cache of message
+    /// bodies and each send queue are limited to about
+    /// [`SHORT_MEMORY_BYTES`](super::SHORT_MEMORY_BYTES).
     MemoryChanged { is_short: bool },
     /// The namespace's use of its share of `limits.state_bytes` has crossed a threshold.
     StateLimitChanged(StateLimit),

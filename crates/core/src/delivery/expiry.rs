@@ -99,7 +99,8 @@ impl DeliveryEngine {
         self.expiries = Some(expiries);
     }
 
-    /// Returns whether dispatch must wait, because its next task may be one that has expired.
+    /// Returns whether expired tasks remain to be discarded. Dispatch must wait meanwhile, or it
+    /// could deliver one of them.
     pub(super) fn is_discarding(&self) -> bool {
         self.expiries.as_ref().is_some_and(|expiries| expiries.is_behind)
     }
@@ -132,8 +133,8 @@ impl DeliveryEngine {
     /// Journals that a task has started, if it may have an expiry time.
     pub(super) fn record_started(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
         let Some(expiries) = &self.expiries else { return };
-        // An unread task may have an expiry time too. After a restart, the engine knows of a task's
-        // lease or failure before it has read the message.
+        // Assume that a task can expire if its message has not been read yet. After a restart, even
+        // a leased or failed task can be unread.
         let may_expire = expiries.times.contains_key(&offset) || self.reader.next() <= offset;
         if may_expire && !self.progress.tasks().started.contains_key(&offset) {
             self.record(TaskStep::Started(offset).into(), out);

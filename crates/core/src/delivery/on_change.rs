@@ -67,8 +67,9 @@ impl DeliveryEngine {
         let mut follows_reload = false;
         for id in self.find_slots(|slot| slot.attempts > 0) {
             if self.becomes_dead_letter(id) {
-                // Dead letters are replayed in their order. A message whose body is cached is
-                // therefore reloaded too, so that it does not overtake an evicted one.
+                // Messages must be dead-lettered in order, because they are replayed in that order.
+                // Once one has to be reloaded from the log, reload the later ones too, so that they
+                // do not overtake it.
                 if !self.slots.get(id).has_body {
                     follows_reload = true;
                 } else if follows_reload {

@@ -60,8 +60,8 @@ pub enum TaskStep {
     Started(Offset),
     /// Replaces the counts of lost workers, and the isolation state, of the task at this offset.
     Suspected(Offset, Suspicion),
-    /// The redelivery delay of the task at this offset ends at this time, also after a restart.
-    /// For a task without attempts, it is the delivery time that its message has.
+    /// Records when the task at this offset is due, so that the time survives a restart: the end of
+    /// its redelivery delay, or its scheduled time if it has had no attempt.
     RetriesAt(Offset, WallMs),
     /// Replaces the state of the step log and the output of the task at this offset.
     Logged(Offset, Box<TaskLog>),
@@ -72,14 +72,15 @@ pub enum TaskStep {
     Cancelling(Offset, Option<CancelledLog>),
     /// Records tasks that are deferred to the end of their parent, or forgets them if `None`.
     Deferring(DeferralId, Option<Box<Deferral>>),
-    /// Records that the successor or the signals of the finished task at this offset are still to
-    /// be dealt with, or forgets that if `None`.
+    /// Records that the finished task at this offset still has a successor to publish, or
+    /// unconsumed signals to pass on or report. `None` clears the record.
     HandingOver(Offset, Option<Handover>),
     /// Records the initial step log of the new task at this offset, or forgets it if `None`.
     Beginning(Offset, Option<Box<FirstLog>>),
 }
 
-/// How often a task's workers have died, and what a further death would mean.
+/// Tracks whether a task may be crashing its workers: how many it has lost, and how the next loss
+/// is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Suspicion {
     /// The number of attempts that ended because the worker was lost or the lease expired. Counting
@@ -205,7 +206,7 @@ pub enum EndReason {
     Dropped,
     /// The message was dead-lettered, and its dead letter was published to the topic again.
     Replayed,
-    /// The message left the subscription in any other way.
+    /// The message ended without an ack for a reason that no other variant covers.
     Discarded(DiscardReason),
 }
 
@@ -265,7 +266,8 @@ pub struct TaskRecords {
     pub keys: ChunkMap<KeyHash, DedupEntry>,
     /// Why each of the most recent messages that ended without an ack did so, by offset.
     pub end_reasons: BTreeMap<Offset, EndReason>,
-    /// The older end reasons, and those of messages that ended in bulk.
+    /// Why messages ended without an ack, for those too old for `end_reasons` and those that ended
+    /// in bulk.
     pub outcomes: Outcomes,
     /// The unfinished messages that have failed permanently.
     pub rejected: BTreeMap<Offset, ()>,
@@ -276,8 +278,8 @@ pub struct TaskRecords {
     /// The unfinished tasks that have lost a worker, or whose lease is on standby (losing the
     /// worker would cost no attempt).
     pub suspicions: LazyBox<BTreeMap<Offset, Suspicion>>,
-    /// The due times that survive a restart: those of retries whose delay must not start over, and
-    /// those of delayed tasks if there are many.
+    /// The times at which tasks become due, kept across restarts. They are recorded for retries
+    /// whose delay must not start over, and for delayed tasks when there are many of them.
     pub due_times: LazyBox<ChunkMap<Offset, WallMs>>,
     /// The step logs and the output of the unfinished tasks, and the pending spawns.
     pub logs: LazyBox<LogTable>,

@@ -12,9 +12,11 @@ use super::DeliveryEngine;
 use super::on_nack::REASON_LEN_MAX;
 use crate::ids::Offset;
 
-/// The number of messages in memory at which a limited subscription reads no new one.
+/// While its namespace is over its memory share, a subscription reads no new message once it has
+/// this many in memory.
 pub(super) const LIMITED_MESSAGES_MAX: usize = 16;
-/// Maximum length of a failure reason that a limited subscription records, in bytes.
+/// Maximum length of a recorded failure reason, in bytes, while the namespace is over its memory
+/// share.
 const LIMITED_REASON_LEN_MAX: usize = 128;
 /// The number of deduplication keys, end reasons, deferred messages and finished ranges at which a
 /// subscription stops reading under [`StateLimit::Stop`].
@@ -24,7 +26,8 @@ pub(super) const LASTING_RECORDS_MAX: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StateLimit {
     None,
-    /// The namespace exceeds its share. A subscription reads few messages at a time.
+    /// The namespace exceeds its share of memory, so its subscriptions read only a few messages at
+    /// a time.
     Slow,
     /// The namespace exceeds its share of memory by more than a third. Long-lived records, such as
     /// deduplication keys, must not grow either.
@@ -32,7 +35,8 @@ pub enum StateLimit {
 }
 
 impl StateLimit {
-    /// Returns the limit of a namespace that keeps `bytes`, of which its share covers `covered`.
+    /// Returns the restriction for a namespace that uses `bytes` of memory, of which `covered` are
+    /// within its share.
     pub fn of(bytes: u64, covered: u64) -> StateLimit {
         match bytes.saturating_sub(covered) {
             0 => StateLimit::None,
@@ -64,12 +68,13 @@ impl DeliveryEngine {
         self.slots.len() + self.deferred.recalled.len()
     }
 
-    /// Returns the estimated memory of the keys and lineages of the messages that were read.
+    /// Estimates the memory used by the keys and task tree ids of the messages read from the log.
     pub fn key_bytes(&self) -> usize {
         self.dispatcher.key_bytes() + self.lineages.bytes()
     }
 
-    /// Returns whether the limit keeps messages from being read.
+    /// Returns whether the namespace's memory limit is keeping this subscription from reading its
+    /// backlog.
     pub fn is_held_by_state_limit(&self) -> bool {
         (self.new_message_capacity() == 0 || self.is_stopped_by_state_limit())
             && (self.members.any_open() || self.expiries.is_some())

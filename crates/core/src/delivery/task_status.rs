@@ -36,8 +36,8 @@ pub struct TaskDeliveryStatus {
     /// How likely this subscription is to be the one that runs the task. Set only by
     /// [`DeliveryEngine::true_status`].
     pub rank: RunnerRank,
-    /// When this status was taken, if the task had neither started nor been read from the log. A
-    /// task that had expired by then will be discarded when it is read.
+    /// The time of this status, set only if the task has neither started nor been read from the
+    /// log. If its expiry time is earlier, the task will be discarded when it is read.
     pub unread_at: Option<WallMs>,
 }
 
@@ -105,8 +105,8 @@ impl DeliveryEngine {
         })
     }
 
-    /// Returns when the delay of a retry ends for a task that is read from the log. Unless its end
-    /// is journaled, the delay starts again with the engine.
+    /// Returns when the retry is due for a failed task that is read back from the log. If no due
+    /// time was journaled, the full delay counts from the engine's start.
     pub(super) fn restored_retry_at(&self, now: Tick, offset: Offset, delay_ms: u64) -> Tick {
         let started_at = self.clock.started_at().unwrap_or(now);
         let left_ms = match self.progress.tasks().due_times.get(&offset) {

@@ -17,8 +17,8 @@ const TASK_AUDIENCE: &str = "danube-task";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskScope {
     pub task: TaskId,
-    /// The first task of the chain of successors that `task` belongs to. The successors are found
-    /// through it after `task` has expired.
+    /// The first task in the chain of continuations that includes `task`. It is used to find the
+    /// later tasks once `task` has expired.
     pub first: Offset,
     /// Distinguishes the task's topic from a later topic of the same name.
     pub topic_id: TopicId,
@@ -48,7 +48,7 @@ struct TaskPayload {
     may_cancel: bool,
 }
 
-/// Returns a date that is parsed as exactly `at` again.
+/// Converts `at` to a JWT date in seconds that parses back to the same millisecond.
 fn exact_date(at: WallMs) -> NumericDate {
     if at.0.is_multiple_of(1_000) {
         NumericDate::Whole(at.0 / 1_000)

@@ -27,7 +27,7 @@ fn malformed(why: String) -> RpcRejection {
 }
 
 impl RaftCluster {
-    /// Returns the Raft handle if Raft can store what it receives.
+    /// Returns the Raft handle, or an error if Raft has stopped or cannot write to its disk.
     fn working_raft(&self) -> RpcResult<&Raft> {
         self.check_raft_running()?;
         self.check_disk()?;

@@ -194,7 +194,8 @@ impl Cancelled {
             limit: 1_000,
             ..ListTasksRequest::default()
         };
-        // The cancellation has succeeded, also if the caller may not list tasks.
+        // Do not fail if the caller may not list tasks, because the cancellation itself has
+        // succeeded.
         let Ok(found) = find(session, search).await else {
             self.is_truncated = true;
             return;

@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::IgnoredAny;
 
-/// Strings that are meant as a refusal, but count as true in Python and JavaScript.
+/// Signal values that a person means as "no", but that are truthy strings in Python and JavaScript.
 const TRUTHY_REFUSALS: [&str; 4] = ["no", "No", "false", "False"];
 
 /// Send a signal to an unfinished task; it is kept until the task's handler waits for it

@@ -23,8 +23,8 @@ const BATCHES_MAX: usize = 3;
 const SINGLE_MOVES_MAX: usize = 256;
 const LARGE_MOVES_MAX: usize = 8;
 
-/// The kinds of jobs. Each has its own limit for each target, so that neither large topics nor a
-/// slow target hold up the others.
+/// The kinds of topic move jobs. Concurrency is limited per kind and target broker, so that neither
+/// large topics nor a slow target delay other moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum JobKind {
     Adoption,
@@ -75,16 +75,16 @@ pub enum Job {
     Move(OutgoingMove),
 }
 
-/// A request that the target begin its copies with the groups' sealed segments. It only saves time:
-/// the moves that follow send whatever the target lacks.
+/// A request that the target broker adopt the topics' sealed segments before their move. It only
+/// saves time: the move sends whatever the target still lacks.
 #[derive(Debug)]
 pub struct Adoption {
     pub to: NodeId,
     /// Identifies this attempt to the target broker, like [`OutgoingMove::attempt`].
     pub attempt: u64,
     pub groups: Vec<MovingGroup>,
-    /// Whether so many of the topics' messages are still in the journal that it must be sealed into
-    /// segments first.
+    /// Whether to seal the journal into segments before the adoption, because it holds many of the
+    /// moving topics' messages.
     pub seals: bool,
     /// Whether the target broker has adopted the segments. Set by the code that runs the job.
     pub has_succeeded: bool,
@@ -159,8 +159,8 @@ impl MoveQueue {
             let kind = if may_adopt { JobKind::Adoption } else { JobKind::of_move(&group) };
             self.queue(group.to, kind).waiting.push_back(group);
         }
-        // Topics share segments, so start no segment adoption until all scheduled topics have been
-        // examined and can be part of it.
+        // A segment holds several topics, so examine all the topics that are scheduled to move
+        // before asking a target to adopt segments.
         let mut jobs = if self.unexamined.is_empty() { self.next_adoptions() } else { Vec::new() };
         let keys = self.queues.keys().filter(|(_, kind)| *kind != JobKind::Adoption);
         for (to, kind) in keys.copied().collect::<Vec<_>>() {

@@ -1,4 +1,5 @@
-//! Replaces the files of blobs with a hard link to the segment that they are a copy of.
+//! Replaces a replica's blob files with a hard link to the local log segment that has the same
+//! content.
 //!
 //! Invariant: a blob's own file is deleted only once the link is verified and durable.
 
@@ -11,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 impl Blobs {
-    /// Stores `parts` as one hard link to the file `source`, which consists of them, and deletes
-    /// their own files. Returns whether there was anything to do.
+    /// Replaces the files of the blobs `parts` with one hard link to `source`, which is their
+    /// concatenation. Returns whether anything has changed.
     pub(crate) async fn link_segment(
         self: &Arc<Self>,
         source: PathBuf,
@@ -43,8 +44,8 @@ impl Blobs {
 
     fn replace_with_link(&self, source: &Path, link: &Path, parts: &[Blob]) -> io::Result<()> {
         let disk = &*self.dir.disk;
-        // Check that the segment still has its name. The broker's log reuses a file only after
-        // renaming it and then checking for hard links, so it is then sure to see this link.
+        // Check that the segment has not been renamed for reuse. The log looks for hard links after
+        // such a rename, so from now on it will see this link and not overwrite the file.
         disk.open(source)?;
         let file = disk.open(link)?;
         let segment = Arc::new(LinkedSegment::verify(&*file, parts, self.path(&parts[0]))?);

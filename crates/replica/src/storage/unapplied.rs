@@ -1,7 +1,9 @@
-//! Tracks how the entries that a replica has stored but not applied change the content it needs.
+//! Tracks which blobs a replica will need once it has applied all the Raft entries that it has
+//! stored.
 //!
-//! After a restart, all Raft entries after the snapshot are unapplied until a leader confirms them.
-//! A group without a majority has no leader, and must still know which of its copies are complete.
+//! After a restart, the entries after the snapshot stay unapplied until a leader confirms them. A
+//! Raft group without a majority has no leader, but must still know which replicas have all their
+//! data.
 
 use crate::index::ObjectIndex;
 use crate::types::Entry;

@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering::Acquire;
 /// The locations of some topics' messages in the sealed segments of another broker's log.
 #[derive(Debug)]
 pub struct SealedTopics {
-    /// The segments of these topics, with the bytes of messages that each had when it was sealed.
+    /// Maps each segment's file number to the bytes of messages that it held when it was sealed.
     files: BTreeMap<u64, u64>,
     topics: BTreeMap<TopicId, SealedMessages>,
 }
@@ -111,7 +111,8 @@ impl Compactor {
         transfer: impl FnOnce(&[AdoptedSegment]) -> io::Result<()>,
     ) -> Result<(), MaintenanceError> {
         if self.shared.counters.checkpoint.load(Acquire) == 0 {
-            // After a crash, segments without any checkpoint would look like a lost checkpoint.
+            // Write a first checkpoint now. If recovery found segments but no checkpoint, it would
+            // assume that the checkpoint was lost.
             self.checkpoint()?;
         }
         // Register the files first, so that after a failure the next checkpoint deletes them.

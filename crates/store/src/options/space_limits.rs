@@ -18,7 +18,8 @@ pub enum Reclaim {
     /// The newest journal files are left alone, since their remaining messages may soon be
     /// deletable too.
     Lazily,
-    /// The newest files, even the active one, are replaced once they are mostly dead.
+    /// The newest journal files, even the active one, are replaced once most of their data is no
+    /// longer needed.
     WhileIdle,
     /// As with `WhileIdle`, mostly dead journal files are replaced. In addition, no spare files are
     /// kept, and only compactions that free space run.

@@ -13,8 +13,8 @@ use danube_core::{Offset, TopicId};
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
-/// Loads what `topics` have in progress files. A topic that has lost some of it is taken out of
-/// service, and keeps the rest for a repair.
+/// Loads the subscription progress of `topics` from progress files. A topic whose progress is
+/// partly lost is taken out of service, and keeps the rest for a repair.
 pub(super) fn load_chains(
     disk: &dyn Disk,
     dir: &Path,
@@ -50,7 +50,8 @@ fn load_topic(
             let what = format!("progress of subscription {id} is missing or damaged");
             state.damage.get_or_insert(Damage { topic, file, position, what });
         }
-        // Only after damage is the loaded progress behind the separately stored cursor.
+        // If a progress file was damaged, advance the loaded progress to the cursor, which is
+        // stored separately.
         if tracked.progress.cursor() < cursor {
             tracked.apply(*id, &ProgressStep::Finished { first: Offset(0), end: cursor });
         }

@@ -552,7 +552,7 @@ pub(super) static METRICS: &[Metric] = &[
         "Unacknowledged messages missing from the log because of corruption, retention or a power \
          loss" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::GapMessages)])
     ),
-    // Attempts of tasks.
+    // Metrics of task attempts: wait times, run times and failures.
     metric!(
         Histogram "danube_task_wait_seconds" ["topic", "subscription"]
         "Time from when a task became ready to the start of its attempt, in seconds; leaves out \

@@ -117,7 +117,8 @@ impl ChecksumService {
     fn may_lack_checksum(&self, len: usize, result: &Result<HttpResponse, HttpError>) -> bool {
         match result {
             Ok(response) => response.status() == StatusCode::BAD_REQUEST,
-            // A server that refuses the headers can close the connection while the body is sent.
+            // A server that requires a checksum may close the connection during a large upload,
+            // before its error response is read.
             Err(error) => {
                 len >= LARGE_UPLOAD_BYTES
                     && !self.has_uploaded_without.load(Relaxed)

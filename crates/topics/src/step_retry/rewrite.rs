@@ -1,4 +1,4 @@
-//! Builds the log with which a retry begins.
+//! Builds the initial step log of a retry from the step log of the failed task.
 //!
 //! Invariant: the handler's entries keep their indexes in the step log, because child outcomes and
 //! pending spawns refer to them.
@@ -154,8 +154,8 @@ impl Cut {
                 indexes.insert((&entry.name, value), entry.index);
             }
         }
-        // If a call has several `again` entries, keep the first. A worker that shuts down writes
-        // such entries too.
+        // A call can have several `again` entries, which mark it to be rerun, because a worker also
+        // writes them at shutdown. Keep the first.
         for entry in log.iter().rev().map(|step| &step.entry) {
             if tag::of(entry) == tag::AGAIN && is_reached(entry) {
                 indexes.insert((&entry.name, entry.value.clone()), entry.index);
@@ -164,13 +164,15 @@ impl Cut {
         indexes.into_iter().map(|((_, value), index)| (index, value)).collect()
     }
 
-    /// Returns the `key` entries of earlier retries and of this one.
+    /// Returns the step log entries that give steps new idempotency keys, from this retry and
+    /// earlier ones.
     fn keys(&self, log: &[StoredStep], head: LogHead, task: Offset) -> Vec<StepEntry> {
         let earlier = log.iter().map(|step| &step.entry).filter(|entry| tag::of(entry) == tag::KEY);
         let mut keys: BTreeMap<&str, StepEntry> =
             earlier.map(|entry| (entry.name.as_str(), entry.clone())).collect();
-        // Each failure gives the new idempotency keys a different salt. A retry that is published
-        // twice gets the same salt, unless the operator has asked for another copy.
+        // Salt the new idempotency keys with the end of the failed step log, which differs for each
+        // failure. A retry that is published twice gets the same keys, unless the operator has
+        // asked to repeat it.
         let salt = if self.is_repeat { format!("{head}@{task}") } else { head.to_string() };
         let value = json!({"salt": salt}).to_string();
         for name in &self.new_keys {
@@ -190,8 +192,8 @@ fn broker_entry(tag: &str) -> StepEntry {
     StepEntry { kind: kind::STEP.to_owned(), tag: tag.to_owned(), ..StepEntry::default() }
 }
 
-/// A parent's joins (waits for its children) that have seen a child fail. Each is known only by the
-/// name of the spawn of its first failed child.
+/// The `join` calls in which a parent task has seen a child fail. Each is identified by the name
+/// under which its first failed child was spawned.
 #[derive(Default)]
 struct FailedJoins {
     kept: BTreeSet<String>,
@@ -222,9 +224,9 @@ impl FailedJoins {
         joins
     }
 
-    /// Returns whether the part of the handler that the retry only replays may have seen a child's
-    /// failed `outcome`, which must then be kept. `recorded` is the number of step log entries that
-    /// workers wrote before that outcome.
+    /// Returns whether a retry must keep a child's failed `outcome`, because the code that it
+    /// replays may have seen the failure. `recorded` is the number of step log entries that workers
+    /// wrote before that outcome.
     fn tolerates(&self, outcome: &StepEntry, recorded: u32) -> bool {
         for name in [outcome.name.as_str(), fan_out(&outcome.name)] {
             if self.kept.contains(name) || self.dropped.contains(name) {

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a message is returned only once a consumer could receive it.
 //!
-//! A read has memory from its budget only while it needs the disk, and not while it waits for
-//! messages or their replication. The broker's own reads have no budget.
+//! A client's read reserves memory from the client's budget only while it reads the disk, not while
+//! it waits for messages or their replication. The broker's own reads have no budget.
 
 use super::TopicHandle;
 use super::stream::ActorSignals;

@@ -50,7 +50,7 @@ pub(crate) struct PullCall {
     /// Receives the leased messages, or `None` if none is available. A request for 0 messages gets
     /// an empty batch if any is available.
     pub(super) reply: Reply<Option<PulledBatch>>,
-    /// Shows other threads whether `reply` is still awaited.
+    /// Lets other threads check whether the caller is still waiting for `reply`.
     pub(super) caller: Weak<()>,
 }
 

@@ -60,16 +60,16 @@ pub(crate) enum OutsideEntries {
     },
 }
 
-/// Identifies a request to publish child or deferred tasks that is still pending, although its
-/// entry is no longer in the step log of any unfinished task.
+/// Identifies child or deferred tasks that are still to be published, but are no longer listed in
+/// the step log of any unfinished task.
 #[derive(Clone, Copy)]
 pub(crate) enum OrphanId {
     Spawn(SpawnId),
     Deferral(DeferralId),
 }
 
-/// A request to the topic's actor about a task's step log or output. The reply says whether that
-/// has changed, once the change is journaled.
+/// A request to the topic's actor about a task's step log or output. The reply says whether
+/// anything has changed, and is sent once the change is journaled.
 pub(crate) enum LogCall {
     Append {
         entries: OutsideEntries,
@@ -369,8 +369,8 @@ impl TopicHandle {
         wait_until_uploaded(&deps.store).await
     }
 
-    /// Makes the actor refuse to commit records below `from`, which are to be deleted, to any
-    /// task's log. Returns once its earlier commits are journaled.
+    /// Keeps the topic's actor from adding records below offset `from` to any task's log, so that
+    /// they can be deleted. Returns once the actor's earlier commits are journaled.
     pub(crate) async fn fence_logs(&self, kind: LogKind, from: Offset) -> Result<(), Fault> {
         self.call_logs(|reply| LogCall::Fence { kind, from, reply }).await.map(drop)
     }

@@ -38,7 +38,8 @@ pub fn key_filters(filters: Vec<String>) -> Result<Vec<String>, Fault> {
     }
 }
 
-/// Returns whether the catalog already has all that it must keep of a consumer.
+/// Returns whether a consumer can attach without a catalog change, because everything that must be
+/// stored about it already is.
 fn is_recorded(
     view: &Catalog,
     topic: &Topic,
@@ -46,8 +47,8 @@ fn is_recorded(
     token: Option<&Arc<IssuedToken>>,
 ) -> bool {
     let Subscribe { subscription, kind, consumer, key_filters, .. } = request;
-    // A Shared consumer that reconnects by name need not be stored, so it can join 10,000 queues
-    // without a catalog change.
+    // The catalog need not store a Shared consumer that reconnects by name. That lets it join
+    // 10,000 queues without a catalog change.
     let must_store_consumer = request.reconnects_by_id || *kind != SubscriptionType::Shared;
     let has_token = token.is_none_or(|token| {
         let recorded = topic.consumer_token(subscription, consumer);

@@ -99,9 +99,9 @@ impl Topics {
         for name in names {
             let topic = UnusedTopic::of(&view, &name);
             let Some(held) = HeldTopic::take(&self.table, &topic) else {
-                // The topic is either loaded, or still locked by an earlier attempt to delete it. A
-                // loaded topic's idle timer restarts when its actor ends. In the other case,
-                // restart it here.
+                // The topic is loaded, or still locked by an earlier attempt to delete it. Restart
+                // its idle timer only if it is not loaded, because unloading restarts the timer
+                // anyway.
                 if topic.partitions.iter().all(|one| self.if_loaded(one.topic).is_none()) {
                     checked.push(name);
                 }
@@ -163,8 +163,8 @@ impl Topics {
         Ok(true)
     }
 
-    /// Returns whether the topic is finished, and this broker keeps no names, results, errors or
-    /// output of its tasks, and nothing for their retries.
+    /// Returns whether the topic has no pending work, and no retained task names, results, errors,
+    /// output or data for retries.
     async fn can_expire(&self, view: &Catalog, name: &TopicName) -> bool {
         if !self.is_finished(view, name) {
             return false;
@@ -195,8 +195,9 @@ impl Topics {
         true
     }
 
-    /// Returns whether the topic has no pending messages or spawns, and no dormant consumer that
-    /// named it. Returns `false` if another broker owns any partition.
+    /// Returns whether the topic has no pending messages or unpublished child tasks, and no dormant
+    /// consumer that subscribed to it by name. Returns `false` if another broker owns any
+    /// partition.
     pub(crate) fn is_finished(&self, view: &Catalog, name: &TopicName) -> bool {
         let partitions = view.partitions(name);
         let mut partitions = partitions.iter().filter_map(|name| Some((name, view.topic(name)?)));

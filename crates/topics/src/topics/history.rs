@@ -19,7 +19,8 @@ use tokio::time::Instant;
 /// A search reads the log backwards in aligned blocks of this many records.
 const BLOCK_LEN: u64 = 128;
 const READ_BYTES_MAX: usize = 1 << 20;
-/// The number of blocks that are indexed even after a deadline, so that each call makes progress.
+/// The number of history blocks that a call indexes even if its deadline has passed, so that it
+/// always makes progress.
 const GUARANTEED_READS: usize = 8;
 
 /// The index of a history log. Another ownership epoch may have other records at the same offsets.

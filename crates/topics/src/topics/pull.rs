@@ -68,8 +68,8 @@ impl Topics {
         self.deps.catalog.commit(create).await.map(drop)
     }
 
-    /// Leases messages, and returns them once their leases are journaled. With `waits`, there is at
-    /// least one.
+    /// Leases messages, and returns them once their leases are journaled. If `waits` is set, waits
+    /// for at least one message.
     ///
     /// # Errors
     /// `NotFound`, `Precondition` if an exclusive consumer holds the subscription, or `Retry`.

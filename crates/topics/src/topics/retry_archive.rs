@@ -1,5 +1,5 @@
-//! Keeps what the retry of a dead task needs for longer than its queue keeps finished tasks: its
-//! step log in [`Companion::DeadSteps`], and the retries and ends of its children in
+//! Archives what is needed to retry a dead-lettered task after its queue's history has expired. Its
+//! step log goes to [`Companion::DeadSteps`], and its children's retries and outcomes go to
 //! [`Companion::Retries`].
 //!
 //! The *link* from a dead child to its retry is archived when the retry is published. A dead
@@ -85,7 +85,8 @@ fn ending(
     if events.is_empty() && !is_truncated {
         return vec![mark(task, UNRECORDED)];
     }
-    // The last attempt has the result or the error.
+    // Keep the events from the last attempt on, because that attempt has the task's result or
+    // error.
     let last_attempt = events.iter().position(|event| event.attempt.is_some());
     events.truncate(last_attempt.unwrap_or(0) + 1);
     events.reverse();
@@ -102,8 +103,9 @@ fn last_handover(queue: &TopicLog, task: Offset, history: &TaskHistory) -> Optio
 }
 
 impl Topics {
-    /// Returns the records of a queue's dead step logs that have not been searched for
-    /// [open children](crate::open_children), if this broker has them.
+    /// Returns the archived step log records of dead-lettered tasks that are still to be searched
+    /// for [children that a retry may wait for](crate::open_children). Returns `None` unless this
+    /// broker has the archive.
     pub fn dead_steps_backlog(&self, queue: TopicId) -> Option<ArchiveBacklog> {
         let view = self.deps.catalog.view();
         self.settled_companion(&view, queue, Companion::DeadSteps).map(ArchiveBacklog::new)
@@ -146,8 +148,8 @@ impl Topics {
             if events.is_empty() {
                 return Ok(());
             }
-            // Archived events are not in the queue's order, so set `queue_end` to a value that never
-            // stops a search early.
+            // A history search uses `queue_end` to stop early. Disable that, because archived
+            // events are not in the queue's order.
             let encode = |event| task_event::encode(&TaskEvent { queue_end: u64::MAX, ..event });
             let target = self.companion_handle(queue, Companion::Retries).await?;
             let records = events.into_iter().map(encode).collect();
@@ -187,13 +189,14 @@ impl Topics {
         archived
     }
 
-    /// Archives the outcomes of the awaited tasks, and then lets the history delete the records
-    /// that it had before this call.
+    /// Archives the task outcomes that a retried parent may wait for, and then allows the history
+    /// records from before this call to be deleted.
     async fn archive_and_release(&self, view: &Catalog, queue: &DueQueue<'_>) -> Result<(), Fault> {
         let companion = |kind| self.settled_companion(view, queue.topic.id, kind);
         let Some(archive) = companion(Companion::Retries) else { return Ok(()) };
         let history = companion(Companion::History).map(|log| (log.end(), log));
-        // A damaged archive must not make the history fill the disk.
+        // Skip a damaged archive but still release the history for deletion, or it would fill the
+        // disk.
         if archive.damage().is_none() {
             while self.archive_ends(queue, archive.clone()).await? > 0 {}
         }
@@ -226,8 +229,8 @@ impl Topics {
         record(log, Vec::from_iter((log.bounds().start < cursor).then_some(purge))).await
     }
 
-    /// Archives the outcomes of the awaited tasks that have finished since the last sweep. Returns
-    /// the number of `AWAITED` markers that this has added, which need another pass.
+    /// Archives the outcomes of newly finished tasks that a retried parent may wait for. Returns
+    /// how many further tasks this has marked as `AWAITED`, which need another pass.
     async fn archive_ends(&self, queue: &DueQueue<'_>, log: TopicLog) -> Result<usize, Fault> {
         let mut added = 0;
         let mut backlog = ArchiveBacklog::new(log);
@@ -258,9 +261,9 @@ impl Topics {
         Ok(added)
     }
 
-    /// Copies the final events of these finished tasks to the archive. Marks the original of each
-    /// duplicate, and the last successor of each chain, as awaited, and returns the number of tasks
-    /// so marked.
+    /// Copies the final events of these finished tasks to the archive. If a task was a duplicate or
+    /// was continued, marks its original or last successor to be archived too. Returns the number
+    /// of tasks so marked.
     async fn copy_ends(
         &self,
         queue: &DueQueue<'_>,
@@ -280,7 +283,8 @@ impl Topics {
         let mut awaited = 0;
         while !tasks.is_empty() {
             let mut search = HistorySearch::new(tasks.iter().copied(), Detail::Full);
-            // The broker may have been stopped for longer than results are kept.
+            // Search expired events too, because the broker may have been down for longer than
+            // results are kept.
             search.includes_expired = true;
             let budget = self.deps.access.shares().read_budget(holder.clone());
             self.search_history(id, &mut search, &budget).await?;

@@ -20,7 +20,8 @@ fn count_signalled(log: &TopicLog, only: Option<SubscriptionId>) -> usize {
 }
 
 impl Topics {
-    /// Prepares `queue` for a task with this name.
+    /// Checks that `queue` can accept a task with this name, and keeps the queue's partitions from
+    /// changing.
     ///
     /// # Errors
     /// `Precondition` if its workers would not get the task with its name and its signals, and
@@ -50,8 +51,8 @@ impl Topics {
         Err(Fault::retry(format!("the partitions of `{base}` have just changed; try again")))
     }
 
-    /// Ensures that the partitions of a queue no longer change, and returns whether `name` then
-    /// selects this one.
+    /// Freezes the queue's set of partitions, and returns whether the task `name` then maps to the
+    /// partition `queue`.
     pub(super) async fn fix_partition(
         &self,
         queue: &TopicHandle,

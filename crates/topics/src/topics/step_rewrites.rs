@@ -13,8 +13,8 @@ use danube_wire::peer::Copies;
 use danube_wire::task_log::StoredStep;
 use std::collections::BTreeMap;
 
-/// Returns the tasks whose step logs have more unconfirmed spawns than the subscription lists as
-/// pending, each with the end of its log.
+/// Returns the tasks that have spawned children which are neither confirmed as published nor queued
+/// for publishing. Each comes with the end of its step log.
 fn lacking_spawns(logs: &LogTable) -> Vec<(Offset, LogHead)> {
     let mut pending: BTreeMap<Offset, u32> = BTreeMap::new();
     for (_, spawn) in logs.spawns().filter(|(_, spawn)| !spawn.is_detached) {
@@ -27,9 +27,9 @@ fn lacking_spawns(logs: &LogTable) -> Vec<(Offset, LogHead)> {
 }
 
 impl Topics {
-    /// Makes each spawn pending again that is unconfirmed in the log of an unfinished task. A spawn
-    /// is lost if its journal write fails, the task's next one succeeds, and the broker crashes
-    /// before it has rewritten the queue's progress.
+    /// Queues for publishing again the unconfirmed child tasks in the step logs of unfinished
+    /// tasks. A pending spawn is lost if its journal write fails, the task's next write succeeds,
+    /// and the broker crashes before it has rewritten the queue's progress.
     ///
     /// # Errors
     /// `Retry` if such a log changes meanwhile, or the error of a read or a write.
@@ -89,7 +89,8 @@ impl Topics {
         if !records.is_empty() {
             target.append_copies(Copies { records, ..Copies::default() }).await?;
         }
-        // The dead letter may go to another broker, whose sync does not cover these records.
+        // Make the copied step log durable now. The dead letter's own sync does not cover it if the
+        // dead letter goes to another broker.
         target.barrier().await?;
         self.deps.spawn_board.post_dead_parents(queue.id);
         let last = last.ok_or_else(|| Fault::internal("records of the step log are missing"))?;

@@ -33,8 +33,8 @@ const TICKS_BETWEEN_SWEEPS: u64 = 60;
 const COPY_TIME: Duration = Duration::from_secs(10);
 /// How long one queue may hold up the sweep, for example while its uploads fail.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long one queue may hold up the sweep that copies output, which may have to read 100,000
-/// records for one task.
+/// Timeout for copying one queue's task output during a sweep. It is long because a single task can
+/// have 100,000 records.
 const OUTPUT_COPY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The size of a record without its entries, roughly.
 const RECORD_OVERHEAD: u64 = 64;
@@ -47,7 +47,8 @@ pub(super) struct DueQueue<'a> {
     pub(super) kept_ms: u64,
 }
 
-/// Returns when to sweep a queue again that has not changed, but keeps something for `kept_ms`.
+/// Returns the time of the next sweep of an unchanged queue whose data has the retention period
+/// `kept_ms`.
 pub(super) fn next_review(kept_ms: u64) -> WallMs {
     WallMs(Clock::wall().0.saturating_add(kept_ms / MARKS_PER_PERIOD))
 }
@@ -213,8 +214,8 @@ impl Topics {
         }
     }
 
-    /// Does the part of a sweep for which tasks may be waiting: sessions, archives and the expiry
-    /// of parents. It does not visit every task.
+    /// Does the sweep's work that tasks may be waiting for: resumes pending session work, updates
+    /// the retry archives and expires parent tasks. It does not visit every task.
     async fn tend_tasks(
         &self,
         view: &Catalog,
@@ -277,8 +278,8 @@ impl Topics {
         self.log_of(&kind.topic(queue), topic).ok()
     }
 
-    /// Returns the queue if `tick` is one of its sweep ticks, and this broker has all of its data.
-    /// Otherwise the queue is due again at its next sweep tick, or at its next catalog change.
+    /// Returns the queue if it is due for a sweep at `tick`, and this broker has all of its data. A
+    /// skipped queue is checked again when it is next due, or when it changes in the catalog.
     fn due_queue<'a>(
         &self,
         view: &'a Catalog,
@@ -305,8 +306,8 @@ impl Topics {
         Some(DueQueue { name, topic, log, kept_ms })
     }
 
-    /// Runs the queue's actor if a parent of deferred tasks has reached `expire_after`. An idle
-    /// queue has no timer for that.
+    /// Wakes the queue's actor if a task with deferred tasks is older than `expire_after`, because
+    /// an idle queue has no expiry timer.
     async fn expire_parents(&self, due: &DueQueue<'_>, next: &mut FollowUp) -> Result<(), Fault> {
         let policy = QueuePolicy::parse(&due.topic.overrides.queue).unwrap_or_default();
         for (name, record) in &due.topic.subscriptions {

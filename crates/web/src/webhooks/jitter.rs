@@ -2,7 +2,7 @@
 
 use ring::rand::{SystemRandom, generate};
 
-/// A fraction of a delay, in 1,024ths. It is below a quarter.
+/// The fraction by which a delay is lengthened, in units of 1/1,024. It is always below a quarter.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Jitter(u8);
 

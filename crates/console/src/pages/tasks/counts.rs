@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// Number of topics above which finished tasks are counted only for a single queue, because
 /// counting them loads every queue.
 const TOPICS_MAX: u64 = 100;
-/// The number of tasks that are read to count them, if a broker reports no total.
+/// Maximum number of tasks to list and count when the broker reports no total.
 const LISTED_LEN: u64 = 1_000;
 
 /// The text of each known count, by its tab.
@@ -44,8 +44,8 @@ pub(super) fn of_search(found: &Tasks) -> TabCounts {
         text(counts.map(|(_, count)| *count).sum(), !found.gaps.is_empty())
     };
     let counts = LISTS.into_iter().filter_map(|(_, list)| match list {
-        // These tabs get no count: a search reports a task only as parked, whether it needs input
-        // or is on hold after a code change.
+        // The tabs for tasks that need input or are on hold get no count, because a search reports
+        // both kinds as parked.
         List::NeedsInput | List::State(StateFilter::Held) => None,
         List::State(state) => Some((list, count(state))),
     });

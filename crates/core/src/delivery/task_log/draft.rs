@@ -1,4 +1,4 @@
-//! Decides which entries a task's logs accept, before their records have offsets.
+//! Validates new entries for a task's step log and output before they are written.
 //!
 //! A *draft* is an uncommitted append, which adds at most one record each to a task's step log and
 //! output. The broker writes those records, gives the draft their offsets, and commits it. A draft
@@ -279,8 +279,8 @@ impl LogDraft {
         self.keeps_output
     }
 
-    /// Makes the task's end begin a handover, which passes on or reports its unconsumed signals.
-    /// Brokers before format level 21 cannot read a handover.
+    /// Has the task's unconsumed signals passed on or reported when it ends. Brokers before format
+    /// level 21 cannot read the journal record of that handover.
     pub fn track_signals(&mut self) {
         self.tracks_signals = true;
     }
@@ -346,8 +346,9 @@ impl LogDraft {
         self.confirmed = Some(id);
     }
 
-    /// Adds the outcome of a child task, for which its spawn has reserved an entry. The caller
-    /// keeps the outcome small unless the log [has capacity](Self::has_room) for its bytes.
+    /// Adds a child task's outcome, in the step log entry that was reserved when the child was
+    /// spawned. The caller must keep the outcome small unless the log [has
+    /// capacity](Self::has_room) for it.
     ///
     /// # Errors
     /// `Invalid` if every child has its outcome.
@@ -414,7 +415,8 @@ impl LogDraft {
     }
 }
 
-/// Returns whether `index` is the `next` one, and not an earlier one.
+/// Returns true if an entry's `index` is the `next` expected one, and false if it is earlier. A
+/// later index is an error.
 fn is_next(index: u32, next: u32) -> Result<bool, LogRefusal> {
     if index > next {
         let message = format!("its index is {index}, but the next one is {next}");

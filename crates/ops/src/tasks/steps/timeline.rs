@@ -21,7 +21,7 @@ const LISTED_CHILDREN_MAX: usize = 5;
 /// Number of bytes of an error, and of a step's traceback, that are shown.
 const ERROR_LEN: usize = 200;
 const TRACEBACK_LEN: usize = 2_000;
-/// The tags with which the worker libraries record something other than a plain step or spawn.
+/// The tags of the step log entries that workers write for special calls, such as sleeps and joins.
 const TAGS: [&str; 11] = [
     tag::SLEEP,
     tag::TIMER,
@@ -140,7 +140,8 @@ pub(super) struct Timeline {
     rows: Vec<Step>,
     /// The last `failed` entry.
     end: Option<StepEntry>,
-    /// The `spawn` entries by their index, and the rows of fan-outs by their name.
+    /// Where each `spawn` entry is in the timeline, by its step log index. `fan_outs` maps each
+    /// fan-out's name to its row.
     pieces: HashMap<u32, Piece>,
     fan_outs: HashMap<String, usize>,
 }

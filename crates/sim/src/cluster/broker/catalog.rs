@@ -83,8 +83,8 @@ impl Broker {
         outcome
     }
 
-    /// Commits a proposal that has timed out, possibly after its proposer has died. It cannot
-    /// follow a change by the proposer's next process.
+    /// Commits a proposal that has timed out, possibly after its broker has died. Drops it if that
+    /// broker has restarted and may have committed a newer change.
     pub(super) async fn commit_late(self: Rc<Self>, change: Change, delay_ms: u64) {
         self.world.sleep(delay_ms).await;
         let is_last_process = {

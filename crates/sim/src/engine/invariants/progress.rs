@@ -1,4 +1,5 @@
-//! What the journal records as finished, and that a restart rebuilds the engine's progress.
+//! Checks that messages are journaled as finished only for a valid reason, and that a restart
+//! rebuilds the engine's progress.
 
 use super::{Observation, State, Verdict};
 use crate::engine::environment::replay;

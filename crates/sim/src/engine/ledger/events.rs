@@ -156,7 +156,8 @@ impl Ledger {
             if let Some(task) = message.task() {
                 let is_cancelled =
                     task.root.as_ref().is_some_and(|root| self.cancelled.contains(root));
-                // Messages published while no consumer is connected are read before any delivery.
+                // If no consumer is connected yet, the engine will read this message from the log
+                // before it delivers any.
                 message.is_read = self.clients.is_empty() && task.deliver_at.is_none();
                 message.phase = if is_cancelled { Phase::Cancelled } else { Phase::Pending };
             }

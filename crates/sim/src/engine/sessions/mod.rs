@@ -55,8 +55,8 @@ struct History {
     first_logs: BTreeMap<Offset, FirstLog>,
     /// The request in progress of each sender, indexed by sender.
     requests: [Option<Request>; SENDER_COUNT],
-    /// For each finished task that has passed its signals on, those left unconsumed that are still
-    /// to be reported.
+    /// The ids of each finished task's signals that were neither consumed nor passed on, until they
+    /// are reported.
     job_results: BTreeMap<Offset, Vec<u64>>,
     last_id: u64,
 }
@@ -167,7 +167,8 @@ impl History {
         self.driver.publish("", "", self.tasks.len() - self.driver.env.log.len());
     }
 
-    /// Journals `events` in one frame. Returns whether the last has applied, and is durable.
+    /// Sends `events` to the engine and journals them in one frame. Returns whether the last event
+    /// was applied and no simulated crash has lost it.
     fn commit(&mut self, events: Vec<EngineEvent>) -> bool {
         let durable = self.driver.env.journal.len();
         let outcome = self.driver.send(events);
@@ -178,7 +179,8 @@ impl History {
         outcome == EventOutcome::Applied
     }
 
-    /// Restarts without the last `lost` journal records. Senders repeat their requests.
+    /// Simulates a crash that loses the last `lost` journal records. Clients then resend their
+    /// pending requests.
     fn crash(&mut self, lost: usize) {
         self.requests.iter_mut().flatten().for_each(Request::repeat);
         self.job_results.clear();

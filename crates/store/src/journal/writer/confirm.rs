@@ -1,7 +1,7 @@
-//! Confirms state that earlier writes have stored, for requests that write no frame of their own.
+//! Handles requests that write nothing, but must confirm that a topic's earlier writes are durable.
 //!
-//! Invariant: such a request succeeds only when the topic's earlier frames are as durable as a new
-//! write would be, also if they date from before a restart or from a weaker setting.
+//! Invariant: a confirmation succeeds only when the topic's earlier frames are as durable as a new
+//! write would be, even those written before a restart or under a weaker durability setting.
 
 use super::idempotence::origin_of;
 use super::sorted::{CommitPlan, check_epoch};

@@ -48,8 +48,8 @@ impl TopicLog {
         }
     }
 
-    /// Returns the [`end`](Self::end) if the last append waited for an fsync, which covers all
-    /// before.
+    /// Returns the log's [`end`](Self::end) if the last append was fsynced, which makes all earlier
+    /// messages durable too.
     pub fn end_if_synced(&self) -> Option<Offset> {
         let state = self.topic.state.lock();
         state.synced_mode.then_some(Offset(state.committed_end))

@@ -20,7 +20,8 @@ impl TopicLog {
         time..=time
     }
 
-    /// Returns when a message was stored. The producer's time counts only within the log's bounds.
+    /// Estimates when a message was stored, by clamping the producer's publish time to the period
+    /// in which the log can have written it.
     pub fn stored_at(&self, offset: Offset, published: WallMs) -> WallMs {
         let (earliest, latest) = self.stored_between(offset).into_inner();
         if published.0 == 0 { latest } else { published.clamp(earliest, latest) }

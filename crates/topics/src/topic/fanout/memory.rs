@@ -1,4 +1,4 @@
-//! Counts a published batch against the shares of the consumers in whose queues it waits.
+//! Charges a published batch to the memory shares of the consumers for which it is queued.
 //!
 //! Consumer queues share a batch's buffer, and one queued message keeps all of it alive. Each
 //! `Holder` of a memory share is therefore charged once for the whole batch, however many of its

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::Notify;
 
-/// What the actor of a queue shares with the requests about its sessions.
+/// The state of a queue's sessions (named workflows) that its actor shares with request handlers.
 #[derive(Debug, Default)]
 pub(in crate::topic) struct SessionState {
-    /// The locked keys of the task name table, each with the lowest offset in the steps topic that
-    /// its pending write may need. The requests in progress bound their number.
+    /// The task name table's keys that are locked by a pending write, each with the lowest offset
+    /// in the steps topic that the write may need. The map is bounded by the requests in progress.
     claimed: Mutex<BTreeMap<KeyHash, Option<Offset>>>,
     released: Notify,
     /// Notified when the journal records that a finished task has handed over its signals and

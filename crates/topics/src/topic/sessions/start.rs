@@ -29,16 +29,16 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// How long a start waits for an earlier write of the same name.
+/// How long a request to start a named task waits for another request's lock on that name.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// On whose behalf a task is published.
 #[derive(Clone, Copy)]
 pub enum Starter<'a> {
-    /// A client's request, to which all limits of a publish apply.
+    /// A client starts the task, and all publish limits apply.
     Client(&'a Holder),
-    /// A finished predecessor. The new task was admitted when it was recorded in that predecessor's
-    /// step log, and can no longer be refused.
+    /// A finished task starts the task that continues it. The new task cannot be refused, because
+    /// it was admitted when the finished task's step log recorded it.
     Handover(Predecessor),
 }
 
@@ -49,10 +49,11 @@ pub struct Start<'a> {
     /// The task's message, which the topic's message rules must have admitted. Its reserved
     /// attributes are stored.
     pub message: StreamMessage,
-    /// The task that must still hold the new task's name. The caller has seen that task finished,
-    /// and has then [awaited its handover](TopicHandle::await_handover) or is carrying it out.
+    /// The finished task whose name the new task takes over, and which must still hold that name.
+    /// The caller has [awaited its handover](TopicHandle::await_handover) or is carrying it out.
     pub replaces: Option<Offset>,
-    /// A hash of the id of the request that has started the task or its chain, as in [`NameEntry`].
+    /// The hashed id of the client request that started this task or its first predecessor, as in
+    /// [`NameEntry`].
     pub request: Option<u64>,
     /// The entries with which its step log begins.
     pub log: Vec<StoredStep>,

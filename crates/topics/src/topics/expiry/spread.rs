@@ -1,8 +1,8 @@
 //! Brings the partitions of an idle topic to one broker, which can then block publishes to all of
 //! them and delete them.
 //!
-//! The owner of the first partition asks the others, so that nothing moves while any partition is
-//! in use. An outdated response can cause a needless move, but no deletion.
+//! The first partition's owner asks the other owners whether their partitions are idle, and moves
+//! none while any is in use. An outdated response can cause a needless move, but no deletion.
 
 use super::{EXPIRY_CHECK_INTERVAL, Topics};
 use danube_catalog::{Broker, Catalog};

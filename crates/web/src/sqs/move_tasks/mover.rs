@@ -44,7 +44,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// The size at which a batch takes no further message. A running task holds this much of its
 /// caller's share of request memory, which also bounds the number of tasks.
 pub(super) const BATCH_BYTES: u32 = 1 << 20;
-/// The number of batches per second at a low rate. Smaller batches make the rate steadier.
+/// How many batches per second a move task sends under a low rate limit. Smaller batches make the
+/// rate steadier.
 const BATCHES_PER_SECOND: u64 = 10;
 /// How long the messages of a batch stay invisible if the broker stops.
 const LEASE_MS: u64 = 60_000;
@@ -394,14 +395,14 @@ impl Mover {
     }
 }
 
-/// Returns a dead letter as a new message that continues its task. As in SQS, its id in the
+/// Converts a dead letter into a new message that retries its task. As in SQS, its id in the
 /// dead-letter queue becomes its deduplication id.
 fn copy_of(source: &Queue, lease: &Lease) -> Message {
     let mut copy = Message { publish_time: 0, ..lease.message.clone() };
     let published = WallMs(lease.message.publish_time);
-    // Only earlier releases could reuse a failed task's id, so check for that only in their dead
-    // letters. The check relies on the publish time, which the producer sets: one from before the
-    // queue's creation would make the id look reused.
+    // Check for a reused task id only in dead letters from earlier releases, which could reuse ids.
+    // The check can be wrong: a producer's publish time from before the queue's creation makes the
+    // id look reused.
     let may_be_reused = published.0 > 0
         && retry::predates_unique_ids(|name| copy.attributes.get(name).map(String::as_str));
     retry::continue_task(

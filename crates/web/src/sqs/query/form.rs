@@ -126,8 +126,8 @@ impl Node {
             } else if !COLLECTIONS.iter().any(|of| of.member == name) {
                 fields.insert(name, node.into_value()?);
             } else if !node.children.is_empty() || node.text.is_some_and(|text| !text.is_empty()) {
-                // A collection may appear under its name in the JSON protocol only if it is empty,
-                // as when botocore sends `Entries=`.
+                // A Query request may use the JSON protocol's name for a collection only if the
+                // collection is empty, as in botocore's `Entries=`.
                 return Err(malformed(format!(
                     "`{name}` is not a parameter of the Query protocol; number each item, as in \
                      `AttributeName.1`"
@@ -157,8 +157,8 @@ impl Node {
         Ok(Value::Object(entries))
     }
 
-    /// Returns the items of a collection in the order of their numbers. What has no number makes up
-    /// the first item.
+    /// Returns a collection's items, sorted by the numbers in their parameter names. Parameters
+    /// without a number form the first item.
     fn into_items(self) -> Vec<Node> {
         let text = self.text.filter(|text| !text.is_empty());
         let mut unnumbered = Node { text, children: BTreeMap::new() };

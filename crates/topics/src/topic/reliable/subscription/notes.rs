@@ -121,8 +121,8 @@ impl ReliableSubscription {
     /// Returns the task's answer as text, or while it is parked its default answer.
     fn shown_answer(&self, offset: Offset) -> Arc<str> {
         let saved = self.engine.progress().tasks().saved.get(&offset);
-        // If the task is parked for a signal or for its children, any stored answer, such as an
-        // approval, belongs to an earlier park.
+        // Show no answer while the task waits for a signal or its children. A stored one, such as
+        // an approval, is left over from when it was parked before.
         let saved = saved.filter(|_| !self.engine.is_waiting(offset));
         let Some(SavedTaskState { answer: Some(given), is_yes_or_no, .. }) = &saved else {
             return Arc::default();

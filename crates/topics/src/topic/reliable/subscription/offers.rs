@@ -10,7 +10,8 @@ use danube_core::delivery::{EngineEvent, LeaseOffer, LeaseToken, TakenOffer, Wai
 use danube_core::{ConsumerId, Offset, WalSyncMode};
 use std::sync::Arc;
 
-/// A lease that was offered to the next publish, until the engine learns whether it was written.
+/// A lease for a waiting worker that the next publish may journal with its message. It is kept
+/// until the engine learns whether that has happened.
 pub(super) struct PendingOffer {
     posted: Arc<PostedOffer>,
     /// The first offset and the length of a log read that is postponed until a publish has
@@ -43,8 +44,8 @@ impl ReliableSubscription {
         })
     }
 
-    /// Offers the lease of the message that will be stored at `tail`, if a worker waits for it.
-    /// All progress so far must have been submitted to the log.
+    /// If a worker is waiting, lets the next publish journal that worker's lease with the message
+    /// at offset `tail`. All earlier subscription progress must have been submitted to the log.
     pub(in crate::topic::reliable) fn post_offer(&mut self, turn: &Turn<'_>, tail: Offset) {
         if self.offer.is_some() {
             return;
@@ -108,8 +109,8 @@ impl ReliableSubscription {
         true
     }
 
-    /// Ends a lease that a publish has journaled in advance, if it names a different access token
-    /// than the pull request `call`, which could otherwise receive it.
+    /// Ends a lease that was journaled in advance for a different access token, so that the pull
+    /// request `call` cannot receive it.
     pub(super) fn end_offer_of_other_token(&mut self, turn: &mut Turn<'_>, call: &PullCall) {
         if let Some(&LeaseOffer { offset, token, .. }) = self.engine.written_offer()
             && call.demand.messages > 0

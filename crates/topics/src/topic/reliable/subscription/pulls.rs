@@ -30,7 +30,7 @@ pub(super) struct Pulls {
     /// The messages that the current engine step has leased.
     staged: Vec<PulledMessage>,
     pub(super) detach_at: Option<Tick>,
-    /// The recent workers. `None` stands for all unnamed ones.
+    /// The workers that have pulled recently, by name. All unnamed workers share the key `None`.
     present: HashMap<Option<ConsumerName>, Presence>,
     /// The named worker that last pulled each message. Entries of ended leases are dropped in
     /// batches.
@@ -38,7 +38,7 @@ pub(super) struct Pulls {
 }
 
 struct Presence {
-    /// Until when the worker counts as a consumer.
+    /// When the worker stops counting as a consumer of the subscription, unless it pulls again.
     until: Tick,
     /// The token of the worker's last pull.
     token: Option<TokenRef>,
@@ -122,8 +122,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Ends the worker's waiting pulls, and detaches the pulls' consumer if no other worker is
-    /// left.
+    /// Ends the worker's waiting pull requests. If it was the last worker, detaches the consumer
+    /// that all pull requests share.
     fn remove_worker(&mut self, turn: &mut Turn<'_>, worker: &Option<ConsumerName>) {
         let Some(pulls) = self.pulls.as_deref_mut() else { return };
         for call in std::mem::take(&mut pulls.waiting) {

@@ -7,8 +7,8 @@ use danube_core::{Intent, Tick};
 use danube_wire::proto::control::TaskTimes;
 
 impl ReliableSubscription {
-    /// Times the attempts from now on if the topic is a task queue. A topic without an intent
-    /// counts as one if it `has_worker`, which is a consumer whose deliveries are leases.
+    /// Starts timing task attempts if the topic is a task queue. A topic with no configured intent
+    /// counts as a queue if a consumer leases its messages (`has_worker`).
     pub(in crate::topic::reliable) fn time_if_queue(
         &mut self,
         deps: &TopicDeps,
