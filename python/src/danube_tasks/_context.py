@@ -488,14 +488,14 @@ class Context(Generic[T]):
         on_record = partial(_renew_retries, weakref.ref(self))
         is_named = self.task_name is not None
         created = Steps(self.id, self.attempt, self._step_store(), self._main_branch, on_record, self._policy, is_named)
-        # Threads of one handler may get here at the same time.
+        # `setdefault` keeps a single `Steps` object if several threads of the handler create one at the same time.
         steps: Steps = vars(self).setdefault("_steps", created)
         if self._is_shutting_down:
             steps.expect_shutdown()
         return steps
 
     def _follow(self, policy: StepPolicy | None) -> None:
-        """Sets a workflow's step policy, or None for a plain worker, unless the task's durable calls are set up already."""
+        """Sets the step defaults of a workflow, or None for a plain worker. Does nothing once `_steps` exists."""
         if not self._steps:
             self._policy = policy
 
@@ -573,7 +573,7 @@ class Context(Generic[T]):
         lineage = {PREFIX + "parent-msg-id": self.id}
         above = self.attributes.get(PREFIX + "ancestors") or self.attributes.get(PREFIX + "parent-msg-id", "")
         if above or self.root != self.id:
-            # The list is cut at a space. The trailing space keeps the last id from being cut off a list that is within the limit.
+            # Too many ancestor ids are truncated at a space. The trailing space preserves the last id if they all fit.
             ancestors = " ".join([self.id, *above.split(), ""])
             lineage[PREFIX + "ancestors"] = ancestors[: ANCESTORS_LEN_MAX + 1].rpartition(" ")[0]
         given = dict(options.get("attributes") or {})

@@ -1,4 +1,4 @@
-"""A queue with the types of its tasks, and the checks of a call that names its queue by a `Queue` or a `Worker`."""
+"""Defines the typed `Queue`, and checks submitted data against the types that a `Queue` or `Worker` declares."""
 
 from collections.abc import Callable, Mapping
 from functools import cached_property
@@ -99,7 +99,7 @@ class Queue(Declaration[T_co, R_co]):
         return self._types["result"]
 
     def _expected(self) -> Expected:
-        # The default subscription is not named, so that the broker finds the one that runs the task, whichever program that is.
+        # Omit the default subscription's name, so that the broker finds whichever subscription runs the task.
         return Expected("" if self.subscription == DEFAULT_SUBSCRIPTION else self.subscription, self._result_type)
 
 
@@ -137,7 +137,7 @@ def resolve(target: object, data: Any, options: Options) -> tuple[str, Expected]
     topic = name_of(target)
     if not isinstance(target, Declaration):
         return topic, UNTYPED
-    # With a schema, bytes count as encoded, and only the schema could read them.
+    # Skip the type check for bytes that are sent with a schema: they are already encoded, and decoding needs the schema.
     if not (options.get("schema") and isinstance(data, bytes)):
         try:
             check_arrival(data, target._data_type(), options.get("attributes") or {})
@@ -150,7 +150,7 @@ def check_arrival(data: Any, kind: Any, attributes: Mapping[str, str], path: str
     """Raises `InvalidPayload` unless a reader of the type `kind` would get the same value."""
     if kind is Any or (type(data) is kind and (kind in (str, int, float, bytes, dict, list) or hasattr(kind, "FromString"))):
         return
-    # Any payload can be read as bytes, and many as a Protobuf message of another type.
+    # Decoding would miss these mismatches: any payload decodes as bytes, and many as the wrong Protobuf type.
     is_binary = isinstance(data, bytes | bytearray | memoryview)
     if (kind is bytes and not is_binary) or (hasattr(kind, "FromString") and hasattr(data, "SerializeToString")):
         raise InvalidPayload(f"expected {kind.__name__}")

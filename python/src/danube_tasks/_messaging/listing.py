@@ -57,9 +57,9 @@ class Listing:
                 return TaskPage([info_of(task) for task in found.tasks], cursor)
 
     async def _extend(self, first: list[TaskInfo], limit: int) -> list[TaskInfo]:
-        """Extends the unpaged listing `first` with pages, up to `limit` tasks.
+        """Appends tasks from paged requests to `first`, the result of an unpaged request, up to `limit` tasks.
 
-        `first` stays in front, because pages do not begin with the running or the latest tasks.
+        `first` stays in front, because only an unpaged request lists the running or the latest tasks first.
         """
         tasks = {(task.id, task.subscription): task for task in first}
         cursor = None

@@ -1,4 +1,4 @@
-"""Takes whatever a client sends through the middleware, and adds the trace context."""
+"""Runs the middleware around each message that a client sends, and adds the trace context."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -71,7 +71,7 @@ async def _traced(
 
 
 def _with_context(attributes: dict[str, str], may_grow: bool) -> dict[str, str]:
-    """Adds the trace context in a process without OpenTelemetry's SDK. One that the caller has set stays."""
+    """Adds the trace context in a process without OpenTelemetry's SDK, unless the caller has already set one."""
     if "traceparent" in attributes:
         return attributes
     reporter = sentry()

@@ -92,8 +92,8 @@ class Watchdog:
         if has_ended:
             self.close()
         elif self._is_stopping:
-            # The watchdog's ping ends the grace period, since the worker's own timer began late if the GIL was held when the
-            # signal came.
+            # End the grace period when the watchdog says so. The worker's own timer starts late if the GIL is held when the
+            # shutdown signal arrives.
             self._on_grace_over()
             self.report_shutdown(has_grace=False)
 
@@ -112,6 +112,7 @@ def _fatal_signal() -> int:
 
 
 def _can_start() -> bool:
-    # The executable of a frozen or embedding application is no interpreter, and an archive has no script to run.
+    # The watchdog needs a Python interpreter and its script as a file. A frozen, embedded or zipped application lacks one of
+    # them.
     is_interpreter = os.path.basename(sys.executable or "").lower().startswith(("python", "pypy"))
     return is_interpreter and not hasattr(sys, "frozen") and os.path.isfile(watchdog_main.__file__)

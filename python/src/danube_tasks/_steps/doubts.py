@@ -1,4 +1,4 @@
-"""Finds signs that a workflow's code has changed which are too weak to stop its task, to warn of them before a side effect."""
+"""Warns before a side effect if a workflow's code may have changed, but the evidence is too weak to put its task on hold."""
 
 from .late import LateBranches
 from .path import KINDS_WITH_EFFECTS, Call, unnumbered
@@ -59,7 +59,7 @@ class Doubts:
         if self._has_run_step or call.kind != "step":
             return None
         self._has_run_step = True
-        # An interrupted delivery causes a warning only with a real broker, because a test restarts the handler after each step.
+        # Warn of an interrupted delivery only with a real broker, because tests interrupt the handler after every step.
         if (self._is_durable and call.follows_interruption) or (call.is_new and self._replay.may_have_lost_step(self._attempt)):
             return "after an attempt that ended without a record; if it began there under another name, its key has changed"
         return None

@@ -22,7 +22,7 @@ from .replay import Moment
 from .store import StepStore
 from .turns import let_branches_run
 
-# How long the threads that a `def` handler may have started get to make their first call, in seconds.
+# How many seconds to wait for any threads that a synchronous handler has started to make their first durable call.
 _THREAD_START_S = 0.03
 
 
@@ -40,15 +40,17 @@ class Gate:
         self._holds = holds
         self._store = store
         self._dry_run = store.dry_run
-        # The log index that each branch other than the main one has reached. A branch may lag, so the entries that others have
-        # replayed meanwhile say nothing about its position.
+        # The step log index that each concurrent branch of the handler has reached, except for the main branch. Each is tracked
+        # separately, because a branch may lag behind the others.
         self._side_marks: WeakKeyDictionary[object, int] = WeakKeyDictionary()
         self._main_mark = START
         # The durable calls that wait to be checked for divergence from the step log. They are checked one at a time, in order.
         self._queue: deque[Promise] = deque()
-        # The number of replayed calls (`Path.replayed`) at which the other branches last stopped making progress.
+        # The value of `Path.replayed` at the last wait for concurrent branches to replay. The wait is repeated only if it
+        # changes.
         self._rested_at: int | None = None
-        # The calls of a plain worker that were let through before it was decided whether they diverge from the log.
+        # The durable calls of a non-workflow handler that are running, but are still to be checked for divergence from the step
+        # log.
         self._undecided: dict[Call, None] = {}
         self._has_warned = False
         self._open_patches = 0
@@ -59,7 +61,7 @@ class Gate:
             return self._path.mark
         if task := running_task():
             return self._side_marks.get(task, self._path.mark)
-        # A pool's thread runs several branches in any order, so it uses the log index of the main branch.
+        # A pool thread can run several of the handler's branches in any order, so use the main branch's step log index.
         return self._main_mark
 
     def returned(self, call: Call) -> None:
@@ -74,7 +76,7 @@ class Gate:
 
     @contextmanager
     def preparing(self, call: Call) -> Iterator[None]:
-        """Notes a call as abandoned if it is cancelled during the block, before it was allowed to run."""
+        """Marks a durable call as abandoned if it is cancelled inside the `with` block, before it is allowed to run."""
         try:
             yield
         except asyncio.CancelledError:
@@ -84,7 +86,7 @@ class Gate:
 
     @contextmanager
     def patching(self) -> Iterator[None]:
-        """Keeps other branches from timing out on this one while it determines the answer of `ctx.patched`."""
+        """Suspends the timeout for concurrent branches to replay while a `ctx.patched` call is being decided."""
         with self._lock:
             self._open_patches += 1
         try:
@@ -157,7 +159,8 @@ class Gate:
                 await self._let_threads_replay(mark, unused)
             else:
                 await let_branches_run()
-                # This waits for a lagging branch to reach the recorded call, and continues before that call returns.
+                # Wait until a slower branch of the handler reaches the recorded call `unused`, and resume before that call
+                # returns.
                 await self._branches.take_turn(Moment(unused.first + 1, -1))
 
     async def _let_threads_replay(self, mark: int, unused: Recorded) -> None:

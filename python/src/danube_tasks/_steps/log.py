@@ -87,8 +87,8 @@ class StepLog:
         self._has_output_timer = False
         # The first refusal of output. Once it is set, `emit` accepts no chunk, so that no reader gets output with a hole.
         self._refused_output: _RefusedOutput | None = None
-        # The steps whose chunks were dropped after the broker refused output, and the steps for which `emit` has raised. None
-        # stands for the handler.
+        # `_dropped` has the steps whose output was dropped after a refusal by the broker, and `_informed` those in which `emit`
+        # has raised. None stands for code outside any step.
         self._dropped: set[Emitter] = set()
         self._informed: set[Emitter] = set()
         self._is_output_in_doubt = False
@@ -97,7 +97,7 @@ class StepLog:
         await on_io(self._read(is_first=True))
 
     async def read(self) -> None:
-        """Reads the entries that are new, and the broker's time."""
+        """Fetches the step log entries that were added since the last read, and the broker's current time."""
         await on_io(self._read(is_first=False))
 
     async def record(self, step: Any, call: Call | None = None) -> None:
@@ -112,7 +112,7 @@ class StepLog:
         await self._queue(step, check_size(step))
 
     async def record_names(self, call: Call) -> None:
-        """Returns once the log lists the step names of the running code. Concurrent steps share one entry."""
+        """Records the current code's step names in the step log, and waits for the write. Concurrent callers share one entry."""
         with self.lock:
             if self._has_sent_names:
                 stored = self._enqueue(None, 0)
@@ -158,7 +158,7 @@ class StepLog:
                 await self.flush()
 
     def unreported_loss(self, emitter: Emitter) -> Exception | None:
-        """Returns the error for chunks that were dropped without `emit` having raised. They must have been flushed."""
+        """Returns an error if output of `emitter` was dropped and `emit` has not reported that. Flush the output first."""
         if self._refused_output and emitter in self._dropped and emitter not in self._informed:
             return self._refused_output.error()
         return self._error if self._is_output_in_doubt else None
@@ -195,7 +195,7 @@ class StepLog:
                             self.replay.path.frontier.loaded = self.replay.next_index
                         self.replay.now, self.is_loaded = page.now, True
                         return
-                # Going on with a part of the log would run recorded steps again.
+                # Fail if the rest of the step log is gone, because a partial replay would run recorded steps again.
                 if not page.entries:
                     raise LeaseLost(f"the step log of task {self._task} is no longer kept")
 

@@ -238,7 +238,7 @@ def is_blocking() -> bool:
 
 
 def unblocked(function: Callable[[], T]) -> T:
-    """Calls the application's code from within `block`. It may run an event loop of its own."""
+    """Calls application code with the thread's blocking mode switched off, so that the code can run its own event loop."""
     was_blocking, _local.is_blocking = _local.is_blocking, False
     try:
         return function()

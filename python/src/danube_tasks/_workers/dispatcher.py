@@ -12,7 +12,7 @@ from .executor import Job
 from .scheduler import Phase, Scheduler, Ticket
 from .slots import Action, Effect, Member, Place
 
-# How long the process waits for each of the broker's confirmations while it isolates a task that may kill its worker, in seconds.
+# Timeout, in seconds, for each broker confirmation that is needed to isolate a task suspected of crashing workers.
 CONFIRM_S = 10.0
 _POLL_S = 0.002
 
@@ -37,9 +37,9 @@ class Dispatcher:
         self._resumptions: dict[Ticket, list[Promise]] = {}
 
     def change(self) -> Scheduler:
-        """Returns the scheduler to report an event to, and has it plan after all events of this event loop iteration.
+        """Returns the scheduler for an update, and schedules a planning pass after this event loop iteration.
 
-        Call it before an ack or nack is added to a frame, so that the new credit goes in the same frame.
+        Call it before an ack or nack is added to a frame, so that the resulting flow-control credit goes in the same frame.
         """
         if not self._is_plan_due:
             self._is_plan_due = True
@@ -112,7 +112,7 @@ class Dispatcher:
 
 
 class CreditAccount:
-    """Connects a worker's consumer in one session with the scheduler."""
+    """Lets the scheduler manage the flow-control credit of one worker's consumer in one broker session."""
 
     def __init__(self, dispatcher: Dispatcher, member: Member, session: Session, consumer: int) -> None:
         self._dispatcher, self.session, self.consumer = dispatcher, session, consumer

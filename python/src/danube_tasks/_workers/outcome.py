@@ -148,7 +148,7 @@ def of_exception(error: BaseException) -> Failure | Parked:
 
 
 def _formatted(error: BaseException) -> str:
-    """Returns a traceback that opens at the application's frames, and has this package's only if it has no others."""
+    """Formats a traceback from the application's first frame on. Omits this package's frames, unless there are no others."""
     whole = traceback.TracebackException.from_exception(error, compact=True)
     parts = [whole]
     for part in parts:

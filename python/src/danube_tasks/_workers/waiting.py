@@ -1,6 +1,6 @@
 """Reports to the scheduler when a handler waits for another task.
 
-The awaited task may have to run alone, and would otherwise wait for the end of that same handler.
+This prevents a deadlock: if the awaited task must run alone in the process, it would wait for that handler to end.
 """
 
 import os
@@ -34,7 +34,7 @@ async def waiting_for_task(topic: str, wait: Callable[[], Coroutine[Any, Any, T]
 
 
 async def _count_own_wait(lease: Lease, change: int) -> None:
-    # A process that a handler has forked cannot reach the lease.
+    # Ignore the error in a process that the handler has forked, which has no access to the task's lease.
     with suppress(DanubeError):
         await lease.count_own_wait(change)
 

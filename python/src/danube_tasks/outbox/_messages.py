@@ -47,7 +47,8 @@ def stamp_error(row: Row) -> str | None:
 def message_of(topic: str, row: Row, schema: Schema | None) -> Outgoing:
     """Builds a row's message. Raises `ValueError` or `DanubeError` with the reason why the row cannot be published."""
     if not topic.startswith("/"):
-        # A short name is refused, because two spellings of one topic would collide in its sequence numbers.
+        # Require the full name. Two spellings of one topic would be numbered separately, and their sequence numbers would
+        # collide.
         raise ValueError(f"the topic {topic[:300]!r} is not a full name; write {_full_name_for(topic)}")
     if row.size > MESSAGE_LEN_MAX:
         problem = f"the row has {row.size} bytes, more than {MESSAGE_LEN_MAX}; send a reference to the data instead"

@@ -14,7 +14,7 @@ from pydantic import BaseModel
 from ..._context import Context
 from ..._transport.io import log
 
-# Bounds the work for each tool call: the members that are compared in all, and in one container.
+# Maximum number of values in `deps` that are checked for changes after a tool call: in total, and per container.
 _MEMBERS = 2_000
 _CONTAINER_MEMBERS = 200
 _COMPLAINT = "%s changes `%s`, which a replay does not repeat; return the data from the tool instead"
@@ -33,7 +33,7 @@ class _Container(NamedTuple):
 
 @contextmanager
 def watched(task: Context[Any], step: str, tool: str, deps: object) -> Iterator[None]:
-    """Watches `deps` during a tool call. A workflow's replay test remembers a change, and any other run logs a warning."""
+    """Detects whether a tool call changes `deps`. A change is recorded in a workflow's replay test, and otherwise logged."""
     before = _snapshot(deps)
     yield
     if not (changed := _changed_since(before)):
@@ -60,7 +60,7 @@ def check_replay(task: Context[Any], step: str, tool: str, deps: object) -> None
 
 
 def _snapshot(deps: object) -> dict[str, _Container]:
-    """Returns the plain data in `deps` by path, the nearest first. Other objects in it, such as clients, are not entered."""
+    """Returns the containers of plain data in `deps` by path, breadth first. Skips other objects, such as clients."""
     found: dict[str, _Container] = {}
     seen: set[int] = set()
     pending = deque([("deps", deps)])
@@ -76,7 +76,7 @@ def _snapshot(deps: object) -> dict[str, _Container]:
 
 
 def _changed_since(before: dict[str, _Container]) -> dict[str, Any]:
-    """Returns the containers that have other members now, by path."""
+    """Returns, by path, the containers whose contents have changed since the snapshot `before`."""
     changed = {}
     for path, old in before.items():
         new = _container(old.value, is_root=True)
