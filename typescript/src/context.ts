@@ -44,7 +44,7 @@ export interface Delivery {
 type Results<Children extends readonly Child[], Also = never> = {
   -readonly [Index in keyof Children]: (Children[Index] extends Child<infer R> ? R : never) | Also;
 };
-/** The options of a join that throws the first failure. */
+/** The options of a `join` call that throws if a child task has failed, instead of returning the error. */
 type Throwing<R> = JoinOptions<R> & { returnErrors?: false | undefined };
 
 export class Context<T = unknown> extends StoredMessage<T> {
@@ -108,8 +108,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** Whether a failure now ends the task. It does for a request, which is never retried. */
   get isLastAttempt(): boolean {
-    // Recording a step resets the retry count. That does not help a task that is allowed no retries, so on a first
-    // attempt the broker's flag still applies.
+    // Recording a step resets the retry count, which makes `is_last_attempt` outdated. On a first attempt the flag
+    // still holds, because it then means that no retries are allowed.
     if (this.#steps?.run.writer.hasRecorded && this.attempt > 1 && !isRequest(this.attributes)) return false;
     return this.#delivery.message.is_last_attempt ?? false;
   }
@@ -174,7 +174,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
    * Leaves the handler by throwing `Parked`. The task waits without a worker until a client resumes it, or for `timeout`.
    * Then the handler is called again, with the client's answer or `default` in `answer`.
    *
-   * With `yesOrNo`, the broker refuses any other answer, `answer` is a boolean, and `default` is false unless given.
+   * With `yesOrNo`, the broker accepts only yes or no, `answer` is a boolean, and `default` is false unless given.
    */
   park(reason: string, options: ParkOptions = {}): Promise<never> {
     checkNames(options, ["checkpoint", "timeout", "default", "yesOrNo"]);

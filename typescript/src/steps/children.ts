@@ -1,4 +1,4 @@
-// The calls that have the broker publish other tasks, and the one that waits for them.
+// The durable calls with which a handler starts other tasks, and `join`, which waits for its child tasks.
 
 import { ChildFailed, StepRefused } from "../errors.js";
 import { storedError } from "../task.js";

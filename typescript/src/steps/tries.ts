@@ -6,7 +6,10 @@ import { checkWhole, type Optional } from "../values/options.js";
 
 const DEFAULT_RETRIES = 5;
 const DEFAULT_BACKOFF_MS = 1_000;
-/** The backoff doubles up to this time or this factor, whichever is longer, like that of a queue. */
+/**
+ * As in a queue, the backoff doubles up to this time or `BACKOFF_FACTOR_MAX` times its initial value, whichever is
+ * longer.
+ */
 const BACKOFF_MS_MAX = 60_000;
 const BACKOFF_FACTOR_MAX = 16;
 

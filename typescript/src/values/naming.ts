@@ -6,7 +6,7 @@ import { checkNames, OPTION_NAMES, type Options, PREFIX, type SubmitOptions } fr
 
 /** The broker sets this attribute on a named task. */
 export const TASK_NAME = "x-original-task-name";
-/** The broker sets this attribute on a successor. */
+/** The broker sets this attribute on a task started by `continueWith`, to identify the first task of its chain. */
 export const FIRST_TASK = "x-original-first-task";
 export const SUBMIT_OPTION_NAMES = [...OPTION_NAMES, "taskName", "restart"];
 
