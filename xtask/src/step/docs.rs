@@ -82,6 +82,11 @@ pub fn run_page(
         .context("cannot build PATH: a directory name contains a colon")?;
     environment.push(("PATH", path.to_string_lossy().into_owned()));
     environment.push(("PYTHONPATH", workspace.root.join("python/src").display().to_string()));
+    // Without a bytecode cache, each example would compile all the packages that it imports.
+    let shell = workspace.shell()?;
+    for variable in ["PYTHONDONTWRITEBYTECODE", "PYTHONPYCACHEPREFIX"] {
+        environment.push((variable, shell.var(variable)?));
+    }
     // Keep saved CLI contexts out of the real home directory.
     environment.push(("HOME", folder.display().to_string()));
     environment.push(("XDG_CONFIG_HOME", folder.display().to_string()));
