@@ -1,8 +1,8 @@
 //! Step `outbox`: runs `interop/outbox` on PostgreSQL and PgBouncer, and its Django tests also on
 //! Django 6. Also provides a database for the pages under `docs/`.
 
-use super::dist::npm::{self, package_shell};
-use super::{build, interop, test_command, tools};
+use super::dist::npm::package_shell;
+use super::{build, interop, test_command, tools, typescript};
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use std::io::{BufRead, BufReader};
@@ -42,8 +42,7 @@ pub fn setup_kills(workspace: &Workspace) -> Result<()> {
 pub fn setup(workspace: &Workspace) -> Result<()> {
     setup_kills(workspace)?;
     django6_python(workspace)?;
-    let packed = workspace.shell()?.create_dir(workspace.target.join("interop-outbox"))?;
-    npm::build(workspace, &packed)
+    typescript::build_package(workspace)
 }
 
 pub fn run(workspace: &Workspace) -> Result<()> {

@@ -14,10 +14,33 @@ use xshell::{Shell, cmd};
 const GUIDE: &str = "*.md";
 /// The recorded API of each release, which the tests compare with the package.
 const RECORDS: &str = "compat/surface/*/typescript.txt";
+/// The package's files, the version of Node.js, and the commands of the build.
+const BUILD_INPUTS: &[&str] = &["typescript", "xtask/node", "xtask/src/step/dist/npm.rs"];
+/// The file in the package's copy that identifies the inputs of its build. Any build removes it.
+const STAMP: &str = "made-for";
 
 /// Returns the directory whose only file is the packed package.
 fn packed_dir(workspace: &Workspace) -> PathBuf {
     workspace.target.join("npm/packed")
+}
+
+/// Builds and packs the package, unless another step has done so from the same files.
+pub fn build_package(workspace: &Workspace) -> Result<()> {
+    let checkout = workspace.shell()?;
+    let files = npm::list_files(workspace, BUILD_INPUTS)?;
+    let names = files.join("\n");
+    let hashes = cmd!(checkout, "git hash-object -- {files...}").read()?;
+    let stamp = format!("{names}\n{hashes}");
+    let shell = package_shell(workspace, &tools::node(workspace)?)?;
+    let packed = packed_dir(workspace);
+    let is_current = shell.read_file(STAMP).is_ok_and(|found| found == stamp);
+    if is_current && packed.exists() && shell.path_exists("node_modules") {
+        return Ok(());
+    }
+    shell.remove_path(STAMP)?;
+    shell.remove_path(&packed)?;
+    npm::build(workspace, &shell.create_dir(&packed)?)?;
+    Ok(shell.write_file(STAMP, stamp)?)
 }
 
 /// Builds and lints the package. In the test phase, that would slow down other steps' tests.
@@ -25,8 +48,7 @@ pub fn setup(workspace: &Workspace) -> Result<()> {
     interop::tasks_python(workspace)?;
     let node = tools::node(workspace)?;
     let shell = package_shell(workspace, &node)?;
-    shell.remove_path(packed_dir(workspace))?;
-    npm::build(workspace, &shell.create_dir(packed_dir(workspace))?)?;
+    build_package(workspace)?;
     npm::copy_files(workspace, &[GUIDE, RECORDS])?;
     if TestFilter::current().is_some() {
         return Ok(());

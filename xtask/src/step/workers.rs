@@ -1,7 +1,7 @@
 //! The steps that run `interop/workers` on the Python and TypeScript packages.
 
-use super::dist::npm::{self, package_shell};
-use super::{build, interop, test_command, tools};
+use super::dist::npm::package_shell;
+use super::{build, interop, test_command, tools, typescript};
 use crate::workspace::Workspace;
 use anyhow::Result;
 use xshell::{Shell, cmd};
@@ -9,8 +9,7 @@ use xshell::{Shell, cmd};
 pub fn setup(workspace: &Workspace) -> Result<()> {
     interop::tasks_python(workspace)?;
     tools::nginx(workspace)?;
-    let packed = workspace.shell()?.create_dir(workspace.target.join("interop-workers"))?;
-    npm::build(workspace, &packed)
+    typescript::build_package(workspace)
 }
 
 pub fn run(workspace: &Workspace) -> Result<()> {

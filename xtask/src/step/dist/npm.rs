@@ -17,13 +17,20 @@ pub fn package_shell(workspace: &Workspace, node: &Node) -> Result<Shell> {
     Ok(shell)
 }
 
-/// Copies the files that match the git pathspecs, keeping their paths relative to the package.
-pub fn copy_files(workspace: &Workspace, pathspecs: &[&str]) -> Result<()> {
+/// Returns the files of the checkout that match the git pathspecs and are not ignored.
+pub fn list_files(workspace: &Workspace, pathspecs: &[&str]) -> Result<Vec<String>> {
     let checkout = workspace.shell()?;
     let files =
         cmd!(checkout, "git ls-files -z --cached --others --exclude-standard {pathspecs...}")
             .read()?;
-    for file in files.split_terminator('\0').filter(|file| checkout.path_exists(file)) {
+    let existing = files.split_terminator('\0').filter(|file| checkout.path_exists(file));
+    Ok(existing.map(str::to_owned).collect())
+}
+
+/// Copies the files that match the git pathspecs, keeping their paths relative to the package.
+pub fn copy_files(workspace: &Workspace, pathspecs: &[&str]) -> Result<()> {
+    let checkout = workspace.shell()?;
+    for file in &list_files(workspace, pathspecs)? {
         let copy = workspace.target.join("npm").join(file);
         checkout.write_file(copy, checkout.read_binary_file(file)?)?;
     }
