@@ -3,14 +3,23 @@
 import subprocess
 import sys
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+from replays.libraries import LIBRARIES
 
 
 class Replays(unittest.TestCase):
     def play(self, *options):
-        command = [sys.executable, "-m", "replays", "--seed=5", *options]
-        played = subprocess.run(command, cwd=Path(__file__).parent, capture_output=True, text=True)
-        self.assertEqual(played.returncode, 0, played.stdout + played.stderr)
+        def play_on(library):
+            command = [sys.executable, "-m", "replays", "--seed=5", f"--library={library}", *options]
+            return subprocess.run(command, cwd=Path(__file__).parent, capture_output=True, text=True)
+
+        # A run spends much of its time waiting for late branches, so the libraries run side by side.
+        with ThreadPoolExecutor(len(LIBRARIES)) as pool:
+            for library, played in zip(LIBRARIES, pool.map(play_on, LIBRARIES), strict=True):
+                with self.subTest(library):
+                    self.assertEqual(played.returncode, 0, played.stdout + played.stderr)
 
     def test_a_workflow_repeats_no_effect_and_confuses_no_value(self):
         self.play("--decorator=workflow", "--percent=2")

@@ -23,11 +23,13 @@ from danube_tasks.testing import local_broker
 from lab import PATIENCE_S, ROUNDS, Lab, Package
 from stalls import Stalls
 
-# Scenarios spend most of their time waiting, for example for a lease to expire.
-AT_A_TIME = 4
+AT_A_TIME = 3
 OUTPUT_SHOWN = 3_000
-# These wait for leases to expire, so they start first.
+# These start first.
 SLOWEST_MODULES = ("soak", "steps", "isolation", "slots", "shutdown")
+# These mostly wait for a lease to expire or for the deadline of an exit, so they take turns only among themselves.
+WAITING_MODULES = ("interrupted", "isolation", "lifecycle", "shutdown", "slots")
+WAITING_AT_A_TIME = 3
 # These do nothing but wait, so they run beside the others and take no turn.
 IDLE_SCENARIOS = (
     "lifecycle.a_child_that_hangs_in_its_import_is_reported_and_replaced",
@@ -35,6 +37,8 @@ IDLE_SCENARIOS = (
     "lifecycle.reload_kills_a_worker_that_ignores_its_signal",
     "output.an_idle_stream_gets_comments_which_a_reader_skips",
 )
+# These keep a core busy for long, so they have a test of their own.
+LONG_SCENARIOS = ("output.output_beyond_the_limit_raises_in_emit_or_else_fails_its_step_or_its_task",)
 SCENARIO_LIMIT_S = 3 * PATIENCE_S + 10 * ROUNDS
 RUNS_IN_STALLS = 3
 
@@ -55,6 +59,8 @@ def selected_scenarios():
 
 
 class Scenarios(unittest.IsolatedAsyncioTestCase):
+    is_long = False
+
     async def test_python(self):
         await self.run_all("python")
 
@@ -63,22 +69,34 @@ class Scenarios(unittest.IsolatedAsyncioTestCase):
 
     async def run_all(self, package_name):
         asyncio.get_running_loop().set_debug(False)
+        selected = selected_scenarios()
+        self.assertTrue(selected, "SCENARIOS selects nothing")
+        selected = {name: scenario for name, scenario in selected.items() if (name in LONG_SCENARIOS) == self.is_long}
+        if not selected:
+            self.skipTest("the selected scenarios belong to another test")
         package = Package(package_name, Path(self.enterContext(tempfile.TemporaryDirectory())))
         broker = await self.enterAsyncContext(local_broker())
         client = await self.enterAsyncContext(Client(broker.url, timeout=PATIENCE_S))
         turns = asyncio.Semaphore(AT_A_TIME)
+        waiting_turns = asyncio.Semaphore(WAITING_AT_A_TIME)
         stalls = Stalls()
         watching = asyncio.create_task(stalls.watch(client))
         runs = {}
-        for number, (name, scenario) in enumerate(selected_scenarios().items()):
+        for number, (name, scenario) in enumerate(selected.items()):
             new_lab = partial(Lab, self, package=package, broker=broker, client=client, stalls=stalls)
-            turn = nullcontext() if name in IDLE_SCENARIOS else turns
+            if name in IDLE_SCENARIOS:
+                turn = nullcontext()
+            else:
+                turn = waiting_turns if name.partition(".")[0] in WAITING_MODULES else turns
             runs[name] = asyncio.create_task(run_in_turn(scenario, f"s{number:03}", new_lab, turn))
-        self.assertTrue(runs, "SCENARIOS selects nothing")
         for name, run in runs.items():
             with self.subTest(name):
                 await run
         self.assertTrue(watching.cancel(), watching)
+
+
+class LongScenarios(Scenarios):
+    is_long = True
 
 
 async def run_in_turn(scenario, name, new_lab, turns):
