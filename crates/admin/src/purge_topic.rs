@@ -15,7 +15,7 @@ pub(super) async fn call(
     let name = TopicName::parse(&request.name)?;
     let position = request.position.as_deref().map(Position::parse).transpose()?;
     let position = position.unwrap_or(Position::Latest);
-    // A partition that does not respond reports its error below.
+    // Ignore a failure of this count, because the purge itself reports unresponsive partitions.
     let deferring_tasks = deps.partitions.count_deferring(&name, None).await.unwrap_or(0);
     let mut partitions = Vec::new();
     for (partition, offsets) in deps.partitions.locate(&name, position).await? {

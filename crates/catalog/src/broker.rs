@@ -59,8 +59,8 @@ pub struct UnreplicatedSuffix {
     /// successor lacks. `None` if every publish waited for remote storage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unshipped_from: Option<Offset>,
-    /// Set in place of `unshipped_from` if every publish waited for remote storage. Needs format
-    /// level 20.
+    /// The end of the log that the failover restored. Set instead of `unshipped_from` if every
+    /// publish waited for remote storage. Needs format level 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestoredEnd>,
     /// Older messages that the topic's new owner also lacks, because their segments were lost from
@@ -69,7 +69,8 @@ pub struct UnreplicatedSuffix {
     pub lost: Option<LostOffsets>,
 }
 
-/// A range that covers all messages of a topic that were in lost segments of its remote log.
+/// The offset range that spans all messages that a topic lost with missing segments of its remote
+/// log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LostOffsets {

@@ -53,8 +53,8 @@ impl<'a> PartitionCounts<'a> {
         }
     }
 
-    /// Returns whether the name of `member` alone shows that it belongs to no partitioned topic, so
-    /// that there are no partitions to count. This holds for most queues.
+    /// Returns whether the name `member` is enough to rule out a partitioned topic, as it is for
+    /// most queues. Placement can then skip counting partitions per broker.
     fn is_unpartitioned(&self, member: &TopicName) -> bool {
         self.catalog.moves_groups()
             && !member.is_dead_letter()
@@ -165,9 +165,9 @@ impl Catalog {
         )
     }
 
-    /// Returns the owner for a new topic in the placement group of `member`. If groups move as a
-    /// whole, that is the current owner, and the new topic joins any pending move. Otherwise it is
-    /// the target of such a move.
+    /// Returns the broker for a new topic in the placement group of `member`. If groups move as a
+    /// whole, it is the current owner of `member`, and the new topic joins any pending move. If
+    /// topics move singly, it is the broker that will own `member` after any pending move.
     pub(crate) fn owner_of_new_member(&self, member: &Topic) -> NodeId {
         if self.moves_groups() { member.owner } else { member.eventual_owner() }
     }

@@ -130,8 +130,9 @@ impl Catalog {
         template.expires_after_idle_ms.filter(|_| may_expire)
     }
 
-    /// Returns the topic's [idle expiry time](Self::expires_after_idle_ms), or `None` while a pause
-    /// keeps the topic from expiring. A pause does not change where new subscriptions start.
+    /// Returns the topic's [idle expiry time](Self::expires_after_idle_ms), or `None` while the
+    /// topic is paused and so cannot expire. Do not use this to decide where new subscriptions
+    /// start, which a pause must not affect.
     pub fn unpaused_expiry_ms(&self, topic: &TopicName) -> Option<u64> {
         self.expires_after_idle_ms(topic).filter(|_| self.pause(&topic.base()).is_none())
     }

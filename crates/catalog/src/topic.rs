@@ -119,8 +119,8 @@ pub struct FormerIds {
     pub original: TopicId,
     /// The first ID that the topic had under its present name.
     pub under_name: TopicId,
-    /// The topic's earlier names, each with the offset below which its tasks had ids under that
-    /// name.
+    /// The topic's former names, each with an end offset. Tasks below that offset had ids that used
+    /// the former name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub names: BTreeMap<TopicName, Offset>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -130,16 +130,15 @@ pub struct FormerIds {
     pub fired_until: BTreeMap<String, WallMs>,
 }
 
-/// The dead letters that were stored between a queue's backup and its restore. If the backup
-/// contains such a task, the task is unfinished there, and runs again without a replay of its dead
-/// letter.
+/// The dead letters of tasks that failed between a queue's backup and its restore. Those tasks that
+/// are in the backup are restored as unfinished, and run again without being replayed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UndoneFailures {
     /// The [`Topic::export_id`] of the dead-letter topic.
     pub topic: TopicId,
     pub dead_letters: std::ops::Range<Offset>,
-    /// The end of the queue in the backup.
+    /// The queue's end offset at the time of the backup.
     pub tasks_end: Offset,
 }
 
@@ -211,8 +210,8 @@ impl Topic {
         if will_run_names { self.unsubscribed_from } else { Offset(0) }
     }
 
-    /// Returns whether `name` is an exporter's subscription, or is free to become one. An
-    /// application that has attached a consumer under such a name has an ordinary subscription.
+    /// Returns whether an exporter uses, or may use, the subscription `name`. That requires an
+    /// export subscription name to which no application has attached a consumer.
     pub fn is_for_export(&self, name: &SubscriptionName) -> bool {
         name.is_export()
             && self.subscriptions.get(name).is_none_or(|record| record.consumers.is_empty())
@@ -339,7 +338,7 @@ impl Topic {
         })
     }
 
-    /// Returns the token that is recorded for a consumer.
+    /// Returns the access token that the catalog has recorded for a consumer.
     pub fn consumer_token(
         &self,
         subscription: &SubscriptionName,

@@ -1,8 +1,8 @@
 //! Decides what a topic is for, and what follows from that for patterns and producers.
 //!
-//! Invariant: a role is derived from the stored catalog, and applying a change never reads it. So
-//! brokers of different versions reach the same state, and naming a topic as a dead-letter topic
-//! changes neither its retention nor its placement.
+//! Invariant: a topic's role is computed from the catalog, and never affects how a catalog change
+//! is applied. Brokers of different versions therefore reach the same state, and using a topic for
+//! dead letters changes neither its retention nor its placement.
 
 use crate::dead_letter_sources::named_targets;
 use crate::{Catalog, Companion, Topic, is_audit_topic, is_companion_topic};
@@ -52,9 +52,9 @@ impl Catalog {
 
     /// Returns whether the consumers of `pattern` receive the topic or partition `name`.
     ///
-    /// A dead-letter topic with a custom name is left out of the patterns that cover one of its
-    /// sources, so that workers do not receive what they gave up on. Other patterns still select
-    /// it: naming a queue as a dead-letter topic must not take it away from unrelated workers.
+    /// A pattern skips a custom-named dead-letter topic if it also matches a topic that sends dead
+    /// letters there, so that workers do not receive their own failed messages. Other patterns
+    /// still select it: using a queue for dead letters must not hide it from unrelated workers.
     pub fn pattern_selects(&self, pattern: &TopicPattern, name: &TopicName) -> bool {
         if !pattern.matches(&name.base()) || name.is_dead_letter() {
             return false;
@@ -107,8 +107,8 @@ impl Catalog {
             || sources.templates(target).any(|template| overlaps(template, pattern))
     }
 
-    /// Returns whether a topic or template of the namespace of `target` names it as its dead-letter
-    /// topic. With a `pattern`, only the sources that it covers count.
+    /// Returns whether a topic or template in the same namespace sends its dead letters to
+    /// `target`. If `pattern` is given, only topics and templates that match it count.
     fn has_source_in_namespace(&self, target: &TopicName, pattern: Option<&TopicPattern>) -> bool {
         let sources = &self.dead_letter_sources;
         if !sources.contains(target) {
@@ -148,15 +148,16 @@ impl Catalog {
     }
 }
 
-/// Returns whether the broker created `topic` automatically as a dead-letter topic. Its settings
-/// show that: no other event stream with a custom name blocks on poison messages. Setting an intent
-/// replaces these settings, and so ends the role.
+/// Returns whether the broker created `topic` automatically as a dead-letter topic. Among
+/// custom-named topics, only those combine the event stream intent with the `Block` poison policy.
+/// Setting an intent later replaces both, and the result is then false.
 fn was_created_for_dead_letters(name: &TopicName, topic: &Topic) -> bool {
     let has_settings = topic.settings.as_ref().is_some_and(|settings| {
         settings.intent == Intent::EventStream && settings.poison_policy == PoisonPolicy::Block
     });
-    // Branches and partitions can have these settings for other reasons: a branch copies them from
-    // its source, and a partition gets them if its topic's name ends in `-dlq`.
+    // Exclude branches and partitions, which can have dead-letter settings for other reasons. A
+    // branch copies its source's settings, and a partition gets them if its topic's name ends in
+    // `-dlq`.
     has_settings && topic.branch_of.is_none() && name.partition().is_none()
 }
 

@@ -40,7 +40,8 @@ use tunnel::Tunnel;
 
 /// Timeout of an RPC that a broker makes on its own behalf.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
-/// A call that carries messages gets more time, as if the link had this many bytes per second.
+/// The network throughput assumed when extending the timeout of a call that carries messages, in
+/// bytes per second.
 const SLOWEST_LINK_BYTES_PER_S: usize = 16 << 10;
 /// Maximum size of a response from another broker, in bytes.
 const RESPONSE_LEN_MAX: usize = 4 * REQUEST_LEN_MAX;

@@ -35,7 +35,8 @@ impl PayloadView {
         PayloadView::decode(&message.payload, &message.encoding)
     }
 
-    /// Classifies a result or a step's value. Declared text is not formatted, even if it is JSON.
+    /// Chooses how to display a task's result or a step's value. With a `text/` content type it is
+    /// shown as plain text, even if it is valid JSON.
     pub(crate) fn of_value(value: &TaskResult) -> PayloadView {
         match PayloadView::decode(&value.payload.as_str().into(), &value.encoding) {
             PayloadView::Json(text) if value.content_type.starts_with("text/") => {

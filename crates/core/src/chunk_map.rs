@@ -237,7 +237,8 @@ impl<K: Ord + Copy, V: Clone, S: Clone> ChunkMap<K, V, S> {
         while !self.is_empty() && self.remove_from_one_chunk(first, end, &mut take) {}
     }
 
-    /// Removes the first entries in `first..end`. Returns whether more may follow.
+    /// Removes the entries in `first..end` from the first chunk that has any. Returns whether later
+    /// chunks may have more.
     fn remove_from_one_chunk(&mut self, first: K, end: K, take: impl FnMut(V)) -> bool {
         let mut start = self.position_before(&first);
         if start.entry == self.chunks[start.chunk].entries().len() {

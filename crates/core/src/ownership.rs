@@ -97,8 +97,8 @@ pub fn step(state: LifecycleState, event: LifecycleEvent) -> (LifecycleState, Li
     match (state, event) {
         (Absent, LifecycleEvent::Needed) => (Loading, Load),
         (Absent, LifecycleEvent::Assigned(Some(node))) => (Elsewhere(node), Nothing),
-        // The topic stays unloaded while the broker decides whether to delete it. Its move to
-        // another broker may fail, and it may then still be deleted.
+        // Keep the topic unloaded while the broker decides whether to delete it, even if it is
+        // assigned elsewhere. That move may fail, and the deletion may then go ahead.
         (Held, LifecycleEvent::Assigned(Some(_))) => (Held, Nothing),
 
         (Absent, LifecycleEvent::Hold) => (Held, Nothing),

@@ -39,7 +39,7 @@ impl ScheduledConsumer {
     }
 }
 
-/// Whether a consumer wants to know that a message waits for its credit.
+/// Whether a consumer wants to be notified when a message is ready for it but it has no credit.
 #[derive(Debug, Default, PartialEq, Eq)]
 enum Watch {
     #[default]
@@ -144,9 +144,9 @@ impl FairScheduler {
         }
     }
 
-    /// Returns a consumer that was passed to `watch`, has no credit, and has a ready queue for
-    /// which `has_message` is true. That ends the watch, and the queue keeps its position in the
-    /// round robin. A queue without a message is no longer ready.
+    /// Returns a watched consumer that has a message waiting but no credit, and stops watching it.
+    /// `has_message` tests its ready queues: an empty queue is no longer marked ready, and one with
+    /// a message keeps its position in the round robin.
     pub fn next_demand(&mut self, mut has_message: impl FnMut(u32) -> bool) -> Option<u32> {
         while let Some(consumer) = self.starved_consumers.pop() {
             let Some(entry) = self.consumers.get_mut(&consumer) else { continue };

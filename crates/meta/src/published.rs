@@ -137,7 +137,8 @@ impl PublishedState {
         }
     }
 
-    /// Sets `flag` until the catalog starts closing, for code that blocks the Raft thread.
+    /// Sets `flag` now, and clears it when the catalog starts closing. Code that blocks the Raft
+    /// thread checks the flag to know when to stop waiting.
     pub(crate) fn set_until_closing(&self, flag: Arc<AtomicBool>) {
         self.until_closing.get_or_init(|| flag).store(true, Relaxed);
     }

@@ -23,7 +23,8 @@ use mqtt5_protocol::{
 /// Number of bytes by which a packet may exceed `max_payload_size`, to allow for its topic name and
 /// properties.
 const HEADERS_LEN_MAX: usize = 64 << 10;
-/// Number of bytes that the announced packet size always leaves for a topic name and properties.
+/// The minimum allowance for a topic name and properties in the Maximum Packet Size sent to
+/// clients, in bytes.
 const HEADERS_LEN_MIN: usize = 1 << 10;
 /// Up to this value, `max_payload_size` is enforced exactly on payloads, instead of on whole
 /// packets. Earlier releases promise that a limit of 64 refuses a 65-byte payload, yet accepts a
@@ -208,7 +209,8 @@ pub(crate) fn decode(
     let (header, mut body) = split(packet)?;
     let len = packet.len() - body.len() + header.remaining_length as usize;
     let is_cut = packet.len() < len;
-    // A PUBLISH that is cut after its packet id has the form of an empty one of version 3.1.1.
+    // An oversized PUBLISH is truncated after its packet id. Decode it as MQTT 3.1.1, where that is
+    // a valid packet with an empty payload.
     let form = if is_cut { Version::V3 } else { version };
     let Ok(decoded) = decode_body(&header, &mut body, form) else {
         return malformed_publish(packet).ok_or(Reason::Malformed);
@@ -313,7 +315,8 @@ fn check_subscribe(
     if version == Version::V3 {
         let mut end = packet.len();
         for subscription in request.filters.iter().rev() {
-            // The library ignores the reserved bits, so the byte is read here.
+            // Check the raw subscription options byte, because the MQTT library ignores its
+            // reserved bits.
             ensure(packet[end - 1] <= QoS::ExactlyOnce as u8, Reason::Malformed)?;
             // A filter has two bytes of length before it, and one of options after it.
             end -= subscription.filter.len() + 3;
@@ -322,8 +325,9 @@ fn check_subscribe(
     Ok(())
 }
 
-/// Returns the QoS that `subscription` requests, or `None` if it is invalid. That fails only the
-/// subscription, because a client repeats it on every connection and could then never publish.
+/// Returns the QoS that `subscription` requests, or `None` if its filter is invalid. An invalid
+/// filter must not close the connection: the client would resubscribe at every reconnect, and could
+/// never publish.
 fn requested_qos(subscription: &TopicFilter, version: Version) -> Option<u8> {
     let filter = subscription.filter.as_str();
     let is_valid = match filter.strip_prefix("$share/") {

@@ -31,8 +31,9 @@ type ChangeLimiter =
 
 /// Reads and changes the catalog on behalf of one broker. Cheap to clone.
 ///
-/// Only registration with the cluster proposes to [`Meta`] directly, because it first happens
-/// during startup, before this client and the reconciler exist.
+/// Catalog changes go through this client. The exception is the broker's registration with the
+/// cluster, which uses [`Meta`] directly because it first runs before this client and the
+/// reconciler exist.
 #[derive(Clone)]
 pub struct CatalogClient(Arc<Inner>);
 
@@ -253,7 +254,7 @@ impl CatalogClient {
         ))
     }
 
-    /// Checks that every broker knows the steps and the output of tasks.
+    /// Checks that every broker supports durable steps, signals and task output.
     ///
     /// # Errors
     /// `Unsupported` if the cluster is still at an earlier format level.

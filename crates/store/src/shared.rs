@@ -85,8 +85,8 @@ pub(crate) enum WriterCommand {
     Roll,
     /// Syncs everything written so far and returns the next log sequence number.
     Sync(LogCallback<u64, AppendError>),
-    /// Like `Sync`, but does not wait for its group commit if the frames below log sequence number
-    /// `end` are durable already.
+    /// Like `Sync`, but completes without waiting for an fsync if all frames below log sequence
+    /// number `end` are already durable.
     SyncBelow { end: u64, done: LogCallback<u64, AppendError> },
     /// Starts a background sync of everything written so far.
     SyncSoon,
@@ -130,8 +130,8 @@ pub(crate) struct AttachedProgressWrite {
     /// The condition under which this progress is written with the append, if it is optional. The
     /// append then has no other attached progress.
     pub condition: Option<Box<ProgressCondition>>,
-    /// Regenerates `records` once the append's offset is known, if they depend on it. The append
-    /// then has no other attached progress.
+    /// Rebuilds the progress `records` once the appended messages' offset is known, if they depend
+    /// on it. If set, this must be the append's only progress update.
     pub placed: Option<PlacedProgress>,
 }
 
@@ -284,12 +284,12 @@ pub(crate) struct SharedLog {
     pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
     /// Whether topics were deleted since the last checkpoint. The maintenance thread clears it.
     pub has_deleted: AtomicBool,
-    /// Whether the caller has said which topics exist.
+    /// Whether the broker has registered its existing topics with the store since it was opened.
     pub has_registered: AtomicBool,
     /// Whether the writer has failed to write the tombstone of a deleted topic, and will try again.
     pub lacks_tombstones: AtomicBool,
 
-    // The journal and the disk.
+    // The state of the journal files and of their disk.
     pub files: JournalFiles,
     pub durability: JournalDurability,
     pub pinned: PinnedFiles,

@@ -9,8 +9,8 @@ pub enum CatalogRequest {
     UpdateIfNeeded,
     /// Requests the next catalog snapshot or delta, even if the catalog has not changed.
     Update,
-    /// Requests an extra snapshot from which a reader can start. The sequence of updates continues
-    /// unchanged, and the reader may append both earlier and later deltas to this snapshot.
+    /// Requests an extra catalog snapshot as a starting point for readers, without affecting the
+    /// regular sequence of updates. Deltas from before and after it may both be appended to it.
     Snapshot,
 }
 
@@ -19,7 +19,7 @@ pub enum CatalogRequest {
 pub enum CatalogUpdate {
     /// A whole catalog, which replaces the stored bytes.
     Snapshot(Vec<u8>),
-    /// A change of the catalog, which is appended to the stored bytes.
+    /// A catalog delta, which is appended to the stored snapshot and earlier deltas.
     Delta(Vec<u8>),
 }
 

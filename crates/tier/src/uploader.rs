@@ -72,9 +72,9 @@ const MARKER_WAIT: Duration = Duration::from_secs(2);
 /// it. No write is acknowledged and no progress is published unless the log is restorable: a
 /// checkpoint of this generation is uploaded, and so is an object that was written after it.
 ///
-/// A WAL chunk is committed only once it is synced locally too. Replicas get it during that sync if
-/// no other object is in flight, so only the last object of a restorable log can be ahead of the
-/// local disk.
+/// An uploaded WAL chunk is committed only once it is also fsynced locally. Its upload to replicas
+/// overlaps that fsync only if no other upload is in flight, so at most the last object of a
+/// restorable log has data that the local disk lacks.
 ///
 /// # Failure
 /// Failed uploads are retried without limit, and progress stalls meanwhile. An [`UploadError`] ends
@@ -508,7 +508,8 @@ impl LogUploader {
         }
     }
 
-    /// Fails if the result of a scrub pass ends this generation.
+    /// Handles the result of a scrub (an integrity check of the remote log). Returns an error if
+    /// the upload of this log generation must stop.
     async fn on_scrub_pass(&mut self, checked: Result<(), ScrubStop>) -> Result<(), UploadError> {
         let damage = match checked {
             Ok(()) => return Ok(()),

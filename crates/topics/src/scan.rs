@@ -71,8 +71,8 @@ async fn first_since(log: &TopicLog, at: WallMs) -> Result<Offset, Fault> {
     Ok(offset?)
 }
 
-/// Returns the gaps in a log in which tasks may have been lost. A power loss or a failover skips
-/// far ahead; the shorter gaps of a moved log only leave out messages that were already deleted.
+/// Returns the offset gaps in which a log may have lost tasks. Only large gaps count, which a power
+/// loss or a failover creates. Small gaps come from topic moves, which skip deleted messages.
 pub fn lossy_gaps(log: &TopicLog) -> Vec<std::ops::Range<Offset>> {
     const SKIPPED_MIN: u64 = 1 << 20;
     let gaps = log.gaps().into_iter().chain([log.pending_gap()]);

@@ -30,8 +30,8 @@ pub(crate) fn encode(value: &str) -> Cow<'_, str> {
     utf8_percent_encode(value, ENCODED).into()
 }
 
-/// Returns the attribute that a header value stands for, or `None` if that is not UTF-8. A `%` that
-/// begins no escape stands for itself.
+/// Percent-decodes a header value into a CloudEvents attribute. Returns `None` if the result is not
+/// UTF-8. A `%` that starts no valid escape is kept.
 pub(crate) fn decode(value: &str) -> Option<String> {
     let unquoted = unquote(value);
     let decoded = percent_decode_str(unquoted.as_deref().unwrap_or(value)).decode_utf8();

@@ -117,8 +117,8 @@ async fn keep_retained_manifests(
             }
         }
     }
-    // Put the rewritten manifests first. If the expired manifests were only merged, these list all
-    // their files, and the search for files that are still needed ends early.
+    // Search rewritten manifests first. If a manifest expired only because it was merged, a
+    // rewritten one lists all its files, so the search for files still in use can stop early.
     rewritten.append(&mut others);
     Ok(rewritten)
 }

@@ -19,13 +19,14 @@ use danube_core::Fault;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The memory for all other brokers together, as a multiple of `limits.request_bytes`. The requests
-/// that a broker forwards for one client are bounded by that client's share of the setting, so they
-/// take only a small part of the forwarding broker's share here.
+/// The memory budget for requests from all other brokers, as a multiple of `limits.request_bytes`.
+/// Each client is limited to a share of that setting, so its forwarded requests can use only a
+/// small part of the forwarding broker's budget.
 const REQUEST_BYTES_FACTOR: u64 = 24;
 const PEER_BYTES_MIN: u64 = 48 << 20;
-/// The Raft port may use this much even if the pool is smaller. Its connections, entries and parts
-/// of segments do not shrink with `limits.request_bytes`.
+/// The memory that Raft traffic may use even if the budget for peers is smaller. Lowering
+/// `limits.request_bytes` does not reduce what Raft needs for connections, entries and segment
+/// transfers.
 const RAFT_BYTES_MIN: u64 = 4_096 << 20;
 
 /// The port at which a call of another broker arrives.
@@ -51,7 +52,7 @@ impl Default for PeerBudget {
 pub struct PeerAccount {
     pool: Pool,
     account: Account,
-    /// The memory of the call itself, apart from its request.
+    /// The memory reserved for the peer call's stream buffers, excluding its request body.
     buffers: Arc<Mutex<Permit>>,
 }
 
@@ -106,7 +107,8 @@ impl PeerBudget {
             PeerPort::Client => Holder::admitted(None, Some(peer.address().ip())),
         });
         let buffers = Arc::new(Mutex::new(account.try_take(STREAM_LEN)?));
-        // The handler of a unary call keeps its message after it has dropped the body.
+        // The memory permit must outlive the request body, because a unary handler keeps the
+        // decoded message after dropping the body.
         let memory = Arc::new(Mutex::new(account.empty_permit()));
         let for_body = Arc::clone(&memory);
         let body = ReservingBody::new(peer.unread().watch(body, &account), move |chunk: Chunk| {

@@ -43,8 +43,8 @@ impl ReplayPlan {
             })
     }
 
-    /// Refuses a dead letter whose task was restored from a backup that precedes its failure,
-    /// unless the caller insists on replaying this one.
+    /// Refuses to replay a dead letter if its queue was restored from a backup taken before the
+    /// failure, because the task would run twice. The caller can force a single replay.
     fn check_not_undone(
         &self,
         view: &Catalog,
@@ -142,8 +142,9 @@ impl ReplayCandidate {
             return None;
         }
         let owned = |key| record.attribute(key).map(str::to_owned);
-        // Use the producer's publish time only for dead letters written by earlier releases. That
-        // time can precede the queue's creation, which would make the task's id look reused.
+        // Estimate when the dead letter was stored, to detect whether its task id has since been
+        // reused. Rely on the producer's publish time only for dead letters of earlier releases,
+        // because a time before the queue's creation would wrongly suggest reuse.
         let stored_at = if retry::predates_unique_ids(|name| record.attribute(name)) {
             plan.log.stored_at(offset, record.publish_time())
         } else {
@@ -198,8 +199,8 @@ impl ReplayCandidate {
             return;
         }
         let may_be_refused = retry::may_be_refused(attributes) || plan.retry.names_steps();
-        // Skip planning the retry where possible. A search for a dead letter is a dry run, and
-        // should not read every task's step log.
+        // Skip `plan_retry` where possible, because it reads the task's step log. Searching dead
+        // letters is implemented as a dry run, and would otherwise read every step log.
         if !may_be_refused && (plan.dry_run || !retry::has_steps(attributes)) {
             return;
         }
@@ -240,7 +241,8 @@ impl ReplayCandidate {
         deps.topics.publish_copies(copies).await
     }
 
-    /// Reports the id of the new message, unless a broker of an earlier release has stored it.
+    /// Adds the replayed message's new id to the report. Brokers of earlier releases do not return
+    /// that id.
     pub(super) fn report_stored(&mut self, stored: &CopiesStored) {
         let Some((to, _)) = &self.publish else { return };
         let id = |offset| TaskId { topic: to.clone(), offset: Offset(offset) }.to_string();

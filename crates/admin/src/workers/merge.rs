@@ -1,8 +1,8 @@
 //! Merges the records of one worker process, from its streams and pull requests at all brokers,
 //! into one row of the worker list.
 //!
-//! Invariant: every broker sorts the rows alike, so the first rows of all brokers give the complete
-//! first rows of the cluster.
+//! Invariant: all brokers sort workers in the same order, so merging each broker's first N rows
+//! gives the cluster's first N rows in full.
 
 use danube_wire::proto::control::{ListWorkersRequest, ListWorkersResponse, Worker, WorkerQueue};
 use std::cmp::Reverse;

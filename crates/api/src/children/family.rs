@@ -80,7 +80,7 @@ impl Family {
         handle.ok_or_else(|| Fault::retry(format!("topic `{}` has left this broker", self.name)))
     }
 
-    /// Waits until the log has all that the actor has committed so far, durably.
+    /// Waits until everything that the partition's actor has committed so far is durable.
     pub(super) async fn barrier(&self) -> Result<(), Fault> {
         self.handle().await?.barrier().await
     }
@@ -91,8 +91,8 @@ impl Family {
         self.deps.topics.restore_spawns(&queue).await
     }
 
-    /// Returns the account of the parents' namespace, to which all of the supervisor's work is
-    /// charged.
+    /// Returns the `resource` quota account of the parent tasks' namespace. All work of publishing
+    /// and watching their children is charged to it.
     pub(super) fn account(&self, resource: Resource) -> Account {
         self.deps.access.shares().pool(resource).account(&self.holder())
     }

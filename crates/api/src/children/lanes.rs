@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// many of a producer's batches.
 const ROUND_SPAWNS: usize = RUNS_MAX;
 
-/// A parent's request to publish children, which was pending when it was last seen.
+/// A parent task's request to publish child tasks. It may have completed since it was queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Spawn {
     pub id: SpawnId,
@@ -83,8 +83,8 @@ impl Lanes {
         Some(self.unread.iter().copied().take(ROUND_SPAWNS).collect())
     }
 
-    /// Records the target topics of a prefix of the spawns from `next_read`. A spawn without a
-    /// target is no longer pending.
+    /// Records the target topic of each spawn that was read. `targets` may cover only the first
+    /// spawns returned by `next_read`. `None` marks a spawn that is no longer pending.
     pub(super) fn on_read(&mut self, targets: &[(Spawn, Option<TopicName>)]) {
         self.is_reading = false;
         for (spawn, target) in targets {

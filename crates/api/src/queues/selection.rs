@@ -64,8 +64,9 @@ impl Selection {
         head.chain(tail).filter(move |(name, topic)| self.can_pull(view, name, topic))
     }
 
-    /// Returns false only if both catalogs have the same selected topics that `is_allowed` accepts,
-    /// with the same owners, permissions and dead brokers. Its cost grows with the changes.
+    /// Returns whether the selected topics that pass `is_allowed` may differ between two catalog
+    /// versions. Changes to their owners, to permissions or to the set of dead brokers also count.
+    /// The cost grows with the number of catalog changes.
     pub(super) fn may_differ(
         &self,
         before: &Catalog,

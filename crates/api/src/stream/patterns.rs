@@ -27,8 +27,8 @@ struct PatternSubscription {
     /// The topic IDs that were reserved for a restore when the pattern was last compared with the
     /// catalog.
     reserved: Range<TopicId>,
-    /// IDs below `next` under which a restore may have added topics since the pattern examined
-    /// them.
+    /// Topic IDs below `next` that must be compared with the pattern again, because a restore may
+    /// have since created topics with them.
     restored: Vec<TopicId>,
     /// Topics with this ID or a higher one were created after the consumer subscribed to the
     /// pattern.

@@ -20,10 +20,11 @@ const RECHECK_MS: u64 = 10_000;
 /// A task as clients receive it, and what only its broker knows about it.
 pub(super) struct Row {
     pub(super) task: proto::Task,
-    /// Whether the task has finished, and its outcome is unknown or no record of it remains except
-    /// the ack. Listings of finished tasks omit such a task.
+    /// Whether the task has finished, but its outcome is unknown or only its ack is still stored.
+    /// Listings of finished tasks omit it.
     pub(super) is_forgotten: bool,
-    /// The ancestors that the history has besides the root and the parent.
+    /// The ids of the task's ancestors according to its history records, excluding its root and
+    /// parent.
     pub(super) recorded_ancestors: Vec<String>,
 }
 
@@ -65,7 +66,8 @@ pub(super) fn id_in(topic: &TopicName, task: Option<Offset>) -> String {
     task.map(|offset| TaskId { topic: topic.clone(), offset }.to_string()).unwrap_or_default()
 }
 
-/// Returns the tombstone that cancels the task `id` of `topic`, given the row of its message.
+/// Returns the catalog's cancellation record (tombstone) for the task `id`, or for one of the
+/// ancestors listed in `message`.
 pub(super) fn cancellation<'a>(
     catalog: &'a Catalog,
     topic: &TopicName,
@@ -201,11 +203,12 @@ fn held_phase(phase: TaskPhase, hold: &Hold, now: WallMs) -> TaskPhase {
     TaskPhase::Parked(ParkState { since: hold.since, until, reason: hold.reason.clone() })
 }
 
-/// Names the retry in the row of a task, unless a seek has run the task again since.
+/// Marks a task's row as retried by the task `retry`, unless a seek has since run the original task
+/// again.
 pub(super) fn link_to_retry(row: &mut Row, retry: &TaskId) {
     let task = &mut row.task;
-    // An expired task gets the link to its retry too, because the link is newer than the records of
-    // the failure and outlasts them.
+    // Show the retry even if the task's own records have expired. The link to the retry is written
+    // later than they are, so it can outlive them.
     if task.state() == TaskState::DeadLettered || task.is_expired {
         if row.is_forgotten {
             row.is_forgotten = false;

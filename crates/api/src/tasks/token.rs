@@ -62,7 +62,7 @@ pub(super) async fn covers(deps: &TaskDeps, caller: &Caller, task: &TaskId) -> R
     Ok(last == Some(task.offset) || chain::first_of(deps, caller, task).await? == scope.first)
 }
 
-/// Completes the authorization of a call that takes task tokens.
+/// Checks that the caller's task token, if it uses one, grants access to `task`.
 ///
 /// # Errors
 /// `Denied` unless the caller's token [covers] `task`.
@@ -79,8 +79,9 @@ pub(super) async fn check(
     Err(deps.access.deny_task(caller.clone(), method.path(), scope))
 }
 
-/// Returns the first task of the chain of a [checked](check) task, like [`chain::known_first`]. A
-/// task token supplies it even if the task has expired.
+/// Returns the first task in the chain of successors that includes `task`, like
+/// [`chain::known_first`]. Call [`check`] first. If the caller has a task token, the result comes
+/// from the token, even if the task has expired.
 pub(super) async fn known_first(
     deps: &TaskDeps,
     caller: &Caller,

@@ -78,7 +78,7 @@ pub(super) async fn copy(
     Ok((plan.into_catalog().into_standalone(), bytes))
 }
 
-/// The log of the new broker, while topics of downloaded logs are imported into it.
+/// The restored broker's new log, into which topics are imported from the downloaded logs.
 pub(super) struct MergedLog {
     target: Store,
     scratch: PathBuf,

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["released or skipped", "too many: invalid"];
 
-/// Transfers [units](Catalog::move_unit) from the proposer to the broker that has received their
-/// logs. Each group is released whole or skipped whole, and the outcome counts the released topics.
+/// Transfers ownership of [groups of topics](Catalog::move_unit) from the proposing broker to the
+/// broker that has received their logs. Each group is transferred or skipped as a whole. The
+/// outcome is the number of transferred topics.
 ///
 /// Skipping a group is final: a delayed duplicate of this change skips it too, so the owner may
 /// resume serving the group.
@@ -73,9 +74,9 @@ impl ReleaseTopics {
         // and may not have reached this one.
         let is_target_dead = !catalog.brokers.is_empty() && catalog.is_declared_dead(self.to);
         if is_target_dead || !is_whole {
-            // Cancel or reschedule the move. Otherwise a delayed duplicate of this release could
-            // apply once the target is back, or once its list of topics matches the placement
-            // group.
+            // Cancel or reschedule the topic move, so that a delayed duplicate of this change
+            // cannot succeed later, when the target is alive again or the listed topics form a
+            // whole placement group.
             let to = if is_target_dead { stamp.node } else { self.to };
             for id in ids {
                 catalog.update_unit(id, |member| member.schedule_move(to, stamp.at));

@@ -1,9 +1,9 @@
 //! Outlines: summaries of the catalog's ids and topic epochs, which a replicated log stores instead
 //! of a full snapshot.
 //!
-//! An outline is enough because no cluster is restored from replicas. A broker that reads a
-//! replicated log only checks whether the cluster's catalog was rolled back to a state older than
-//! the log, by [`Catalog::is_ahead_of`] and by the epochs of topics.
+//! Replicas need no full catalog snapshot, because a cluster is never restored from them. A broker
+//! that reads a replicated log only checks whether the cluster's catalog was rolled back to a state
+//! older than that log, using [`Catalog::is_ahead_of`] and topic epochs.
 
 use super::delta::DELTA_LEVEL;
 use super::{compress, unpack};
@@ -28,7 +28,8 @@ struct Outline {
 struct Row(TopicName, TopicId, NodeId, Epoch, SubscriptionId);
 
 impl Catalog {
-    /// Encodes the outline for the log of `node`, or a snapshot if a broker may not know outlines.
+    /// Encodes the catalog summary (outline) to store in the log of `node`. Encodes a full snapshot
+    /// instead if some broker may be too old to read outlines.
     pub fn encode_outline(&self, node: NodeId) -> Vec<u8> {
         if self.level < DELTA_LEVEL {
             return self.encode();

@@ -25,7 +25,7 @@ pub(super) struct Probe {
 
 pub(super) enum Probed {
     Answered,
-    /// The connection was refused or broke.
+    /// The ping failed, because its connection was refused or broke.
     Failed,
     Pending,
 }

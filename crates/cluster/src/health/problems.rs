@@ -35,8 +35,8 @@ pub(super) fn of_cluster(view: &Catalog, reports: &[(NodeId, StorageReport)]) ->
 }
 
 /// Returns a problem if a queue and one of its internal companion topics are on different brokers.
-/// At format levels where topics move singly, a queue requests the companion's move when it needs
-/// it, so only a companion that is moving can hold up tasks.
+/// At older format levels, a companion follows its queue only on demand, so it is reported only
+/// while it is moving, which can delay tasks.
 fn split_queue(view: &Catalog) -> Option<Problem> {
     let mut awaited = view
         .separated_topics()

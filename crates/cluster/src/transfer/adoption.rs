@@ -1,7 +1,7 @@
 //! Lets the target of a move adopt the owner's sealed segments from remote storage.
 //!
-//! The owner stores a remote checkpoint and names it to the target, which finds the topics'
-//! segments in it. The result is a partial copy, which the move then resumes.
+//! The topics' owner uploads a checkpoint and tells the target broker, which looks up the topics'
+//! segments in it. Those segments give the target a partial copy, and the move transfers the rest.
 //!
 //! Invariant: a move can resume from adopted segments only once a remote checkpoint of the target
 //! lists them, because the owner is about to delete its own copies.
@@ -227,8 +227,8 @@ impl Transfers {
         }
         let view = self.catalog.view();
         let replicas = view.replica_set(self.catalog.node()).zip(view.replica_set(owner));
-        // A broker that replicates both logs only adds hard links, so only other replicas need disk
-        // space.
+        // Check disk space only if some replica of this broker's log does not also replicate the
+        // owner's log. A broker that replicates both just hard-links the segments.
         if replicas.is_some_and(|(own, other)| !own.members.is_subset(&other.members)) {
             self.storage.space().admit_publish(sealed.segment_bytes())?;
         }

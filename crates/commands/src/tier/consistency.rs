@@ -128,8 +128,8 @@ impl OpenBackup {
             topic.assigned_at.is_some() && topic.moving_to.is_none() && topic.epoch.0 > 1;
         has_moved
             || self.logs.iter().any(|(broker, store)| {
-                // An empty copy on a different broker proves nothing, because a cancelled failover
-                // can leave one.
+                // An empty copy of the topic on another broker does not prove that the topic was
+                // ever stored, because a cancelled failover can leave such a copy.
                 topic.moving_to != Some(*broker)
                     && store.has_topic(topic.id)
                     && store.topic(topic.id, topic.epoch).count() > 0

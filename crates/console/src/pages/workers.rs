@@ -13,7 +13,7 @@ use serde_json::json;
 
 /// Number of workers on the page.
 const ROWS: u32 = 500;
-/// Number of queues that a row names.
+/// Maximum number of queues shown in a worker's row.
 const QUEUES_SHOWN: usize = 5;
 
 /// The result of `workers list`.

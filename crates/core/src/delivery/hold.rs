@@ -25,8 +25,8 @@ pub(super) const RECHECK_OVERDUE_MS: u64 = 60_000;
 const BATCH_LEN: usize = 16;
 /// The number of deliveries after which a busy subscription rechecks the next batch of held tasks.
 const DELIVERIES_PER_BATCH: u32 = 64;
-/// How long the next batch of code rechecks waits while the previous batch is stuck at per-key
-/// limits, in milliseconds. It waits only once half of the look-ahead is used.
+/// How long, in milliseconds, a batch of held tasks that is blocked by per-key limits delays the
+/// redelivery of the next batch. Applies only while the look-ahead window is at least half full.
 const BATCH_TIMEOUT_MS: u64 = 10_000;
 
 impl Hold {
@@ -129,9 +129,9 @@ impl DeliveryEngine {
             let is_ready = |task: &Offset| {
                 self.slots.find(*task).is_some_and(|id| self.slots.get(id).is_ready())
             };
-            // No task can be delivered, so any task of the last batch that is still ready is stuck
-            // at a per-key limit. The next batch may overtake it, but must leave look-ahead
-            // capacity for new tasks.
+            // Nothing is deliverable, so a task of the previous recheck batch that is still ready
+            // must be blocked by a per-key limit. The next batch of held tasks may start anyway, if
+            // enough of the look-ahead window remains for new tasks.
             let is_crowded = self.lookahead_capacity() <= self.config.lookahead_max / 2;
             if is_crowded && now < timeout && rechecks.last_batch.iter().any(is_ready) {
                 self.deferred.timer = Tick::earlier(self.deferred.timer, Some(timeout));

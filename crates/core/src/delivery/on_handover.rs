@@ -12,8 +12,9 @@ use crate::ids::Offset;
 use crate::task::DiscardReason;
 
 impl DeliveryEngine {
-    /// Journals the work that the ending tasks in `first..end` leave behind: handovers of signals
-    /// and successors, and deferred tasks. Only the first call for a task counts.
+    /// Journals the follow-up work for the tasks in `first..end` as they end: passing on their
+    /// signals, and publishing their successors and deferred tasks. Repeated calls for a task have
+    /// no effect.
     pub(super) fn end_logs(
         &mut self,
         first: Offset,
@@ -84,9 +85,9 @@ impl DeliveryEngine {
                 let published = Handover { next: Some(task), ..pending };
                 self.record(TaskStep::HandingOver(predecessor.task, Some(published)).into(), out);
             } else if self.progress.is_finished(task) {
-                // This task's initial step log was reported before. Ignore the repeat only if the
-                // task has finished: an unfinished one may still lack the log, if just the write
-                // that stored it has failed.
+                // This is a repeated notification of the task's initial step log. Ignore it only
+                // for a finished task. An unfinished task may still lack its step log, if the
+                // earlier write of that log failed.
                 return;
             }
         }

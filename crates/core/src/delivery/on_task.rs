@@ -128,8 +128,8 @@ impl DeliveryEngine {
         EventOutcome::Applied
     }
 
-    /// Returns whether `park` asks a yes-or-no question. Only the task's worker can withdraw such a
-    /// question, because its handler expects a boolean.
+    /// Returns whether the task awaits a yes-or-no answer once `park` is applied. If it was already
+    /// asked for one, only its own worker can change that, because the handler expects a boolean.
     pub fn asks_yes_or_no(
         &self,
         offset: Offset,

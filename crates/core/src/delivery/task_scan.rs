@@ -34,13 +34,14 @@ pub struct TaskFilter {
     pub includes_finished: bool,
 }
 
-/// One bounded step of a listing in one partition.
+/// A request to scan a limited number of one partition's tasks for a listing.
 #[derive(Debug, Clone)]
 pub struct TaskScan {
     pub filter: TaskFilter,
     /// The offsets that have not been scanned yet.
     pub offsets: Range<Offset>,
-    /// The offsets that may have a message or a history, as ascending and disjoint ranges.
+    /// The offsets of tasks whose message or history records may still be stored, as ascending and
+    /// disjoint ranges.
     pub recorded: Arc<[Range<Offset>]>,
     /// Whether a task that the engine has not read may be in the requested state, because its tree
     /// was cancelled or its expiry time has passed.
@@ -166,7 +167,8 @@ fn each(range: Range<Offset>) -> impl DoubleEndedIterator<Item = Offset> {
 }
 
 impl DeliveryEngine {
-    /// Returns the next tasks that may match, in a subscription that began at `start`.
+    /// Returns the next tasks that may match the filter of `scan`. `start` is the subscription's
+    /// initial offset.
     pub fn scan_tasks(&self, now: Tick, start: Offset, scan: &TaskScan) -> ScannedTasks {
         if scan.offsets.is_empty() {
             return ScannedTasks::default();
@@ -186,7 +188,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns the tasks that are with a consumer, and the first ones that have failed.
+    /// Returns the tasks in the scan's range that are assigned to a consumer, plus a limited number
+    /// of tasks with a failed attempt.
     fn started_candidates(&self, scan: &TaskScan) -> BTreeSet<Offset> {
         let is_left = |offset: &Offset| scan.offsets.contains(offset);
         let busy = self.slots.iter().filter(|(_, slot)| slot.state() != SlotState::Ready);
@@ -213,8 +216,8 @@ impl DeliveryEngine {
         in_memory.into_iter().chain(in_log)
     }
 
-    /// Returns the latest tasks that may match, for a backward scan. Each source of candidates
-    /// contributes up to one more than the scan can examine.
+    /// Returns the newest tasks that may match a backward scan. Each collection that is searched
+    /// yields at most `examined_max() + 1` offsets.
     fn latest_candidates(&self, start: Offset, scan: &TaskScan) -> BTreeSet<Offset> {
         let len = scan.examined_max() + 1;
         let latest = |range| scan.recorded_in(range).rev().take(len);

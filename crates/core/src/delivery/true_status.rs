@@ -21,8 +21,8 @@ pub struct MissingOffsets {
     pub gaps: Vec<Range<Offset>>,
 }
 
-/// How likely a subscription is the one that runs a task. The lowest rank is the most likely, and
-/// the order of the fields is that of their importance.
+/// Ranks a topic's subscriptions by how likely each is to run a given task, with the most likely
+/// sorting first. The fields are compared in order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunnerRank {
     /// The task was published before the subscription began.
@@ -68,7 +68,8 @@ fn unreceived(reason: DiscardReason) -> TaskDeliveryStatus {
 }
 
 impl DeliveryEngine {
-    /// Returns the first offset that a subscription which began at `start` has covered.
+    /// Returns the subscription's earliest position: its initial offset `start`, or the lowest
+    /// offset to which a seek has moved it.
     pub fn first_covered(&self, start: Offset) -> Offset {
         self.progress.tasks().outcome_scope().lowest_seek.map_or(start, |seek| seek.min(start))
     }
@@ -91,8 +92,9 @@ impl DeliveryEngine {
                 return unreceived(reason.unwrap_or(DiscardReason::NotSubscribed));
             }
             TaskPhase::Finished(None) => {
-                // Earlier releases journaled neither purges nor losses, so a finished task in such
-                // a range may not have been acknowledged.
+                // Earlier releases did not record that a task was purged or lost. A finished task
+                // in a purged range or a log gap therefore cannot be assumed to have been
+                // acknowledged.
                 let may_be_purged = (scope.purged_to..missing.purged_to).contains(&offset);
                 let may_be_lost =
                     missing.is_in_gap(offset) && !self.knows_losses_at(offset, missing);

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// How long one object of an upload may take while its requests do not fail.
+/// How long to wait for the upload of one log object, as long as remote storage reports no errors.
 const OBJECT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Waits until everything written to the log so far is in remote storage.

@@ -50,8 +50,8 @@ impl ClientPort {
         Ok(ClientPort { channel, address })
     }
 
-    /// Uses the session's own connection, for a caller that may not look up the owner. The
-    /// connected broker forwards the calls, unless the address serves only administration.
+    /// Reuses the session's connection, for a caller without permission to look up the topic's
+    /// owner. The connected broker forwards calls to the owner, except on an admin-only port.
     pub(super) async fn of_session(session: &Session) -> Result<ClientPort, OpError> {
         Ok(ClientPort { channel: session.channel().await?, address: String::new() })
     }

@@ -191,7 +191,8 @@ impl Operation for ReplayDlq {
             if next >= end {
                 return replay.complete();
             }
-            // A preview stays bounded even if every dead letter is refused.
+            // In a dry run, the limit also applies to refused dead letters, so that the run ends
+            // early even if all are refused.
             let refused = if self.dry_run { replay.failed } else { 0 };
             if self.limit.is_some_and(|limit| replay.replayed >= limit || refused > limit) {
                 close(session, &mut control, request).await;

@@ -49,8 +49,8 @@ impl TaskResult {
         Ok(TaskResult::new(payload, "application/json"))
     }
 
-    /// Lets this result, value of a step or signal be as large as a message, and not only 1 MiB.
-    /// Brokers up to 0.2.0 refuse that.
+    /// Raises the size limit of this result, step value or signal from 1 MiB to the maximum message
+    /// size. Brokers up to 0.2.0 refuse such large values.
     #[must_use]
     pub fn allow_large(self) -> TaskResult {
         TaskResult { allow_large: true, ..self }

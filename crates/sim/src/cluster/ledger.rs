@@ -19,8 +19,8 @@ pub(super) struct Message {
     /// When the message was acknowledged, and with which offset.
     pub acknowledged: Option<(u64, Offset)>,
     pub is_excused: bool,
-    /// Whether a remote log that was rolled back has lost the message. A broker may then set it
-    /// aside for the operator.
+    /// Whether a rollback of the remote log has lost the message. A broker may then quarantine its
+    /// local copy for the operator to inspect.
     pub is_rolled_back: bool,
 }
 
@@ -41,8 +41,8 @@ impl Ledger {
         })
     }
 
-    /// Returns a `tier` message of `topic` that was acknowledged before `time` and that a log
-    /// lacks.
+    /// Returns a message of `topic` with `tier` persistence that was acknowledged before `time`,
+    /// but is missing from the log contents `held`.
     pub fn missing_tier_message(
         &self,
         topic: &TopicName,
@@ -78,8 +78,9 @@ pub(super) fn excuse(world: &World, is_selected: impl Fn(MessageId, &Message) ->
     }
 }
 
-/// Records that a remote log has lost `frames`. Unless the catalog reveals the loss, their messages
-/// are only as durable as their broker's disk, and may be missing while that disk is unavailable.
+/// Records that a remote log has lost `frames`. If the loss goes unnoticed by the catalog, the
+/// messages in them are downgraded to `wal` persistence: they may be missing while their broker's
+/// disk is unavailable.
 pub(super) fn roll_back(world: &World, frames: &[Frame], is_noticed: bool) {
     let mut ledger = world.ledger.borrow_mut();
     for frame in frames {
@@ -93,9 +94,9 @@ pub(super) fn roll_back(world: &World, frames: &[Frame], is_noticed: bool) {
     }
 }
 
-/// Permits the loss of the messages in `frames` that a remote log has lost and not regained. Their
-/// disk has lost them too, and the catalog has not recorded them, so nothing shows that they
-/// existed.
+/// Marks the messages in `frames` as acceptable losses if a rollback has removed them from the
+/// remote log and they were not uploaded again. The broker's disk has lost them too, and the
+/// catalog has no record of them, so no broker can detect the loss.
 pub(super) fn excuse_rolled_back(world: &World, frames: &[Frame]) {
     let catalog = current_catalog(world);
     excuse(world, |id, message| {

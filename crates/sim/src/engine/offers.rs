@@ -22,8 +22,8 @@ impl Driver {
         Some(taken)
     }
 
-    /// Reports a publish with a predicted lease as durable, unless a crash or the broker has ended
-    /// that lease. Then reads the task, and serves `pull`.
+    /// Tells the engine that a task and the lease journaled with it are durable, unless a crash or
+    /// the broker has already ended the lease. Then lets the engine read the task and serve `pull`.
     pub fn complete_offer(&mut self, taken: TakenOffer, pull: Option<WaitingPull>) {
         if self.env.offered.is_some() {
             self.send([EngineEvent::OfferWritten(Box::new(taken))]);

@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 #[derive(Debug, Clone)]
 pub struct DepthRow {
     pub topic: TopicName,
-    /// `None` for the tasks that wait for a first subscription.
+    /// The subscription, or `None` for the backlog of a queue that has no subscription yet.
     pub subscription: Option<SubscriptionName>,
     pub depth: Depth,
 }

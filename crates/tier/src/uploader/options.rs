@@ -50,7 +50,8 @@ pub enum UploadMode {
     /// Replicas on other brokers, where requests are cheap and space is not. Objects are deleted as
     /// soon as a checkpoint supersedes them, and only tiny ones are packed.
     Replicas {
-        /// The topics whose local damage ends the upload.
+        /// The topics whose durability depends on the replicas. The upload stops if their local
+        /// data is found to be corrupt.
         protected: ProtectedTopics,
     },
 }
@@ -85,6 +86,7 @@ pub struct ScrubOptions {
 pub struct OffloadOptions {
     pub disk: Arc<TieredDisk>,
     pub retention: watch::Receiver<LocalRetention>,
-    /// Set if the store has a replica on this broker, which can share the files of `disk`.
+    /// Set if this broker hosts a replica of its own log, which can hard-link the segment files on
+    /// `disk`.
     pub linker: Option<SegmentLinker>,
 }

@@ -29,8 +29,8 @@ impl Restorability {
         self.confirmed_by.is_some_and(|number| number <= stored)
     }
 
-    /// Returns whether the next read of the journal must queue an object even without new data,
-    /// because the generation is restorable only once an object follows its checkpoint.
+    /// Returns whether the uploader must queue an object even if the journal has no new data. A log
+    /// generation becomes restorable only when an object is uploaded after its checkpoint.
     pub(super) fn is_confirming(&self) -> bool {
         self.is_confirming
     }
@@ -39,7 +39,8 @@ impl Restorability {
         self.gap_end.is_some()
     }
 
-    /// Records a read of the journal whose first object, if any, gets `number`.
+    /// Records that the uploader has read the journal. `number` is the number of the next object to
+    /// be queued for upload.
     pub(super) fn on_read(&mut self, number: u64) {
         if std::mem::take(&mut self.is_confirming) {
             self.confirmed_by = Some(number);

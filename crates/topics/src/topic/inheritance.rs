@@ -24,8 +24,8 @@ pub(super) fn any_inherits(settlements: &[ClientSettlement]) -> bool {
 }
 
 impl TopicHandle {
-    /// Adds to the step entries among `settlements` what the tasks that they publish inherit from
-    /// their parent.
+    /// Completes the step log entries in `settlements` that spawn tasks, by adding the values that
+    /// those tasks inherit from their parent.
     pub(super) fn add_inherited<'a>(
         &'a self,
         subscription: &'a SubscriptionName,

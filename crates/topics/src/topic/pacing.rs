@@ -51,7 +51,8 @@ struct Reservation {
     at: Instant,
 }
 
-/// Whether any topic of this broker needs a timely upload, at one revision of the catalog.
+/// Caches, for one catalog revision, whether any topic on this broker relies on the log's upload
+/// for its durability.
 #[derive(Clone, Copy)]
 struct Dependents {
     revision: u64,

@@ -27,7 +27,7 @@ pub(super) enum OfferState {
     Open,
     /// The lease is in a frame that is not durable yet.
     Writing,
-    /// The message and its lease, which begins at this time, are durable.
+    /// The message and its lease are durable. The value is the lease's start time.
     Durable(WallMs),
     /// The publish has failed after its frame was made. The frame may be in the log all the same.
     Failed,
@@ -38,8 +38,8 @@ pub(super) enum OfferState {
 pub(super) struct PostedOffer {
     subscription: SubscriptionId,
     pub(super) offer: LeaseOffer,
-    /// Alive while the pull request that would get the lease still waits. Its caller can leave
-    /// without waking the actor.
+    /// A weak reference that shows whether the pull request for this lease is still waiting. The
+    /// topic's actor is not notified when that client disconnects.
     caller: Option<Weak<()>>,
     state: Mutex<OfferState>,
 }

@@ -21,7 +21,8 @@ pub(crate) enum TaskCall {
         subscription: SubscriptionName,
         call: super::pull::PullCall,
     },
-    /// Cancels the descendants of these tasks of other topics, whose tombstones are committed.
+    /// Cancels this topic's descendants of the given tasks. Those tasks belong to other topics, and
+    /// their cancellation is already committed to the catalog.
     CancelDescendants(Vec<Arc<str>>),
     Workers(super::workers::WorkerCall),
     Logs(super::task_logs::LogCall),
@@ -78,9 +79,10 @@ pub struct TaskInspection {
     /// For [`TaskSelector::Latest`], the number of all tasks in its states, if that is known.
     pub total: Option<u64>,
     pub tasks: Vec<InspectedTask>,
-    /// For [`TaskSelector::Scan`], the offsets that are left.
+    /// For [`TaskSelector::Scan`], the offsets that have not been scanned yet.
     pub unscanned: Range<Offset>,
-    /// The next time at which one of the tasks expires without the actor noticing.
+    /// The earliest time at which an inspected task expires unread. The topic's actor sends no
+    /// notification for such an expiry.
     pub next_expiry: Option<WallMs>,
 }
 
@@ -174,7 +176,8 @@ impl TopicHandle {
     pub(crate) async fn cancel_descendants(&self, ancestors: &[Arc<str>]) {
         if self.0.signals.has(FeatureMark::Trees) {
             let call = TaskCall::CancelDescendants(ancestors.to_vec());
-            // If the actor has just stopped, its replacement checks each task as it reads it.
+            // Ignore a failure if the topic's actor has just stopped. The next actor checks each
+            // task for cancelled ancestors when it reads the task.
             let _ = self.0.enqueue(TopicMessage::Tasks(Box::new(call))).await;
         }
     }

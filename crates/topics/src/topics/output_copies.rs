@@ -12,8 +12,8 @@ use danube_store::TopicLog;
 use danube_wire::task_log::LogRecord;
 use danube_wire::unary::Message;
 
-/// The size at which a record of copied output takes no further entry. A reader that has caught up
-/// reads the last record on every request.
+/// The target size of a record of copied task output. It is small because a reader that follows the
+/// output rereads the last record on every request.
 const RECORD_BYTES: usize = 64 << 10;
 /// How often a copy tries to catch up with a task that keeps emitting.
 const ROUNDS: usize = 16;

@@ -29,7 +29,8 @@ pub(super) enum Inheritance {
     Expired,
 }
 
-/// Returns whether a task is unfinished in a subscription, and has never had steps there.
+/// Returns whether a task can still inherit steps in `subscription`: it is unfinished there, and
+/// has never had any steps.
 fn may_inherit(queue: &TopicLog, subscription: &Subscription, task: Offset) -> bool {
     queue.read_subscription(subscription.id, subscription.start, |progress| {
         !progress.is_finished(task)
@@ -37,7 +38,7 @@ fn may_inherit(queue: &TopicLog, subscription: &Subscription, task: Offset) -> b
     })
 }
 
-/// A blocked task that has steps, in one subscription.
+/// Locates the step log of a failed task that is blocked in one subscription.
 #[derive(Clone, Copy)]
 struct BlockedLog {
     subscription: SubscriptionId,
@@ -46,8 +47,8 @@ struct BlockedLog {
 }
 
 impl Topics {
-    /// Returns what the retry `message` would do in `queue`, or `None` if it would start afresh.
-    /// Call it before that message is published.
+    /// Plans which recorded steps the retry `message` would keep and rerun in `queue`. Returns
+    /// `None` if it would start from scratch. Call it before publishing the retry.
     ///
     /// # Errors
     /// `Precondition` if the retry is refused, or the error of a read.
@@ -82,9 +83,9 @@ impl Topics {
         })
     }
 
-    /// Copies a failed task's recorded steps to its retry `task`, unless that has them. This
-    /// normally happens right after the retry is published, but a crash or a quick worker can come
-    /// first, so call it before reading a task's steps or signalling it.
+    /// Copies a failed task's recorded steps to its retry, `task`, if that has not been done yet.
+    /// Call it before reading a task's steps or signalling it: the copy normally follows the
+    /// retry's publish, but a crash can prevent it, and a worker can receive the retry first.
     ///
     /// # Errors
     /// `Precondition` if a workflow's log has gone since its retry was planned, or the error of a
@@ -101,7 +102,8 @@ impl Topics {
         Ok(())
     }
 
-    /// Returns the message of a task that has yet to inherit its steps.
+    /// Returns the message of `task` if it is a retry to which the failed task's steps have not
+    /// been copied yet.
     async fn retry_without_steps(
         &self,
         queue: &TopicHandle,
@@ -125,8 +127,8 @@ impl Topics {
         let Some(message) = found.and_then(|(_, stored)| Record::parse(stored).ok()) else {
             return Ok(None);
         };
-        // A retry inherits steps only in the subscription where the task failed. The check above is
-        // not enough, because any other subscription passes it every time.
+        // A retry inherits steps only in the subscription where the task failed. `may_inherit`
+        // alone is not enough, because it stays true in the other subscriptions.
         let is_due = topic.subscriptions.iter().any(|(name, subscription)| {
             inherited_log(&message, identity.original_id, name).is_some()
                 && may_inherit(&log, subscription, task)
@@ -281,8 +283,8 @@ impl Topics {
         Ok(None)
     }
 
-    /// Returns whether the step log that another call has copied for a retry had expired, judged by
-    /// its first page.
+    /// Returns the outcome for a retry whose steps a concurrent call has already copied: `Expired`
+    /// if the first page of the failed task's step log is no longer retained.
     async fn past_inheritance(&self, queue: TopicId, dead: DeadLog) -> Result<Inheritance, Fault> {
         for (kind, head) in dead.heads() {
             if let Some(log) = self.companion_log(queue, kind).await?

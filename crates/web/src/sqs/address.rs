@@ -68,7 +68,7 @@ impl CredentialScope<'_> {
     /// Parses an AWS `Authorization` header.
     pub(super) fn parse(header: &str) -> Option<CredentialScope<'_>> {
         let signed = header.strip_prefix("AWS4-")?;
-        // The SDKs put the credential first, which saves a search.
+        // Fast path: the AWS SDKs put `Credential=` right after the algorithm's name.
         let rest = match signed.strip_prefix("HMAC-SHA256 Credential=") {
             Some(rest) => rest,
             None => signed.split_once("Credential=")?.1,

@@ -13,8 +13,9 @@ fn first_partition<'a>(view: &'a Catalog, topic: &TopicName) -> Option<&'a Topic
     view.topic(view.partitions(topic).first()?)
 }
 
-/// Refuses a FIFO queue on a partitioned topic, unless its duplicates always reach the same
-/// partition. The `stored` attributes of a request override those in the topic's `labels`.
+/// Refuses a FIFO queue with queue-wide deduplication on a partitioned topic, where duplicates
+/// could reach different partitions. The request's attributes, `stored`, override the topic's
+/// `labels`.
 pub(super) fn check_dedup_scope(
     view: &Catalog,
     topic: &TopicName,
@@ -32,8 +33,8 @@ pub(super) fn check_dedup_scope(
     Ok(())
 }
 
-/// Returns where the queue's subscription starts, or `None` for the topic's default position. The
-/// default is used if it skips only messages that another subscription has received.
+/// Returns the start position for a new SQS subscription: `earliest`, or `None` for the topic's
+/// default if that skips only messages that another subscription has received.
 pub(super) fn start_position(view: &Catalog, topic: &TopicName) -> Option<String> {
     let record = first_partition(view, topic)?;
     let is_task_queue =
@@ -42,17 +43,16 @@ pub(super) fn start_position(view: &Catalog, topic: &TopicName) -> Option<String
     (!is_task_queue && !waits).then(|| "earliest".to_owned())
 }
 
-/// Returns the WAL sync mode to set on a topic for which neither an intent nor an operator has
-/// chosen one. The broker makes such a topic when it recreates a deleted dead-letter topic.
+/// Returns the WAL sync mode to give an SQS queue's topic if it has none configured, by intent or
+/// override. A dead-letter topic that the broker has recreated after a deletion has none.
 pub(super) fn sync_mode(view: &Catalog, topic: &TopicName) -> Option<String> {
     let record = first_partition(view, topic)?;
     let is_chosen = record.settings.is_some() || record.overrides.wal_sync_mode.is_some();
     (!is_chosen).then(|| WalSyncMode::FsyncBatch.as_str().to_owned())
 }
 
-/// Returns the queue setting that enforces the `MessageRetentionPeriod` among the `stored`
-/// attributes of a request. It leaves the topic's other subscriptions as they are, and is empty
-/// until the cluster's upgrade is finalized.
+/// Converts the `MessageRetentionPeriod` in a request's attributes, `stored`, to an expiry setting
+/// for the SQS subscription only. Returns no setting until the cluster's upgrade is finalized.
 pub(super) fn retention_setting(view: &Catalog, topic: &TopicName, stored: &TextMap) -> TextMap {
     let Some(seconds) = stored.get(RETENTION).filter(|_| view.accepts_level(EXPIRY_LEVEL)) else {
         return TextMap::new();

@@ -113,8 +113,9 @@ impl Pusher {
         Ok(self.source.endpoint.reserve(&account, wanted, self.weight).await)
     }
 
-    /// Leases messages for the request `slots`. To probe a failing endpoint of an unordered
-    /// subscription, leases extra messages, and returns those with the fewest attempts first.
+    /// Leases up to one message for each reserved webhook request in `slots`. When probing a
+    /// failing endpoint of an unordered subscription, leases more, and sorts them by fewest
+    /// attempts.
     async fn pull(&self, slots: &mut Vec<Slot>, is_ordered: bool) -> Result<Vec<Lease>, Fault> {
         let Source { deps, topic, subscription, .. } = &*self.source;
         let one = Pull {

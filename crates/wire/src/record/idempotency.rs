@@ -66,8 +66,8 @@ impl KeySeed {
         inherited(attribute).unwrap_or_else(|| self.derive(offset, &content))
     }
 
-    /// Stores the idempotency key of the `original` at `offset` in the attributes of its copy,
-    /// unless they have one.
+    /// Adds the idempotency key of `original`, the message at `offset`, to the attributes in
+    /// `copy`. Keeps any key that is already there.
     pub fn pass_on(self, offset: Offset, original: &Record, copy: &mut BTreeMap<String, String>) {
         let key = copy.entry(ORIGINAL_IDEMPOTENCY_KEY.to_owned());
         key.or_insert_with(|| self.key_of_record(offset, original));

@@ -78,8 +78,8 @@ pub fn keep_saved_state(
     }
 }
 
-/// Gives `copy` the `location` of its failed task's step log, in place of one that it has
-/// inherited. Call it after [`keep_saved_state`].
+/// Stores the `location` of a failed task's step log in its dead letter, `copy`, replacing any
+/// location from an earlier failure. Call it after [`keep_saved_state`].
 pub fn keep_steps(copy: &mut StreamMessage, location: Option<String>) {
     if !copy.attributes.contains_key(POISON_POLICY) {
         forget_steps(&mut copy.attributes);
@@ -143,9 +143,10 @@ pub fn predates_unique_ids<'a>(attribute: impl Fn(&'static str) -> Option<&'a st
     attribute(ORIGINAL_IDEMPOTENCY_KEY).is_none()
 }
 
-/// Turns the attributes of a dead letter into those of its retry. If its topic `runs_tasks`, the
-/// retry stays in the failed task's tree, and a cancellation of that task reaches it. If the
-/// failed task's id `is_reused` by another task, the copy is a new task.
+/// Converts a dead letter's attributes to those of its retry. If `runs_tasks` is true for the
+/// failed task's topic, the retry stays in that task's tree, and cancelling that task cancels the
+/// retry. If `is_reused` reports that another task now has the failed task's id, the retry starts
+/// as a new task.
 pub fn continue_task(
     attributes: &mut Attributes,
     runs_tasks: impl FnOnce(&TopicName) -> bool,
@@ -175,9 +176,9 @@ pub fn continue_task(
     attributes.insert(REPLAYED_SUBSCRIPTION.to_owned(), subscription);
 }
 
-/// Removes the checkpoint and the answer from a retry that goes to `topic`, unless the task failed
-/// in that topic. Call it if the client may not consume from `topic`, because otherwise only a
-/// consumer can give a task a checkpoint, or park it for an answer.
+/// Removes the failed task's checkpoint and answer from a retry, unless the task failed in the
+/// retry's destination, `topic`. Call it if the client lacks permission to consume from `topic`:
+/// only consumers may checkpoint a task, or park it for an answer.
 pub fn forget_foreign_state(attributes: &mut Attributes, topic: &TopicName) {
     let failed = failed_id(|name| attributes.get(name).map(String::as_str));
     if failed.is_none_or(|failed| failed.topic.base() != topic.base()) {
@@ -185,7 +186,8 @@ pub fn forget_foreign_state(attributes: &mut Attributes, topic: &TopicName) {
     }
 }
 
-/// Removes the broker's attributes from a retry, except those by which it continues its task.
+/// Removes the broker's reserved attributes from a retry, except those that it needs to resume the
+/// failed task.
 pub fn forget_origin(attributes: &mut Attributes) {
     const KEPT: [&str; 12] = [
         TASK_NAME,
@@ -207,8 +209,8 @@ pub fn forget_origin(attributes: &mut Attributes) {
 }
 
 impl Record {
-    /// Returns whether this task has a name or continues another task. That is false for a dead
-    /// letter, which only keeps those attributes for its retry.
+    /// Returns whether this task belongs to a session, that is, has a name or continues another
+    /// task. A dead letter never does, although it carries the session's attributes for a retry.
     pub fn is_in_session(&self) -> bool {
         let has = |name| self.attribute(name).is_some();
         (has(TASK_NAME) || has(FIRST_TASK)) && !has(POISON_POLICY)
@@ -247,8 +249,8 @@ impl Record {
         checkpoint.map_or(0, |checkpoint| checkpoint.len())
     }
 
-    /// Returns a retry as it is delivered to `subscription`. The failed task's checkpoint and
-    /// answer are left out where the retry has `saved` its own.
+    /// Returns this retry's message as it is delivered to `subscription`. A checkpoint or answer in
+    /// `saved` takes precedence over the one inherited from the failed task.
     #[must_use]
     pub fn continued_in(
         &self,

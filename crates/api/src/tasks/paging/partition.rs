@@ -27,7 +27,8 @@ use tokio::time::Instant;
 const SCAN_MS_MAX: u64 = 1_000;
 /// The number of tasks whose messages are read together.
 const BATCH_LEN: usize = 256;
-/// The number of batches with few matches that are scanned even after `SCAN_MS_MAX`.
+/// A scan that has found few matching tasks may run past `SCAN_MS_MAX` until it has examined this
+/// many batches.
 const GUARANTEED_BATCHES: usize = 32;
 
 /// The work that one call may do, over all partitions on this broker.
@@ -54,7 +55,7 @@ pub(in crate::tasks) struct Found {
     pub(in crate::tasks) tasks: Vec<Task>,
     /// A warning about tasks that could not be checked against the filters.
     pub(in crate::tasks) gap: Option<String>,
-    /// Where to continue, unless the scan has reached the end.
+    /// The position at which the task listing continues, or `None` if it is complete.
     pub(super) next: Option<Position>,
 }
 
@@ -202,7 +203,8 @@ impl PartitionScan<'_> {
         }))
     }
 
-    /// Adds those of `tasks` that match and are not before `from`, in order.
+    /// Appends to `found`, in order, the `tasks` that match the listing's filters and are at or
+    /// after the position `from`.
     async fn add_rows(
         &self,
         mut tasks: Vec<InspectedTask>,

@@ -182,7 +182,8 @@ impl Manifest {
         Ok(Manifest { owner, objects, incomplete: Vec::new() })
     }
 
-    /// Returns why nothing may be pruned with this manifest, given whether the apply is forced.
+    /// Returns the problems, such as truncated files, that forbid pruning with this manifest.
+    /// `is_forced` overrides some of them.
     pub fn prune_problems(&self, is_forced: bool) -> Vec<Problem> {
         let refusing = self.incomplete.iter().filter(|file| !(is_forced && file.may_be_forced));
         refusing.map(|file| file.problem.clone()).collect()

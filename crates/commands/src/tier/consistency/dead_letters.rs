@@ -27,8 +27,8 @@ impl StoredTopic<'_> {
     /// `of` of `source`.
     fn last_receipt(&self, source: &StoredTopic<'_>, of: SubscriptionId) -> Option<Offset> {
         self.log.read_entries(SubscriptionId::RECEIPTS, |entries| {
-            // At their limit, the records of received dead letters are evicted in another order, so
-            // the highest offset may be missing.
+            // Give up if the table of dead-letter receipts may have reached its size limit. A full
+            // table evicts receipts early, possibly including the one with the highest offset.
             if entries.len() >= RECEIPTS_MAX / 2 {
                 return None;
             }

@@ -1,4 +1,4 @@
-//! What a task that waits for its step log is waiting for, as operators are shown it.
+//! Classifies what a suspended task is waiting for, for display to operators.
 
 use super::{LogWait, TaskLog};
 use crate::delivery::records::ParkState;
@@ -27,15 +27,16 @@ impl Awaited {
         }
     }
 
-    /// Returns whether the task needs no answer and no signal.
+    /// Returns whether the suspended task resumes by itself, without an answer or a signal from
+    /// outside.
     pub fn is_self_resuming(self) -> bool {
         self != Awaited::Signal
     }
 }
 
 impl TaskLog {
-    /// Returns what the parked task waits for, or `None` if it waits for an answer instead of its
-    /// step log.
+    /// Returns what the parked task waits for: a signal, child tasks, a time or matching workflow
+    /// code. Returns `None` if it was parked for an answer instead.
     pub fn awaited(&self, park: &ParkState) -> Option<Awaited> {
         Some(self.wait?.awaited(park))
     }

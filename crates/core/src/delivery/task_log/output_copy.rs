@@ -1,4 +1,5 @@
-//! Builds a copy of a workflow's output, which lets the records around the original expire.
+//! Copies a workflow's output to the end of its topic, so that retention can delete the old part of
+//! that topic.
 //!
 //! Invariant: a copy has each entry at its original position, and replaces only the output that it
 //! was made from.
@@ -50,13 +51,13 @@ impl OutputCopy {
         is_same
     }
 
-    /// Restarts the copy after `position`, because the source's entry there is no longer retained.
+    /// Restarts the copy after the output entry at `position`, which retention has deleted.
     pub fn skip_to(&mut self, position: u32) {
         self.chain = None;
         self.skipped = position;
     }
 
-    /// Returns the links of the next record.
+    /// Returns the position of the copy's next output record, and its links to earlier records.
     pub fn links(&self) -> RecordLinks {
         RecordLinks { first: self.position() + 1, ..RecordLinks::after(self.chain.as_ref()) }
     }
@@ -77,8 +78,8 @@ impl OutputCopy {
         }
         Some(match self.chain {
             Some(chain) => TaskLog { output: Some(chain), ..*current },
-            // The whole output is lost, and must not keep retention from deleting the output of
-            // other tasks.
+            // All of this task's output is lost. Stop protecting it from retention, which would
+            // also keep other tasks' output from being deleted.
             None => TaskLog { keeps_output: false, ..*current },
         })
     }

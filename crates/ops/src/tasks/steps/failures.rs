@@ -14,8 +14,9 @@ pub(super) fn classify(rows: &mut [Step], task: &Task, end: Option<&StepEntry>) 
     let has_failed = task.state().has_failed();
     let cause = find_cause(rows, task, end).filter(|_| has_failed);
     let is_call = |row: &Step| ![kind::SIGNAL, tag::ACCEPT, tag::RACE].contains(&row.kind.as_str());
-    // If the task's error is permanent and names no step, any failed step may be its cause:
-    // recorded step failures are permanent, and a client need not say which one it has propagated.
+    // If the task's error is permanent and names no step, any failed step may have caused it. All
+    // recorded step failures are permanent errors, and a worker need not report which of them ended
+    // the task.
     let may_be_any = has_failed
         && task.error.as_ref().is_none_or(|error| error.is_permanent && error.step.is_empty());
     let tolerated = match cause {

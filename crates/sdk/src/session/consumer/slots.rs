@@ -2,8 +2,8 @@
 //! "Sharing slots"). A *place* is the worker's consumer in one broker session, and a *demand* is a
 //! broker's notice that a task waits for credit. This module does no I/O and reads no clock.
 //!
-//! Invariant: while all its brokers can withdraw credit, no grant lets a worker's tasks and credit
-//! exceed its concurrency.
+//! Invariant: a worker never grants so much credit that its tasks plus its outstanding credit
+//! exceed its concurrency, provided that all its brokers support withdrawing credit.
 
 use std::time::{Duration, Instant};
 

@@ -423,8 +423,8 @@ impl Broker {
         }
     }
 
-    /// Holds the response for `object` back until its frames are synced. Returns `false` if they
-    /// are not.
+    /// Delays the response to the upload of `object` until its frames are fsynced locally. Returns
+    /// `false` if that fsync fails.
     async fn finish_sync(&self, object: &Object) -> bool {
         let Body::Chunk { end, .. } = object.body else { return true };
         let end = end as usize;

@@ -31,7 +31,8 @@ pub fn statistics(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     Ok(())
 }
 
-/// Returns the number of messages that the engine has read and that are not ready for delivery.
+/// Returns the number of messages that occupy the delivery window: those that are queued for
+/// sending, in flight, awaiting redelivery, being dead-lettered or blocked.
 fn window_used(State { env, ledger, .. }: &State<'_>, stats: &DeliveryStats) -> u64 {
     // `stats.blocked` includes the messages that have not been read since a restart.
     let blocked = env.progress.failures().filter(|(offset, attempts)| {

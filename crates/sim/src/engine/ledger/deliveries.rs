@@ -96,8 +96,8 @@ impl Ledger {
         self.message_mut(offset).attempts += 1;
     }
 
-    /// Starts the attempts of the messages that a client had prefetched before the one at `offset`,
-    /// which it has now responded to.
+    /// Handles a client's response to the message at `offset`: the messages that it had prefetched
+    /// earlier now count as started attempts.
     pub(super) fn start_buffered_before(&mut self, offset: Offset) {
         let Some(&answered) = self.out.get(&offset) else { return };
         let is_earlier = |out: &Delivery| {

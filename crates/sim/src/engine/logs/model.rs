@@ -138,7 +138,8 @@ impl Task {
         is_within && entry.bytes <= self.free_bytes(kind)
     }
 
-    /// Returns the part of the step log that a retry keeps if the step with index `end` has failed.
+    /// Returns the step log entries that a retry inherits when it restarts at the failed step with
+    /// index `end`.
     pub fn steps_before(&self, end: u32) -> Vec<Entry> {
         let mut kept = Task::default();
         for &entry in &self.logs[0] {

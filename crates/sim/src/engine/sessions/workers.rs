@@ -100,8 +100,8 @@ impl History {
         if let Some(event) = event {
             self.commit(vec![event]);
         } else {
-            // The journal frame of a dead letter ends the task, and the broker crashes before the
-            // engine learns of it.
+            // Simulate a crash after the task is journaled as dead-lettered, but before the
+            // delivery engine is notified.
             let reason = TaskStep::Ended(task, EndReason::DeadLettered).into();
             let finished = ProgressStep::Finished { first: task, end: task.next() };
             self.driver.env.journal.extend([reason, finished]);

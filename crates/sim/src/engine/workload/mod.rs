@@ -13,7 +13,8 @@ use crate::rng::Rng;
 use streams::StreamWorkload;
 use tasks::TaskWorkload;
 
-/// One seed in this many plays a task queue, whose operations take several times as many steps.
+/// One in this many seeds simulates a task queue, which takes several times as many simulation
+/// steps per operation.
 const TASKS_ONE_IN: u64 = 6;
 
 /// A pair of a relative frequency and an operation of the workload `W`.

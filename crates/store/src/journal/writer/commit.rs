@@ -27,8 +27,8 @@ pub(super) struct PendingCommit {
 }
 
 impl Writer {
-    /// Syncs and completes `pending`. With `overlap`, continues with the queued groups for as long
-    /// as each can be written during the sync of the one before.
+    /// Fsyncs the group commit `pending` and completes its writes. With `overlap`, also commits
+    /// queued writes, as long as each group can be written during the previous group's fsync.
     pub(super) fn commit(&mut self, mut pending: PendingCommit, overlap: bool) {
         while !pending.writes.is_empty() {
             let queued = if overlap { self.take_overlapping(0) } else { Vec::new() };
@@ -83,9 +83,10 @@ impl Writer {
         });
     }
 
-    /// Frames and writes `commands` as part of `pending`. A duplicate or invalid write goes back to
-    /// the queue with all that follow it, because its result may depend on an unfinished sync. So
-    /// does a replicated write, whose upload would have to wait for two syncs.
+    /// Writes `commands` to the journal as part of the group commit `pending`. Stops at the first
+    /// duplicate, invalid or replicated write, and requeues it and the rest. The result of a
+    /// duplicate or invalid write may depend on an unfinished fsync, and a replicated write's
+    /// upload would have to wait for two fsyncs.
     fn extend_commit(
         &mut self,
         pending: &mut PendingCommit,
@@ -115,8 +116,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs a group commit whose writes are all readable already. The replicas may have its
-    /// frames, so after a failure they keep their sequence numbers and are rewritten.
+    /// Fsyncs a group commit whose writes are already visible to readers. If the fsync fails, the
+    /// frames are rewritten with the same sequence numbers, because replicas may already have them.
     pub(super) fn sync_published(&mut self, started: Duration) {
         match self.sync(0) {
             Ok(()) => self.record_commit(started),

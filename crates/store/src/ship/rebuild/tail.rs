@@ -44,8 +44,9 @@ impl<'a> UploadedTail<'a> {
         let from = newest.map_or(0, |checkpoint| checkpoint.journal_from);
         let journal = list_log_files(&OsDisk, dir, from, FORMAT_VERSION)?.journal;
         let sequence = journal.last().map_or(from, |last| last.sequence.saturating_add(1));
-        // The new file has the WAL chunk's id in place of the machine's boot id. Recovery takes the
-        // mismatch for a reboot, and so still assumes a power loss.
+        // The new journal file's header has the WAL chunk's id where the machine's boot id belongs.
+        // Recovery therefore concludes that the machine has rebooted, and still assumes a power
+        // loss.
         let header = FileHeader {
             sequence,
             start_lsn: self.start.lsn,

@@ -25,7 +25,8 @@ pub enum ImportError {
          Danube; copy it again"
     )]
     Damaged,
-    /// The messages begin at offset `first`, below the `end` of those that the topic has.
+    /// The imported messages overlap the topic's log: they begin at offset `first`, but the log
+    /// already ends at `end`.
     #[error(
         "the messages received from another broker's log begin at offset {first}, but this copy \
          already ends at {end}; copy the topic again"
@@ -84,7 +85,8 @@ impl TopicLog {
         import_all(&self.shared, &[(self.clone(), frames.clone())]).remove(0)
     }
 
-    /// Returns the writes that import `frames`. Each passes its outcome to `report`.
+    /// Builds the writer commands that import `frames`. Each command calls `report` with its
+    /// result.
     fn import_writes(
         &self,
         frames: Option<Vec<ImportedFrame>>,
@@ -139,7 +141,7 @@ fn import_all(shared: &SharedLog, parts: &[(TopicLog, Bytes)]) -> Vec<Result<(),
     import_decoded(shared, decoded.collect())
 }
 
-/// Imports the frames of each topic, which are `None` if they were damaged.
+/// Imports each topic's decoded frames into its log. `None` stands for frames that were damaged.
 pub(super) fn import_decoded(
     shared: &SharedLog,
     parts: Vec<(&TopicLog, Option<Vec<ImportedFrame>>)>,

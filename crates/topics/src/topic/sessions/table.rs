@@ -32,12 +32,14 @@ pub fn name_entry(log: &TopicLog, name: &TaskName) -> Option<NameEntry> {
     entry(log, name_key(name.as_str()))
 }
 
-/// Returns the last successor of the task `first`, while that successor is unfinished or kept.
+/// Returns the latest task in the chain of successors that starts at `first`, as long as that task
+/// is unfinished or within `keep_finished`.
 pub fn last_link(log: &TopicLog, first: Offset) -> Option<Offset> {
     entry(log, chain_key(first)).map(|entry| entry.task)
 }
 
-/// Returns the latest task of the name or the chain of the message `task`, which is at `offset`.
+/// Returns the latest task with the same name as `task`, the message at `offset`. For an unnamed
+/// task, returns the latest in its chain of successors.
 pub fn latest_of(log: &TopicLog, offset: Offset, task: &Record) -> Option<Offset> {
     let first = task.attribute(FIRST_TASK).and_then(|text| text.parse().ok());
     let chain = || chain_key(first.map_or(offset, Offset));
@@ -141,12 +143,14 @@ impl TopicHandle {
         found.into_iter().max_by_key(|handover| handover.kind as u8)
     }
 
-    /// Returns a finished task's journaled handover, with the next task if that is published, even
-    /// if the actor has not seen it yet.
+    /// Returns the journaled handover from a finished task to the next task of its session. It
+    /// includes the next task's offset as soon as that task is published, even before the topic's
+    /// actor knows of it.
     pub(crate) fn handover_of(&self, predecessor: Predecessor) -> Option<Handover> {
         let log = self.0.log.as_ref()?;
-        // Look for the next task's offset among the initial step logs first, because the actor
-        // concurrently moves it from there into the predecessor's handover record.
+        // The topic's actor concurrently moves the next task's offset from the table of initial
+        // step logs to the predecessor's handover record. Read them in that order, so as not to
+        // miss it.
         let unadopted = log.read_logs(SubscriptionId::NAMES, |logs| {
             let mut all = logs.first_logs(Offset(0));
             all.find(|(_, first)| first.predecessor == Some(predecessor)).map(|(task, _)| task)
@@ -177,7 +181,8 @@ impl TopicHandle {
         )))
     }
 
-    /// Returns the lowest record of the steps topic that a task which is being published may need.
+    /// Returns the offset of the oldest step log record that a task publish in progress may still
+    /// need.
     pub(crate) fn oldest_claimed_record(&self) -> Option<Offset> {
         self.0.topic.sessions.get()?.oldest_record()
     }
