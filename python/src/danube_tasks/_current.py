@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 class CurrentTask:
-    """Makes a task the current one for a block. Background work that the block has started loses it at the block's end."""
+    """Sets the current task for a `with` block. On exit it is also cleared for background work started in the block."""
 
     __slots__ = ("_token", "ctx")
 

@@ -51,7 +51,7 @@ class Sentry:
     def trace_attributes(self) -> dict[str, str]:
         """Returns the attributes with which a task continues the caller's trace."""
         with tolerating(_SDK):
-            # Outside a task or a span, Sentry keeps one trace for the life of the thread, which is not passed on.
+            # Propagate a trace only from within a task or span. Elsewhere, Sentry uses one trace for the thread's whole life.
             if current_task() or self._sdk.get_current_span():
                 headers = {SENTRY_TRACE: self._sdk.get_traceparent(), "baggage": self._sdk.get_baggage()}
                 return {name: value for name, value in headers.items() if value}
@@ -62,7 +62,7 @@ class Sentry:
             yield
 
     def muted(self) -> Tolerated:
-        """Drops the events that the logging integration makes of the block's records."""
+        """Returns a context manager within which log records do not become Sentry events."""
         return Tolerated(_SDK, self._muted())
 
     @contextmanager

@@ -16,7 +16,7 @@ from .launch import Launcher, Reaper
 # The delays before a child that has failed outside of a task is replaced, in seconds.
 _FIRST_BACKOFF_S = 0.1
 _LAST_BACKOFF_S = 10.0
-# A child has this many seconds to import the modules, or this many times as long as the supervisor took.
+# A child process's startup timeout: `_START_S` seconds, or `_START_FACTOR` times the supervisor's own startup time if longer.
 _START_S = 30.0
 _START_FACTOR = 5
 _IMPORTED_AT = time.monotonic()

@@ -1,7 +1,7 @@
 """The program that kills a worker whose shutdown cannot proceed, because native code holds the GIL.
 
-It runs as a script, with the standard library only. It looks at the worker's wake-up socket without reading from it, and so
-sees a signal that the worker cannot handle. After the grace period it pings the worker, which must answer and then exit.
+It runs as a script, with the standard library only. It peeks at the worker's signal wake-up socket, and so notices a stop signal
+even while the worker is blocked. After the grace period it pings the worker, which must answer and then exit.
 """
 
 import math
@@ -17,7 +17,7 @@ from contextlib import suppress
 # The messages that the worker sends. `GRACE_OVER` is also the watchdog's ping and the worker's answer to it.
 STOPPING, GRACE_OVER = b"s", b"g"
 
-# The time after the grace period is counted in ticks, so that a pause of the whole machine costs only one tick.
+# Timeouts after the grace period count polling ticks, not clock time, so that suspending the machine does not trigger them.
 _TICK_S = 0.25
 _SILENT_TICKS = 20
 _OVERTIME_TICKS = 48

@@ -17,15 +17,15 @@ OUTPUT_RECORDS_MAX = 100_000
 BUFFER_LEN_MAX = 1 << 20
 # The least time between two records, unless a flush forces one, in seconds.
 INTERVAL_S = 0.05
-# The bytes that a chunk and a record count in the buffer beyond their text, so that its size limit also bounds their number.
+# The overhead in bytes charged for each buffered chunk and record, so that the buffer's size limit also bounds their number.
 _CHUNK_COST = 8
 _RECORD_COST = 512
-# The most bytes of framing that the broker counts for a chunk, and for a record beyond its part's name and its chunks.
+# The maximum framing overhead, in bytes, that the broker counts for each output chunk and each output record.
 _CHUNK_FRAMING = 4
 _RECORD_FRAMING = 9
 
 Emitter = str | None
-"""The numbered name of the step that has emitted a chunk, or None for the handler."""
+"""The step that emitted an output chunk, such as `fetch#2`, or None for code outside any step."""
 
 
 @dataclass(slots=True)
@@ -38,7 +38,7 @@ class OutputRecord:
 
 
 def encode_chunk(chunk: Any) -> str:
-    """Returns JSON text that a browser can read. It is ASCII, so its length is its size."""
+    """Encodes an output chunk as strict JSON, which browsers can parse. The text is ASCII, so `len` gives its size in bytes."""
     text = encode_basestring_ascii(chunk) if type(chunk) is str else to_json(chunk).decode()
     if len(text) > RECORD_LEN_MAX:
         raise OutputTooLarge(f"a chunk has {len(text)} bytes as JSON, and at most {RECORD_LEN_MAX} are allowed; split it")
@@ -55,7 +55,7 @@ class OutputBuffer:
     def __init__(self) -> None:
         self.size = 0
         self._records: list[OutputRecord] = []
-        # The record that takes the next chunk of each part.
+        # For each named output part, the buffered record to which its next chunk is appended.
         self._open: dict[str, OutputRecord] = {}
         # The named output parts that this delivery has begun. Each maps to a step if only that step has emitted to it, else to
         # None.
@@ -81,7 +81,7 @@ class OutputBuffer:
         return all(self._append_text(part, text, emitter) for text in texts)
 
     def release_halves(self) -> None:
-        """Adds the halves of surrogate pairs that no chunk has completed."""
+        """Buffers the lone high surrogates that were held back in case a later chunk completed their pair."""
         for part, half in self._halves.items():
             self._append_text(part, half, None)
         self._halves.clear()
@@ -117,7 +117,7 @@ class OutputBuffer:
         return True
 
     def restart(self, step: str) -> None:
-        """Lets the next chunks replace the parts to which only this step has emitted."""
+        """Restarts the output parts that only `step` has written to, so that its next chunks replace their content."""
         for part in [part for part, emitter in self._begun.items() if emitter == step]:
             del self._begun[part]
             self._open.pop(part, None)

@@ -1,4 +1,4 @@
-"""What Django's tasks API has no argument for: the key and the name of a task, and its steps."""
+"""Adds features that Django's tasks API lacks: fairness keys, task names and durable steps."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,7 @@
-"""The relay's storage on SQLite. `Store` describes the methods.
+"""The outbox relay's storage on SQLite. `Store` describes the methods.
 
-SQLite has one writer, and a transaction of the application that has read fails at once if it then finds the write lock taken.
-The store therefore writes only when it has a row to change.
+This store takes SQLite's single write lock only when it has a row to change. While the lock is held, any application transaction
+that tries to write after reading fails at once.
 """
 
 import sqlite3
@@ -169,7 +169,7 @@ class SqliteStore:
             return database.execute(statement, (now, *topics, *(UUID(ticket).hex for ticket in tickets))).rowcount
 
     def interrupt(self) -> None:
-        """Does nothing, because a wait for a lock ends at the connection's timeout."""
+        """Does nothing: a call that is blocked on a SQLite lock ends by itself at the connection's timeout."""
 
     def close(self) -> None:
         wrapper, self._wrapper = self._wrapper, None
@@ -185,7 +185,10 @@ class SqliteStore:
         return max(0.0, (timezone.now() - created).total_seconds())
 
     def _update_batches(self, stamps: Sequence[Stamp], change: str, *values: object) -> list[Stamp]:
-        """Updates the rows of batches, and returns the batches that have changed. `change` ends with `WHERE` or `AND`."""
+        """Updates each batch's rows, and returns the changed batches.
+
+        The SQL fragment `change` must end with `WHERE` or `AND`.
+        """
         if not stamps:
             return []
         with self._writing() as database:

@@ -13,14 +13,14 @@ from ._store import Ending, Stamp, Stored
 _PRECONDITION = 9
 # INVALID_ARGUMENT, NOT_FOUND, ALREADY_EXISTS, PERMISSION_DENIED and OUT_OF_RANGE: the row is at fault.
 REFUSING = frozenset({3, 5, 6, 7, 11})
-# RESOURCE_EXHAUSTED and UNAUTHENTICATED: this try has stored nothing, and a later one may.
+# RESOURCE_EXHAUSTED and UNAUTHENTICATED: the publish has stored nothing, but a retry may succeed.
 _DEFERRING = frozenset({8, 16})
 _ERROR_LEN = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A publish of a row that has returned no task id. `code` is a gRPC status, or 0 if there was no response."""
+    """A failed attempt to publish an outbox row. `code` is a gRPC status, or 0 if there was no response."""
 
     code: int
     error: str
@@ -59,7 +59,7 @@ class Progress:
         self._doubted: set[int] = set()
 
     def lose_first_claim(self) -> None:
-        """Records that another relay has the batch too, and may store any row."""
+        """Records that another outbox relay has also claimed this batch, and may publish any of its rows."""
         self._is_taken_over = True
         self._open = set(range(self.stamp.first, self.stamp.last + 1)) - self.stored.keys()
         self.refused.clear()
@@ -77,7 +77,7 @@ class Progress:
             self.refused[sequence] = printable(error)
 
     def reconsider(self) -> None:
-        """Lets refused rows wait again, because the schema has changed since they were encoded."""
+        """Lets refused rows be tried again, because the topic's schema has changed since they were encoded."""
         self.refused = {sequence: error for sequence, error in self.refused.items() if self._is_doubted(sequence)}
 
     def record(self, request: Sequence[int], answers: Sequence[Answer]) -> None:

@@ -38,7 +38,7 @@ def _mask_given(shown: Any, given: Any) -> Any:
 
 
 def _validate(ctx: RunContext[Any], call: ToolCallPart) -> Any:
-    """Returns a call's arguments as validated by the tool's schema alone, or None if they need more, such as a repair hook."""
+    """Validates a tool call's arguments by the schema alone. Returns None if that fails, as when a hook must fix them first."""
     tools = ctx.tool_manager.tools if ctx.tool_manager else None
     try:
         validator = (tools or {})[call.tool_name].args_validator
@@ -59,7 +59,7 @@ def _mask_generated(shown: Any, first: Any, second: Any) -> Any:
 
 
 def includes(current: Any, shown: Any) -> bool:
-    """Returns whether `current` matches `shown`. It may have more fields, and lists, which may be sets, in any order."""
+    """Returns whether `current` matches `shown`, ignoring extra fields and the order of lists, which may represent sets."""
     if shown is _ANY or current == shown:
         return True
     if isinstance(current, dict) and isinstance(shown, dict):

@@ -13,9 +13,9 @@ from typing import Any
 from pydantic_ai.messages import UserPromptPart
 from pydantic_core import to_json
 
-# The longest generated step name, in bytes. It leaves space within the limit for a number and for `/ask` or `/args`.
+# The longest generated step name, in bytes. Suffixes such as `#2`, `/ask` and `/args` still fit the limit on step names.
 _NAME_LEN = 160
-# If an agent run's name has more bytes, truncating its step names cuts off the operation.
+# The longest agent run name, in bytes, that leaves space for the operation's name in a truncated step name.
 _RUN_LEN = 128
 _FINGERPRINT = re.compile(r"run:(\w+):(\w+)")
 _STEP_NAME = re.compile(r"(?P<run>(?P<agent>.+?)(?::[0-9a-f]{12})?(?:#\d+)?)/(?:\d+/)?(?P<operation>[^/]+).*", re.DOTALL)
