@@ -2,18 +2,18 @@
 
 import type { RacingCall } from "./contest.js";
 
-/** Ends the work of a call whose promise is never to be settled. No handler sees it. */
+/** An internal error that aborts a durable call and leaves its promise pending forever. Handlers never see it. */
 export class Abandoned extends Error {}
 
 export interface Call extends RacingCall {
   mark: number;
   /** Frees the call's numbered name, such as `fetch#2`, for the next call with that name. */
   release?: () => void;
-  /** Counts the calls of a delivery in the order of their beginning, from 1. */
+  /** This call's number among the durable calls of its delivery, in start order and counted from 1. */
   readonly sequence: number;
-  /** How many calls had returned when this one began. */
+  /** How many of the handler's durable calls had already returned when this call began. */
   readonly returnsBefore: number;
-  /** Set once the call has lost a race. */
+  /** The error that cancels this call, set once it has lost a race against other durable calls. */
   cancellation?: Error;
   cancelledAt?: number;
   /** Ends the call's current wait. */

@@ -10,11 +10,11 @@ const BUFFERED_LEN_MAX = 1 << 20;
 /** The broker's limits on the whole output of a task. */
 export const OUTPUT_LEN_MAX = 64 << 20;
 export const OUTPUT_RECORDS_MAX = 100_000;
-/** The most that the broker counts for a chunk beyond its text, and for a record beyond its part and chunks. */
+/** The maximum framing overhead, in bytes, that the broker counts for each output chunk and each output record. */
 const CHUNK_FRAMING = 4;
 const RECORD_FRAMING = 9;
 
-/** The numbered name of the step that has emitted a chunk, or nothing for the handler. */
+/** The step that emitted an output chunk, such as `fetch#2`, or undefined for code outside any step. */
 export type Emitter = string | undefined;
 
 export interface BufferedRecord {
@@ -25,11 +25,10 @@ export interface BufferedRecord {
 
 export class OutputBuffer {
   readonly #records: BufferedRecord[] = [];
-  /** The record that takes the next chunk of each part. */
+  /** For each named output part, the buffered record to which its next chunk is appended. */
   readonly #open = new Map<string, BufferedRecord>();
   /**
-   * The output parts that this delivery has begun. Each maps to the step that emits to it, if no other code has done
-   * so.
+   * The named output parts that this delivery has written to. Each maps to a step if only that step has written to it.
    */
   readonly #begun = new Map<string, Emitter>();
   /** By part: the first half of a surrogate pair, which waits for the next chunk. */
@@ -50,8 +49,8 @@ export class OutputBuffer {
   }
 
   /**
-   * Adds a JSON text, unless it would exceed the task's limits.
-   * A delivery's first record of a part replaces what earlier deliveries have emitted there.
+   * Buffers a JSON chunk, unless it would exceed the task's output limits. The first record written to a named output
+   * part replaces what earlier deliveries of the task have written to that part.
    */
   add(part: string, chunk: string, emitter: Emitter): boolean {
     const held = this.#halves.get(part) ?? "";
@@ -64,15 +63,15 @@ export class OutputBuffer {
     return texts.every((text) => this.#appendText(part, text, emitter));
   }
 
-  /** Adds the halves of surrogate pairs that no chunk has completed. */
+  /** Buffers the lone high surrogates that were held back in case a later chunk completed their pair. */
   releaseHalves(): void {
     for (const [part, half] of this.#halves) this.#appendText(part, half, undefined);
     this.#halves.clear();
   }
 
   /**
-   * Appends a string as a chunk. With a rejoined surrogate pair it still fits a record, because a whole pair is shorter
-   * than the escape of its second half.
+   * Appends a string as an output chunk. Rejoining a split surrogate pair cannot make the chunk too large, because in
+   * JSON the whole pair is shorter than the escaped lone surrogate.
    */
   #appendText(part: string, text: string, emitter: Emitter): boolean {
     return this.#append(part, JSON.stringify(text), emitter);

@@ -70,7 +70,7 @@ export interface Failure extends TaskError {
    * The delay of a `Retry`, or 0 for the queue's backoff. `delayMs` and `isRetry` are not sent as part of the error.
    */
   delayMs?: number;
-  /** Whether the handler threw nothing but `Retry`. */
+  /** Whether every error that the handler threw was a `Retry`, an explicit request for another attempt. */
   isRetry?: boolean;
 }
 
@@ -117,8 +117,8 @@ export interface Refusal {
 }
 
 /**
- * What wakes a task that waits for its step log: a signal after position `seen`, or `outcomes` later outcomes of
- * children.
+ * When to wake a suspended task: once its step log gets a signal after position `seen`, or once `outcomes` more child
+ * tasks have ended.
  */
 export interface StepWait {
   seen: number;

@@ -1,4 +1,4 @@
-// Joins the halves of a surrogate pair that are in two chunks of output, which only JavaScript could read.
+// Rejoins a surrogate pair that is split across two output chunks, because only JavaScript could read the lone halves.
 
 const FIRST_HALF = /^[\ud800-\udbff]/;
 const SECOND_HALF = /^[\udc00-\udfff]/;

@@ -22,11 +22,14 @@ const STOP_MS = 2_000;
  * then at growing intervals.
  */
 const INTERRUPT_AGAIN_MS = 50;
-/** A worker on a topic pattern leaves by disconnecting from a peek (a pull that leases nothing) after this time. */
+/**
+ * How long a stopping worker keeps its last, empty pull open. On a topic pattern, aborting that pull is how the worker
+ * unregisters.
+ */
 const LAST_PEEK_MS = 100;
 /** How long closing waits for the last settlements. */
 export const CLOSE_MS = 5_000;
-/** How often a workflow asks whether its broker has been upgraded. */
+/** How often a workflow's worker polls a broker that is too old for workflows, to detect its upgrade. */
 const UPGRADE_POLL_MS = 1_000;
 const ISOLATES_SUSPECTS = { "x-danube-isolates-suspects": "true" };
 
@@ -40,7 +43,7 @@ export interface Receiver {
 
 /** Tells a puller when to send a request to the broker, and receives the deliveries. */
 export interface Intake extends Omit<Receiver, "capacity"> {
-  /** Reports that the puller is idle, and waits for the next `Puller.call`. */
+  /** Called when the puller is idle. The puller then waits for the next `Puller.call`. */
   ready(): void;
   answered(answer: Answer): void;
 }
@@ -151,7 +154,7 @@ export class Puller implements Feed {
   async #leave(): Promise<void> {
     if (!this.#hasJoined) return;
     if (!this.source.topic.includes("*")) await this.#notify({ leave: true });
-    // A topic pattern does not support `leave`, but disconnecting from a waiting request has the same effect.
+    // A pull on a topic pattern does not support `leave`, but aborting a long poll also unregisters the worker.
     else if (this.#isExact) await this.#notify({ peek: true, wait_ms: WAIT_MS }, AbortSignal.timeout(LAST_PEEK_MS));
   }
 

@@ -333,11 +333,11 @@ export class Slots<Worker, Task> {
   }
 
   /**
-   * Has a worker that may not lease tasks now send a pull request for zero tasks. That joins its queue, keeps it a live
-   * consumer, and shows whether tasks are ready.
+   * Schedules a pull for zero tasks for a worker that must not lease any right now. The pull registers the worker with
+   * its queue, keeps it a live consumer, and reports whether tasks are ready.
    */
   #watch(state: WorkerState<Worker>, competes: boolean, now: number): void {
-    // A worker that could not run a task anyway must not look live, or clients would send it requests.
+    // Send no keep-alive for a worker that cannot run tasks, or the broker would accept clients' requests for it.
     if (!room(state) || (state.isPooled && !this.#idleChildren && !this.#tasks.size)) return;
     if (state.isPooled && competes && !state.demand) this.#call(state, { max: 0, waits: true }, now);
     else if (!state.leases && this.#isDue(state.calledAt + KEEP_ALIVE_MS, now)) {

@@ -13,7 +13,7 @@ export function onStrayError(ctx: Context, listener: (error: unknown) => void): 
   install();
 }
 
-/** Calls `listener` with an error that no task and no other listener takes, before Node.js prints it and exits. */
+/** Calls `listener` before Node.js exits on an uncaught error that neither a task nor another listener handles. */
 export function onFatalError(listener: (error: unknown) => void): void {
   fatalListener = listener;
   install();
@@ -27,8 +27,8 @@ function install(): void {
 }
 
 /**
- * Runs before the listeners of `uncaughtException`, and adds one only for this error. A permanent listener would also
- * keep the process alive after an error that belongs to no task.
+ * Routes an uncaught error to its task, by adding a one-time `uncaughtException` listener just before that event fires.
+ * A permanent listener would also swallow errors that belong to no task.
  */
 function claim(error: unknown, origin: string): void {
   // Do not swallow the error of an I/O callback that outlives its handler. It may belong to a shared connection, on
@@ -42,7 +42,7 @@ function claim(error: unknown, origin: string): void {
 
 function isHandledByApplication(): boolean {
   const runtime: Partial<NodeJS.Process> = process;
-  // The listeners of Sentry and of `node:domain` let the process end, unless there is another one.
+  // Ignore the `uncaughtException` listeners of Sentry and `node:domain`: by themselves, they let the process exit.
   const decides = (listener: { name: string }) =>
     !("_errorHandler" in listener) && listener.name !== "domainUncaughtExceptionClear";
   return !!runtime.hasUncaughtExceptionCaptureCallback?.() || process.listeners("uncaughtException").some(decides);
