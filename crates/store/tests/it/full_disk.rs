@@ -1,6 +1,7 @@
 //! Tests a disk that stays full: small writes still succeed, and all writes resume once space is
 //! freed.
 
+use crate::settings;
 use crate::sim::disk::SimDisk;
 use crate::sim::faults::{Crash, Fault, Plan};
 use crate::sim::random::Random;
@@ -148,7 +149,7 @@ fn full(from: u64, free_bytes: u64) -> Plan {
 
 #[test]
 fn a_full_disk_rejects_large_writes_and_accepts_small_ones() {
-    for seed in 0..60 {
+    for seed in 0..settings::histories(60) {
         let mut harness = Harness::new(seed);
         harness.append(SMALL, 100).expect("the disk has space");
         let free_bytes = harness.random.below(600 << 10);
@@ -182,7 +183,7 @@ fn a_full_disk_rejects_large_writes_and_accepts_small_ones() {
 
 #[test]
 fn acknowledging_messages_frees_space_on_a_full_disk() {
-    for seed in 0..40 {
+    for seed in 0..settings::histories(40) {
         let mut harness = Harness::new(seed);
         // The disk fits either several files, or less than one fully preallocated file.
         let (file, free_bytes) = harness.random.pick(&[(100 << 10, 500 << 10), (8 << 20, 3 << 20)]);

@@ -7,5 +7,6 @@ mod migration;
 mod modules;
 mod overlap;
 mod power_loss;
+mod settings;
 mod sim;
 mod stores;

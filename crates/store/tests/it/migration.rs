@@ -3,6 +3,7 @@
 //! `crates/danube/tests/stored_data` compares the migrated messages with the old release's output.
 #![cfg(test)]
 
+use crate::settings;
 use crate::sim::disk::SimDisk;
 use crate::sim::faults::{Crash, Fault, Plan};
 use bytes::Bytes;
@@ -143,6 +144,13 @@ fn operations() -> u64 {
     disk.trace().operations - before
 }
 
+/// Returns the index of each of those changes, or of `DANUBE_TEST_HISTORIES` evenly spaced ones.
+fn operations_to_interrupt() -> impl Iterator<Item = u64> {
+    let total = operations();
+    let count = settings::histories(total).min(total);
+    (0..count).map(move |index| index * total / count)
+}
+
 fn first_with(extension: &str) -> PathBuf {
     OLD_LOG.keys().find(|path| has_extension(path, extension)).unwrap().clone()
 }
@@ -165,7 +173,7 @@ fn messages_progress_and_producers_come_from_journals_segments_and_checkpoints()
 
 #[test]
 fn a_crash_at_any_step_loses_nothing() {
-    for at in 0..operations() {
+    for at in operations_to_interrupt() {
         for (seed, crash) in [(0, Crash::Kill), (1, Crash::Power), (2, Crash::Power)] {
             let disk = disk_with(&OLD_LOG, 3 * at + seed);
             // The attempt that resumes crashes as well.
@@ -181,7 +189,7 @@ fn a_crash_at_any_step_loses_nothing() {
 
 #[test]
 fn a_disk_error_at_any_step_loses_nothing() {
-    for at in 0..operations() {
+    for at in operations_to_interrupt() {
         let disk = disk_with(&OLD_LOG, at);
         let faults = [Fault::Write, Fault::Sync, Fault::SyncDir, Fault::Denied];
         disk.begin(Plan {

@@ -10,6 +10,9 @@ use toolchain::ArmLinux;
 use xshell::cmd;
 
 const README: &str = "README.md";
+/// The size of each randomised test under emulation, which is too slow for the defaults.
+const EMULATED_TEST_SIZES: [(&str, &str); 3] =
+    [("DANUBE_TEST_HISTORIES", "10"), ("DANUBE_TEST_INTERLEAVINGS", "50"), ("PROPTEST_CASES", "8")];
 
 /// Runs clippy for macOS on all targets of the main workspace and of the exporter.
 pub fn macos(workspace: &Workspace) -> Result<()> {
@@ -28,7 +31,10 @@ pub fn arm(workspace: &Workspace) -> Result<()> {
     let shell = &arm.shell;
     cmd!(shell, "cargo build --locked --package danube --bin danube").run()?;
     run_readme_example(workspace, &arm)?;
-    Ok(cmd!(shell, "cargo test --locked --package danube-store --tests --no-fail-fast").run()?)
+    cmd!(shell, "cargo test --locked --package danube-store --tests --no-fail-fast")
+        .envs(EMULATED_TEST_SIZES)
+        .run()?;
+    Ok(())
 }
 
 /// Runs the example with an emulated broker. The Python client runs natively.

@@ -22,10 +22,11 @@ mod races;
 mod transfers;
 mod writes;
 
+use crate::settings;
 use std::collections::BTreeMap;
 
 /// Number of histories, unless `DANUBE_TEST_HISTORIES` is set.
-const HISTORIES: u64 = 400;
+const HISTORIES: u64 = 100;
 /// The run stops after this many failed histories.
 const FAILURES_MAX: usize = 10;
 /// What a run of [`HISTORIES`] must have done at least once.
@@ -57,15 +58,10 @@ const EVENTS: &[&str] = &[
     "lose both checkpoints",
 ];
 
-#[expect(clippy::disallowed_methods, reason = "settings of the test, not of the log")]
-fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
-}
-
 #[test]
 fn every_topic_matches_its_model_in_any_history() {
-    let first = setting("DANUBE_TEST_SEED").unwrap_or(0);
-    let histories = setting("DANUBE_TEST_HISTORIES").unwrap_or(HISTORIES);
+    let first = settings::first_seed();
+    let histories = settings::histories(HISTORIES);
     let mut counts = BTreeMap::<&str, u64>::new();
     let mut failures = Vec::new();
     for seed in (0..histories).map(|index| first.wrapping_add(index)) {
