@@ -5,16 +5,22 @@
 
 use danube_sim::cluster::{Bug, Report, run};
 
-const SEEDS: u64 = 1_000;
+const SEEDS: u64 = 200;
+/// On average, each path must be reached once in this many histories.
+const HISTORIES_PER_PATH: u64 = 50;
+/// Each planted bug must be detected within this many histories.
+const PLANTED_BUG_HISTORIES: u64 = 10_000;
 
 #[test]
 fn fixed_seeds_keep_every_invariant_and_reach_every_path() {
     let mut total = Report::new();
-    let histories = std::env::var("DANUBE_TEST_HISTORIES");
-    for seed in 0..histories.map_or(SEEDS, |text| text.parse().expect("a number")) {
+    let histories = std::env::var("DANUBE_TEST_HISTORIES")
+        .map_or(SEEDS, |text| text.parse().expect("a number"));
+    for seed in 0..histories {
         let report = run(seed, None).unwrap_or_else(|failure| panic!("{failure}"));
         report.into_iter().for_each(|(event, count)| *total.entry(event).or_default() += count);
     }
+    let count_min = histories / HISTORIES_PER_PATH;
     for event in [
         "acknowledged",
         "cluster superseded",
@@ -41,7 +47,7 @@ fn fixed_seeds_keep_every_invariant_and_reach_every_path() {
         "sync failed",
         "tail fetched",
     ] {
-        assert!(total.get(event).is_some_and(|count| *count >= 20), "{event}: {total:?}");
+        assert!(total.get(event).is_some_and(|count| *count >= count_min), "{event}: {total:?}");
     }
     assert!(total["excused"] < total["acknowledged"] / 5, "too little is checked: {total:?}");
 }
@@ -49,6 +55,29 @@ fn fixed_seeds_keep_every_invariant_and_reach_every_path() {
 #[test]
 fn the_same_seed_reproduces_the_same_history() {
     assert_eq!(run(7, None).unwrap(), run(7, None).unwrap());
+}
+
+/// Returns the seed to try first for `bug`. It only saves time: if it no longer detects the bug,
+/// the test searches for another seed and prints it.
+fn likely_seed(bug: Bug) -> u64 {
+    match bug {
+        Bug::RegistersBeforeBeginning => 51,
+        Bug::NeverRegisters => 75,
+        Bug::KeepsLostTopics => 28,
+        Bug::SkipsFence => 35,
+        Bug::ClaimsAnyAttempt => 109,
+        Bug::ClaimsBeforeUpload => 62,
+        Bug::ReleasesAnyMove => 314,
+        Bug::StopsOnlyQueue => 46,
+        Bug::IgnoresLastWriter => 80,
+        Bug::DropsTierSuffix => 40,
+        Bug::ConfirmsOwnSuffix => 27,
+        Bug::IgnoresUploadedEnd => 43,
+        Bug::TrustsOwnView => 332,
+        Bug::UploadsSeveralUnsynced => 51,
+        Bug::StartsWithoutReplicas => 27,
+        _ => 0,
+    }
 }
 
 #[test]
@@ -68,7 +97,8 @@ fn every_planted_bug_is_detected() {
             _ => "no message is lost silently",
         };
         let detects = |seed| run(seed, Some(bug)).is_err_and(|found| found.invariant == expected);
-        let seed = (0..10 * SEEDS).find(|seed| detects(*seed));
+        let first = likely_seed(bug);
+        let seed = (first..PLANTED_BUG_HISTORIES).chain(0..first).find(|seed| detects(*seed));
         let seed = seed.unwrap_or_else(|| panic!("{bug:?} does not violate `{expected}`"));
         println!("seed {seed} detects {bug:?}");
     }

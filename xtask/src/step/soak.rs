@@ -1,11 +1,11 @@
 //! The long randomised tests of `cargo xtask soak`.
 
 use super::dist::programs;
-use super::{build, interop, outbox, workers};
+use super::{build, interop, outbox, test_command, workers};
 use crate::runner::{SEED_VARIABLES, seed};
 use crate::workspace::Workspace;
-use anyhow::Result;
-use xshell::cmd;
+use anyhow::{Result, bail};
+use xshell::{Shell, cmd};
 
 /// Rounds in each of the cluster fault tests: every fault three times.
 const CLUSTER_ROUNDS: u32 = 54;
@@ -22,6 +22,11 @@ const OUTBOX_KILLS: u32 = 1_000;
 const LAKEHOUSE_ROUNDS: u32 = 200;
 /// How often the library tests are repeated, each time with another seed.
 const PROPERTY_PASSES: u64 = 5;
+/// The property tests that run only a few cases by default, each with its cases in a long run.
+const EXPENSIVE_PROPERTIES: [(&str, &str); 2] = [
+    ("json_compatible_means_included", "7500"),
+    ("indexes_match_scans_and_no_duplicate_changes_an_owner", "640"),
+];
 /// Thread interleavings per scenario and scheduler in each of those passes.
 const INTERLEAVINGS: &str = "5000";
 /// The number of generated hostile strings that are sent through every admin operation.
@@ -30,6 +35,8 @@ const POWER_LOSS_HISTORIES: &str = "20000";
 const STORE_HISTORIES: &str = "20000";
 const ENGINE_HISTORIES: &str = "10000";
 const CLUSTER_HISTORIES: &str = "100000";
+/// Histories of the test that counts how often the cluster simulation reaches each path.
+const CLUSTER_PATH_HISTORIES: &str = "1000";
 
 pub fn cluster(workspace: &Workspace) -> Result<()> {
     let shell = build::shell(workspace)?;
@@ -102,6 +109,10 @@ pub fn properties(workspace: &Workspace) -> Result<()> {
         let _seeds = SEED_VARIABLES.map(|name| shell.push_env(name, seed.to_string()));
         build::library_tests(workspace, &shell)?;
     }
+    for (name, cases) in EXPENSIVE_PROPERTIES {
+        shell.set_var("PROPTEST_CASES", cases);
+        run_test(&shell, name)?;
+    }
     shell.set_var("PROPTEST_CASES", HOSTILE_STRINGS);
     build::matching_tests(&shell, "untrusted::")
 }
@@ -137,5 +148,16 @@ pub fn cluster_simulation(workspace: &Workspace) -> Result<()> {
     cmd!(shell, "cargo run --release --locked -p danube-sim --example cluster --")
         .args([&seed, CLUSTER_HISTORIES])
         .run()?;
+    let debug_shell = build::shell(workspace)?;
+    debug_shell.set_var("DANUBE_TEST_HISTORIES", CLUSTER_PATH_HISTORIES);
+    run_test(&debug_shell, "fixed_seeds_keep_every_invariant_and_reach_every_path")
+}
+
+/// Runs the unit or integration test `name` in the debug build. Fails if there is no such test.
+fn run_test(shell: &Shell, name: &str) -> Result<()> {
+    let cargo_test = || cmd!(shell, "cargo test --locked --workspace --tests");
+    if !test_command::rust_matching(cargo_test, name)? {
+        bail!("no test matches `{name}`; update the name in xtask/src/step/soak.rs");
+    }
     Ok(())
 }

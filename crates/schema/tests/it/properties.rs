@@ -191,7 +191,7 @@ fn try_json(value: &Value) -> Option<danube_schema::Schema> {
 }
 
 proptest! {
-    #![proptest_config(config(1_500))]
+    #![proptest_config(config(400))]
 
     #[test]
     fn json_compatible_means_included(

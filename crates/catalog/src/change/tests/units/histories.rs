@@ -122,7 +122,7 @@ fn check_units(catalog: &Catalog) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
     fn indexes_match_scans_and_no_duplicate_changes_an_owner(
