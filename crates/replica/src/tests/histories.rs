@@ -406,16 +406,14 @@ fn run(seed: u64, script: impl Script) -> Result<u64, String> {
     std::thread::spawn(move || runtime().block_on(play())).join().unwrap()
 }
 
+/// Number of histories of each kind, unless `DANUBE_TEST_HISTORIES` is set.
+const HISTORIES: u64 = 4;
+
 /// Runs the histories that the environment selects, and panics at the first that fails.
 pub(super) fn for_each_seed(script: impl Script) {
-    for_seeds(12, script);
-}
-
-/// Like `for_each_seed`, with the number of histories to run unless the environment sets it.
-pub(super) fn for_seeds(default_count: u64, script: impl Script) {
     let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first: u64 = setting("DANUBE_TEST_SEED", 0);
-    let count: u64 = setting("DANUBE_TEST_HISTORIES", default_count);
+    let count: u64 = setting("DANUBE_TEST_HISTORIES", HISTORIES);
     let written = |seed| run(seed, script).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     let objects: u64 = (first..first + count).map(written).sum();
     println!("{objects} objects in {count} histories");

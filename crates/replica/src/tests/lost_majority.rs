@@ -4,7 +4,7 @@
 //! The group must keep what the third copy had. It may lose later objects only in a new epoch that
 //! the catalog marks as incomplete.
 
-use super::histories::{History, OWNER, for_seeds};
+use super::histories::{History, OWNER, for_each_seed};
 use super::world::wait_ms;
 use danube_catalog::ReplicaSet;
 use danube_catalog::change::{RemoveBroker, UpdateReplication};
@@ -115,7 +115,7 @@ impl History {
 fn a_group_that_loses_its_majority_keeps_what_the_last_copy_had_and_heals() {
     static PLAYED: AtomicUsize = AtomicUsize::new(0);
     static FORMED_AGAIN: AtomicUsize = AtomicUsize::new(0);
-    for_seeds(4, async |history: Arc<History>| {
+    for_each_seed(async |history: Arc<History>| {
         history.start_brokers(3 + history.world.random.below(3)).await?;
         for _ in 0..ROUNDS {
             let is_formed_again = history.lose_majority().await?;

@@ -1,7 +1,7 @@
 //! Random histories for the invariant that a connected majority makes progress, and for faults
 //! after which no replica may discard its log.
 
-use super::histories::{History, OWNER, for_each_seed, for_seeds};
+use super::histories::{History, OWNER, for_each_seed};
 use super::world::wait_ms;
 use crate::storage::SLOW_DISKS;
 use bytes::Bytes;
@@ -208,8 +208,7 @@ fn a_connected_majority_writes_whichever_other_links_are_cut() {
 
 #[test]
 fn slow_links_and_disks_delay_writes_and_never_stop_them() {
-    // A history moves several megabytes through unoptimised code.
-    for_seeds(4, History::survive_slowness);
+    for_each_seed(History::survive_slowness);
 }
 
 #[test]
