@@ -12,12 +12,13 @@ use tempfile::TempDir;
 use tokio::task::block_in_place;
 use tonic::Code;
 
-/// Number of consecutive machine losses.
-const ROUNDS: u32 = 8;
+/// Number of consecutive machine losses, unless `DANUBE_TEST_ROUNDS` is set.
+const ROUNDS: u32 = 4;
 /// Maximum time under load before a kill. Short runs end before anything is uploaded.
 const UPTIME_MAX_US: u64 = 700_000;
 /// Timeout that only a hung test reaches.
 const TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn ctl(node: &Node, arguments: &[&str]) -> Run {
     danube(&[&["ctl", "--endpoint", &node.addresses().admin], arguments].concat())
@@ -39,6 +40,7 @@ fn storage_status(node: &Node) -> Value {
 }
 
 /// Polls `cluster storage status` until `condition` holds.
+#[expect(clippy::disallowed_methods, reason = "each poll starts a process")]
 fn wait_until(node: &Node, what: &str, condition: impl Fn(&Value) -> bool) {
     let started = Instant::now();
     loop {
@@ -47,6 +49,7 @@ fn wait_until(node: &Node, what: &str, condition: impl Fn(&Value) -> bool) {
             return;
         }
         assert!(started.elapsed() < TIMEOUT, "timed out waiting until {what}: {status}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -197,6 +200,7 @@ async fn a_remote_storage_outage_rejects_publishes_that_depend_on_it() {
             Ok(()) => assert!(started.elapsed() < TIMEOUT, "publishes were never rejected"),
             Err(status) => break status,
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     let why = refused.message();

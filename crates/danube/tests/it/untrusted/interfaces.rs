@@ -222,14 +222,15 @@ pub struct Browser {
 }
 
 fn percent_encode(text: &str) -> String {
-    let encode = |byte: u8| {
+    let mut encoded = String::with_capacity(text.len());
+    for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || byte == b'-' {
-            char::from(byte).to_string()
+            encoded.push(char::from(byte));
         } else {
-            format!("%{byte:02X}")
+            encoded.push_str(&format!("%{byte:02X}"));
         }
-    };
-    text.bytes().map(encode).collect()
+    }
+    encoded
 }
 
 impl Browser {
