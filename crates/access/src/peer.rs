@@ -84,7 +84,7 @@ pub enum Role {
     /// A producer on the given topic.
     Producer(TopicId),
     /// A consumer. `id` is `None` for a dormant consumer, whose topic is not loaded and which has
-    /// no messages in flight. `pattern` is the one through which it has joined the topic.
+    /// no messages in flight. `pattern` is set if it has subscribed through a topic pattern.
     Consumer {
         topic: TopicId,
         subscription: SubscriptionName,
@@ -233,8 +233,8 @@ impl Peer {
         self.0.slot.as_ref().is_none_or(|slot| slot.is_established())
     }
 
-    /// Counts a client's connection against its share and protects it from eviction, on a broker
-    /// that requires no token.
+    /// On a broker that requires no token, counts this connection against the connection limit of
+    /// the client's network, and protects it from eviction.
     ///
     /// # Errors
     /// `Exhausted` if the client's network has its share of the connections.
@@ -417,8 +417,9 @@ pub(crate) fn observe_request<B>(request: Request<B>) -> Request<B> {
     request
 }
 
-/// Returns the address whose shares a call without a token uses. A cluster that requires no token
-/// cannot verify that a broker has forwarded the call, and takes the caller's word for it.
+/// Returns the client IP address to which the resources of a call without a token are charged. For
+/// a call marked as forwarded, it trusts the address in the header, because a cluster without
+/// tokens cannot verify that the sender is a broker.
 pub(crate) fn client_address(headers: &HeaderMap, peer: Option<&Peer>) -> Option<IpAddr> {
     let peer = peer?;
     let forwarded = headers.get(CLIENT_ADDRESS).filter(|_| headers.contains_key(FORWARDED));

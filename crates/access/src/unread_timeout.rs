@@ -1,8 +1,8 @@
 //! Closes an HTTP/2 connection when its client leaves any one response unread for too long.
 //!
 //! The timeout is `dispatch.unread_timeout_ms`. Unlike the deadlines of the
-//! [watchdog](crate::watchdog), it also ends a consumer that has paused, and the connection of a
-//! proxy. On HTTP/1, the socket's own deadline covers a client that does not read.
+//! [watchdog](crate::watchdog), it also disconnects proxies, and consumers that have only paused
+//! reading. On HTTP/1, the socket's own deadline covers a client that does not read.
 
 use crate::peer::Peer;
 use axum::Router;

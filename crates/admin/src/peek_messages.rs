@@ -175,8 +175,8 @@ impl PeekedPartition {
     }
 }
 
-/// Drops the messages that [`merge`] cannot reach within its byte limit, whatever partitions are
-/// added. Copies the others, because each keeps the whole response of its partition in memory.
+/// Drops the peeked messages that lie beyond the byte limit of [`merge`], whatever partitions are
+/// read later. Copies the others, because each keeps its partition's whole response in memory.
 fn drop_unreachable(reads: &mut [PeekedPartition]) -> Result<(), Fault> {
     let mut kept = vec![VecDeque::new(); reads.len()];
     let mut bytes = 0;

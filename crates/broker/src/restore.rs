@@ -257,7 +257,7 @@ pub async fn restore(
     Ok(Some(bytes))
 }
 
-/// Creates the directories, and marks the log as incomplete.
+/// Creates the data and log directories, and marks the log as an unfinished restore.
 fn begin_restore(options: &BrokerOptions) -> Result<(), RestoreFailed> {
     let log = options.log_dir();
     data_dir::prepare(&options.data_dir)
@@ -311,7 +311,8 @@ async fn restore_backup(
         NodeId::STANDALONE,
         None,
     )?;
-    // The next start skips the offsets and ids that the original may have used since the backup.
+    // With this marker, the restored broker's next start skips the offsets and ids that the
+    // original broker may have used since the backup.
     StartMarker { incarnation: restored.last_start, accepted: true }
         .write(&OsDisk, &options.log_dir())?;
     Ok(restored.bytes)

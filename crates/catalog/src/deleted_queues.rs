@@ -3,8 +3,9 @@
 //! its end is folded into its namespace's *floor*, the lowest offset at which new queues there
 //! begin.
 //!
-//! Only a queue's owner knows its end, and only once it has stopped the queue. A deletion therefore
-//! records an upper bound, and the owner [replaces it](crate::change::RecordQueueEnds) afterwards.
+//! Only the broker that owns a queue knows its end offset, and only once it has stopped the queue.
+//! A deletion therefore records an upper bound, which that broker later
+//! [replaces](crate::change::RecordQueueEnds) with the real offset.
 //!
 //! The cancellations of a deleted queue's tasks are kept too, for their descendants elsewhere.
 //!
@@ -27,7 +28,8 @@ const DELETED_QUEUES_MAX: usize = 2_048;
 const DELETED_NAMESPACES_MAX: usize = 16_384;
 /// Maximum number of cancelled tasks of deleted queues that a namespace remembers.
 const DELETED_TOMBSTONES_MAX: usize = 4_096;
-/// Offsets that are skipped when a queue's end is unknown: more than a queue can have used.
+/// The number of offsets to skip when a deleted queue's end offset is unknown. No queue can have
+/// used this many.
 const UNKNOWN_END_GAP: u64 = 1 << 40;
 
 /// The end offsets of the deleted queues of all namespaces.
@@ -35,8 +37,8 @@ const UNKNOWN_END_GAP: u64 = 1 << 40;
 #[serde(deny_unknown_fields)]
 pub(crate) struct DeletedQueues {
     namespaces: Map<NamespaceName, NamespaceEnds>,
-    /// The highest end offset in the deleted namespaces whose records were evicted. The queues of
-    /// new namespaces begin there.
+    /// The offset at which the queues of new namespaces begin: the highest end offset of any queue
+    /// in the deleted namespaces that are no longer remembered by name.
     floor: u64,
     /// When the catalog was last restored with `--restore-unique-ids`. Needs format level 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,8 +143,8 @@ impl Topic {
 }
 
 impl Catalog {
-    /// Returns whether `id` belongs to a task of a deleted queue. Below the offset at which the
-    /// namespace's new queues begin, this is also true of ids that were never used.
+    /// Returns whether `id` belongs to a task of a deleted queue. It may also return true for an id
+    /// that was never used, if its offset is below the start offset of the namespace's new queues.
     pub fn is_of_deleted_queue(&self, id: &TaskId) -> bool {
         match self.topic(&id.topic).filter(|topic| topic.delivery == Delivery::Reliable) {
             Some(topic) => id.offset < topic.ids_from,
@@ -150,7 +152,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the tombstone of the task `id` of a deleted queue. `text` is `id` as a string.
+    /// Returns the cancellation record of the task `id`, whose queue was deleted. `text` is `id` as
+    /// a string.
     pub(crate) fn deleted_tombstone(&self, id: &TaskId, text: &str) -> Option<&Tombstone> {
         if self.deleted_queues.is_empty() {
             return None;
@@ -159,8 +162,8 @@ impl Catalog {
         ends.cancelled.get(text).filter(|_| self.is_of_deleted_queue(id))
     }
 
-    /// Returns whether `id`, which named a task at the time `at`, may name another one now, because
-    /// its topic has been created since and did not continue the offsets.
+    /// Returns whether the task id `id` may have been reused since the time `at`. That is possible
+    /// if its topic was recreated since then, with offsets that start at or below that of `id`.
     pub fn is_id_reused(&self, id: &TaskId, at: WallMs) -> bool {
         self.topic(&id.topic)
             .is_some_and(|topic| at < topic.created_at && topic.ids_from <= id.offset)
@@ -252,11 +255,11 @@ impl Catalog {
 
     /// Makes the new `topic` continue after the deleted queues that may have had its name.
     ///
-    /// A topic of any intent continues the offsets of a deleted queue that is remembered by name,
-    /// because a producer that outlives a queue creates it again without an intent. The namespace's
-    /// offset floor applies only to queues. It does not apply to branches, where it would hide the
-    /// tasks shared with the source. After a restore with unique ids, the floor applies to the new
-    /// messages of all topics of clients.
+    /// If a deleted queue is remembered by name, even a topic that is no queue continues its
+    /// offsets, because a surviving producer recreates a queue as a plain topic. The namespace's
+    /// minimum start offset applies only to queues, and not to branches, where it would hide the
+    /// tasks shared with the source topic. After `--restore-unique-ids`, that minimum applies to
+    /// the new messages of all topics outside the system namespace.
     pub(crate) fn continue_deleted_queue(&mut self, name: &TopicName, topic: &mut Topic) {
         if self.deleted_queues.is_empty() || topic.delivery != Delivery::Reliable {
             return;

@@ -138,8 +138,8 @@ fn remove<V: Clone>(link: &mut Link<V>, key: u32, shift: u32) {
 }
 
 impl<T> IdMap<Arc<T>> {
-    /// Returns, in order, the keys whose values the two maps do not share. If one map descends from
-    /// the other, the cost depends only on the number of those keys.
+    /// Returns, in order, the keys for which the two maps do not hold the same `Arc`. If one map is
+    /// a modified clone of the other, the cost depends only on the number of those keys.
     pub(crate) fn differences(&self, other: &IdMap<Arc<T>>) -> Vec<u32> {
         let mut keys = Vec::new();
         collect_differences(self.root.as_deref(), other.root.as_deref(), 0, ROOT_SHIFT, &mut keys);

@@ -18,7 +18,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Sends snapshots to one receiver.
 #[derive(Debug, Default)]
 pub struct SnapshotSender {
-    /// The snapshot of the last attempt, and the bytes of it that have arrived.
+    /// The id of the snapshot that was last being sent, and how many of its bytes the receiver has.
     id: String,
     sent: usize,
 }

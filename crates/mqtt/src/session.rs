@@ -30,8 +30,8 @@ pub(crate) enum Outcome {
     TooLarge,
     Malformed,
     TopicAlias,
-    /// The message can never be stored, and came again after a connection was closed to refuse it.
-    /// It is answered and dropped, so that its client stops sending it.
+    /// The client has resent a message that can never be stored, after being disconnected for it.
+    /// The message is answered and dropped, so that the client stops resending it.
     Dropped,
     Failed,
 }

@@ -356,8 +356,8 @@ impl Store {
         queued.mailbox.post(&queued.submission, outcome);
     }
 
-    /// Logs and counts a message that is too large or malformed, and so will not be stored however
-    /// often it is sent. Returns `Dropped` if a like message has closed a connection before.
+    /// Logs and counts a message that can never be stored, because it is too large or malformed.
+    /// Returns `Dropped` if its sender was already disconnected for a similar message.
     pub(crate) fn reject_unstorable(
         &self,
         sender: &Sender,

@@ -1,4 +1,5 @@
-//! Follows the topics that catalog changes affect, for tasks that run for each owned topic.
+//! Reports which topics each catalog change affects, to the background jobs that a broker runs for
+//! each topic that it owns.
 
 use crate::CatalogClient;
 use danube_catalog::Catalog;

@@ -25,7 +25,7 @@ impl LogSize {
         self.adoptable + self.unsealed
     }
 
-    /// Returns the bytes that pass through the new owner's journal.
+    /// Returns how many bytes the topics' new owner must copy into its journal.
     pub(crate) fn to_copy(self, is_adopted: bool) -> u64 {
         self.state + if is_adopted { self.unsealed } else { self.messages() }
     }

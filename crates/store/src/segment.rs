@@ -102,8 +102,8 @@ pub(crate) fn encode_trailer(
     for snapshot in topics.values_mut() {
         snapshot.extents.clear();
         let chains = snapshot.progress.iter_mut().filter_map(|(_, tracked)| tracked.chain.as_mut());
-        // Omit large runs of unwritten progress records. The next progress file has them, along
-        // with newer topic metadata.
+        // Leave a subscription's pending progress records out of the segment if they are large. The
+        // next progress file will store them, along with newer topic metadata.
         for chain in chains.filter(|chain| chain.unwritten_bytes() > DIRECTORY_TAIL_BYTES) {
             chain.blocks.clear();
             chain.open.clear();

@@ -314,7 +314,8 @@ impl WalReader {
         let mut by_topic = HashMap::new();
         while self.tip.lsn < end && bytes.len() < bytes_max {
             let (file, until) = self.file(end);
-            // Earlier files are not read again, and an open one would outlast its deletion.
+            // Close earlier journal files. They are not read again, and an open handle would keep a
+            // deleted file on disk.
             self.files.evict_others(file);
             let mut scan = FrameScanner::new(self.files.get(file)?, file)?;
             scan.accept(self.tip.lsn..until);

@@ -68,8 +68,8 @@ pub(crate) struct TopicState {
     pub time: u64,
     /// Whether a power loss may have erased acknowledged messages at the end of the topic.
     pub tail_lost: bool,
-    /// Whether the topic was made to begin above offset 0 in memory only. Its first frame must then
-    /// tell recovery that no earlier offsets are missing.
+    /// Whether the topic begins above offset 0, and the journal does not record that yet. Its first
+    /// frame must then tell recovery that no earlier offsets are missing.
     pub is_start_unwritten: bool,
     /// Whether the topic's most recent messages were written in `fsync_batch` mode, so that they
     /// were acknowledged only after an fsync.

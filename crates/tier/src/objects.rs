@@ -104,7 +104,8 @@ pub(crate) fn segment_path(file: &SnapshotSegment) -> Path {
     Path::from(format!("{DATA}/{:016x}-{:016x}", file.number, file.fingerprint))
 }
 
-/// Returns the object name of the segment `object` of another log under the file number `number`.
+/// Returns the object name that another log's segment `object` gets when it is renumbered to
+/// `number`.
 pub(crate) fn renumbered_segment_path(object: &str, number: u64) -> Option<Path> {
     let (_, fingerprint) = object.rsplit_once('-')?;
     Some(Path::from(format!("{DATA}/{number:016x}-{fingerprint}")))

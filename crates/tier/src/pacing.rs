@@ -37,8 +37,8 @@ pub(crate) struct JournalMark {
 pub(crate) struct UnreadMarks(VecDeque<JournalMark>);
 
 impl UnreadMarks {
-    /// Records that a WAL chunk up to frame `chunk_end` was read after the journal's end was
-    /// sampled as `mark`. Returns the latest sample that the chunk reaches.
+    /// Records `mark`, a sample of the journal's end, and that the journal was then read for upload
+    /// up to frame `chunk_end`. Returns the latest sample at or before `chunk_end`.
     pub(crate) fn on_chunk(&mut self, mark: JournalMark, chunk_end: u64) -> Option<JournalMark> {
         if mark.end <= chunk_end {
             self.0.clear();
@@ -66,7 +66,7 @@ pub(crate) struct Pacer {
     /// The bytes uploaded in about the last [`BACKLOG_TIME`], as a decaying sum.
     recent_bytes: f64,
     updated_at: Option<Instant>,
-    /// The total bytes journaled at the latest sampled position that the upload has reached.
+    /// How many bytes of the journal are uploaded, rounded down to a sampled journal position.
     uploaded_bytes: u64,
     limit: u64,
 }

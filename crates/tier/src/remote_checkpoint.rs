@@ -33,7 +33,8 @@ const CONCURRENT_UPLOADS: usize = 2;
 const READ_ERROR: &str = "disk";
 /// Part size of a multipart upload.
 const PART_BYTES: usize = 8 << 20;
-/// Failed uploads of one segment after which an outdated snapshot is given up.
+/// After this many failed uploads of one segment, a checkpoint's upload is abandoned if its
+/// snapshot of the log is outdated.
 const FAILURES_BEFORE_RETAKE: u32 = 3;
 /// How long an unreferenced object is kept before garbage collection deletes it.
 pub(crate) const GC_GRACE_PERIOD: Duration = Duration::from_hours(1);
@@ -73,20 +74,20 @@ enum SegmentUpload {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CheckpointName {
     pub(crate) generation: u64,
-    /// The number of the generation's next log object, raised if necessary to keep the checkpoint's
-    /// name unique.
+    /// The sequence number of the next log object to upload. It is raised above the number of the
+    /// previous checkpoint if necessary, so that their names differ.
     pub(crate) next: u64,
 }
 
 /// Uploads the segments of `snapshot` that the object store lacks, then the remote checkpoint,
 /// named after `generation` and its next object number. Retries until it succeeds.
 ///
-/// Returns `None` if a segment keeps failing and the log has shrunk meanwhile. The store may be
-/// full, and then only a newer checkpoint, which needs fewer segments, can free its space.
+/// Returns `None` if a segment's upload keeps failing and the log has shrunk meanwhile. The object
+/// store may be full, and then only a newer checkpoint with fewer segments can free space in it.
 ///
-/// `uploaded` lists the segments known to be stored; with `None`, as after a start, the object
-/// store is listed. `has_journal` waits for the WAL chunks that follow the checkpoint. If it says
-/// that some are missing, this returns `None` too.
+/// `uploaded` lists the segments known to be stored. If it is `None`, as after a start, the object
+/// store is listed. `has_journal` resolves to whether the WAL chunks that follow the checkpoint are
+/// stored. If they are not, this function also returns `None`.
 pub(crate) async fn upload_checkpoint(
     store: &RemoteStore,
     CheckpointName { generation, next }: CheckpointName,

@@ -161,7 +161,8 @@ async fn select_dead_letter<C: RetryCalls>(
     };
     request.offset = find_dead_letter(calls, id, &request).await?;
     if request.offset.is_none() && task.state() == TaskState::DeadLettered {
-        // A replay may have brought the task from another queue.
+        // Search again with this queue as the explicit target, because an earlier dead-letter
+        // replay may have moved the task here from another queue.
         request.to = Some(request.name.clone());
         request.offset = find_dead_letter(calls, id, &request).await?;
     }

@@ -124,7 +124,7 @@ async fn open(context: &Context, catalog: &Arc<Rest>) -> Result<(Vec<Partition>,
     };
     let all = futures::stream::iter(partitions.clone());
     let all = all.for_each_concurrent(reader::CALLS_IN_FLIGHT_MAX, subscribe);
-    // After a timeout, each remaining partition is subscribed to by its first regular read.
+    // A timeout is harmless: the first regular read of a partition also subscribes to it.
     let _ = timeout(SUBSCRIBE_TIMEOUT, all).await;
     context.measure_lag(0, |_| None);
     Ok((partitions, Destination::open(catalog.clone(), context.table().ident.name()).await?))

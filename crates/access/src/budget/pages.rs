@@ -34,15 +34,15 @@ async fn handle(
     let token = bearer_token(&head.headers).or_else(|| cookie_token(&head.headers));
     let budget = CallBudget::new(&access, peer, token).for_administration(&access);
     let authorize = || async {
-        // The context omits the connection, because a browser's connections do not count against a
-        // quota.
+        // Authorize the request without naming its connection, so that a browser's connections do
+        // not count against the user's connection quota.
         let mut context = CallContext::default();
         let value = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
         context.headers.extend(value.map(|value| (header::AUTHORIZATION, value)));
         access.admit_head(&context, CallHead { call: "console", topic: None }).await
     };
-    // The sign-in form has no token in its headers and may be slow to arrive, so a small body gets
-    // the full timeout before authorization.
+    // Allow the full timeout for reading a small body before the request is authorized. The sign-in
+    // form needs this: it has no token in its headers, and may be slow to arrive.
     let reading =
         BodyReader::new(&budget, body, FORM_LEN_MAX).read(&access, BODY_TIMEOUT, authorize);
     let response = match reading.await {

@@ -251,9 +251,9 @@ impl AuthorizableRequest for PullSource {
     }
 }
 
-/// Returns the partition of the task `root`, for a cancellation that names the whole `queue`. Only
-/// that partition's owner knows the task's successors. Returns `None` during an upgrade, because
-/// brokers of earlier releases expect the call at the first partition.
+/// Routes a cancellation that names the whole `queue` to the partition of the task `root`, because
+/// only that partition's owner knows the tasks that continue `root`. Returns `None` during an
+/// upgrade, because brokers of earlier releases expect the call at the first partition.
 fn partition_of_root(view: &Catalog, queue: &str, root: &str) -> Option<TopicName> {
     let task: TaskId = root.parse().ok().filter(|_| view.accepts_level(WORKFLOWS_LEVEL))?;
     view.partitions(&TopicName::parse(queue).ok()?).contains(&task.topic).then_some(task.topic)

@@ -63,7 +63,7 @@ impl PoolState {
 #[derive(Debug)]
 struct Ledger {
     usage: Usage,
-    /// Whether a caller has begun to wait since the last release.
+    /// Whether a caller has begun to wait for capacity since some was last returned to the pool.
     has_waiters: bool,
 }
 
@@ -103,7 +103,7 @@ impl Pool {
         self
     }
 
-    /// Lets operators take more until `amount` is in use, even if the pool is smaller.
+    /// Lets operators' calls exceed the pool's capacity, up to a total use of `amount`.
     pub(crate) fn with_room_for_operators(self, amount: u64) -> Pool {
         let mut ledger = self.0.ledger.lock();
         ledger.usage.operator_capacity = ledger.usage.capacity.max(amount);
@@ -297,8 +297,8 @@ impl Account {
         held > 0 && !self.0.pool.ledger.lock().usage.allows(self.0.class, held, 1)
     }
 
-    /// Counts `amount` that is already in use, even beyond the share. The caller must stop using
-    /// more while the [share is used up](Self::has_its_share).
+    /// Charges this account for `amount` that is already in use, even if that exceeds its share.
+    /// The caller must use no more while the [share is used up](Self::has_its_share).
     pub(crate) fn overdraw(&self, amount: u64) -> Permit {
         let mut ledger = self.0.pool.ledger.lock();
         ledger.usage.add(self.0.class, amount);
@@ -485,8 +485,9 @@ impl Permit {
         Ok(())
     }
 
-    /// Takes `amount` more if the account could afterwards still take as much as it holds now, plus
-    /// `spare`. For work that can wait, and must leave capacity for the caller's other work.
+    /// Grows this permit by `amount`, but only if the account's share also has capacity for its
+    /// current use a second time, plus `spare`. Work that can wait uses this, so that it leaves
+    /// capacity for the caller's other work.
     pub fn grow_if_spare(&mut self, amount: u64, spare: u64) -> bool {
         let account = &*self.account.0;
         let mut ledger = account.pool.ledger.lock();
@@ -499,7 +500,8 @@ impl Permit {
         is_charged
     }
 
-    /// Takes `amount` more if the account's share allows it, with `stored` counted as in use.
+    /// Grows this permit by `amount` if the account's share allows it. `stored`, the amount that
+    /// objects in the catalog use, counts against the share too.
     pub(super) fn grow_beside(&mut self, stored: Stored, amount: u64) -> bool {
         let account = &*self.account.0;
         let mut ledger = account.pool.ledger.lock();

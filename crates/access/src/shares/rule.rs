@@ -7,8 +7,8 @@
 
 /// The part of a pool that only operators can use is its capacity divided by this.
 const RESERVE_DIVISOR: u64 = 16;
-/// A pool's total use may exceed the largest share of one tenant by the capacity divided by this,
-/// before overdrafts are refused.
+/// Callers may overdraw their shares until the pool's total use exceeds the largest share of one
+/// tenant by a margin. That margin is the pool's capacity divided by this.
 const OVERDRAFT_DIVISOR: u64 = 16;
 /// One unauthenticated network may hold the capacity divided by this.
 const NETWORK_DIVISOR: u64 = 8;
@@ -102,8 +102,8 @@ impl Usage {
     }
 }
 
-/// Returns whether a caller may hold `wanted` of a busy pool, in which `free` would remain. Its
-/// first allocation only has to fit, so that it can send a message of any size.
+/// Returns whether a caller may hold `wanted` in a busy pool: at most half of what would remain
+/// `free`. A caller's first allocation only has to fit, so that it can send a message of any size.
 fn is_modest(free: Option<u64>, held: u64, wanted: u64) -> bool {
     free.is_some_and(|free| held == 0 || wanted <= free / 2)
 }

@@ -3,8 +3,8 @@
 //!
 //! The overview makes one pass over the catalog. It reads the gauges that loaded topics last
 //! published, without waking their actors, and reads the progress of unloaded topics from the log.
-//! Only the topics that have a backlog are asked for their depth, and only the few that appear to
-//! need attention for more.
+//! It queries queue depth only for topics with a backlog, and further details only for the few that
+//! appear to need attention.
 
 mod attention;
 mod depth;

@@ -1,4 +1,4 @@
-//! Reads the dead letters of a queue that was restored under another name as that queue's own.
+//! Maps dead letters to their queue after that queue was restored under another name.
 
 use danube_catalog::Catalog;
 use danube_core::task::TaskId;
@@ -58,7 +58,8 @@ impl RenamedQueue {
         let had_id =
             |name: &&TopicName| view.topic(name).is_some_and(|topic| topic.had_id(&former));
         let partition = self.partitions.iter().find(had_id)?;
-        // In a shared dead-letter topic, a queue that still exists keeps its dead letters.
+        // If several queues share the dead-letter topic, the restored queue takes over the original
+        // queue's dead letters only if the original was deleted.
         (owns(partition, &self.dlq) || view.is_of_deleted_queue(&former))
             .then(|| TaskId { topic: partition.clone(), offset: former.offset })
     }

@@ -47,8 +47,8 @@ pub(super) async fn pass_on(
     if security.tokens.is_some() && !Principal::parse(&tombstone.by).is_ok_and(may_consume) {
         return Ok(());
     }
-    // Reuse the cancelled root if it is in the parent's topic, so that one tombstone serves all
-    // parents in its tree.
+    // Cancel the children by the id of their task tree's cancelled root, if that is in the parent's
+    // topic. One tombstone then covers the children of all parents in the tree.
     let is_own = |root: TaskId| root.topic.base() == family.name.base();
     let root: &str =
         if tombstone.root.parse().is_ok_and(is_own) { &tombstone.root } else { &lineage.parent };

@@ -93,8 +93,8 @@ pub(super) async fn call(
 ) -> Result<Found, Fault> {
     let ended = |offset, outcome| (offset, Finding::Outcome(Box::new(outcome)));
     let view = family.deps.catalog.view();
-    // Check for a deleted queue here: this broker's catalog is at least as new as the publish of
-    // the children, while another broker's may be older.
+    // Check on this broker whether the children's queue was deleted. Another broker's catalog may
+    // predate the publish of the children, and not have the queue yet.
     if view.topic(partition).is_none_or(|topic| topic.delivery != Delivery::Reliable) {
         let deleted = offsets.into_iter().map(|offset| ended(offset, outcome::queue_deleted()));
         return Ok(Found { findings: deleted.collect(), memory: None });
@@ -121,8 +121,8 @@ pub(super) async fn call(
     Ok(Found { findings: rows.chain(lost).collect(), memory })
 }
 
-/// Appends children's outcomes to their parent's step log. Returns false, and stores nothing, if
-/// the parent has ended, or its log was replaced or has gained an outcome since it was read.
+/// Appends child tasks' outcomes to their parent's step log. Stores nothing and returns false if
+/// the parent has ended, or if its log was replaced or got another outcome after it was read.
 pub(super) async fn append(family: &Family, append: Append) -> Result<bool, Fault> {
     let Append { parent, stamp, outcomes, memory: _memory } = append;
     let queue = family.handle().await?;

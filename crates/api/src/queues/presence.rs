@@ -9,7 +9,7 @@ use danube_broker_access::workers::{Client, Protocol, PullingClient};
 use danube_core::SubscriptionName;
 use danube_core::name::ConsumerName;
 
-/// Returns the worker of an admitted pull, or `None` if the broker itself pulls.
+/// Identifies the worker that sent a pull request. Returns `None` for the broker's own pulls.
 pub(super) fn of_pull(
     deps: &QueueDeps,
     context: &CallContext,
@@ -32,8 +32,8 @@ pub(super) fn whole_source(request: &Pull) -> Option<&PullSource> {
     })
 }
 
-/// Returns the worker of an admitted call that concerns `source`, or `None` if the broker itself
-/// makes the call.
+/// Identifies the worker that made a call about the topic or pattern `source`. Returns `None` for
+/// the broker's own calls.
 pub(super) fn of(
     deps: &QueueDeps,
     context: &CallContext,

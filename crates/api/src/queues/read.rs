@@ -21,7 +21,7 @@ const READ_DEFAULT: u32 = 100;
 /// Maximum size of the messages of one read. The first message may exceed it.
 const READ_BYTES_MAX: usize = 2 << 20;
 
-/// What keeps a caller from getting pages faster than it reads them.
+/// Where backpressure is applied, so that a caller gets pages no faster than it reads them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pacing {
     /// The read waits while its caller has many unread responses.

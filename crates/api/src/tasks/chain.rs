@@ -40,7 +40,8 @@ pub(super) async fn resolve(deps: &TaskDeps, caller: &Caller, task: &str) -> Res
     Ok(TaskId { topic: named.queue, offset })
 }
 
-/// Returns the task of `partition` that has `name`. A partition without it is not loaded.
+/// Returns the task of `partition` that has `name`. Does not load the partition for an unknown
+/// name.
 pub(super) async fn local_holder(
     deps: &TaskDeps,
     caller: &Caller,
@@ -77,8 +78,8 @@ pub(super) async fn known_first(
     task: &TaskId,
 ) -> Result<Option<Offset>, Fault> {
     let delivery = deps.catalog.view().topic(&task.topic).map(|topic| topic.delivery);
-    // Until its upgrade is complete, a cluster has no chains of successors, and a cancellation may
-    // run on a broker that does not own the task.
+    // Skip the lookup until the cluster's upgrade is complete. Before that, no task has a
+    // predecessor, and a cancellation may call this on a broker that does not own the task.
     if delivery != Some(Delivery::Reliable) || deps.catalog.check_workflows().is_err() {
         return Ok(Some(task.offset));
     }

@@ -23,9 +23,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Maximum number of searches for one cancellation. Each follows at least one more generation.
+/// Maximum number of searches for the descendants of one cancelled task. Each search goes at least
+/// one level deeper into the task tree.
 const SEARCHES_MAX: usize = 64;
-/// Maximum number of descendants that get a tombstone only because they may still submit tasks.
+/// Maximum number of descendants that get their own cancellation tombstone as a precaution, in case
+/// they still submit further tasks.
 const PRECAUTIONS_MAX: usize = 100;
 /// Maximum number of tombstones that one cancellation puts into each other namespace.
 const TOMBSTONES_ELSEWHERE_MAX: usize = 256;
@@ -85,8 +87,8 @@ impl Plan {
     }
 }
 
-/// Cancels the descendants of `task`, which has its tombstone. Adds the deliveries that were
-/// interrupted to `response`, and notes there whether descendants may go on.
+/// Cancels the descendants of `task`, whose own cancellation is already committed. Adds the
+/// interrupted deliveries to `response`, and notes there whether descendants may have been missed.
 ///
 /// # Errors
 /// `Retry` or `Exhausted` if the search of the task's namespace is incomplete, and has found

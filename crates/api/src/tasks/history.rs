@@ -21,12 +21,12 @@ use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::{HandoverRecord, Task};
 use std::collections::BTreeMap;
 
-/// Size of the unfinished tasks' events in one response beyond which it leaves out further tasks
-/// that have some, in bytes.
+/// Maximum total size of the events of unfinished tasks in one response, in bytes. Beyond it,
+/// further tasks that have events are left out.
 const EVENT_BYTES_MAX: usize = 1 << 20;
 
-/// Returns the rows of `tasks`, given those of their retained `messages`. With full detail, tasks
-/// that do not fit into one response are left out.
+/// Builds the listing rows of `tasks`. `messages` has the details from their retained messages.
+/// With full detail, tasks that do not fit into one response are left out.
 pub(super) async fn rows(
     deps: &TaskDeps,
     name: &TopicName,

@@ -10,14 +10,15 @@ use danube_store::TopicLog;
 pub(super) enum Scope {
     Task(TaskId),
     Topics(TopicPattern),
-    /// All task queues, and the partition of the requested root.
+    /// All task queues. A listing of a task tree also covers its root task's partition, `root`.
     Queues {
         root: Option<TopicName>,
     },
 }
 
 impl Scope {
-    /// Returns whether the catalog allows that a partition is listed. Any broker can decide this.
+    /// Returns whether the listing may cover a partition, judging only by the catalog, which every
+    /// broker has.
     pub(super) fn may_select(&self, view: &Catalog, name: &TopicName, topic: &Topic) -> bool {
         let is_named = match self {
             Scope::Task(id) => id.topic == *name,
@@ -32,7 +33,8 @@ impl Scope {
             && view.topic_role(name) != TopicRole::Companion
     }
 
-    /// Completes [`may_select`](Self::may_select) with what only the owner knows.
+    /// Returns whether the listing covers a partition that has passed
+    /// [`may_select`](Self::may_select). This needs the partition's log, which only its owner has.
     pub(super) fn selects(
         &self,
         view: &Catalog,

@@ -73,8 +73,8 @@ impl Sending<'_> {
     /// Refuses a signal for a task that has ended, unless the task has recently received it. The
     /// sender may be retrying the signal that ended the task.
     async fn refuse_unless_taken(&self, task: Offset) -> Result<(), Fault> {
-        // In a queue without named tasks, a task that has ended refuses even a repeated signal, as
-        // release 0.2.0 documents.
+        // Accept a repeated signal only in a queue with named tasks. Other queues keep the
+        // behaviour that release 0.2.0 documents: a task that has ended refuses every signal.
         if self.queue.runner().is_some()
             && self.signal.is_among(&self.deps.topics.recent_signals(self.queue, task).await?)
         {
@@ -109,8 +109,8 @@ impl Sending<'_> {
         let mut refused_by = None;
         for _ in 0..LOOKUPS_MAX {
             let row = names::follow(self.deps, self.caller, task, subscription).await?;
-            // Check for a cancellation here, because the topic learns of it only once a
-            // subscription has read the task.
+            // Refuse to signal a cancelled task here, because the topic's actor learns of the
+            // cancellation only once a subscription has read the task.
             if row.as_ref().is_some_and(|row| row.state() == TaskState::Cancelled) {
                 let why = format!("task `{task}` has ended: it was cancelled");
                 return Err(Fault::precondition(why));
@@ -133,8 +133,8 @@ impl Sending<'_> {
         Err(names::changes_too_fast())
     }
 
-    /// Signals both a task and its retry. The retry replaces the task in one subscription, and
-    /// others may still run the task itself.
+    /// Signals both a failed task and the new task that retries it. The retry replaces the original
+    /// in only one subscription, so other subscriptions may still run the original.
     async fn send_with_retry(&self, task: Offset, retry: Offset) -> Result<bool, Fault> {
         let is_refused = |result: &Result<bool, Fault>| match result {
             Ok(is_accepted) => !is_accepted,

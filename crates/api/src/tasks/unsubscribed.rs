@@ -14,7 +14,8 @@ use std::ops::Range;
 /// Number of latest tasks that are checked. A live page of the console repeats the check.
 pub(super) const UNSUBSCRIBED_CHECKED_MAX: usize = 200;
 
-/// Returns whether the topic may have tasks for `filter` that its actor does not list.
+/// Returns whether the topic's actor may miss tasks that match `filter`, because the topic has no
+/// subscription that records their state.
 pub(super) fn may_hide(filter: StateFilter, topic: &Topic, log: &TopicLog) -> bool {
     topic.subscriptions.is_empty()
         && match filter {
@@ -28,8 +29,8 @@ pub(super) fn may_hide(filter: StateFilter, topic: &Topic, log: &TopicLog) -> bo
         }
 }
 
-/// Inspects the latest tasks, whatever their state, and those that the actor has `listed`. The
-/// result has a total, of 0, only if no older task was left out.
+/// Inspects the queue's latest tasks, whatever their state, and those already `listed`. The
+/// result's `total` is `Some(0)` if no older task was left out, and otherwise `None`.
 pub(super) async fn inspect(
     handle: &TopicHandle,
     topic: &Topic,

@@ -210,9 +210,9 @@ impl TopicSettings {
 
     /// Decides what `topic` retains, for its own log and for every copy of it.
     ///
-    /// Some intents keep all messages until the topic has a subscription other than an exporter's.
-    /// A subscription counts only if it `is_protected`: the log knows it, and keeps its unfinished
-    /// messages.
+    /// Some topic presets (intents) keep all messages until the topic has its first subscription.
+    /// An exporter's subscription does not count. Others count once `is_protected` confirms that
+    /// the log knows them and keeps their unfinished messages.
     pub fn retention(
         &self,
         topic: &Topic,

@@ -208,8 +208,8 @@ impl Coordinator<'_> {
             return Err(Failure::NotBegun);
         }
         let after = view.backups().last_number;
-        // Note before proposing whether a backup is already running. It would cause a refusal, but
-        // might end before the catalog is read again.
+        // Check for a running backup before proposing this one. That backup would make the proposal
+        // fail, but might have ended by the time we look for the cause.
         let was_running = view.backups().running.is_some();
         let number = after.max(newest).saturating_add(1);
         let location = location.to_owned();

@@ -16,9 +16,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// If more callers than this have connections of their own, streams that must go around a broken
-/// link use the shared connection. The brokers that relay such connections limit their number, and
-/// Raft needs some of them.
+/// If more callers than this have dedicated connections, streams that a third broker must relay
+/// around a broken link use the shared connection. A broker relays only a limited number of
+/// connections, and Raft needs some of them.
 const DETOURED_LANES_MAX: usize = 64;
 /// How often a caller's own connections are checked, and closed if they carry no stream. Closing
 /// them at once would let a caller with short streams use up this broker's local ports.

@@ -216,8 +216,8 @@ impl Partitions {
     }
 }
 
-/// What a search may still read and find: in one queue of the task's namespace, or in all queues of
-/// another namespace.
+/// The remaining limits of a search for descendants. Each queue in the cancelled task's namespace
+/// has its own budget, while the queues of any other namespace share one.
 struct Budget {
     messages: u64,
     bytes: usize,

@@ -64,8 +64,8 @@ impl Dispatcher {
         }
     }
 
-    /// Makes a failed message go behind the waiting ones from now on. SQS retries have no backoff,
-    /// so one that keeps failing would otherwise be the only message that a lone consumer gets.
+    /// Switches to SQS order, in which a failed message is requeued behind the waiting ones. SQS
+    /// retries have no backoff, so a lone consumer would otherwise get only the failing message.
     pub fn use_sqs_order(&mut self, slots: &mut Slots, allows_overlap: bool) {
         match self {
             Dispatcher::InOrder(dispatcher) => dispatcher.use_sqs_order(slots),
@@ -320,8 +320,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether the order and the concurrency limit of its key allow a waiting message to
-    /// return to the client that last had it.
+    /// Returns whether a requeued message may be leased again to the client that last had it,
+    /// without violating its key's ordering or concurrency limit.
     pub fn may_revive(&self, slots: &Slots, id: SlotId) -> bool {
         match self {
             Dispatcher::InOrder(_) => true,
@@ -378,7 +378,7 @@ pub(super) struct InOrderDispatcher {
 
 impl InOrderDispatcher {
     fn use_sqs_order(&mut self, slots: &mut Slots) {
-        // The other subscription types guarantee offset order.
+        // Only a `Shared` subscription can use SQS order. The other types guarantee offset order.
         if self.has_sqs_order || self.kind != SubscriptionType::Shared {
             return;
         }

@@ -1,9 +1,9 @@
 //! Lets a restarted subscription pass over its waiting tasks without reading their messages.
 //!
 //! The journal shows which tasks are parked to wait for a time, a signal or children. Once many
-//! tasks wait, it also records when further delayed tasks are due. After a restart, such a task
-//! becomes [deferred](super::deferred) directly, and its message is read when its wait ends. The
-//! engine's [driver](super::unattended) reads the ids of its root and ancestors separately.
+//! tasks wait, it also records when further delayed tasks are due. After a restart, the engine
+//! marks these tasks as [deferred](super::deferred), and reads each one's message only when its
+//! wait ends. The broker [separately reads](super::unattended) the ids of their ancestor tasks.
 //!
 //! Invariant: a restart skips a waiting task's message only if the task cannot expire, and was
 //! already read and checked for duplicates.
@@ -55,7 +55,7 @@ impl Progress {
 }
 
 impl DeliveryEngine {
-    /// Sets the number of waiting tasks from which a restart skips their messages. See
+    /// Sets how many tasks must be waiting for a restart to skip reading their messages. See
     /// [`EngineConfig::many_waits`](super::EngineConfig::many_waits).
     pub fn set_many_waits(&mut self, many_waits: Option<u32>) {
         self.config.many_waits = many_waits;

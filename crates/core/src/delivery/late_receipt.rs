@@ -105,7 +105,7 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
         let attempt = self.superseding_pull(offset, attempt).unwrap_or(attempt);
-        // The lease may have expired just before its `Deadline` event.
+        // Expire an overdue lease first, because its `Deadline` event may not have arrived yet.
         let has_expired = |id: SlotId| {
             let until = self.slots.get(id).state().timer();
             self.is_current(id, attempt) && until.is_some_and(|until| until <= now)
@@ -126,8 +126,8 @@ impl DeliveryEngine {
         EventOutcome::Extended { for_ms }
     }
 
-    /// Returns the message's latest pulled delivery, if the receipt of the delivery `attempt` may
-    /// be used for it. Only a standard SQS queue can allow that.
+    /// Returns the message's latest delivery to a pull request, if a client may extend it with the
+    /// older receipt of `attempt`. Only a standard SQS queue can allow that.
     fn superseding_pull(&self, offset: Offset, attempt: AttemptId) -> Option<AttemptId> {
         let is_allowed =
             self.late_receipts.allows_overlap && self.config.kind == SubscriptionType::Shared;

@@ -167,8 +167,8 @@ impl Progress {
         self.attempts.totals()
     }
 
-    /// Returns the unfinished tasks in `range` that have failed, or have saved state or logs. Of
-    /// each kind, it returns the first `len_max`, so a task can occur more than once.
+    /// Returns the unfinished tasks in `range` that have failed attempts, logs or saved state: the
+    /// first `len_max` of each of these three groups. A task can be in several groups.
     pub fn interrupted_in(
         &self,
         range: Range<Offset>,

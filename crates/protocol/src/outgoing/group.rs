@@ -67,8 +67,9 @@ pub struct MovingGroup {
     pub(super) is_unit: bool,
     /// Whether the durability of any member depends on remote storage.
     pub(super) is_remote: bool,
-    /// Whether the target may adopt sealed segments instead of copying their messages. It reads
-    /// those from remote storage at first, on which a `wal` queue must not depend.
+    /// Whether the target broker may adopt sealed segments in remote storage instead of copying
+    /// their messages. A queue with `wal` persistence rules that out, because its reads must not
+    /// depend on remote storage.
     pub(super) may_adopt: bool,
     pub(super) is_adopted: bool,
     /// Whether this group's topics took so long to stop that they held up the move of other groups.
@@ -131,9 +132,8 @@ impl MovingGroup {
     /// replays and child tasks. If those topics stay here and then fail over, their records that
     /// are not uploaded are lost.
     ///
-    /// Placement groups must be able to leave a broker that cannot upload. Each group then waits
-    /// only for the upload of its companion (internal) and dead-letter topics that do not move with
-    /// it.
+    /// If this broker cannot upload, its topics must still be able to move away. A move then waits
+    /// for an upload only if it leaves some of its queue's internal or dead-letter topics behind.
     pub(super) fn needs_upload(&self, uploads: UploadPhase, view: &Catalog) -> bool {
         if uploads == UploadPhase::Local {
             return false;
@@ -165,7 +165,7 @@ impl MovingGroup {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Backoff {
     last: Duration,
-    /// The furthest that any attempt has copied the group, as the sum of its topics' offsets on the
-    /// target.
+    /// The most progress that any attempt of this move has made, as the sum of the offsets up to
+    /// which its topics were copied to the target broker.
     furthest: u128,
 }

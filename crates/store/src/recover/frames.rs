@@ -167,8 +167,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Marks a topic as possibly having lost all its messages, if recovery has seen a power loss
-    /// and then first meets the topic in a frame of subscription progress.
+    /// After a power loss, marks a topic as possibly having lost all its messages if the first
+    /// frame that recovery finds for it holds only a subscription's progress.
     fn mark_tail_lost_if_new(&mut self, topic: TopicId) {
         if self.found.tail_lost && !self.found.topics.contains_key(&topic) {
             self.found.topics.entry(topic).or_default().tail_lost = true;

@@ -106,7 +106,8 @@ impl CheckpointSchedule {
         now.duration_since(self.last_gc) >= GC_INTERVAL.min(grace)
     }
 
-    /// Returns whether work that only frees space in replicas may start.
+    /// Returns whether enough time has passed for another checkpoint or garbage collection whose
+    /// only purpose is to free space on the replicas.
     pub(super) fn may_shrink(&self, now: Instant) -> bool {
         now.duration_since(self.last_gc) >= SHRINK_INTERVAL
     }

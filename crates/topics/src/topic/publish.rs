@@ -258,9 +258,9 @@ impl TopicHandle {
         // write.
         let write = shared.topic.writes.token();
         let level = shared.topic.persistence();
-        // Decide whether to wait for the upload before checking the limit on its lag, which keeps
-        // growing. In the other order, a publish could be admitted just below the limit, and then
-        // wait for an upload that has stopped.
+        // Decide whether this publish waits for the upload first, and check the limit on the
+        // upload's lag second. The lag can grow in between, so in the other order a publish could
+        // be admitted just below the limit, and then wait for an upload that has stopped.
         let waits_for_upload = shared.deps.storage.must_wait_for_upload(level, &shared.deps.store);
         // If the topic is closed, the producer must look it up again instead of waiting for remote
         // storage to recover.

@@ -147,8 +147,8 @@ pub(super) struct ActorSignals {
     wakes_on_append: AtomicBool,
     /// The topic's state in the ready queue of topics with new messages.
     pub(super) ready_slot: ReadyQueueSlot,
-    /// A waiting worker's lease on the next message, which the publish may journal together with
-    /// that message.
+    /// A lease on the topic's next message, prepared for a waiting worker. A publish may journal it
+    /// in the same write as that message.
     pub(super) offer: OfferSlot,
     /// Wakes the reads without a subscription when the log grows or the actor must stop.
     pub(super) followers: Notify,
@@ -370,9 +370,11 @@ struct Queue {
     /// `None`.
     items: VecDeque<(u64, Option<Delivered>)>,
     bytes: usize,
-    /// Whether `bytes` keeps further deliveries back, so that each drain must wake the actor.
+    /// Whether the queue has reached its byte limit. The topic's actor must then be woken whenever
+    /// deliveries leave the queue, so that it can add more.
     is_full_of_bytes: bool,
-    /// The memory of the non-reliable batches in `items`, each with its last offset here.
+    /// For a non-reliable topic, the last queued offset and the memory permit of each batch in
+    /// `items`.
     permits: VecDeque<(Offset, Arc<Permit>)>,
     /// The sum of `permits`.
     charged: u64,
@@ -657,8 +659,8 @@ impl ConsumerQueue {
         dropped
     }
 
-    /// Drops what is left of the oldest non-reliable batch, if the queue's batches take more memory
-    /// than `charged_max`. Returns the number of deliveries dropped.
+    /// For a non-reliable topic, drops the unsent deliveries of the oldest queued batch if the
+    /// queue uses more memory than `charged_max`. Returns how many it has dropped.
     pub(super) fn drop_oldest_batch(&self, charged_max: u64) -> Option<u64> {
         let mut queue = self.shared.queue.lock();
         if queue.charged <= charged_max {
@@ -772,7 +774,7 @@ impl QueueReader {
         self.guard = Some(Box::new(OwnershipGuard { ownership, is_strict }));
     }
 
-    /// Registers the callback for the queue's notices.
+    /// Registers the callback that is told when a delivery is revoked or the stream ends.
     pub fn on_notice(&self, listener: Listener) {
         self.shared.listener.get_or_init(|| listener);
     }

@@ -32,7 +32,8 @@ pub(super) struct OrphanedSpawn {
     spawn: PendingSpawn,
 }
 
-/// Returns the orphaned spawns of a queue whose records are before `end`, oldest first.
+/// Returns a queue's pending spawns that no unfinished task's step log contains, and that are
+/// stored before offset `end` of its steps topic. The oldest comes first.
 pub(super) fn orphans_before(queue: &TopicLog, end: Offset) -> Vec<OrphanedSpawn> {
     let mut found = Vec::new();
     queue.visit_subscriptions(|subscription, progress| {
@@ -79,8 +80,8 @@ impl Topics {
     }
 
     /// Returns the tasks, finished or not, whose children are still to be published or cancelled,
-    /// in one subscription or in all. The first task's children are next in line, so cancelling
-    /// that task drops them at once.
+    /// in one subscription or in all. The list begins with the task whose children are handled
+    /// next. Cancelling that task drops its unpublished children at once.
     pub(super) fn owing_tasks(&self, topic: &Topic, only: Option<SubscriptionId>) -> Vec<Offset> {
         let log = self.deps.store.topic(topic.id, topic.epoch);
         let mut tasks = Vec::new();

@@ -1,5 +1,5 @@
-//! Publishes the copies of tasks that have a name or are successors: retries, and the tasks that a
-//! former owner republishes.
+//! Republishes tasks of a session, meaning those that have a name or continue another task. Such a
+//! copy is made for a retry, or when a topic's former owner recovers tasks after a failover.
 //!
 //! Invariant: a copy of a session's task either takes over the task's entries in the name table,
 //! loses its session attributes, or is refused.
@@ -19,7 +19,8 @@ use futures::future::BoxFuture;
 
 /// How a retried or republished task relates to the session of its original.
 pub(super) enum Placement {
-    /// The session is in another partition, so the copy becomes a plain task.
+    /// The original's session is in another partition, so the copy is published as a plain task,
+    /// without a name or a predecessor.
     Outside,
     /// The copy continues its session after this finished task.
     After(Option<NameHolder>),
@@ -42,8 +43,8 @@ fn changed_hands() -> Fault {
     Fault::retry("the task's name or chain has just passed to another task; try again")
 }
 
-/// Returns the latest task with the same name as `copy` or, if that has no name, the latest in its
-/// chain of successor tasks.
+/// Returns the latest task with the same name as the republished task `copy`. For an unnamed task,
+/// returns the latest in its chain of successors.
 async fn holder(queue: &TopicHandle, copy: &Record) -> Result<Option<NameHolder>, Fault> {
     let name = name_of(copy);
     let first = copy.attribute(FIRST_TASK).and_then(|text| text.parse().ok()).map(Offset);
@@ -63,8 +64,8 @@ async fn holder(queue: &TopicHandle, copy: &Record) -> Result<Option<NameHolder>
             return Err(changed_hands());
         }
     }
-    // A chain of successor tasks that has no entry in the name table counts as free once its first
-    // task has ended.
+    // If the first task of an unnamed chain has ended and no successor is recorded, no task
+    // conflicts with the copy.
     let is_free = is_finished && name.is_none() && first == Some(task);
     Ok((!is_free).then_some(NameHolder { task, is_finished, request }))
 }
@@ -82,7 +83,7 @@ fn refusal(queue: &TopicHandle, copy: &Record, holder: NameHolder) -> Fault {
 }
 
 impl Topics {
-    /// Returns the offset of the task that `copy` stands for, if its session is in `queue`.
+    /// Returns the offset of the original task of `copy`, if that task belongs to `queue`.
     fn copied_task(&self, queue: &TopicHandle, copy: &Record, kind: CopyKind) -> Option<Offset> {
         match kind {
             CopyKind::Retry => {
@@ -113,8 +114,8 @@ impl Topics {
             let Some(holder) = holder(queue, copy).await? else {
                 return Ok(Placement::After(None));
             };
-            // After a failover or a restore, the name table can still point to a task from before the
-            // one being copied.
+            // After a failover or a restore, the task name can still point to a task older than the
+            // one being republished. The copy may replace that older task too.
             let ask = Ask::Retry { failed: copied.min(holder.task) };
             if ask.decide(None, Some(holder)) == Decision::Start {
                 return Ok(Placement::After(Some(holder)));
@@ -129,7 +130,8 @@ impl Topics {
         })
     }
 
-    /// Publishes a copy that [is in a session](Record::is_in_session), and returns its offset.
+    /// Publishes a retried or recovered task that [is in a session](Record::is_in_session), and
+    /// returns its offset.
     ///
     /// # Errors
     /// Those of a publish, or `Precondition` if another task has its name or continues its chain.
@@ -143,8 +145,8 @@ impl Topics {
         Box::pin(async move {
             let mut message = copy.to_message(&queue.identity().name, "", Offset(0), None);
             let mut placement = self.place_copy(queue, copy, kind).await?;
-            // A branch has the named tasks of its source but not its `has_names` flag, so it may have
-            // gained partitions.
+            // The task's name may now map to another partition. A branched topic inherits named
+            // tasks, but not the `has_names` flag that forbids adding partitions.
             if let (Placement::After(_), Some(name)) = (&placement, name_of(copy))
                 && !self.fix_partition(queue, &name).await?
             {

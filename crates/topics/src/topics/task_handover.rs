@@ -1,5 +1,6 @@
-//! Carries out the handover of a finished task: publishes the next task of its session, forwards
-//! the signals of a duplicate, and counts the signals that are left.
+//! Carries out the work that follows a task's end (its *handover*): publishes the next task of its
+//! session, forwards a deduplicated task's signals to the task that runs instead, and counts the
+//! unconsumed signals.
 //!
 //! Invariant: a handover is idempotent. Repeating it neither publishes the session's next task nor
 //! forwards a signal twice.
@@ -44,8 +45,8 @@ struct Job<'a> {
 }
 
 impl Topics {
-    /// Hands over from a finished task to the next task of its session, and returns the record of
-    /// that for the task history.
+    /// Publishes the next task of a finished task's session, if any, and deals with its unconsumed
+    /// signals. Returns the outcome, for the task history.
     pub(super) async fn run_handover(
         &self,
         queue: TopicId,
@@ -85,7 +86,8 @@ impl Topics {
             topic = %queue.identity().name, offset = %of.task,
             "the step log of a finished task is lost, with its signals and any successor"
         );
-        // The names and the number of the lost signals are unknown, so report one without a name.
+        // Without the step log, the task's unconsumed signals are unknown. Report one unnamed
+        // signal as a placeholder.
         let untaken_signals = [(String::new(), 1)].into();
         Ok(HandoverRecord { untaken_signals, ..HandoverRecord::default() })
     }
@@ -175,8 +177,9 @@ impl Job<'_> {
         is_whole.then_some(entries).ok_or_else(log_lost)
     }
 
-    /// Publishes the session's next task, and returns its offset. Returns `None` if an unconsumed
-    /// signal asks for that task but is not allowed to start it.
+    /// Publishes the session's next task, and returns its offset. Returns `None` if only a leftover
+    /// signal would start that task, and the finished task no longer has its name or ran in a
+    /// subscription other than the one that runs named tasks.
     async fn publish(&self, next: NextTask) -> Result<Option<Offset>, Fault> {
         if self.handover.next.is_some() {
             return Ok(self.handover.next);
@@ -185,8 +188,8 @@ impl Job<'_> {
         let id = TaskId { topic: self.queue.identity().name.clone(), offset: self.of.task };
         let name = message.attributes.get(TASK_NAME).and_then(|name| TaskName::parse(name).ok());
         let entry = name.and_then(|name| self.queue.name_entry(&name));
-        // A task that a branch shares with its source has the name attribute, but no entry in the
-        // name table.
+        // Check that the name is registered to this task. A task that a branched topic has
+        // inherited carries the name attribute, but has no entry in the branch's name table.
         let has_name = entry
             .map_or(!message.attributes.contains_key(TASK_NAME), |entry| entry.task == id.offset);
         let is_runner = self.queue.runner().is_some_and(|(_, id)| id == self.of.subscription);
@@ -220,7 +223,7 @@ impl Job<'_> {
         started.map(Some).ok_or_else(|| Fault::retry("the task's name has just changed hands"))
     }
 
-    /// Returns the task that runs instead of `task`, if that is a duplicate.
+    /// If deduplication has discarded `task`, returns the task that runs instead.
     fn original_of(&self, task: Offset) -> Option<Offset> {
         let identity = self.queue.identity();
         let mut original = None;
@@ -233,8 +236,8 @@ impl Job<'_> {
         original
     }
 
-    /// Sends the signals of a duplicate to the task that runs in its place. Returns how many of
-    /// them, from the first on, it has accepted.
+    /// Forwards a deduplicated task's signals, in order, to the task that runs instead. Returns how
+    /// many were accepted before the first refusal.
     async fn forward(&self, signals: &[&SentSignal]) -> Result<usize, Fault> {
         let Some(original) = self.original_of(self.of.task) else { return Ok(0) };
         let positions = signals.iter().map(|signal| signal.position).collect();

@@ -34,7 +34,7 @@ pub(super) async fn follow(call: Call) -> Result<Response, Fault> {
 }
 
 async fn open(call: Call, after: After) -> Result<Response, Fault> {
-    // This read authorizes the call.
+    // Reading the first page of output also checks the caller's permission.
     let first = match after.read(&call, 0).await {
         Ok(first) if first.text.is_empty() => {
             let headers = [(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];

@@ -1,6 +1,7 @@
 //! Handles the HTTP route `/v1/publish`, which publishes a batch to each of several topics.
 //!
-//! Invariant: each entry is a call of its own to the queue service, like a request to `:batch`.
+//! Invariant: each topic's batch is published by a separate call to the queue service, as if it had
+//! been sent to the single-topic route `:batch`.
 
 use super::call::Call;
 use super::json::messages::{
@@ -35,8 +36,9 @@ struct Entry {
 
 pub(super) async fn handle(call: Call) -> Result<Response, Fault> {
     let access = &call.backend.access;
-    // Refuse a caller that may publish to no topic before parsing. The entries of a small body can
-    // take more memory than a connection is allowed, and the response lists the brokers.
+    // Before parsing, refuse a caller that may not publish to any topic. Even a small body can
+    // exceed the connection's memory limit once parsed, and the response would reveal the list of
+    // brokers.
     access.admit_head(&call.credentials, CallHead { call: RPC.call, topic: None }).await?;
     let entries = parse(call.body.json()?, &call.headers)?;
     let budget = CallBudget::of(access, &call.credentials)?;

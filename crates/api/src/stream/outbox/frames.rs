@@ -131,14 +131,15 @@ impl OutboxState {
         out
     }
 
-    /// Queues `Demand` for each watched consumer that has a message waiting for credit.
+    /// Queues a `Demand` frame, which asks the client for flow control credit, for each watched
+    /// consumer that has a message to receive and no credit.
     fn report_demands(&mut self) {
         let queues = &self.queues;
         let needs_credit = |queue: u32| {
             queues.get(&queue).is_some_and(|entry| match &entry.attachment {
                 QueueAttachment::Attached(_, reader) => reader.needs_take(&entry.waker),
-                // Ask for credit for a dormant delivery queue too, because it is reattached to its
-                // topic when the scheduler picks it to send.
+                // Also ask for credit if the consumer's topic is unloaded, because the queue
+                // reattaches to the topic when it is scheduled to send.
                 QueueAttachment::Dormant { is_reattaching, .. } => !is_reattaching,
             })
         };

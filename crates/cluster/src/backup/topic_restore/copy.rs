@@ -26,8 +26,8 @@ const SPARE_BYTES: u64 = 1 << 30;
 pub(super) type LogEnds = BTreeMap<TopicId, Offset>;
 
 impl Restore {
-    /// Copies `logs` from the backup. Returns their end offsets, and those of the backup's topics
-    /// in `measured`, which are not copied.
+    /// Copies `logs` from the backup, and returns their end offsets. Also returns the end offsets
+    /// of the topics in `measured`, without copying those.
     pub(super) async fn copy_logs(
         &self,
         logs: &[PlannedLog],

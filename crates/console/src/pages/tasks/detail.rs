@@ -254,8 +254,8 @@ fn outcome(task: &Task) -> Markup {
                 @if let Some(step) = &error.step { " in step " q { (step) } }
             }
             p { strong { (error.summary()) } }
-            // Do not say "not retried" of a step's error: the step may have been tried many times,
-            // as the timeline shows.
+            // Omit the note "not retried" if a workflow step has raised the error, because the step
+            // itself may have been tried many times.
             @if error.is_permanent && error.step.is_none() {
                 p.quiet { "The error is permanent, so the task was not retried." }
             }

@@ -150,9 +150,9 @@ impl SavedTasks {
         self.entries.iter().filter_map(|(task, entry)| Some((*task, entry.parked()?)))
     }
 
-    /// Returns the tasks with saved state from `first` on. A task's `ParkState` is included if it
-    /// waits for its step log, is not on hold after a code change, and has never waited for an
-    /// answer.
+    /// Returns the tasks with saved state from offset `first` on. A task comes with its `ParkState`
+    /// only if it is parked for a workflow's timer, signal or children, is not on hold after a code
+    /// change, and has never waited for a client's answer.
     pub(in crate::delivery) fn step_waits(
         &self,
         first: Offset,
@@ -188,7 +188,8 @@ impl SavedTasks {
         }
     }
 
-    /// Lets `park` use the text of a preceding task that waits for the same reason.
+    /// Saves memory by sharing the reason string of `park` with a preceding task that is parked for
+    /// the same reason.
     fn share_reason(&self, task: Offset, park: &mut ParkState) {
         const COMPARED_TASKS: usize = 4;
         let preceding = self.entries.range(..task).rev().take(COMPARED_TASKS);

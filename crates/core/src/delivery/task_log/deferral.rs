@@ -27,7 +27,7 @@ pub enum ParentEnd {
 }
 
 impl ParentEnd {
-    /// Returns the parent's state.
+    /// Returns the final state of a parent task that has ended in this way.
     pub fn state(self) -> TaskState {
         match self {
             ParentEnd::Done => TaskState::Done,
@@ -73,8 +73,8 @@ impl EndSet {
         Ok(EndSet(bits))
     }
 
-    /// Returns whether the deferred task is suspended. Its parent is then a retry that has not been
-    /// delivered yet, and no outcome of that parent triggers it.
+    /// Returns whether the deferred task is suspended, so that no outcome of its parent triggers
+    /// it. That is the case while the parent is a retried task that has not been delivered yet.
     pub(in crate::delivery) fn is_suspended(self) -> bool {
         self.0 & SUSPENDED != 0
     }
@@ -215,8 +215,8 @@ impl Deferrals {
         };
     }
 
-    /// Triggers or drops the deferred tasks of the parents in `first..end`. This is for endings
-    /// whose effect the engine has not journaled.
+    /// Triggers or drops the deferred tasks of the parent tasks in `first..end`. Used when a parent
+    /// ends before the engine can handle its deferred tasks, as when it is dead-lettered or lost.
     pub(in crate::delivery) fn end(&mut self, first: Offset, end: Offset, how: ParentEnd) {
         for (id, deferral) in Vec::from_iter(self.armed_in(first, end)) {
             self.set(id, deferral.after(how));

@@ -223,8 +223,8 @@ impl Broker {
         }
         let last_start = end.last_start.max(evidence.recorded_start);
         if disk.accepts_loss {
-            // A real broker keeps and reports the replaced log, so the messages that only it has
-            // count as set aside for the operator.
+            // Messages that exist only in the replaced log count as set aside, not lost, because a
+            // real broker keeps that log and reports it to the operator.
             for (_, topic) in view.topics().filter(|(_, topic)| topic.owner == self.node) {
                 for (_, message) in messages(&disk.frames, topic.id) {
                     if !has_message(&frames, topic.id, message) {

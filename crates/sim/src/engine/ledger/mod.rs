@@ -80,8 +80,8 @@ pub(super) struct Message {
     has_run: bool,
     /// Number of attempts that ended with a lost worker or an expired lease.
     deaths: u32,
-    /// Number of deliveries that lost their worker or their lease while on standby, where that
-    /// costs no attempt.
+    /// Number of deliveries that lost their worker or their lease while the task was only waiting
+    /// to run (on standby). They do not count as attempts.
     standby_deaths: u8,
 }
 
@@ -118,7 +118,7 @@ pub(super) enum Stage {
     Queued,
     /// In a client's prefetch buffer, where the application cannot have seen it.
     Buffered,
-    /// With the application. From here on, the delivery counts as an attempt.
+    /// The application has received the message. From here on, the delivery counts as an attempt.
     Started,
     /// Leased to a worker whose stream has ended.
     Disconnected,
@@ -135,7 +135,7 @@ pub(super) struct Client {
     queue: VecDeque<u64>,
 }
 
-/// What the events of the current step require of the engine, or allow it.
+/// What the engine must or may do in response to the events of the current simulation step.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Expectations {
     pub may_finish: BTreeSet<Offset>,
@@ -150,12 +150,12 @@ pub(super) struct Expectations {
     pub revisits_failures: bool,
     /// Whether the attempt that a request names is in flight. `None` if it names none.
     pub is_current: Option<bool>,
-    /// A delivery that its consumer gave back before it counted as an attempt. The engine may count
-    /// the attempt briefly while it handles that release.
+    /// A message that its consumer released before the delivery counted as an attempt. While the
+    /// engine handles that release, it may temporarily count the attempt anyway.
     pub released_early: Option<Offset>,
-    /// The offset of the last event, if that is an ack.
+    /// The acknowledged offset, if the last event was an ack.
     last_ack: Option<Offset>,
-    /// How much more the pull request of this step may receive.
+    /// The remaining demand of the pull request in this simulation step.
     pull: PullDemand,
     /// The end offset of the log read that has completed in this step.
     fetched_end: Offset,

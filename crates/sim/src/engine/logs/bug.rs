@@ -23,11 +23,12 @@ pub enum LogBug {
     StepHasNoAuthor,
     /// A commit is confirmed before it is durable.
     ConfirmedTooEarly,
-    /// An ack ends the pending spawns of its task.
+    /// Acking a task drops its child tasks that are not published yet.
     AckDropsSpawns,
-    /// A task's cancellation counts as passed on to its children at once.
+    /// A task's cancellation is marked as propagated before it has reached the task's children.
     CancellationIsForgotten,
-    /// A retry inherits the failed task's step log again, overwriting the log that it has by now.
+    /// A retried task inherits the failed task's step log a second time, which overwrites the steps
+    /// that it has recorded since.
     InheritsAgain,
     /// The real sizes of steps and output records are ignored when the size limits are checked.
     SizesAreIgnored,

@@ -123,8 +123,8 @@ pub(super) fn plan_commit(
                 let needs_sync = write.sync == WalSyncMode::FsyncBatch;
                 let jumps = !needs_sync && skips_lost_offsets(&write);
                 if jumps {
-                    // The first write after a power loss must wait for an fsync, but in `async`
-                    // mode it would be acknowledged before it is written.
+                    // Override `async` mode, which would acknowledge at once: a topic's first write
+                    // after a power loss must wait for an fsync.
                     write.sync = WalSyncMode::OsCacheFlush;
                 }
                 let late = jumps
@@ -145,7 +145,7 @@ pub(super) fn plan_commit(
 }
 
 /// Returns whether `write` has its topic's first messages after a power loss. They must wait for an
-/// fsync: if another power loss took them, the topic would skip to the same offsets again.
+/// fsync, or a second power loss could erase them and let the topic reuse their offsets.
 fn skips_lost_offsets(write: &WriteRequest) -> bool {
     records(&write.work) > 0 && write.topic.state.lock().tail_lost
 }
@@ -180,9 +180,9 @@ pub(super) fn can_overlap(write: &WriteRequest) -> bool {
         )
 }
 
-/// Returns whether `write` becomes readable before its fsync, so that the replicas store it
-/// meanwhile. Its acknowledgement and its consumers wait for the upload, which completes only after
-/// the fsync.
+/// Returns whether `write` is replicated in parallel with its local fsync, for which it must be
+/// readable early. Its acknowledgement and its delivery still wait for replication, which completes
+/// only after the fsync.
 pub(super) fn is_replicated_during_sync(write: &WriteRequest) -> bool {
     if write.is_staged || !can_overlap(write) {
         return false;

@@ -8,9 +8,9 @@ use std::ops::Range;
 /// Messages that are missing from the end of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LostTail {
-    /// The offsets `first..end` had messages, and later ones may have had too.
+    /// The messages at `first..end` are known to be lost. Later ones may be lost too.
     Certain { first: Offset, end: Offset },
-    /// Nothing shows whether there were messages from `first` on.
+    /// Messages from offset `first` on may be lost, but there is no evidence that any existed.
     Possible { first: Offset, last_written: WallMs },
 }
 

@@ -57,8 +57,8 @@ impl ReliableTopic {
         })
     }
 
-    /// Returns the size of the `TaskNote`s (park, answer and unblock events) of all other
-    /// subscriptions, or `None` if `settlements` add no such event.
+    /// Returns the bytes of task events (parks, answers and unblocks) that the topic stores for
+    /// subscriptions other than `subscription`. Returns `None` if `settlements` add no such event.
     pub(super) fn note_bytes_elsewhere(
         &self,
         subscription: &SubscriptionName,

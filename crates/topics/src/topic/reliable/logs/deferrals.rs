@@ -66,8 +66,8 @@ impl ReliableTopic {
         self.staging().unconfirmed_deferrals.push(new);
     }
 
-    /// Journals the deferred tasks that are not known to be durable again with each later append to
-    /// their parent's log. Otherwise a failed write and a crash could leave a log entry whose tasks
+    /// Until deferred tasks are known to be durable, journals them again with each append to their
+    /// parent's step log. Otherwise a failed write and a crash could leave a log entry whose tasks
     /// are never published.
     pub(in crate::topic::reliable) fn repeat_unconfirmed_deferrals(&mut self) {
         let Some(staging) = &mut self.logs else { return };

@@ -1,8 +1,9 @@
 //! After a topic is loaded, rereads the messages of the tasks that have started, because the
 //! journaled progress lacks their ancestors and their [summaries](super::summaries).
 //!
-//! A worker can settle such a task, and a client can cancel its parent, before any consumer makes
-//! the subscription read its log. If very many tasks wait, they are read in the background.
+//! Rereading cannot wait until a consumer makes the subscription read its log: before that, a
+//! worker can settle a started task, or a client can cancel its parent. If very many tasks are
+//! waiting, their messages are reread in the background.
 
 use super::{ReliableSubscription, Turn, summaries};
 use crate::topic::FeatureMark;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 /// The range of offsets that one read covers, and its size.
 const READ_SPAN: u64 = 256;
 const READ_BYTES: usize = 256 << 10;
-/// The number of tasks that are taken from the progress at a time.
+/// How many tasks to reread are listed at a time from the subscription's journaled progress.
 const LISTED_TASKS: usize = 1_024;
 /// If more tasks than this must be read after a load, requests wait only until the leased tasks are
 /// read.
@@ -32,7 +33,7 @@ pub(super) struct Reload {
     others: BTreeSet<Offset>,
     /// The tasks that were added since the current read began.
     added: BTreeSet<Offset>,
-    /// The offsets whose tasks have yet to be added to `others`.
+    /// The offsets that have not been scanned yet for tasks to reread. Those found go to `others`.
     unlisted: Range<Offset>,
     /// Whether to also read the delayed tasks that the engine skips, to learn their ancestors.
     lists_delayed: bool,
@@ -96,8 +97,8 @@ impl ReliableSubscription {
         reload.is_in_background = others > AWAITED_TASKS;
     }
 
-    /// Reads a task that was parked or signalled while it was delayed or unread, as the next load
-    /// of the topic would.
+    /// Reads the message of an unfinished task that is not in memory, as the next load of the topic
+    /// would. This is needed when a delayed or unread task is parked or signalled.
     pub(super) fn read_if_unknown(&mut self, turn: &mut Turn<'_>, offset: Offset) {
         let is_known = self.engine.is_tracked(offset)
             || self.bodies.get(offset).is_some()
@@ -180,8 +181,8 @@ impl ReliableSubscription {
 
     /// Returns whether a read is in progress that may change the state of a task.
     pub(in crate::topic::reliable) fn is_reloading(&self) -> bool {
-        // Replication and expiry can postpone a fetch until a later iteration of the actor, so do
-        // not wait for such a fetch.
+        // Ignore the engine's log read if replication or message expiry may postpone it, because it
+        // may then not start until a later iteration of the actor.
         let is_held = self.awaits_replication || self.expiry.is_some();
         self.reload.as_ref().is_some_and(|reload| reload.holds_requests())
             || (self.engine.is_reading() && self.engine.reads_unattended() && !is_held)
