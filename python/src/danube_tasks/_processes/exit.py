@@ -13,8 +13,8 @@ from .._workers.call import flush_reports
 
 # How long a process has to exit by itself, and how long its `atexit` functions have after that, in seconds.
 EXIT_S = 2.0
-# `EXIT_S` is counted in this many short sleeps, so that a pause of the whole process uses up only one. Each is as long as a tick
-# of the watchdog process, so late wake-ups delay both timeouts alike, and this one expires first.
+# The `EXIT_S` timeout is split into this many sleeps, so that a pause of the whole process uses up only one. The watchdog process
+# counts its timeout in sleeps of the same length, so `EXIT_S` expires first even if wake-ups are late.
 _STEPS = 8
 _REPORT_STEPS = 4
 _GRACE_REMEDY = "; to allow more time, raise --grace, or `grace` of `run`"
@@ -28,10 +28,10 @@ def exit_unless(
     *,
     is_supervised: bool = False,
 ) -> None:
-    """Ends the process unless `is_done` becomes true in time.
+    """Forces the process to exit unless `is_done` becomes true within a timeout.
 
-    The timeout starts when `after` has returned and the shutdown's grace period is over. With `is_supervised`, the supervising
-    process limits the time of the `atexit` functions.
+    The timeout starts once the callback `after` has returned and the shutdown's grace period is over. With `is_supervised`, it is
+    left to the supervising process to time out the `atexit` functions.
     """
     has_decided, is_forced, runs_atexit = threading.Event(), threading.Event(), threading.Event()
     remedy = _GRACE_REMEDY if has_grace else ""

@@ -26,7 +26,8 @@ from .replay import Moment, Need
 from .store import StepStore
 from .turns import Turns, let_branches_run
 
-# How long a branch gets to reach its next durable call before the task parks, in seconds. Between calls it cannot be seen.
+# How long a concurrent branch of the handler gets to reach its next durable call before the task parks, in seconds. Between
+# durable calls, there is no way to tell whether a branch is still working.
 QUIET_S = 0.1
 # `QUIET_S` is counted in this many short sleeps, so that a stall of the process uses up only one.
 _QUIET_STEPS = 10
@@ -53,9 +54,10 @@ def running_task() -> asyncio.Task[Any] | None:
 
 
 class _Use(NamedTuple):
-    """A branch's use of a call name, in the logical time of `Branches._changes`.
+    """Records which concurrent branch of the handler has used a durable call's name, and when.
 
-    `began` is when the branch made its first call, which identifies the branch, and `at` is when it used the name.
+    Both fields are values of the counter `Branches._changes`: `began` at the branch's first call, which identifies the branch,
+    and `at` when it used the name.
     """
 
     began: int
@@ -85,7 +87,7 @@ class Branches:
         self.interruptible: asyncio.Task[Any] | None = None
         """The handler's main asyncio task, if it is to be cancelled when `Parked` cannot propagate to it."""
         self._interrupted: asyncio.Task[Any] | None = None
-        # The branches that are expected to make calls after the park, for example in a `finally`.
+        # The handler's branches that may make durable calls without a warning after the task has parked, as in a `finally`.
         self._unwinding = {main}
         self._open: set[tuple[str, str]] = set()
         self._began: WeakKeyDictionary[asyncio.Task[Any], int] = WeakKeyDictionary()
@@ -99,7 +101,7 @@ class Branches:
         self._waiters: dict[_Waiter, None] = {}
         self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
         self.entries_passed = 0
-        """The furthest point in the log, as a number of entries, at which `take_turn` has let a call continue."""
+        """The highest step log position, as a number of entries, of the durable calls that `take_turn` has let return."""
         self._holds = 0
         # The log's position and the broker's time when it was last found that no waiting call could continue.
         self._all_waited_at = (0, 0)
@@ -130,7 +132,7 @@ class Branches:
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
-        """Counts a call in progress as neither running nor waiting, for the length of the block."""
+        """Excludes the current durable call from the count of running calls during the block, without marking it as waiting."""
         with self._lock:
             self._count(-1)
         try:
@@ -193,15 +195,19 @@ class Branches:
                 pass_on_parks(self._main)
 
     def take_interruption(self) -> bool:
-        """Undoes the cancellation by which a park has interrupted the main asyncio task. Returns whether it was the only one."""
+        """Uncancels the handler's asyncio task if it was cancelled in order to park.
+
+        Returns True if it was, and no other cancellation is pending.
+        """
         task = self._interrupted
         self._interrupted = self.interruptible = None
         return task is not None and task.uncancel() == 0
 
     async def _until_observed(self, task: asyncio.Task[Any]) -> None:
-        """Waits until the handler awaits this parked branch. After a timeout, it cancels an interruptible handler.
+        """Keeps an asyncio task that is about to raise `Parked` alive until the handler awaits it.
 
-        A branch that ended now would look completed to a handler that begins to await it later.
+        If the task ended sooner, a handler that awaits it later would take it for completed. After a timeout, the handler is
+        cancelled instead, if it is `interruptible`.
         """
         for _ in range(_UNOBSERVED_PERIODS * _QUIET_STEPS):
             if self._is_main_unwinding or self._has_ended:
@@ -217,7 +223,10 @@ class Branches:
         self._is_main_unwinding = True
 
     async def until(self, need: Callable[[], Need | None]) -> None:
-        """Returns once `need`, which is called under the lock, returns None. Raises `Parked` when all branches wait."""
+        """Waits until `need()` returns None, calling it under the lock.
+
+        Raises `Parked` once all of the handler's branches wait.
+        """
         with self._lock:
             if need() is None:
                 return
@@ -239,9 +248,9 @@ class Branches:
             await self.until(lambda: Need(name))
 
     async def take_turn(self, end: Moment) -> None:
-        """Blocks a finished durable call until those before it in the step log's order have returned.
+        """Delays a finished durable call's return until the calls that precede it in the step log have returned.
 
-        Blocking calls on threads are not ordered.
+        Synchronous calls on threads are not delayed.
         """
         if is_blocking():
             return
@@ -307,7 +316,7 @@ class Branches:
 
     @contextmanager
     def holding_turns(self) -> Iterator[None]:
-        """Keeps other durable calls from returning during the block, while the caller determines its position in the log."""
+        """Keeps other durable calls from returning during the block, while the current call finds its place in the step log."""
         with self._lock:
             self._holds += 1
         try:
@@ -350,8 +359,8 @@ class Branches:
                     is_behind = True
                 else:
                     self._all_waited_at = (replay.seen, replay.now)
-            # A pending sleep or join may have finished before an entry that this run has written, and only rereading the step log
-            # shows that. A wait for a signal needs no such read, because it writes its own entry when it ends.
+            # Reread the step log if a sleep or a join is pending, to learn whether it ended before an entry that this run has
+            # written. A pending wait for a signal needs no read, because it writes its own entry when it ends.
             needs = (waiter.need() for waiter in self._waiters)
             must_read = not replay.has_read(end.entries) and any(need and not need.signals for need in needs)
             is_late = not (is_behind or must_read or self._park) and self.late.should_wait(_entries_due(end))
@@ -364,7 +373,7 @@ class Branches:
         return is_late or is_behind or must_read
 
     async def _wait_once(self, waiter: _Waiter) -> bool:
-        """Waits or polls once for a waiting call. Returns False if the call can continue, and True if it must check again."""
+        """Runs one iteration of a durable call's wait loop. Returns False once the call can continue, and otherwise True."""
         with self._lock:
             self.check_open()
             if waiter.need() is None:
@@ -423,9 +432,9 @@ class Branches:
 
 
 def _entries_due(end: Moment) -> int:
-    """Returns how many log entries the handler should have replayed before a call that ended at `end` may return.
+    """Returns how many step log entries must be replayed before a durable call that ended at `end` may return.
 
-    That is 0 for `Replay.end_of_read`, because `Gate` waits for those entries itself.
+    If `end` is `Replay.end_of_read`, the result is 0, because the divergence check in `Gate` already waits for those entries.
     """
     return 0 if end.at == math.inf else end.entries
 

@@ -82,7 +82,7 @@ class Steps:
         self._patches: dict[str, bool] = {}
         self._with_ack: dict[str, list[Any]] = {}
         self._with_ack_len = 0
-        # The call whose error has ended the handler, and whether the log says that the task has failed for good.
+        # The durable call whose error has ended the handler, and whether the task's final failure is recorded in the step log.
         self._origin: Origin | None = None
         self._has_failed_for_good = False
 
@@ -96,7 +96,7 @@ class Steps:
         return self._tries.has_ended
 
     def mark(self) -> int:
-        """Returns the current branch's place in the log, for a step that another asyncio task makes on its behalf."""
+        """Returns the calling branch's position in the step log, so that another asyncio task can run a step from there."""
         with self._lock:
             return self._gate.mark()
 
@@ -179,9 +179,9 @@ class Steps:
         return with_sorted_sets(value) if kind is not Any and entry.is_workflow else value
 
     async def fail_try(self, name: str, error: Exception, fingerprint: str, is_permanent: bool) -> NoReturn:
-        """Records a failed try of a step whose name `release` has freed, by the workflow's retry policy.
+        """Records a failed try of a step, after `release` has freed the step's name.
 
-        It then parks the task until the next try, or raises `StepFailed`.
+        Depending on the workflow's retry policy, it then parks the task until the next try, or raises `StepFailed`.
         """
         failure = of_exception(error)
         if isinstance(failure, Parked):
@@ -197,7 +197,7 @@ class Steps:
         raise self._failure_of(entry, error) from error
 
     async def fingerprints(self) -> list[str]:
-        """Returns the fingerprints of the recorded steps and tries, in the order of the log."""
+        """Returns the argument hashes (fingerprints) of the recorded steps and failed tries, in step log order."""
         await self._load()
         with self._lock:
             return self._replay.fingerprints()
@@ -416,8 +416,8 @@ class Steps:
         if part is None:
             part = emitter or "main"
             if is_successor:
-                # Readers see a task and its successors as one output. Without the offset, this part would replace that of an
-                # earlier task.
+                # A task and its successors share one output stream. Add the task's offset to the part's name, so that it does not
+                # replace an earlier task's part of the same name.
                 part += "@" + self._task.rpartition("@")[2]
         else:
             check_name(part)
@@ -428,7 +428,7 @@ class Steps:
         await self.log.emit(part, encode_chunk(chunk), emitter)
 
     async def end(self, error: BaseException | None, is_final: Callable[[Failure], bool]) -> None:
-        """Call it when the handler has ended. Waits for running steps, flushes the output, and raises a park that was caught.
+        """Cleans up after the handler: waits for running steps, flushes the output, and reraises `Parked` if it was caught.
 
         `is_final` says whether a failure ends the task.
         """
@@ -484,7 +484,8 @@ class Steps:
 
     def explain(self, failure: Failure) -> Failure:
         """Returns the failure with the name of the durable call that has raised it. Call it after `end`."""
-        # A recorded final failure is made permanent, because its log entry would otherwise restart the task's retry count.
+        # Recording the final failure in the step log has reset the task's retry count. Mark the failure as permanent, so that the
+        # broker does not retry the task.
         is_permanent = failure.is_permanent or self._has_failed_for_good
         return replace(failure, step=self._origin.name if self._origin else "", is_permanent=is_permanent)
 
@@ -647,7 +648,7 @@ class Steps:
             await self._record(failure_step("join", failed.step, failed.type or failed.state, failed.message))
 
     async def _record_end(self, failure: Failure | Parked, is_final: Callable[[Failure], bool]) -> None:
-        """Tells an operator's retry which recorded failure has ended the task."""
+        """Records in the step log which failure has ended the task, for use when an operator retries the task."""
         if not (self._replay.next_index and isinstance(failure, Failure) and is_final(failure)):
             return
         step = json_step("failed", "handler", {})

@@ -94,7 +94,7 @@ def signature_of(fingerprint: str) -> Signature:
 
 
 def is_reordered(one: str, other: str) -> bool:
-    """Returns whether two different fan-outs have the same items, or one of their first items has moved."""
+    """Returns whether two fan-outs' fingerprints suggest a reordering: the items are the same, or a leading item has moved."""
     unordered = hash_in(one).partition(".")[2]
     if unordered and unordered == hash_in(other).partition(".")[2]:
         return True

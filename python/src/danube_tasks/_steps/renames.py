@@ -1,8 +1,8 @@
-"""Decides whether a new step may be one that a lost attempt began under another name. It does no I/O.
+"""Detects that a new step may be a renamed one which a crashed attempt had already begun. It does no I/O.
 
-A worker that dies in a step leaves no record of it. The log therefore lists the step names of each version of the code, before
-that version runs a step. A version is *interrupted* if an attempt has ended while its list was the latest, or if its
-entries alone lead to a new step.
+A worker that dies in a step leaves no record of it. Each version of the code therefore lists its step names in the step log
+before it runs a step. A version counts as *interrupted* if an attempt has ended while its list was the latest, or if replaying
+its entries alone leads to an unrecorded step.
 """
 
 import json
@@ -24,7 +24,7 @@ class _Version(NamedTuple):
     names: Counter[str]
     listed_at: int
     attempt: int
-    """The attempt that has listed these step names, or 0 after an operator's retry, which does not keep that number."""
+    """The number of the attempt that wrote these step names to the log. It is 0 once an operator has retried the task."""
 
 
 class Rename(NamedTuple):
@@ -46,7 +46,7 @@ class Renames:
         self.attempt = 1
         self._latest: _Version | None = None
         self._interrupted: list[_Version] = []
-        # The recorded versions of the code that have a step name which the running code lacks.
+        # The workflow versions listed in the step log that have a step name which the running code no longer has.
         self._outdated: list[_Version] = []
         self._is_listed = False
 
@@ -67,9 +67,10 @@ class Renames:
         return False
 
     def needs_entry(self) -> bool:
-        """Returns whether the running code's step names have yet to be listed in the log.
+        """Returns whether the running code's step names have yet to be listed in the step log.
 
-        An entry restarts the retry count, so two versions of the code that crash alternately must not write one each time.
+        An interrupted version is not listed again, because a new log entry resets the task's retry count. Two versions that crash
+        alternately would otherwise be retried for ever.
         """
         if self.names and self._latest and not self._is_listed:
             own = Counter(self.names)
@@ -84,11 +85,14 @@ class Renames:
         return bool(self._outdated)
 
     def to(self, name: str, is_recorded: Callable[[str], bool], follows_interruption: bool = False) -> Iterator[Rename]:
-        """Yields a `Rename` for each interrupted version of the code that lacks this step name, and has one that is now gone."""
+        """Yields the possible renames to the step `name`.
+
+        There is one for each interrupted version of the workflow that lacks `name`, and has a step name that is now gone.
+        """
         return self._since(self._interrupted_before(self.attempt, follows_interruption), name, is_recorded)
 
     def unproven(self, name: str, is_recorded: Callable[[str], bool]) -> Iterator[Rename]:
-        """Yields possible renames like `to`, but for every version of the code. The log does not show every interruption."""
+        """Like `to`, but also checks versions not known to be interrupted, because the step log does not show every crash."""
         for version in self._outdated:
             yield from self._since([version], name, is_recorded)
 
@@ -98,8 +102,8 @@ class Renames:
         if written is None:
             return
         for version in versions:
-            # This version of the code already had the step name. A later version that renamed the step would have been stopped
-            # before running it.
+            # Stop at a version of the workflow that already had this step name. If a later version had renamed the step, this
+            # same check would have kept it from running the step.
             if max(version.names[written], version.names[name]) >= own[written]:
                 return
             # Recorded steps that the code no longer has are left out, because `Path` already detects them as a divergence.

@@ -21,7 +21,7 @@ _TAKEN_IDS = 1_000
 
 
 class Spawned(NamedTuple):
-    """A child that has not run yet."""
+    """A spawned child task that the test has not run yet."""
 
     entry: Any
     number: int
@@ -39,7 +39,7 @@ class MemoryStore:
         self.range: dict[str, int] = {}
         self.restarts = False
         self.attempt = 1
-        # The attempts before the last one that has recorded a step. They do not count against the retries.
+        # The number of attempts that do not count against the retry limit, because a later attempt has recorded a step.
         self.retry_base = 0
         self.began = self.now = int(1000 * time.time())
         self.entries: list[Any] = []
@@ -49,7 +49,7 @@ class MemoryStore:
         self.on_spawn: Callable[[Any], None] | None = None
         # The test's thread and the I/O thread both append.
         self._lock = threading.Lock()
-        # Entries that arrive later, as a heap by time and order.
+        # Signals and child outcomes that are due at a later simulated time, as a heap by time and then insertion order.
         self._upcoming: list[tuple[int, int, Any]] = []
         self._order = itertools.count()
         self._child_offsets = itertools.count()
@@ -62,7 +62,7 @@ class MemoryStore:
         return bool(self.entries)
 
     def load(self, entries: list[Any], now: int) -> None:
-        """Continues the log of a real task, at the broker's time."""
+        """Loads the exported step log of a real task, and sets the simulated clock to the broker's time `now`."""
         self.entries = list(entries)
         self.began = self.now = now
         ids = {entry.index: entry.children for entry in entries if entry.kind == "spawned"}
@@ -73,7 +73,7 @@ class MemoryStore:
                     self.unstarted.append(Spawned(spawn, number, child, None))
 
     def succeed(self, earlier: "MemoryStore", signals: list[Any]) -> None:
-        """Takes over the clock and the deferred tasks of a task that continues, and the `signals` that it has not taken."""
+        """Makes this task the successor of `earlier`: it inherits the clock, the deferred tasks and the unconsumed `signals`."""
         self.began = earlier.began
         self.now = earlier.now
         self.deferred = list(earlier.deferred)
@@ -123,7 +123,7 @@ class MemoryStore:
             heapq.heappush(self._upcoming, (at, next(self._order), entry))
 
     def resume(self, parked: Parked, wait: StepWait) -> bool:
-        """Advances the clock to the end of a park. Returns False if nothing will end it."""
+        """Advances the simulated clock until the parked task can resume. Returns False if it never can."""
         deadline = self.now + parked.timeout_ms if parked.timeout_ms else None
         seen, outcomes = wait.seen, 0
         while True:

@@ -57,8 +57,8 @@ class Waits:
     async def record_end(self, call: Call, ended: dict[str, Any], may_time_out: bool) -> None:
         step = json_step("wait", call.name, ended)
         if "timed_out" in ended and not may_time_out:
-            # The timer's expiry is recorded before the failure, at which an operator's retry truncates the step log. That voids
-            # the old timer, so the retried task waits for the signal again.
+            # Record the timer as expired before recording the failure. An operator's retry truncates the step log at the failure,
+            # so the expiry survives, and the retried task waits for the signal with a new timer.
             await self._log.record(json_step("timer", call.name, {"expired": True}), call)
             step = failure_step("wait", call.name, "WaitTimeout", str(timeout_of(call.name)), **ended)
         await self._record(step, call)

@@ -19,7 +19,7 @@ _OPENING_LEN = 16 << 10
 
 
 class Doubtful(Refused):
-    """A refusal that a proxy or another service may have made up."""
+    """A refusal that may have come from a proxy or another service, and not from the broker."""
 
 
 def believed(error: DanubeError) -> DanubeError:
@@ -52,7 +52,7 @@ class BodyLimit:
         self._valid_until = -math.inf
 
     def refusal(self, size: int) -> str:
-        """Returns why no session can carry an item of `size` bytes, or an empty string."""
+        """Returns an error message if `size` bytes cannot fit within the proxy's request size limit, or else an empty string."""
         if size <= self.size - min(_OPENING_LEN, self.size / 8) or not self.is_current:
             return ""
         return (

@@ -73,7 +73,7 @@ class Executor:
         self._application.post(lambda: job.task and job.task.cancel())
 
     def close(self) -> None:
-        """Has each thread end when its handler returns."""
+        """Tells the worker threads to exit once their handlers have returned."""
         for _ in range(self._threads):
             self._jobs.put(None)
 

@@ -15,8 +15,8 @@ from typing import Any
 
 from .slots import Action, Effect, Member, Place, Slots
 
-# A task that must run alone but keeps waiting for other tasks alternates between running and paused at this interval, in seconds.
-# Other tasks can then arrive, and it still gets time alone.
+# A task that is suspected of killing workers runs alone. While it keeps waiting for other tasks, it is paused and resumed at this
+# interval, in seconds, so that both it and the other tasks get time to run.
 TURN_S = 0.2
 
 
@@ -29,7 +29,7 @@ class Phase(Enum):
     RUNNING = auto()
     PAUSING = auto()
     PAUSED = auto()
-    """The handler may not return from its wait, and its lease is on standby: a crash costs the task no attempt."""
+    """The handler is kept blocked in its wait for another task. If the process crashes now, no attempt is counted."""
     RESUMING = auto()
     ENDED = auto()
 
@@ -168,9 +168,9 @@ class Scheduler:
         return False
 
     def confirmed(self, ticket: Ticket, now: float, is_answered: bool = True) -> None:
-        """Handles the broker's confirmation of a `START` or `STANDBY`.
+        """Handles the broker's response to a request to start a task (`START`) or to pause it (`STANDBY`).
 
-        If the broker has not answered, a task that has begun goes on, and one that has not is released.
+        If no response came, a task whose handler has begun proceeds anyway, and any other is given back to the broker.
         """
         if ticket.phase is Phase.PAUSING:
             ticket.phase, ticket.turn_ends = Phase.PAUSED, now + TURN_S

@@ -1,7 +1,7 @@
-"""Runs the tasks of one queue.
+"""Runs the Django tasks of one queue.
 
-An attempt that the function fails, or that exceeds its time limit, is repeated only within the option `retries`. The broker
-allows further attempts, for those that fail because a worker dies or does not know the task yet.
+If a task's function raises or times out, the option `retries` limits how often it is retried. The broker's own limit is higher,
+which leaves spare attempts for when a worker dies or does not have the task's code yet.
 """
 
 import os
@@ -154,7 +154,7 @@ def _earlier_attempts(ctx: SyncContext[Any]) -> Progress:
 
 
 def _own_worker_id(ctx: SyncContext[Any]) -> str:
-    """Returns this worker's id in the form of `worker_id`. A child process uses its parent's, which has the consumer."""
+    """Returns this worker's id, as `HOST-PID`. A child process uses the pid of its parent, which is the broker's consumer."""
     host = unique_name().rsplit("-", 2)[0]
     return f"{host}-{os.getppid() if isinstance(ctx._lease, RemoteLease) else os.getpid()}"
 

@@ -18,7 +18,7 @@ _FORMER_NAMES = 8
 PARTS_MAX = math.ceil(CLAIM_ROWS / PART_ROWS)
 _FIRST_BACKOFF_S = 0.05
 _LAST_BACKOFF_S = 5.0
-# The total retries per second for the topics of which the broker currently accepts no row.
+# The limit on retries per second, shared by all topics whose publishes the broker is currently refusing.
 _STALLED_PER_S = 100
 # The shortest time between an insert or a poll and the next poll.
 _EAGER_S = 0.002
@@ -79,7 +79,10 @@ def _random_name() -> str:
 
 
 class Polls:
-    """When to look for waiting rows. After an insert whose commit will not be reported, the intervals start short and grow."""
+    """Schedules the polls of the outbox table.
+
+    After an insert whose commit the relay will not be told of, it polls quickly at first, and then backs off.
+    """
 
     def __init__(self, interval_s: float) -> None:
         self.due = -math.inf

@@ -13,7 +13,7 @@ from .._values.codec import CONTENT_TYPE, JSON, encode_labelled
 from ._checks import check_task, check_topic, stored_len
 from ._naming import NAMED_TASK
 
-# The attributes of most tasks.
+# Most tasks have only this content type attribute, so it is serialized once.
 _PLAIN = {CONTENT_TYPE: JSON}
 _PLAIN_JSON = json.dumps(_PLAIN)
 

@@ -31,7 +31,7 @@ _SCHEMA_S = 10.0
 _SCHEMAS_CACHED = 4_096
 _EXPIRES = PREFIX + "expires-at-ms"
 
-# A schema, no schema, or the reason why a subject cannot be used.
+# The result of a schema lookup: the schema, an error message if the subject cannot be used, or None for no schema.
 Choice = Schema | str | None
 
 

@@ -23,7 +23,7 @@ class _Meter(NamedTuple):
 
 
 _meter: ContextVar[_Meter | None] = ContextVar("danube_tool_usage", default=None)
-# The number of running tools, by the `id` of their usage.
+# How many running tool calls share each `RunUsage` object, keyed by the object's `id()`.
 _running: Counter[int] = Counter()
 _lock = threading.Lock()
 
