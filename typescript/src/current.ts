@@ -15,7 +15,7 @@ export function runAsTask<T>(ctx: Context, work: () => T): T {
   return storage ? storage.run({ ctx, hasEnded: false }, work) : work();
 }
 
-/** Ends the innermost `runAsTask`, so that background work which it has started is no longer part of the task. */
+/** Marks the current task as ended, so that background work left by its handler no longer counts as part of it. */
 export function endCurrentTask(): void {
   const current = storage?.getStore();
   if (current) current.hasEnded = true;

@@ -50,7 +50,7 @@ export interface Worker<R = unknown, T = unknown> extends Readonly<WorkerOptions
   readonly policy: WorkflowPolicy | undefined;
   /** The options as they were given. */
   readonly options: Readonly<WorkerOptions>;
-  /** Returns the address of its queue's task with that name. */
+  /** Returns a reference to the task named `text` in this worker's queue. */
   named(text: string): TaskName<T, R>;
 }
 

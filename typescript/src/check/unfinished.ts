@@ -25,7 +25,7 @@ export interface ExportPage {
   now: number;
 }
 
-/** A task with its whole log, and the broker's time. */
+/** An unfinished task with its whole step log. `now` is the broker's time when the task was read. */
 export type Unfinished = ExportedTask & { now: number };
 
 /** Yields up to `size` tasks at a time. A task whose step log is too long for the broker's page gets its own batch. */

@@ -43,7 +43,7 @@ export interface Source {
    * request the broker stops waiting for a slow batch, which may still be stored.
    */
   mayShare: boolean;
-  /** Returns the batch to send now. It is called as late as possible, and again if the batch has to wait after all. */
+  /** Builds the batch to send. It is called just before sending, and again if the send was postponed. */
   seal(): Batch;
 }
 
@@ -150,7 +150,8 @@ export class BatchSender {
     } catch (error) {
       if (error instanceof TooLarge) this.transport.batchSize.shrink([{ json: body }]);
       else this.#pause();
-      // A refused request has stored nothing, so queue its batches again. Each then succeeds or fails by itself.
+      // The broker stored nothing of a refused multi-topic request, so requeue its batches to succeed or fail
+      // separately.
       if (error instanceof Refused) this.#waiting = [...group, ...this.#waiting];
       else for (const { results } of group) results.reject(error);
     }

@@ -24,7 +24,7 @@ export interface Launch {
   env: NodeJS.ProcessEnv;
 }
 
-/** The ids of the processes that launched this one. This process must end when either of them does. */
+/** The parent and, under npm, the grandparent of this process, which must exit when either of them does. */
 export interface Launcher {
   parent: number;
   /** The grandparent's process id, if the parent is only the shell through which npm runs a command. */

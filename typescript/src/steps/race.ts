@@ -1,7 +1,7 @@
-// Carries out `ctx.race`. The earliest event in the log wins, and the result is recorded.
+// Implements `ctx.race`. The contestant that finishes first in step log order wins, and the result is recorded.
 //
-// In a replay, each loser gets exactly as far as in the run that decided the race, so it uses the same names and
-// signals, and starts no step.
+// In a replay, each losing contestant runs exactly as far as it did originally. It therefore uses the same step names
+// and signals, and starts no new step.
 
 import { runAsContestant } from "../current.js";
 import { StepRefused } from "../errors.js";
@@ -13,7 +13,7 @@ import { NO_CALLS } from "./race-results.js";
 import { type Moment, StepNames } from "./replay.js";
 import type { CallTracker } from "./tracker.js";
 
-/** How long a replay waits for a loser to make its recorded calls. After a deploy it may never make them. */
+/** How long a replay waits for a race's loser to repeat its recorded calls. Changed code may never repeat them. */
 const LATE_LOSER_MS = 30_000;
 const AT_ONCE: Moment = [0, 0, 0];
 
@@ -48,7 +48,7 @@ export class Races {
 
   constructor(private readonly calls: CallTracker) {}
 
-  /** Remembers the call that `begin` makes, so that a race can find it by its promise. */
+  /** Runs `begin`, and maps the promise that it returns to its durable call, which `ctx.race` can then look up. */
   track<T>(begin: () => Promise<T>): Promise<T> {
     const previous = this.calls.latest;
     const promise = begin();
@@ -124,8 +124,8 @@ export class Races {
     for (const label of contest.labels) contest.identify(label);
     await contest.changed.until(() => endings.length > 0);
     if (!contest.result && !endings[0]?.branch.calls.size && run.log.races.unclaimed.size) {
-      // A replay finds a race's recorded result by the durable calls of its contestants. The first to finish has made
-      // none, so let the others make theirs.
+      // A race's recorded result is looked up by the durable calls of its contestants. The contestant that finished
+      // first made no such call, so give the others time to make theirs.
       await run.call("race", () => run.takeTurn("race", AT_ONCE));
       if (!contest.labels.length) contest.identify(NO_CALLS);
     }
@@ -188,7 +188,8 @@ export class Races {
     const { calls } = this;
     const { run } = calls;
     const origin = calls.failureBehind(error);
-    // Do not record a race that an unrecorded error has ended, because the next attempt may not get that error.
+    // If the race failed with an error that is not in the step log, record no result: the next attempt may not get that
+    // error.
     if (error && !origin) return AT_ONCE;
     const hasUnused = () => run.log.path.unusedBetween(contest.mark + 1, Infinity);
     if (hasUnused()) await run.takeTurn("race", run.endOfReplay);

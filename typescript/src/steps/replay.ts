@@ -36,7 +36,7 @@ export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count" | "finger
 /** The value of a `wait` entry. Signals of one name are numbered from 1. */
 export type WaitEnd = ({ signal: string; number: number } | { timed_out: true }) & { in_race?: true };
 
-/** What a blocked call waits for. */
+/** What a blocked durable call waits for: signals, child tasks or a deadline. */
 export interface Need {
   step: string;
   signals?: readonly string[];
@@ -58,8 +58,8 @@ export interface ChildPlace {
 export const SPAWN_CHILDREN_MAX = 1_000;
 
 /**
- * When a call has ended, in the order of the step log: the number of worker-written entries up to then, and for ties a
- * time and a position.
+ * A sort key for when a durable call ended. It is the number of step log entries that workers had written by then, with
+ * a timestamp and a log position to break ties.
  */
 export type Moment = readonly [entries: number, at: number, position: number];
 
@@ -70,8 +70,8 @@ export function compareMoments(a: Moment, b: Moment): number {
 /** The longest timeout of one park, because the broker refuses a much longer one. The task parks again for the rest. */
 const PARK_MS_MAX = 365 * 86_400_000;
 /**
- * The bytes of a park's reason for listing signal names. The broker keeps 1,024, which leaves room for a count of
- * omitted names.
+ * The most bytes that signal names may fill in the text that says why a task is parked. The broker keeps 1,024 bytes of
+ * that text, which leaves room for a count of omitted names.
  */
 const REASON_LEN = 1_000;
 
@@ -98,7 +98,7 @@ export class StepLog {
   /** The `ctx.defer` entries that this task has inherited from the tasks that it continues. */
   readonly #inheritedDeferrals: LogEntry[] = [];
   readonly #outcomes = new Map<string, LogEntry>();
-  /** The timers that have ended a wait with a failure. */
+  /** The timer entries of the `ctx.wait` calls that have failed with a timeout. */
   readonly #expiredTimers = new Map<string, Recorded>();
   /** When each signal and outcome has arrived. */
   readonly #arrivals = new Map<LogEntry, Moment>();
@@ -130,8 +130,8 @@ export class StepLog {
   }
 
   /**
-   * Returns whether an attempt has ended since the last recorded step. Parking, or a step's failed try, ends no
-   * attempt.
+   * Returns whether an attempt has ended since the last recorded step, and so may have run a step without recording it.
+   * Parking the task or retrying a step does not end an attempt.
    */
   mayHaveLostStep(attempt: number): boolean {
     return attempt > 1 && attempt !== this.#lastStepAttempt;
@@ -150,8 +150,8 @@ export class StepLog {
   }
 
   /**
-   * Returns whether a `ctx.defer` has the name of inherited deferred tasks but other data, and so replaces none of
-   * them.
+   * Returns whether a `ctx.defer` call adds to the deferred tasks inherited from a predecessor instead of replacing
+   * one. It does if it has the same name as some of them, but different data.
    */
   addsToInherited(name: string, fingerprint: string): boolean {
     const inherited = this.#inheritedDeferrals.filter((entry) => entry.name === name);
@@ -183,7 +183,10 @@ export class StepLog {
     return this.#hasPassed(timeout?.[1]) ? timeout : undefined;
   }
 
-  /** Returns where in the log's order a join has ended. `failed` names the join's entry for a failed child, if any. */
+  /**
+   * Returns the point in the step log at which a wait for child tasks (a join) ended. If a child failed, `failed` names
+   * the entry that records this.
+   */
   endOfJoin(outcomes: readonly LogEntry[], failed: string | undefined): Moment {
     const recorded: Moment = failed === undefined ? [0, 0, 0] : this.endOf("join", failed);
     const ends = outcomes.map((outcome) => this.#arrivals.get(outcome) ?? recorded);
@@ -207,12 +210,14 @@ export class StepLog {
     return this.#hasPassed(deadline) ? { value: undefined } : { need: { step, deadline, isBackoff: true } };
   }
 
-  /** Lets other waits take the signal of a cancelled one, even if its entry names that signal. */
+  /** Frees the signal of a cancelled `ctx.wait` for other waits, even if the step log records it as consumed. */
   giveBackSignals(step: string): void {
     this.#cancelledWaits.add(step);
   }
 
-  /** Returns the cancelled waits whose entries name a signal that no other wait has received. */
+  /**
+   * Returns the cancelled `ctx.wait` calls that are recorded as consuming a signal which no other wait has received.
+   */
   waitsToUndo(): string[] {
     return [...this.#cancelledWaits].filter((step) => {
       const { signal, number } = fieldsOf(this.find("wait", step) ?? {});
@@ -227,7 +232,7 @@ export class StepLog {
       .sort((a, b) => a.position - b.position);
   }
 
-  /** Takes the earliest signal that no other wait has taken, if it came in time. */
+  /** Gives a `ctx.wait` call the earliest unconsumed signal, if one arrived before the call's deadline. */
   decideWait(step: string, signals: readonly string[]): Decision<WaitEnd> {
     const deadline = this.#deadline("timer", step);
     const first = this.#nextSignal(step, signals);
@@ -369,8 +374,8 @@ export class StepLog {
   }
 
   /**
-   * Returns a timer's deadline, or undefined until its entry is read back. All entries read so far then precede the
-   * timer.
+   * Returns a timer's deadline, or undefined until the timer's log entry is read back with the broker's timestamp.
+   * Until then, every entry that has been read is older than the timer.
    */
   #deadline(tag: "sleep" | "timer" | "try", step: string): number | undefined {
     const entry = this.find(tag, step);

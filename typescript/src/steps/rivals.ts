@@ -1,5 +1,5 @@
-// Delays the calls of a contestant in `ctx.race` if the log records another winner, or if the event of a *rival* (an
-// open call of another contestant) came earlier.
+// Orders the durable calls of the contestants in `ctx.race`. A call is delayed if the step log records another winner,
+// or if a *rival* (a pending call of another contestant) finished earlier.
 
 import type { StepRun } from "./branches.js";
 import { Abandoned, type Call, throwIfCancelled } from "./call.js";
@@ -18,8 +18,8 @@ export const isSurplus: Rule = ({ lost }, label) => !lost.has(label);
 export const wasCancelled: Rule = ({ cancelled }, label) => cancelled.has(label);
 
 /**
- * In a replay, blocks a durable call of a race's recorded loser while `rule` matches it, which is usually until the
- * call is cancelled.
+ * In a replay, blocks a durable call of a contestant that is recorded as having lost its race. The call stays blocked
+ * while `rule` matches it, which is usually until it is cancelled.
  */
 export async function blockLoser(run: StepRun, call: Call, rule: Rule): Promise<void> {
   for (const { branch, label } of placesOf(call)) {
@@ -34,8 +34,8 @@ export async function blockLoser(run: StepRun, call: Call, rule: Rule): Promise<
 }
 
 /**
- * Blocks a call in a race until it may return. Another contestant's wait whose signal came earlier returns first,
- * although its log entry comes later.
+ * Blocks a durable call in `ctx.race` until the competing calls that finished earlier have returned. A `ctx.wait`
+ * counts as finished when its signal arrived, even if its own log entry comes later.
  */
 export async function followRivals(run: StepRun, gate: Gate, call: Call, end: Moment): Promise<void> {
   const moment = call.endedAt?.() ?? end;
@@ -48,12 +48,13 @@ export async function followRivals(run: StepRun, gate: Gate, call: Call, end: Mo
   let previous: RacingCall | undefined;
   for (let rival; !call.cancellation && (rival = rivalsOf(call).find(isEarlier)); previous = rival) {
     if (rival === previous) {
-      // Avoid a deadlock: the competing call may wait in the divergence check for the entries that follow this call.
+      // Stop waiting if the check for changed workflow code blocks the competing call. That check may be waiting for
+      // the log entries after this call to be replayed, which would deadlock.
       if (gate.isBlocked || (!rival.turn && run.log.path.divergence({ action: "run", call: rival }))) break;
       if (run.isRestarting) await run.until(() => ({ need: { step: call.name } }), call);
       await run.nextChange(LATE_POLL_MS);
-      // Queue up behind the other durable calls that wait to return. On a busy event loop none may have returned during
-      // the pause above, and this call would starve them.
+      // Let the other finished durable calls return first. On a busy event loop they may not have run while this call
+      // slept, and this loop would starve them.
       await run.takeTurnAfterReplay();
       run.check();
       if (run.hasEnded) throw new Abandoned();

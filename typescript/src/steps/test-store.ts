@@ -14,9 +14,9 @@ export class SimulatedTask {
   readonly output = new Map<string, string[]>();
   /** The number of log entries that the handler has written. */
   recorded = 0;
-  /** The attempts before the last one that has recorded a step. They do not count against the retries. */
+  /** The number of attempts that do not count against the retry limit, because a later attempt has recorded a step. */
   retryBase = 0;
-  /** When the task can run. It is infinite while it waits without a timeout. */
+  /** The simulated time at which the task can run again, or `Infinity` while it waits without a timeout. */
   readyAt = 0;
   /** The number of log entries that are reserved for the confirmations of spawns and the outcomes of children. */
   #reserved = 0;
@@ -30,7 +30,7 @@ export class SimulatedTask {
     return this.#isWaiting && this.#missingOutcomes < Infinity;
   }
 
-  /** Continues the log of a real task. */
+  /** Loads the exported step log of a real task, so that the test resumes from it. */
   load(entries: readonly LogEntry[]): void {
     for (const entry of entries) {
       this.entries.push(entry);
@@ -59,7 +59,7 @@ export class SimulatedTask {
       this.add({ ...step, kind: isSpawn ? "spawn" : "step", is_failure, attempt, ...children });
       this.#reserved += isSpawn ? 1 + spawn.messages.length : 0;
       this.recorded++;
-      // A `failed` entry does not reset the retry count, because the nack that follows it is permanent.
+      // Each new entry resets the task's retry count, except `failed`, after which the task fails permanently.
       if (step.tag !== "failed") this.retryBase = attempt - 1;
     }
     return undefined;
@@ -72,7 +72,10 @@ export class SimulatedTask {
     this.#wakeFor(entry);
   }
 
-  /** Returns the signals that a successor gets. `withAck` are the entries that are not stored yet. */
+  /**
+   * Returns the unconsumed signals, which a successor task inherits. `withAck` are the log entries that will be stored
+   * with this task's ack.
+   */
   untakenSignals(withAck: readonly NewStep[]): LogEntry[] {
     const log = new StepLog();
     log.addPage(this.read(0));

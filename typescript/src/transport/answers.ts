@@ -53,7 +53,7 @@ export class Foreign extends Unavailable {
     super(message);
   }
 
-  /** Whether a wrong address would explain the status. */
+  /** Whether the HTTP status suggests that the client has the wrong address for the broker. */
   get isFinal(): boolean {
     return this.status >= 300 && isFinalStatus(this.status);
   }
@@ -61,7 +61,7 @@ export class Foreign extends Unavailable {
 
 /** Returns the JSON of a broker's successful response, or nothing for an event stream. Throws `Foreign` for any other. */
 export async function answerOf(path: string, response: Response): Promise<unknown> {
-  // A path that ends in a task's name is the route `task`, whatever the name's last word is.
+  // The last word of the path identifies the route, except that a path ending in a task's name is the route `task`.
   const route = /@name:[^:]*$/.test(path) ? "task" : (/(\w+)(\?|$)/.exec(path)?.[1] ?? "");
   if (route === "output" && response.status === 204 && isUncached(response)) return undefined;
   if (route === "events" || route === "output") {

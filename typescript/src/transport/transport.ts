@@ -202,8 +202,8 @@ export class Transport {
   }
 
   /**
-   * Returns whether to give up on an address at which only something other than a broker has responded. A proxy gets
-   * half the client's timeout to forward a first request.
+   * Returns whether to give up on an address whose responses have never come from a broker. It may be a proxy that is
+   * not ready yet, so it gets half the client's timeout to start forwarding.
    */
   #isWrongAddress(cause: Error): boolean {
     if (this.#hasReachedBroker || !(cause instanceof Foreign && cause.isFinal)) return false;
@@ -211,7 +211,7 @@ export class Transport {
     return performance.now() - this.#firstForeignAt >= this.timeoutMs / 2;
   }
 
-  /** Reports what may be a wrong address, which a call would otherwise do only at its time limit. */
+  /** Warns that the broker's address may be wrong. The user would otherwise learn that only when a call times out. */
   #warn({ message }: Error): void {
     if (performance.now() < this.#nextWarningAt) return;
     this.#nextWarningAt = performance.now() + WARNING_MS;
