@@ -2,10 +2,10 @@
 
 import asyncio
 import os
-import pathlib
 import unittest
 
 from axe_playwright_python.base import AXE_SCRIPT
+from inspection import SERIOUS_VIOLATIONS, save_picture, set_look
 from playwright.async_api import Locator, async_playwright
 from scene import Broker
 from test_console import PATIENCE_MS, PHONE, WIDE
@@ -61,14 +61,12 @@ class BrowserCase(unittest.IsolatedAsyncioTestCase):
         await self.page.wait_for_load_state()
 
     async def inspect(self, name: str) -> None:
-        """Saves pictures of the page, and checks its width, its accessibility and that no text became markup."""
+        """Checks the page's width, its accessibility and that no text became markup."""
         self.assertEqual(await self.page.locator("main script, main img").count(), 0)
         await self.page.evaluate(AXE_SCRIPT)
         for look, size, scheme in [("phone-dark", PHONE, "dark"), ("wide", WIDE, "light")]:
-            await self.page.set_viewport_size(size)
-            await self.page.emulate_media(color_scheme=scheme)
-            path = pathlib.Path(os.environ["DANUBE_PICTURES"], f"{name}-{look}.png")
-            await self.page.screenshot(path=path, full_page=True, animations="disabled")
-            self.assertLessEqual(await self.page.evaluate("document.documentElement.scrollWidth"), size["width"], path)
-            found = await self.page.evaluate("axe.run(document, {resultTypes: ['violations']})")
-            self.assertEqual([rule for rule in found["violations"] if rule["impact"] in ("serious", "critical")], [], path)
+            label = f"{name}-{look}"
+            await set_look(self.page, size, scheme)
+            await save_picture(self.page, label)
+            self.assertLessEqual(await self.page.evaluate("document.documentElement.scrollWidth"), size["width"], label)
+            self.assertEqual(await self.page.evaluate(SERIOUS_VIOLATIONS), [], label)

@@ -1,17 +1,17 @@
 """The console in a real browser: a person finds out why a ledger stands still, mends the message and
 replays it; and every page is readable, reachable and harmless.
 
-DANUBE_CHROMIUM names the browser, DANUBE_PICTURES a folder for pictures of every page.
+DANUBE_CHROMIUM names the browser. DANUBE_PICTURES, if set, names a folder for pictures of every page.
 """
 
 import logging
 import os
-import pathlib
 import unittest
 
 from axe_playwright_python.base import AXE_SCRIPT
 from playwright.async_api import async_playwright, expect
 
+from inspection import SERIOUS_VIOLATIONS, save_picture, set_look
 from scene import BILLING, HOSTILE, JOBS, LETTERS, ORDERS, REASON, Scene
 
 WIDE, PHONE = {"width": 1280, "height": 900}, {"width": 375, "height": 780}
@@ -72,8 +72,6 @@ class Console(Scene):
             executable_path=os.environ["DANUBE_CHROMIUM"], args=["--no-sandbox"]
         )
         self.addAsyncCleanup(self.browser.close)
-        self.pictures = pathlib.Path(os.environ["DANUBE_PICTURES"])
-        self.pictures.mkdir(parents=True, exist_ok=True)
 
     async def test_a_person_answers_a_parked_task_and_cancels_its_tree(self):
         steps = "/agents/steps"
@@ -120,9 +118,6 @@ class Console(Scene):
         if not request.url.startswith(self.console):
             page.complaints.append(f"asked elsewhere: {request.url}")
 
-    async def picture(self, page, name):
-        await page.screenshot(path=self.pictures / f"{name}.png", full_page=True, animations="disabled")
-
     async def test_a_person_mends_a_blocked_ledger(self):
         page = await self.open_page()
         await page.goto("/")
@@ -138,7 +133,7 @@ class Console(Scene):
         await expect(because).to_contain_text("after 3 attempts")
         await expect(because).to_contain_text(REASON)
         await expect(page.locator(".tiles.small")).to_contain_text("6")
-        await self.picture(page, "walk-1-blocked")
+        await save_picture(page, "walk-1-blocked")
         await page.get_by_role("link", name="Read the message").click()
         await expect(page.locator("pre.payload")).to_contain_text("12,5O")
 
@@ -154,13 +149,13 @@ class Console(Scene):
         await page.get_by_role("link", name="Dead letters").first.click()
         await expect(page.get_by_role("heading", name=REASON)).to_be_visible()
         await page.get_by_role("link", name="Edit", exact=True).click()
-        await self.picture(page, "walk-2-mend")
+        await save_picture(page, "walk-2-mend")
         field = page.get_by_label("Payload")
         mended = (await field.input_value()).replace('"bad"', "41").replace('"12,5O"', "12.50")
         await field.fill(mended)
         await page.get_by_role("button", name="Replay with this payload").click()
         await expect(page.locator(".notice.warn")).to_contain_text("cannot be undone")
-        await self.picture(page, "walk-3-confirm")
+        await save_picture(page, "walk-3-confirm")
         await page.get_by_role("button", name="Confirm", exact=True).click()
         await expect(page.locator(".notice.good")).to_contain_text("Done")
         came = await self.worked("the mended order", lambda m: b"12.50" in m.payload)
@@ -197,7 +192,7 @@ class Console(Scene):
         await page.get_by_label("Manifest").fill(MANIFEST)
         await page.get_by_role("button", name="Plan").click()
         await expect(page.locator(".plan")).to_contain_text("/agents/tasks")
-        await self.picture(page, "walk-4-plan")
+        await save_picture(page, "walk-4-plan")
         await page.get_by_role("button", name="Apply").click()
         await expect(page.locator(".notice.good")).to_contain_text("Done")
         await expect(page.get_by_role("link", name="/agents/tasks", exact=True)).to_be_visible()
@@ -219,7 +214,7 @@ class Console(Scene):
         await expect(page.get_by_role("alert")).to_contain_text("no good name")
         await expect(page.get_by_label("Task queue")).to_be_checked()
         await expect(page.get_by_label("Partitions")).to_have_value("3")
-        await self.picture(page, "walk-5-refused")
+        await save_picture(page, "walk-5-refused")
         await page.get_by_label("Name").fill("mails")
         await page.get_by_role("button", name="Create the topic").click()
         await expect(page.get_by_role("heading", level=1)).to_have_text("/default/mails")
@@ -281,25 +276,26 @@ class Console(Scene):
         self.assertIn(ORDERS, reached)
 
     async def test_every_page_is_readable_by_everybody(self):
+        await self.check_every_page([("wide", WIDE, "light"), ("phone-dark", PHONE, "dark")])
+
+    async def test_every_page_is_readable_with_the_themes_swapped(self):
+        await self.check_every_page([("dark", WIDE, "dark"), ("phone", PHONE, "light")])
+
+    async def check_every_page(self, looks):
         faults = []
         page = await self.open_page()
         for name, path in PAGES.items():
             await page.goto(path)
             await page.evaluate(AXE_SCRIPT)
-            for look, size, dark in [
-                ("wide", WIDE, False), ("dark", WIDE, True), ("phone", PHONE, False), ("phone-dark", PHONE, True),
-            ]:
-                await page.set_viewport_size(size)
-                await page.emulate_media(color_scheme="dark" if dark else "light")
-                await self.picture(page, f"{name}-{look}")
+            for look, size, scheme in looks:
+                await set_look(page, size, scheme)
+                await save_picture(page, f"{name}-{look}")
                 overflow = await page.evaluate("document.documentElement.scrollWidth - innerWidth")
                 if overflow > 0:
                     faults.append(f"{name} {look}: {overflow} pixels wider than the window")
-                found = await page.evaluate("axe.run(document, {resultTypes: ['violations']})")
-                for violation in found["violations"]:
-                    if violation["impact"] in ("serious", "critical"):
-                        where = [node["target"] for node in violation["nodes"]][:3]
-                        faults.append(f"{name} {look}: {violation['id']}: {violation['help']} {where}")
+                for violation in await page.evaluate(SERIOUS_VIOLATIONS):
+                    where = [node["target"] for node in violation["nodes"]][:3]
+                    faults.append(f"{name} {look}: {violation['id']}: {violation['help']} {where}")
                 text = await page.locator("body").inner_text()
                 if not text.strip():
                     faults.append(f"{name} {look}: nothing is on it")

@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 from axe_playwright_python.base import AXE_SCRIPT
 from brokers import TIMEOUT_S, Broker, Process, free_address
+from inspection import SERIOUS_VIOLATIONS, picture_path
 from playwright.sync_api import Locator, expect, sync_playwright
 
 HERE = Path(__file__).resolve().parent
@@ -89,11 +90,11 @@ class Research(unittest.TestCase):
         return unquote(self.page.url.partition("#")[2].partition("~")[0])
 
     def inspect(self, name: str) -> None:
-        self.page.screenshot(path=Path(os.environ["DANUBE_PICTURES"], f"research-{name}.png"), full_page=True)
+        if path := picture_path(f"research-{name}"):
+            self.page.screenshot(path=path, full_page=True)
         self.assertEqual(self.page.locator("main img").count(), 0)
         self.page.evaluate(AXE_SCRIPT)
-        found = self.page.evaluate("axe.run(document, {resultTypes: ['violations']})")
-        self.assertEqual([rule for rule in found["violations"] if rule["impact"] in ("serious", "critical")], [])
+        self.assertEqual(self.page.evaluate(SERIOUS_VIOLATIONS), [])
 
     def test_the_page_follows_its_task_through_crashes_and_can_decline_or_stop_it(self) -> None:
         self.survives_a_killed_broker_a_reload_and_a_killed_worker()

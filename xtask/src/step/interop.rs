@@ -291,12 +291,7 @@ pub fn setup_browser(workspace: &Workspace) -> Result<()> {
 }
 
 pub fn browser(workspace: &Workspace) -> Result<()> {
-    let suite = browser_suite(workspace)?;
-    let screenshots = workspace.target.join("console-pictures");
-    suite.shell.set_var("DANUBE_PICTURES", &screenshots);
-    suite.run()?;
-    eprintln!("screenshots of every page are in {}", screenshots.display());
-    Ok(())
+    browser_suite(workspace)?.run()
 }
 
 fn storage_suite(workspace: &Workspace) -> Result<PythonSuite> {
