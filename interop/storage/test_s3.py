@@ -22,6 +22,8 @@ DANUBE = os.environ["DANUBE_BIN"]
 WEED = pathlib.Path(sys.executable).with_name("weed")
 PATIENCE = 90
 TOPIC = "/default/ledger"
+# How often the broker loses its machine: twice in `verify`, and four times in `soak`.
+LIVES = max(2, int(os.environ.get("DANUBE_TEST_ROUNDS", 0)) // 20)
 # Each is handed out once, because a port stays free until its server has started.
 UNUSED_PORTS = random.SystemRandom().sample(range(12_000, 22_000), 10_000)
 
@@ -139,6 +141,14 @@ class Broker:
                         "--output", "jsonl")
         return [json.loads(line)["payload"] for line in text.splitlines()]
 
+    def restored_messages(self, at_least):
+        """Like `messages`, but waits for no late ones: a standalone broker has restored its whole log when it is ready."""
+        text = self.run("consume", "-s", self.addresses[0], "-t", TOPIC, "--from", "earliest", "--count", str(at_least),
+                        "--timeout", "30", "--output", "jsonl")
+        found = [json.loads(line) for line in text.splitlines()]
+        rest = self.ctl("topics", "peek", TOPIC, "--from", f"offset:{found[-1]['offset'] + 1}", "--output", "json")
+        return [message["payload"] for message in found + json.loads(rest)]
+
 
 class AnS3ServerHasTheLog(unittest.TestCase):
     def setUp(self):
@@ -161,7 +171,7 @@ class AnS3ServerHasTheLog(unittest.TestCase):
     def test_it_outlives_broker_and_server(self):
         self.broker.ctl("topics", "create", TOPIC, "--intent", "audit_log", "--persistence", "tier")
         wanted = []
-        for life in range(4):
+        for life in range(LIVES):
             lines = [f"{life}/{number}" for number in range(200)]
             self.broker.publish(lines)
             wanted += lines
@@ -171,7 +181,7 @@ class AnS3ServerHasTheLog(unittest.TestCase):
                 self.server.start()
             self.broker.lose_machine()
             self.restore()
-            self.assertEqual(self.broker.messages(), wanted)
+            self.assertEqual(self.broker.restored_messages(len(wanted)), wanted)
         standing = json.loads(self.broker.ctl("cluster", "storage", "status", "--output", "json"))
         self.assertEqual((standing["mode"], standing["place"]), ("object_store", "s3://logs/danube"))
 

@@ -82,7 +82,7 @@ class AWriteBufferHasWhatTheStoreLacks(unittest.TestCase):
             wanted += lines
             self.broker.lose_machine()
             self.restore()
-            self.assertEqual(self.broker.messages(), wanted)
+            self.assertEqual(self.broker.restored_messages(len(wanted)), wanted)
         self.assertIn("survives the loss", self.broker.ctl("topics", "explain", TOPIC))
 
     def test_a_manifest_brings_a_buffer_that_answers_and_no_other(self):
@@ -98,7 +98,7 @@ class AWriteBufferHasWhatTheStoreLacks(unittest.TestCase):
         self.broker.publish(["one"])
         self.broker.lose_machine()
         self.restore()
-        self.assertEqual(self.broker.messages(), ["one"])
+        self.assertEqual(self.broker.restored_messages(1), ["one"])
 
     def test_without_its_replica_nothing_is_taken_and_without_the_buffer_no_log_goes_on_unasked(self):
         self.broker.publish(["one"])

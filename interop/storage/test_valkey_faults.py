@@ -89,9 +89,9 @@ class WriteBufferFaults(unittest.TestCase):
         self.broker.lose_machine()
         self.away.rename(self.shared)
 
-    def restore(self, *flags):
+    def assert_restores(self, acknowledged, *flags):
         self.broker.start(*self.restore_flags, *flags)
-        return self.broker.messages()
+        self.assertEqual(self.broker.restored_messages(len(acknowledged)), acknowledged)
 
     def refused_restore(self):
         anywhere = ("--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0")
@@ -122,7 +122,7 @@ class WriteBufferFaults(unittest.TestCase):
         self.publish_to_buffer_only()
         self.lose_machine()
         server.ask("CONFIG SET maxmemory 1")
-        self.assertEqual(self.restore(), LINES)
+        self.assert_restores(LINES)
         wait("only the fence to remain", lambda: [key.split(":")[-1] for key in keys(server, "danube:*}:1:*")] == ["fence"])
 
     def test_promoted_replica_is_read_although_the_old_primary_is_back_empty(self):
@@ -132,14 +132,14 @@ class WriteBufferFaults(unittest.TestCase):
         primary.kill()
         replica.ask("REPLICAOF NO ONE")
         primary.start()
-        self.assertEqual(self.restore(), LINES)
+        self.assert_restores(LINES)
 
     def test_replica_of_a_stopped_primary_is_read(self):
         primary, _ = self.replicated_buffer()
         self.publish_to_buffer_only()
         self.lose_machine()
         primary.kill()
-        self.assertEqual(self.restore(), LINES)
+        self.assert_restores(LINES)
 
     def test_lost_data_is_refused_until_the_loss_is_accepted(self):
         server = self.server()
@@ -153,7 +153,7 @@ class WriteBufferFaults(unittest.TestCase):
         self.assertIn("has lost frames", self.refused_restore())
         server.ask("FLUSHALL")
         self.assertRegex(self.refused_restore(), "has lost this log's data.*--restore-buffer none")
-        self.assertEqual(self.restore("--restore-buffer", "none"), ["stored"])
+        self.assert_restores(["stored"], "--restore-buffer", "none")
 
     def test_restarted_server_is_refilled_while_storage_is_away(self):
         server = self.server()
@@ -164,7 +164,7 @@ class WriteBufferFaults(unittest.TestCase):
         wait("the refill", lambda: keys(server, "danube:*:beside") and self.buffer_error() is None)
         self.broker.publish(["after"])
         self.lose_machine()
-        self.assertEqual(self.restore(), [*LINES, "after"])
+        self.assert_restores([*LINES, "after"])
 
     def test_buffer_is_not_needed_once_its_session_has_ended(self):
         server = self.server()
@@ -173,7 +173,7 @@ class WriteBufferFaults(unittest.TestCase):
         server.kill()
         wait("the end of the session", lambda: any(self.shared.glob("buffer/*-ended")))
         self.broker.lose_machine()
-        self.assertEqual(self.restore(), LINES)
+        self.assert_restores(LINES)
 
     def test_eviction_is_noticed_without_the_config_command_and_at_each_connection(self):
         evicting = self.server("--rename-command", "CONFIG", "", "--maxmemory-policy", "volatile-lru")
@@ -194,7 +194,7 @@ class WriteBufferFaults(unittest.TestCase):
         self.enable(url(server, "ann:secret@"))
         self.publish_to_buffer_only()
         self.lose_machine()
-        self.assertEqual(self.restore("--restore-buffer", url(server, "ann:secret@")), LINES)
+        self.assert_restores(LINES, "--restore-buffer", url(server, "ann:secret@"))
         self.assertIn("cannot read the write buffer's maxmemory-policy", (self.home / "broker.log").read_text())
 
     def test_cluster_redirection_is_followed(self):
@@ -205,7 +205,7 @@ class WriteBufferFaults(unittest.TestCase):
         self.enable(url(other))
         self.publish_to_buffer_only()
         self.lose_machine()
-        self.assertEqual(self.restore(), LINES)
+        self.assert_restores(LINES)
 
 
 if __name__ == "__main__":
