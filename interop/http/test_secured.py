@@ -4,6 +4,7 @@ import json
 import time
 import unittest
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import grpc
@@ -21,7 +22,17 @@ TASK_ADMIN = "danube.task.v1.TaskAdmin"
 CONTROL = "danube.control.v1.Control"
 SCHEMA_ROUTES = (":schema", "/encode", "/decode")
 # A broker records only 20 denials of one caller a second.
-DENIAL_INTERVAL_S = 0.06
+CALLS_PER_SECOND = 16
+
+
+def paced(calls: Iterable[Any]) -> Iterator[Any]:
+    """Yields each call at least a second after the end of the one that is `CALLS_PER_SECOND` before it."""
+    ends: list[float] = []
+    for call in calls:
+        if len(ends) >= CALLS_PER_SECOND:
+            time.sleep(max(0, ends[-CALLS_PER_SECOND] + 1 - time.monotonic()))
+        yield call
+        ends.append(time.monotonic())
 
 
 class Grpc:
@@ -140,7 +151,7 @@ class SecuredCluster(unittest.TestCase):
         client, before = Grpc(self, self.gateway), Counter(self.audit_entries())
         outcomes = {}
         for granted, token in callers:
-            for needed, route, body, _, _ in routes:
+            for needed, route, body, _, _ in paced(routes):
                 method = "GET" if body is None else "POST"
                 with Api(self.gateway, token) as api, api.request(method, route, json=body, stream=True) as response:
                     outcome = response.status_code, "" if response.ok else response.json()["error"]["message"]
@@ -151,12 +162,10 @@ class SecuredCluster(unittest.TestCase):
                         admitted = 409
                     may = all(granted & set(choice.split("|")) for choice in needed.split())
                     self.assertEqual(outcome[0], admitted if may else 403 if token else 401, outcome)
-                time.sleep(DENIAL_INTERVAL_S)
         between = Counter(self.audit_entries())
         for _, token in callers:
-            for _, route, _, method, fields in routes:
+            for _, route, _, method, fields in paced(routes):
                 self.assertEqual(client.call(method, fields, token), outcomes[token, route], route)
-                time.sleep(DENIAL_INTERVAL_S)
         self.assertEqual(Counter(self.audit_entries()) - between, between - before)
         self.assertLessEqual({"ok", "permission_denied", "unauthenticated"}, {entry[4] for entry in between - before})
 
