@@ -68,26 +68,45 @@ class Cluster:
 
 class ClusterTestCase(BrokerTestCase):
     async def asyncSetUp(self):
-        self.cluster = await Cluster.start()
-        self.addAsyncCleanup(self.cluster.close)
+        # Debug mode, which the base class turns on, records a stack trace for every callback.
+        asyncio.get_running_loop().set_debug(False)
+        await self.set_up_cluster()
         self.broker = self.cluster.brokers[0]
         self.client = await self.new_client()
+
+    async def set_up_cluster(self):
+        self.cluster = await Cluster.start()
+        self.addAsyncCleanup(self.cluster.close)
 
     def urls(self):
         return [broker.url for broker in self.cluster.brokers]
 
 
+class SharedClusterTestCase(ClusterTestCase):
+    """The tests of a class share a cluster, and each has a topic of its own."""
+
+    @classmethod
+    def setUpClass(cls):
+        # A child process belongs to the loop that started it, and a test's loop ends with the test.
+        runner = cls.enterClassContext(asyncio.Runner())
+        cls.cluster = runner.run(Cluster.start())
+        cls.addClassCleanup(lambda: runner.run(cls.cluster.close()))
+
+    async def set_up_cluster(self):
+        self.topic = f"/default/{self._testMethodName}"
+
+
 def through_a_gateway(case):
     """The same tests, at a broker that serves none of the topics."""
-    return type(f"{case.__name__}ThroughAGateway", (ClusterTestCase, case), {})
+    return type(f"{case.__name__}ThroughAGateway", (SharedClusterTestCase, case), {})
 
 
 for _case in list(vars(test_messages).values()):
     if isinstance(_case, type) and issubclass(_case, BrokerTestCase) and _case is not BrokerTestCase:
         _same = through_a_gateway(_case)
         globals()[_same.__name__] = _same
-# They are tests of their own module.
-del _case
+# Under these names, unittest would run two of the classes a second time.
+del _case, _same
 
 
 class Secured(test_secured.Secured):
