@@ -24,7 +24,8 @@ pub struct ScrubbedData {
 #[derive(Debug, Default)]
 pub struct ScrubSchedule {
     last: Option<ScrubbedData>,
-    /// Consecutive passes that found the same data as the one before. Each doubles the interval.
+    /// The number of consecutive scrub passes that found the data unchanged. Each doubles the
+    /// interval between passes.
     repeats: u32,
 }
 

@@ -6,7 +6,8 @@ use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest};
 use openraft::storage::RaftStateMachine;
 
-/// Returns whether no log can contain both `committed` and the entry `other` of a later leader.
+/// Returns whether a later leader's entry `other` conflicts with the entry `committed`, so that no
+/// valid Raft log could contain both.
 ///
 /// Raft rules out a conflict with a committed entry, unless a voter was restored from an older copy
 /// of its files and helped to elect the later leader. openraft panics or mixes the two logs if it
@@ -52,14 +53,14 @@ pub async fn append_entries<C: GroupTypes, SM: RaftStateMachine<C>>(
     raft.append_entries(request).await
 }
 
-/// Lets a follower vote at once, because the leader with `vote` is known to be gone. The lease only
-/// protects a leader from needless elections, since no read relies on it.
+/// Ends the lease of a leader that is known to be gone, so that this follower can vote at once.
+/// That is safe because no read relies on the lease; it only prevents needless elections.
 pub async fn end_leader_lease<C: GroupTypes, SM: RaftStateMachine<C>>(
     raft: &Raft<C, SM>,
     vote: Vote,
 ) {
-    // A leadership transfer to the leader itself ends its lease without naming a successor. An
-    // error means that Raft has stopped.
+    // Simulate a leadership transfer from the leader to itself, which ends its lease without naming
+    // a successor. The call fails only if Raft has stopped.
     let transfer = TransferLeaderRequest::new(vote, vote.leader_id.node_id, None);
     let _ = raft.handle_transfer_leader(transfer).await;
 }

@@ -111,7 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Framed<S> {
         }
     }
 
-    /// Frees the input and its reservation. No packet may be read afterwards.
+    /// Frees the input buffer and its memory reservation. No packet may be read afterwards.
     pub(crate) fn drop_input(&mut self) {
         self.input = Vec::new();
         self.consumed = 0;

@@ -34,8 +34,9 @@ pub async fn record_recoveries(
     generation: u64,
     count: usize,
 ) -> Result<(), Error> {
-    // Check that the generation exists, so that the count is not written to an empty mount point.
-    // Without the count, a restore would ignore this log's catalog as that of an earlier cluster.
+    // Check that the log generation exists, so that the recovery count is not written to an empty
+    // mount point and lost. A restore would then take this log's catalog for an earlier cluster's,
+    // and ignore it.
     store.head(&log_object_path(generation, 0)).await?;
     store.put(&recoveries_path(generation), count.to_string().into()).await.map(drop)
 }
@@ -86,8 +87,8 @@ pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalo
             Some(LogObject::CatalogSnapshot(newer)) => {
                 (snapshot, last, lost) = (newer.into(), Some(number), None)
             }
-            // A catalog delta repeats the changes just before it, so it may make up for a lost
-            // object. The code that applies the deltas detects any remaining gap.
+            // Each catalog delta also repeats the most recent earlier changes, so it may cover a
+            // missing object. Any remaining gap is detected when the deltas are applied.
             Some(LogObject::CatalogDelta(delta)) => {
                 snapshot.extend_from_slice(&delta);
                 (last, lost) = (Some(number), None);

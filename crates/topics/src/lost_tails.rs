@@ -32,7 +32,8 @@ pub(crate) fn report(topics: &Topics, view: &Catalog) {
         let starts = topic.subscriptions.values().map(|subscription| subscription.start);
         match store.topic(topic.id, topic.epoch).lost_tail(starts.max().unwrap_or_default()) {
             Some(LostTail::Certain { first, end }) => {
-                // A subscription that starts at `end` would skip new messages below it.
+                // Do not reuse the lost offsets: a subscription that starts at `end` would skip new
+                // messages below it.
                 store.set_min_offsets([(topic.id, end)]);
                 tracing::warn!(
                     topic = %name,

@@ -22,7 +22,7 @@ pub enum SpawnNews {
         id: SpawnId,
         spawn: PendingSpawn,
     },
-    /// A cancellation may have reached a parent of deferred tasks, while the queue was unloaded.
+    /// While the queue was unloaded, a task that has deferred tasks may have been cancelled.
     Cancelled,
     /// The step log of a task that still lacks the outcomes of some children was replaced.
     Rewritten {
@@ -47,8 +47,8 @@ pub enum Obstructed {
     Watch {
         partition: TopicName,
     },
-    /// Recording the outcomes of dead-lettered child tasks whose parent has been retried, and now
-    /// waits for them to be retried too.
+    /// Recording child outcomes for a retried parent, which waits until its dead-lettered children
+    /// are retried too.
     DeadChildren,
 }
 
@@ -59,10 +59,10 @@ pub struct SpawnBoard {
     news: Mutex<BTreeMap<TopicId, Vec<SpawnNews>>>,
     posted: Notify,
     obstacles: Mutex<BTreeMap<TopicId, BTreeMap<Obstructed, Obstacle>>>,
-    /// The queues that had deferred tasks when they arrived or were last unloaded.
+    /// The queues that had deferred tasks when they arrived at this broker or were last unloaded.
     deferring: Mutex<BTreeSet<TopicId>>,
-    /// The queues to search for dead-lettered parent tasks. The partitions of those tasks' children
-    /// may still have to be asked to archive the children's outcomes.
+    /// The queues to search for dead-lettered parent tasks, whose children's outcomes may still
+    /// need to be archived for a retry.
     dead_parents: Mutex<BTreeSet<TopicId>>,
 }
 

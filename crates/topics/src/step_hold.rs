@@ -1,13 +1,12 @@
 //! Decides how much of a queue's steps or output topic may be deleted, and which task logs to copy
 //! to the end of that topic so that more can be.
 //!
-//! The *floor* is the lowest offset that an unfinished task or a pending spawn needs. A *mark*
-//! notes the floor at one time. Every task that was unfinished then, or has begun since, lies above
-//! it. So once a mark is older than the time for which finished tasks are kept, all below it may
-//! go.
+//! The *floor* is the lowest offset that an unfinished task or a pending spawn needs. A *mark* is a
+//! timestamped sample of the floor. Records below a mark belong to tasks that had finished by then,
+//! so they may be deleted once the mark is older than the retention period of finished tasks.
 //!
-//! Invariant: no record that an unfinished task or a pending spawn needs is released for deletion,
-//! whatever the stored marks and the clock say.
+//! Invariant: a record that an unfinished task or a pending spawn needs is never released for
+//! deletion, even if the clock or the stored retention state is wrong.
 
 use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::delivery::{ProgressRecord, ProgressStep};
@@ -25,7 +24,7 @@ const MARKS_KEPT: usize = 32;
 /// their own size.
 const HELD_BACK_FACTOR: u64 = 4;
 
-/// The lowest offset that an unfinished task or a pending spawn needed at one time.
+/// A timestamped sample of the lowest offset that any unfinished task or pending spawn needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) at: WallMs,
@@ -73,8 +72,8 @@ impl Hold {
         Hold { start, marks }
     }
 
-    /// Returns when time alone can next change this retention state: a mark becomes `kept_ms` old,
-    /// or a new one may be made.
+    /// Returns when retention must next be evaluated: when a `Mark` (a sample of the lowest needed
+    /// offset) becomes `kept_ms` old, or the next sample is due.
     pub(crate) fn next_change(&self, now: WallMs, kept_ms: u64) -> Option<WallMs> {
         let after = |mark: &Mark, age_ms: u64| WallMs(mark.at.0.saturating_add(age_ms));
         let new_mark = self.marks.last().map(|last| after(last, kept_ms / MARKS_PER_PERIOD));
@@ -105,8 +104,9 @@ pub(crate) struct LogExtent {
     pub(crate) bytes: u64,
 }
 
-/// Returns whether to copy the `old` task logs to the end of their topic. They begin before
-/// `old_end`, below which records are older than the retention period of finished tasks.
+/// Returns whether to copy the `old` task logs to the end of their topic, so that older records can
+/// be deleted. These logs begin before `old_end`, the offset below which the retention period has
+/// passed.
 ///
 /// A task log is copied at most once per retention period, and only if that frees several times its
 /// size.

@@ -1,5 +1,5 @@
-//! Converts between [`TaskState`] and the `state` fields of messages, in the manner of prost's
-//! accessors for enums. A field keeps a name that this release does not know.
+//! Converts between [`TaskState`] and the string `state` fields of protobuf messages, like prost's
+//! enum accessors. A state name that this release does not know stays in the field unchanged.
 
 use crate::proto::stream::TaskError;
 use crate::proto::task::{StepEntry, Task, TaskEvent};

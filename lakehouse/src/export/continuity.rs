@@ -11,8 +11,8 @@ use danube_wire::proto::queue::{ExportResponse, Stored};
 #[derive(Debug, PartialEq)]
 pub enum Continuity {
     Intact,
-    /// The log ends before the export's read position. Its next message will either skip the lost
-    /// offsets or use them again.
+    /// The log has lost its tail, and ends before the exporter's read position. It is not yet known
+    /// whether new messages will skip the lost offsets or reuse them.
     Short,
     /// The log has used exported offsets for other messages.
     Rewound,

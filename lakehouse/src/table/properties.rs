@@ -22,7 +22,7 @@ const BOUND_LEN_MAX: usize = 256;
 pub enum Metrics {
     None,
     Counts,
-    /// Counts, and bounds of at most this many characters or bytes.
+    /// Value counts, and lower and upper bounds truncated to this many characters or bytes.
     Truncate(usize),
     Full,
 }

@@ -6,14 +6,16 @@
 use crate::shares::{Resource, SharedLimits};
 use crate::slots::NEWCOMER_LEN;
 
-/// The fixed memory of a plaintext connection: its allowance for small calls, and 32 KiB for its
-/// task and its writes.
+/// The fixed memory charged for a plaintext connection: an allowance for small requests, and 32 KiB
+/// for its Tokio task and its writes.
 const PLAINTEXT_LEN: u64 = 96 << 10;
 /// What TLS adds: 64 KiB to send, and two records to receive.
 const TLS_LEN: u64 = 96 << 10;
-/// What HTTP/2 adds: the data of paused streams that the `unread` module has not charged yet.
+/// The additional memory of an HTTP/2 connection. It covers received data that is buffered for
+/// paused streams, until the `unread` module accounts for it.
 const HTTP2_LEN: u64 = 128 << 10;
-/// A read buffer counts in steps of this size, so that few reads take the pool's lock.
+/// A read buffer's memory is charged in increments of this size, so that few reads need to lock the
+/// shared memory pool.
 const READ_STEP_LEN: u64 = 16 << 10;
 
 /// The buffers of one connection.

@@ -1,9 +1,9 @@
 //! Counts the data that HTTP/2 has buffered for request streams whose handlers have paused.
 //!
-//! The library does not report that amount, so it is estimated: the bytes that the connection has
-//! received and no stream has taken, up to the windows of the paused streams. A stream whose caller
-//! cannot pay for its part is ended, which frees its buffer. Waiting could deadlock, because the
-//! connection also carries what would let the handlers go on.
+//! The HTTP/2 library does not report how much it has buffered. The estimate is the bytes received
+//! but not yet read by a handler, capped at the paused streams' flow-control windows. A stream is
+//! ended if its buffered data exceeds its client's memory quota. Waiting for memory could deadlock,
+//! because the handlers may need later data from the same connection to continue.
 
 use crate::shares::{Account, Permit};
 use axum::body::{Body, HttpBody};
@@ -22,7 +22,7 @@ use tonic::Status;
 /// stall on window updates.
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
-/// The estimate of unread data is charged again each time a connection has received this many
+/// The memory charged for a connection's unread data is updated each time it has received this many
 /// bytes.
 const CHARGE_INTERVAL_LEN: u64 = 128 << 10;
 
@@ -77,7 +77,8 @@ impl UnreadStreams {
         let mut streams = self.streams.lock();
         if streams.len() == streams.capacity() {
             streams.retain(|stream| stream.strong_count() > 0);
-            // Reserve twice the live count, so that the removal of ended streams stays rare.
+            // Leave capacity for twice as many streams as are open, so that this cleanup runs
+            // rarely.
             let live = streams.len();
             streams.reserve(live);
         }
@@ -86,7 +87,8 @@ impl UnreadStreams {
         WatchedBody { stream, waker, taken: Arc::clone(&self.taken) }
     }
 
-    /// Records that the connection's task has read `len` bytes, which no stream has got yet.
+    /// Records that `len` bytes were read from the connection, before they are passed to its
+    /// streams.
     pub(crate) fn on_received(&self, len: usize) {
         let mut earlier = self.received.load(Relaxed);
         if earlier >= CHARGE_INTERVAL_LEN {

@@ -1,9 +1,9 @@
 //! Reserves memory for the messages that a call reads from disk, before it reads them.
 //!
-//! A caller's reads stay *within the headroom*: they leave part of its share free, so that their
-//! responses fit afterwards and its pulls are not refused. One read at a time may use that part
-//! too. Otherwise a client that has stopped reading would block the caller's small calls, and an
-//! event stream would wait for the memory that it has reserved itself.
+//! Reads normally leave part of a client's memory share free, the *headroom*, for their responses
+//! and for the client's pulls. One read at a time may use the headroom too. Without that exception,
+//! unread responses would block the client's small requests, and an event stream would wait for
+//! memory that it holds itself.
 
 use super::{Account, Holder, Permit, Pool, Resource, Shares};
 use danube_core::Fault;
@@ -12,11 +12,11 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
-/// Maximum number of a caller's concurrent reads that leave part of its share free. The log has few
-/// reader threads, so more would not be faster.
+/// Maximum number of concurrent disk reads for one client, not counting the one that may use up its
+/// memory share. The log has few reader threads, so more would not be faster.
 const READS_MAX: usize = 16;
-/// How long a read waits for memory. It is below the timeout of a call, so that the error can name
-/// the setting.
+/// How long a read waits for memory. It is below the request timeout, so that the client gets an
+/// error that names the memory limit instead of a plain timeout.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(18);
 /// How long a read with a large response waits before it may use the part of its caller's share
 /// that reads normally leave free.
@@ -97,14 +97,13 @@ impl Shares {
 }
 
 impl ReadBudget {
-    /// Adds memory for `len` bytes that the call keeps of its reads.
+    /// Enlarges the reservation by `len` bytes, for data that the request keeps from its reads.
     pub fn keeping(self, len: usize) -> ReadBudget {
         ReadBudget { len: self.len + len as u64, ..self }
     }
 
-    /// Makes the call wait while its caller has many unread responses. Use it for a call that
-    /// returns all that it reads, whose large response would otherwise be dropped for lack of
-    /// memory.
+    /// Makes reads wait while the client's unread responses take up much of its memory share. Use
+    /// it for a request with a large response, which would otherwise be dropped for lack of memory.
     pub fn for_large_response(self) -> ReadBudget {
         ReadBudget { headroom_wait: HEADROOM_WAIT, ..self }
     }

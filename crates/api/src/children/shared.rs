@@ -1,5 +1,5 @@
-//! Publishes a workflow's child again if it was a duplicate, and its original has been cancelled
-//! with the tree of another parent.
+//! Republishes a workflow's child task that was deduplicated against another parent's child, if
+//! that other child was then cancelled along with its parent's task tree.
 //!
 //! Invariant: a child is republished under a producer name that identifies it and the cancelled
 //! task. A restarted supervisor derives the same name, so its publish returns the existing copy.
@@ -55,7 +55,8 @@ async fn publish_copy(
 ) -> Result<Option<Offset>, Fault> {
     let lineage = family.lineage(parent).await?;
     let name = original.to_string();
-    // A cancellation that names the original task itself applies to all parents that wait for it.
+    // If the task that this child duplicates was cancelled directly, and not through an ancestor,
+    // it stays cancelled for all parents that wait for it.
     let is_named = family.deps.catalog.view().cancellation(&original.topic, [&*name]).is_some();
     if is_named || cancel::of_parent(family, &lineage).is_some() {
         return Ok(None);

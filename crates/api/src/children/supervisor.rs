@@ -21,27 +21,28 @@ use tokio_util::sync::CancellationToken;
 /// How often a supervisor looks for parents that have ended before their children, and for
 /// cancellations to pass on.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
-/// A supervisor exits after this many periodic sweeps without work. If it lacks the capacity to
-/// watch all parents' children for as many sweeps, it switches to the unwatched parents.
+/// The number of periodic sweeps after which an idle supervisor exits. An overloaded supervisor
+/// waits as long before it rotates the parents whose children it watches.
 const SWEEPS_OF_WAITING: u32 = 5;
 /// Maximum number of unfinished parents that one periodic sweep checks. The next sweep continues
 /// there.
 const PARENTS_PER_SWEEP: usize = 2_048;
 /// This many watched children count as one watcher under the broker's limit on watchers.
 const CHILDREN_PER_WATCHER: usize = 100;
-/// A call that watches children is delayed by this much per child, to batch their results. Each
-/// call's work grows with their number, so one call per result would take quadratic time.
+/// A request for the results of child tasks is delayed by this much per watched child, to batch the
+/// results. Each request's work grows with the number of children, so one request per result would
+/// take quadratic time.
 const DELAY_PER_CHILD: Duration = Duration::from_micros(25);
 /// The delay after a first failure. It doubles up to [`LAST_RETRY_DELAY`].
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const LAST_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The delay after a failure on the parents' own partition.
+/// The retry delay after a failed operation on the partition that holds the parent tasks.
 const LOCAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum number of attempts to restore the spawns that a crash has lost. No children are
 /// published or watched meanwhile.
 const RESTORE_TRIES: usize = 10;
-/// The number of parents for which children are published again at a time, after the tasks that
-/// those children duplicated were cancelled.
+/// How many parents can have children republished concurrently. A deduplicated child is republished
+/// when the task that it duplicated is cancelled.
 const CONCURRENT_COPIES: usize = 16;
 /// A warning is logged each time the publishing of children to one topic has failed this many more
 /// times, about once a minute.
@@ -90,8 +91,8 @@ async fn supervise(family: Arc<Family>, inbox: &mut UnboundedReceiver<Vec<SpawnN
     // Wait for pending writes, so that the initial scan sees every change that was reported to an
     // earlier supervisor.
     while after_delay_if_failed(&family, family.barrier().await).await.is_err() {}
-    // Restore lost spawns before the initial scan, because a spawn is refused once a later one of
-    // its producer is published.
+    // Restore the spawns that a crash has lost before publishing any others. Once a later spawn is
+    // published, an earlier one of the same producer is refused.
     for _ in 0..RESTORE_TRIES {
         if after_delay_if_failed(&family, family.restore_spawns().await).await.is_ok() {
             break;
@@ -178,9 +179,9 @@ impl Supervisor {
         }
     }
 
-    /// Resizes the `watchers` permit to match the watched children, and returns whether the
-    /// children of more parents may be watched. An amount equal to the current use stays free, for
-    /// the watch calls themselves.
+    /// Charges the watched children to the broker's limit on watchers, and returns whether more may
+    /// be watched. As much of the limit as they use is left free for the requests that fetch their
+    /// results.
     fn has_room(&mut self) -> bool {
         let needed = (self.watches.open_children() / CHILDREN_PER_WATCHER) as u64;
         let held = self.watchers.amount();
@@ -428,8 +429,9 @@ impl Supervisor {
             self.set_obstacle(Obstructed::DeadChildren, Obstacle { reason, tasks });
         }
         self.drop_past_obstacles();
-        // Rotate the watched parents when capacity stays short. They may be waiting for children
-        // that are themselves parents and cannot be watched yet.
+        // If the broker still cannot watch all parents' children, switch to other parents. The
+        // watched children may themselves be parents, which cannot finish until their own children
+        // are watched.
         self.crowded_sweeps += 1;
         if self.crowded_sweeps > SWEEPS_OF_WAITING && self.watches.has_unread() {
             self.watches.rotate();

@@ -48,11 +48,12 @@ impl ProducerSequence {
 pub(super) struct Sequence<'a> {
     producer: ProducerId,
     first: u64,
-    /// The position of each message, if it is not its index in the request.
+    /// Each message's sequence number, relative to `first`. If empty, the messages are numbered
+    /// consecutively.
     positions: &'a [u64],
-    /// Whether the producer is a broker that publishes child tasks. It is exempt from the
-    /// namespace's memory limit, because the parents free their state only after the children have
-    /// run.
+    /// Whether the producer is a broker that publishes child tasks. Such a producer is exempt from
+    /// the namespace's memory limit, because parent tasks free their memory only after their
+    /// children have run.
     is_broker: bool,
 }
 
@@ -62,7 +63,8 @@ impl<'a> Sequence<'a> {
         Sequence { producer, first: sequence.first, positions: &[], is_broker: false }
     }
 
-    /// Returns the sequence of a broker's producer, whose messages have these ascending numbers.
+    /// Creates the `Sequence` for a publish by a broker itself. `numbers` are the messages'
+    /// sequence numbers, in ascending order.
     pub(super) fn of_broker(producer: &str, numbers: &'a [u64]) -> Sequence<'a> {
         let producer = ProducerId::of_broker(producer);
         Sequence { producer, first: 0, positions: numbers, is_broker: true }

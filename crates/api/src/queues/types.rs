@@ -54,7 +54,7 @@ impl Publish {
 pub enum MissingTopic {
     Fail,
     CreateQueue,
-    /// Create it as a producer with this delivery mode would.
+    /// Create the topic as a producer with this delivery mode would.
     CreateAs(Delivery),
 }
 
@@ -87,7 +87,8 @@ pub struct Pull {
     pub subscription: SubscriptionName,
     /// The most messages to lease.
     pub max: u32,
-    /// A partition adds no further message once it has given this many bytes.
+    /// The pull takes no further message from a partition once it has taken this many bytes from
+    /// it.
     pub bytes_max: Option<u32>,
     /// How long to wait for the first message.
     pub wait_ms: u64,
@@ -101,7 +102,8 @@ pub struct Pull {
     pub leave: bool,
     /// Leases nothing, and waits until a pull is likely to get a message.
     pub peek: bool,
-    /// Leases nothing, and ends the waits of the other pulls that `worker` makes from `source`.
+    /// If set, this pull leases nothing and only ends the pending long polls of `worker` on
+    /// `source`.
     pub interrupt: bool,
     /// This pull gets nothing while the subscription has this many leases. `None` takes the
     /// default.
@@ -114,7 +116,8 @@ pub struct Pull {
     /// Whether the client runs a *suspect*, a task that may have crashed its workers, alone. It
     /// then gets suspects on *standby*: losing the worker before one starts costs it no attempt.
     pub isolates_suspects: bool,
-    /// The pattern or partitioned topic that the client named, if this pull is a part of its call.
+    /// If this pull was split off from a pull on a pattern or a partitioned topic, that pattern or
+    /// topic.
     pub part_of: Option<PullSource>,
 }
 
@@ -148,8 +151,8 @@ impl Pull {
 pub enum PullCreates {
     Nothing,
     Subscription,
-    /// The subscription, and also the topic if a template matches it or the caller may publish to
-    /// it.
+    /// Create the subscription. Also create the topic if a template matches it or the caller may
+    /// publish to it.
     TopicAndSubscription,
 }
 
@@ -218,11 +221,12 @@ pub enum Action {
 /// The outcome of a [`Settlement`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settled {
-    /// Whether the delivery had ended, so that nothing changed.
+    /// Whether the request had no effect because the delivery had already ended.
     pub is_stale: bool,
     /// The duration that an extension was granted.
     pub lease_ms: u64,
-    /// Set for every settlement of a task whose steps or output were refused.
+    /// Why the task's steps or output were refused. It is set in the outcome of every settlement of
+    /// that task.
     pub refusal: Option<Box<AppendRefusal>>,
 }
 

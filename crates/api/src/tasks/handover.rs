@@ -1,9 +1,9 @@
 //! Adds the state of a finished task's *handover* to its row. A handover is the work after a task's
 //! end that publishes its successor, and passes on or reports its unread signals.
 //!
-//! Invariant: a task that continues is reported as `done` only together with its successor's id.
-//! The actor reports a pending handover with the task's state, and a completed one only once the
-//! history has its record.
+//! Invariant: a task with a successor is reported as `done` only together with the successor's id.
+//! The topic's actor reports the handover to the successor as pending until it is recorded in the
+//! queue's history.
 
 use crate::tasks::deps::TaskDeps;
 use danube_broker_topics::history_search::Detail;
@@ -37,8 +37,8 @@ pub(super) async fn await_pending(
     let deadline = Instant::now() + if detail == Detail::Full { WAIT } else { LISTING_WAIT };
     for offset in &offsets {
         if !matches!(timeout_at(deadline, queue.await_handover(*offset)).await, Ok(Ok(()))) {
-            // Wait out the deadline even after an error, because a caller that waits for the
-            // successor would ask again at once.
+            // Sleep until the deadline even after an error, so that a client that polls for the
+            // task's successor does not spin.
             sleep_until(deadline).await;
             break;
         }

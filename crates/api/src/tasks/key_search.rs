@@ -33,7 +33,7 @@ const GUARANTEED_READS: usize = 32;
 const BLOCK: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 const FIRST_BLOCK_LEN: u64 = 64;
 
-/// The search of one call, over all partitions on this broker.
+/// The state of one request's search for tasks by key, over all partitions on this broker.
 pub(super) struct KeySearch<'a> {
     /// The fairness, routing or deduplication key to search for. Empty if the request has none.
     key: &'a str,
@@ -159,7 +159,8 @@ impl<'a> KeySearch<'a> {
     }
 
     /// Visits the records of `log` in blocks, the newest block first, until `visit` breaks or a
-    /// limit is reached. Unless all were visited, returns the offset from which on they were.
+    /// limit is reached. If it stops early, returns the offset at which the fully visited part
+    /// begins.
     async fn read_backwards(
         &mut self,
         log: &TopicLog,
@@ -208,7 +209,7 @@ impl<'a> KeySearch<'a> {
         Ok(None)
     }
 
-    /// Marks `response` as the result of this search.
+    /// Notes in `response` whether it is filtered by key, and warns if the search ran out of time.
     pub(super) fn conclude(&self, response: &mut ListTasksResponse) {
         response.is_by_key = !self.key.is_empty();
         if self.skipped > 0 {
@@ -222,7 +223,7 @@ impl<'a> KeySearch<'a> {
     }
 }
 
-/// Replaces the response of a broker that has ignored the request's key by a warning in `gaps`.
+/// Replaces the response with a warning if it comes from an older broker that cannot search by key.
 pub(super) fn checked(response: ListTasksResponse) -> ListTasksResponse {
     if response.is_by_key {
         return response;

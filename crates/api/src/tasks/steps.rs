@@ -48,8 +48,8 @@ pub(super) async fn read(
             deps.topics.confirm_ownership(&task.topic).await?;
             return Ok(ReadStepsResponse { is_expired: true, ..empty });
         }
-        // The gap may only mean that the step log was copied to new offsets, and its old records
-        // removed, since its position was looked up.
+        // The missing records may not be lost: the step log may have moved to new offsets since its
+        // position was looked up. Look it up again to find out.
         let again = deps.topics.task_logs(&topic, query(), &budget).await?;
         if again.log.is_some_and(|log| log.heads().steps == Some(head)) {
             return Err(steps_lost(&task));

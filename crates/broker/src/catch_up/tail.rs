@@ -37,8 +37,8 @@ impl RemoteLog {
             return Ok(Event::NoTail { end });
         };
         close();
-        // Clear the record of where the local log ended at startup. After a crash, the appended
-        // frames would otherwise look like new local writes.
+        // Delete the saved end position of the local log first. After a crash, the frames fetched
+        // from the replicas would otherwise be mistaken for new local writes.
         danube_tier::forget_local_end(&self.location, dir)
             .map_err(|error| StartError::Options(error.to_string()))?;
         tail.append_to(dir)?;
@@ -49,9 +49,9 @@ impl RemoteLog {
 
 /// Waits until the replicas of this broker's log can be read, or the log has none any more.
 ///
-/// This broker may be the catalog's leader while it waits, so it runs the failure detector.
-/// Replicas on lost brokers could otherwise never be given up, and the topics of those brokers
-/// would not fail over.
+/// The failure detector runs during the wait, because this broker may be the catalog's leader.
+/// Otherwise lost brokers would never be declared dead, so their replicas would not be dropped and
+/// their topics would not fail over.
 pub(crate) async fn wait_for_replicas(
     options: &BrokerOptions,
     meta: &Meta,
@@ -65,8 +65,8 @@ pub(crate) async fn wait_for_replicas(
     }
     let begun = Instant::now();
     tasks.spawn(failure_detector::run(catalog.clone(), move || {
-        // A broker that is declared dead stays so until its log is open, because only then may it
-        // cancel its failovers.
+        // If this broker was declared dead, leave it so until its log is open. Only then may it
+        // cancel the failover of its topics.
         catalog.view().is_declared_dead(catalog.node()) || begun.elapsed() >= ALIVE_TIMEOUT
     }));
     let dir = options.log_dir();

@@ -71,9 +71,9 @@ impl Catalog {
         }
     }
 
-    /// Returns whether `change` would reuse the name of a deleted queue whose end offset is about
-    /// to be reported. Applying the change at once is safe, but the new topic's offsets would then
-    /// skip far ahead.
+    /// Returns whether `change` should wait because it reuses the name of a deleted queue whose end
+    /// offset is not yet recorded. Not waiting is safe, but the new topic's offsets would then
+    /// start far beyond the old queue's.
     pub fn should_await_queue_end(&self, change: &Change) -> bool {
         let is_awaited = |name: &TopicName| {
             let base = name.base();

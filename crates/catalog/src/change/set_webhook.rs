@@ -17,7 +17,8 @@ const SECRET_OVERLAP_MS: u64 = 24 * 3_600_000;
 /// Maximum number of replaced secrets that sign a webhook's requests.
 const REPLACED_SECRETS_MAX: usize = 4;
 
-// The result of replaying stored catalog commands depends on the three retry constants below.
+// Changing the three retry constants below would change the result of replaying stored catalog
+// commands.
 /// For how long a new webhook retries a message.
 const RETRY_SPAN_MS: u64 = 3 * 24 * 3_600_000;
 /// The longest delay between two attempts of a new webhook.

@@ -35,7 +35,8 @@ pub async fn keep_reporting(gateway: Arc<Gateway>) {
         let current = shared_pullers(&gateway);
         if current != reported || (!current.is_empty() && Instant::now() >= repeat_at) {
             repeat_at = Instant::now() + REPEAT_INTERVAL;
-            // A broker that misses a report gets the next, or lets the last one expire.
+            // A lost report is harmless: the receiving broker gets the next one, or its stale list
+            // of workers expires.
             let _ = timeout(REPEAT_INTERVAL, send(&gateway, &current)).await;
             reported = current;
         }

@@ -81,7 +81,8 @@ impl Sender<'_> {
                 Err(fault) => results.push((topic.id, Err(fault))),
             }
         }
-        // If uploads have stalled, the attempt fails here, while the topics are still served.
+        // Wait for uploads now, so that a stalled upload fails the move while this broker is still
+        // serving the topics.
         self.wait_for_related_records().await?;
         results.extend(self.call(parts).await?);
         Ok(Event::Begun(results))
@@ -197,8 +198,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Sends the frames of distinct topics, and returns the refusals. Nothing follows a refused
-    /// part, because the target's copy would have a hole.
+    /// Sends each topic's frames to the target broker, and returns the refusals. After a refusal,
+    /// the topic's remaining frames are not sent, because its copy would have a hole.
     async fn send_frames(
         &mut self,
         frames: Vec<(MovingTopic, Bytes)>,

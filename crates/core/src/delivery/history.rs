@@ -1,7 +1,7 @@
 //! Reports the ends of attempts and tasks, from which the broker builds a queue's history.
 //!
-//! The ack of a first attempt without a result or a status is not reported, so a queue that has
-//! only such tasks does no extra work.
+//! A task that succeeds at its first attempt and sets no result or status gets no history entry, so
+//! a queue of only such tasks does no extra work.
 
 use super::notes::TaskNote;
 use super::records::{EndReason, Lease};

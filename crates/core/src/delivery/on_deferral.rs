@@ -79,8 +79,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Lets the end of a retried task trigger its suspended deferred tasks again, now that it is
-    /// being delivered.
+    /// Reactivates the deferred tasks that a retry has inherited, now that the retry is being
+    /// delivered. Its end can then trigger them again.
     #[inline]
     pub(super) fn resume_deferrals(&mut self, slot: SlotId, out: &mut Vec<EngineEffect>) {
         if self.deferrals().is_empty() {
@@ -95,8 +95,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Marks deferred tasks as detached from their parent's step log if the committed `rewrite` of
-    /// that log has left out their entries.
+    /// After a parent's step log was rewritten, marks the deferred tasks that no longer have an
+    /// entry in it as detached.
     pub(super) fn detach_cut_deferrals(
         &mut self,
         rewrite: &LogRewrite,

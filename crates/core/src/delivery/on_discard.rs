@@ -1,8 +1,8 @@
 //! Records the messages that leave a subscription in bulk and without an ack: by a seek, a purge,
 //! their age, key filters or a loss.
 //!
-//! Invariant: the reason is journaled no later than the message is finished, so a crash never makes
-//! such a message look acknowledged.
+//! Invariant: a message's discard reason is journaled before or together with its removal, so a
+//! crash never makes a discarded message look acknowledged.
 
 use super::records::{END_REASONS_MAX, ENDED_RANGES_MAX};
 use super::records::{EndReason, EndedRange, OutcomeScope, TaskStep};
@@ -12,23 +12,23 @@ use crate::ids::Offset;
 use crate::task::DiscardReason;
 use std::collections::VecDeque;
 
-/// Which bulk endings of messages, such as purges, a subscription journals in addition to the end
+/// Which bulk discards of messages, such as purges, a subscription journals in addition to the end
 /// reasons of individual messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OutcomeRecords {
-    /// No bulk ending is journaled, because a broker of an earlier release may have to read the
-    /// journal.
+    /// Journal no bulk discards, such as purges, because a broker of an earlier release may have to
+    /// read the journal.
     None,
-    /// Only rare bulk endings, such as seeks and purges. They cost an event stream nothing while
-    /// its consumers keep up.
+    /// Journal only rare bulk discards, such as seeks and purges. This adds no writes to a
+    /// streaming topic whose consumers keep up.
     Rare,
-    /// Every bulk ending, including the messages that key filters skip and the offsets that were
-    /// lost.
+    /// Journal every bulk discard, including the messages that key filters skip and the offsets
+    /// that were lost.
     All,
 }
 
 impl DeliveryEngine {
-    /// Sets how much the subscription journals from now on about how its messages ended.
+    /// Sets which bulk discards of messages, such as purges, the subscription journals from now on.
     pub fn set_outcome_records(&mut self, records: OutcomeRecords) {
         self.config.outcome_records = records;
     }
@@ -50,8 +50,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Journals why one message ended without an ack. Once the table of end reasons is half full,
-    /// it also journals an `OutcomeScope`, without which evicted reasons would not be kept as
+    /// Journals why one message ended without an ack. Once the table of these reasons is half full,
+    /// also journals an `OutcomeScope`, which makes the subscription keep evicted table entries as
     /// offset ranges.
     pub(super) fn record_end(
         &mut self,
@@ -78,7 +78,8 @@ impl DeliveryEngine {
         self.finish_unacked(offset, EndReason::Duplicate, out);
     }
 
-    /// Journals `reason` for the unfinished messages in `first..end`, which the caller finishes.
+    /// Journals why the unfinished messages in `first..end` are discarded. The caller must mark
+    /// them as finished.
     pub(super) fn record_discarded(
         &mut self,
         first: Offset,

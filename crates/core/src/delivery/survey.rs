@@ -1,9 +1,10 @@
 //! The *survey*: a cache of the task attributes that a count of the [depth](super::depth) needs and
 //! that only the messages contain. These are the delivery time, the expiry time and the task tree.
 //!
-//! The engine reads the log only while it has a consumer, and only a part of a long backlog. A
-//! survey is therefore a separate cache, which exists only while a client asks for the depth. Each
-//! unfinished message is read once for it, and a message without such attributes takes no memory.
+//! This cache is separate from the delivery engine, which reads the log only while it has a
+//! consumer, and only part of a long backlog. The cache exists only while a client asks for the
+//! queue's depth. It reads each unfinished message once, and stores nothing for one without a
+//! delivery time, an expiry time or a task tree.
 
 use super::Progress;
 use crate::ids::{FNV_OFFSET_BASIS, Offset, WallMs, fnv1a_64};
@@ -78,7 +79,7 @@ impl Survey {
         (size_of_val(self.tasks.as_slice()) + self.lineage_bytes) as u64
     }
 
-    /// Returns whether a count with this survey visits more than `limit` tasks.
+    /// Returns whether counting the queue's depth would visit more than `limit` tasks.
     pub fn visits_more_than(&self, progress: &Progress, limit: usize) -> bool {
         let tasks = progress.tasks();
         let delayed = self.tasks.len().max(tasks.due_times.len());
@@ -143,7 +144,8 @@ impl Survey {
         self.tasks.get(at)
     }
 
-    /// Drops the finished tasks, if more than an eighth are not among the `unfinished` ones.
+    /// Drops the finished tasks from the cache if they make up more than an eighth of it.
+    /// `unfinished` is the number of the others.
     pub(super) fn prune(&mut self, progress: &Progress, unfinished: usize) {
         if self.tasks.len() - unfinished > self.tasks.len() / 8 {
             self.tasks.retain(|task| !progress.is_finished(task.offset));

@@ -1,11 +1,12 @@
-//! Finds the task that kills its workers, so that its neighbours do not fail with it.
+//! Isolates a task that crashes its workers, so that other tasks in the same process do not fail
+//! with it.
 //!
-//! A *death* is a leased attempt that ended without a verdict from its worker: the worker was lost,
-//! or the lease expired. A task is a *suspect* after two deaths, or on its last attempt after one.
-//! Soon after any death in the subscription, so is every task on its last retry, which the next
-//! crash would otherwise end. A worker that isolates suspects runs such a task alone in its
-//! process. Until it reports the start, the lease is on *standby*, because another task may still
-//! kill that process.
+//! A *death* is an attempt that ended because its worker was lost or its lease expired. A task is a
+//! *suspect* after two deaths, or after one if it is on its last attempt. For a while after any
+//! death in the subscription, every task on its last retry is a suspect too, because one more crash
+//! would fail it for good. A worker that supports isolation runs a suspect alone in its process.
+//! Until the worker reports the suspect's start, its lease is on *standby*, because another task
+//! may still crash that process.
 //!
 //! Invariant: losing the worker while a lease is on standby costs the task no attempt, up to
 //! [`STANDBY_DEATHS_MAX`] times for one task.
@@ -24,9 +25,9 @@ pub const STANDBY_DEATHS_MAX: u8 = 20;
 /// The number of lost workers or expired leases after which a task must run alone, however many
 /// attempts it has left.
 const SUSPECT_DEATHS: u8 = 2;
-/// How long after a lost worker or an expired lease every task on its last retry runs alone in its
-/// process, in milliseconds. If that always applied, each task that merely fails would idle a
-/// process.
+/// For this many milliseconds after a worker is lost or a lease expires, every task on its last
+/// retry runs alone in its process. Without a time limit, tasks with ordinary failures would each
+/// occupy a whole process.
 pub const RECENT_DEATH_MS: u64 = 300_000;
 
 /// What a worker must know about a delivery, besides its attempt number.
@@ -39,7 +40,7 @@ pub struct AttemptTerms {
     pub runs_alone: bool,
 }
 
-/// How an attempt ended that its consumer never settled.
+/// Why an attempt ended without an ack or a nack from its consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Death {
     ConsumerGone,
@@ -181,8 +182,8 @@ impl DeliveryEngine {
         let mut suspicion = Suspicion { is_standby, ..self.suspicion(offset) };
         if !is_standby && suspicion.isolation == Isolation::Unstarted {
             suspicion.isolation = Isolation::Started;
-            // The time that the task has waited to be alone in its worker process counts neither as
-            // run time nor towards the total lease time.
+            // Restart the task's clock. The time spent waiting to run alone in the worker process
+            // counts neither as run time nor towards the total lease time.
             let slot = self.slots.get_mut(id);
             if let Some(until) = slot.state().timer().filter(|until| now < *until) {
                 slot.held_ms = saturating_ms(until.0 - now.0);

@@ -1,7 +1,7 @@
 //! The file `synced`, which records how much of a Raft log is durable and committed.
 //!
-//! It is overwritten in place after each fsync of the log, and not fsynced itself. Its length never
-//! changes, because a power loss can keep a file's new content with its old length.
+//! The file is overwritten in place after each fsync of the log, and is not fsynced itself. It has
+//! a fixed length, because after a power loss a file can have its new content but its old length.
 
 use super::record::{self, damaged, unless_missing};
 use crate::types::LogId;

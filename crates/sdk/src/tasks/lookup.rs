@@ -96,8 +96,7 @@ pub struct TaskEvent {
     pub detail: String,
     /// The consumer name of the worker that was running the task when it was parked.
     pub worker: String,
-    /// When the run that ended with the task being parked had started, or 0 if the task was not
-    /// running.
+    /// For a `parked` event, when the worker began running the task, or 0 if it was not running.
     pub started_ms: u64,
 }
 

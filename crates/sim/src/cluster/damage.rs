@@ -1,5 +1,5 @@
-//! Operator actions that take acknowledged messages from one copy of a log while the other has
-//! them.
+//! Simulated operator actions that remove acknowledged messages from either the local or the remote
+//! copy of a log.
 
 use super::broker;
 use super::consensus::current_catalog;
@@ -30,14 +30,14 @@ pub(super) fn repair_disk(world: &World, machine: &Machine, until: u64) {
     disk.is_repaired = true;
 }
 
-/// Kills a broker, and removes the last objects of its remote log without a trace. That is what
-/// replicas look like whose majority has forgotten them.
+/// Kills a broker, and removes the last objects of its remote log without a trace. This simulates a
+/// majority of replicas losing their latest writes.
 pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) {
     let node = machine.node();
     let recorded_end = current_catalog(world).uploaded_end_of(node);
     let is_serving = broker::serving(world, machine.cluster(), node).is_some();
-    // Skip a broker whose disk was cloned: the original would go on writing past the fence of the
-    // shortened log.
+    // Skip a broker whose disk was cloned. Its original would keep writing at the old end of the
+    // remote log, and miss a fence written at the new end.
     if broker::all(world).iter().filter(|broker| broker.node == node).count() > 1 {
         return;
     }
@@ -70,16 +70,16 @@ pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) 
     }
     drop(stores);
     ledger::roll_back(world, &before.frames[kept..], is_noticed);
-    // If the local disk was rolled back too, nothing shows that the frames beyond the catalog's
-    // recorded log end ever existed.
+    // Tell the checker to accept the loss of frames that are neither on the local disk nor below
+    // the log end in the catalog, because no broker could detect it.
     let disk = machine.disk.borrow();
     let gone = unrecorded.iter().copied().filter(|frame| !disk.frames.contains(frame));
     ledger::excuse_rolled_back(world, &gone.collect::<Vec<_>>());
 }
 
-/// Updates the expected messages after a delayed upload has arrived. If it refills a rolled-back
-/// remote log up to the end that the catalog records, the catalog no longer reveals the loss of the
-/// later frames.
+/// Updates the checker's expectations after a delayed upload to a rolled-back remote log. If the
+/// log now reaches the end recorded in the catalog, brokers can no longer detect that later frames
+/// were lost.
 pub(super) fn note_late_write(world: &World, log: &RemoteLog, generation: u64) {
     let Some(rollback) = log.rollbacks.get(&generation) else { return };
     let is_current = log.checkpoints.keys().next_back() == Some(&generation);

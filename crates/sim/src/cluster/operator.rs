@@ -118,8 +118,9 @@ pub(super) async fn run(world: Rc<World>) {
         world.spawn(groups::finalize_upgrade(world.clone(), world.below(FAULT_PHASE_MS * 2 / 3)));
     }
     let actions = choose_actions(&world);
-    // Roll remote logs back during failovers only at the new catalog format level. At the old one,
-    // the catalog cannot refuse a new owner that has not seen the latest recorded log end.
+    // Roll back remote logs during failovers only if the run begins at the new catalog format
+    // level. At the old level, the catalog cannot reject a failover target whose view of the log's
+    // end is stale.
     let may_outrun_successor = !world.begins_at_old_level && world.one_in(2);
     if actions.contains(&Action::PutRemoteLogBack) && may_outrun_successor {
         world.rollbacks_until.set(end);
@@ -294,9 +295,9 @@ impl Operator {
         self.put_back(machine, snapshot.clone());
     }
 
-    /// Rolls a broker's disk back twice. The first snapshot is outdated, which only the unreachable
-    /// remote log could reveal. The second undoes what the broker wrote after starting from the
-    /// first.
+    /// Rolls a broker's disk back twice. After the first rollback, the remote log is unreachable,
+    /// so the broker cannot tell that its disk is outdated. The second rollback undoes what it has
+    /// written since.
     async fn put_snapshot_back_twice(&self, machine: &Machine) {
         const STEP_MS: u64 = 3_000;
         let world = &self.world;

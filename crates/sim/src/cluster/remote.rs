@@ -41,7 +41,8 @@ pub(super) struct RemoteLog {
     pub marker: Option<Marker>,
     /// How many restores and forced recoveries have led to the cluster that writes each generation.
     pub recoveries: BTreeMap<u64, usize>,
-    /// By generation, the rollbacks that have left the log shorter than the catalog records.
+    /// For each log generation, the rollback that has cut it short of the end recorded in the
+    /// catalog.
     pub rollbacks: BTreeMap<u64, Rollback>,
 }
 
@@ -53,8 +54,8 @@ pub(super) struct Rollback {
     pub unrecorded: Vec<Frame>,
 }
 
-/// Records that a generation's objects up to `objects`, with the frames before `end`, were
-/// committed.
+/// A commit marker: the log generation is committed up to object number `objects`, which covers the
+/// frames before `end`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Marker {
     pub generation: u64,
@@ -174,9 +175,9 @@ impl RemoteLog {
         restored
     }
 
-    /// Returns the frames of the last WAL chunk that continue a local log ending at `local_end`,
-    /// unless the remote log shows that its owner had synced them. A chunk written after a fence
-    /// counts too.
+    /// Returns the uploaded frames that a local log ending at `local_end` lacks because they were
+    /// never fsynced. Only the last WAL chunk can have them, even if it was written after a fence.
+    /// Returns `None` if the remote log shows that they had been fsynced.
     pub fn unsynced_frames(&self, local_end: u64) -> Option<Vec<Frame>> {
         let (&generation, checkpoint) = self.checkpoints.last_key_value()?;
         let marked_end = self.marker.map_or(0, |marker| marker.end);

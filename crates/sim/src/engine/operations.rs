@@ -63,7 +63,8 @@ impl Driver {
         outcome
     }
 
-    /// Empties the send queues and completes the log reads, unless the workload does that.
+    /// Drains the send queues and completes the pending log reads, except in `Mode::Streams`, where
+    /// the simulated workload decides when that happens.
     fn settle(&mut self) {
         if self.mode == Mode::Streams {
             return;
@@ -161,7 +162,8 @@ impl Driver {
         let mut fired_at = None;
         while let Some(at) = self.engine.next_deadline().map(|at| self.env.started + at.0)
             && at <= end
-            // A timer that remains after it has fired is a violation, not a reason to loop.
+            // Stop if a fired timer is still due. That is an engine bug, and must not hang this
+            // loop.
             && fired_at < Some(at.max(self.env.wall))
         {
             self.env.wall = self.env.wall.max(at);

@@ -94,9 +94,8 @@ impl LogSnapshotter {
         // No file is deleted while this lock is held.
         let mut compactor = self.0.lock();
         let snapshot = Self::take_locked(&mut compactor)?;
-        // Reset the limit on what compaction may write between snapshots. Only a snapshot for the
-        // uploader does this, because its upload frees space in the replicas; one for a backup
-        // frees none.
+        // Renew compaction's write budget, because uploading this snapshot frees space in the
+        // replicas. A snapshot for a backup frees none, and so does not renew it.
         compactor.on_snapshot();
         Ok(snapshot)
     }

@@ -9,8 +9,8 @@ use danube_core::{Offset, Retention, WallMs};
 use std::cell::OnceCell;
 use std::ops::Range;
 
-/// An extent (one topic's messages in one segment) is compacted early to drop its acknowledged
-/// messages if the others number at most its message count divided by this value.
+/// An extent (one topic's messages in one segment) is compacted early if at most one in this many
+/// of its messages is unacknowledged.
 const SPARSE_FRACTION_DIVISOR: u64 = 4;
 
 /// The messages of one topic in one file, which retention keeps or deletes as a whole.

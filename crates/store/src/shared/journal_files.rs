@@ -160,8 +160,9 @@ impl JournalFiles {
         starts.range(from.min(full_below)..full_below).map(|(file, _)| *file).collect()
     }
 
-    /// Registers a reader for the object store, which supersedes any earlier one. The oldest file
-    /// is held from now on, unless it is already being sealed.
+    /// Registers the WAL reader that uploads to the object store, replacing any earlier one.
+    /// Journal files are then kept for upload from the oldest on, unless that one is already being
+    /// sealed.
     pub(crate) fn open_object_store_reader(&self) -> UploadStart {
         let starts = self.starts.lock();
         let (file, lsn) = starts.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));

@@ -26,7 +26,8 @@ pub enum Retries {
     Few,
     /// Minutes of retries, for work that one failed request would end, such as a backup.
     Long,
-    /// Minutes of retries, which also wait for an object store that is still starting.
+    /// Minutes of retries, with a longer wait for the first response of an object store that may be
+    /// starting.
     LongAtStartup,
 }
 

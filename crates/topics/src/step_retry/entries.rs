@@ -1,4 +1,4 @@
-//! Reads what the worker libraries mean by the entries of a step log.
+//! Interprets step log entries by the conventions of the worker libraries that write them.
 
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{StoredStep, kind, tag};
@@ -92,8 +92,9 @@ impl<'a> Cause<'a> {
         })?;
         let has_call_after =
             |index| calls(log).any(|(call, entry)| call.tag != tag::RACE && entry.index > index);
-        // All joins on the children of one spawn share a step log entry. If several children have
-        // failed, the handler may have tolerated one failure and continued before the fatal one.
+        // One step log entry covers all joins of a spawn's children. If several children have
+        // failed, it may record a failure that the handler caught, before another one ended the
+        // task.
         let is_shared = call.tag == tag::JOIN && failed_children(log, call.name) > 1;
         let is_continued = value["is_continued"] == true
             || has_call_after(end.index)

@@ -81,9 +81,9 @@ impl Cut {
             || log.iter().any(|step| self.has_run(&step.entry))
     }
 
-    /// Returns the spawns that the retry runs again without new idempotency keys for their
-    /// children. Successful children count too, because a child may have undone its steps without
-    /// its parent's step log showing it.
+    /// Returns the spawns that the retry repeats with their children's old idempotency keys. That
+    /// includes spawns whose children succeeded, because a child may have undone its work without
+    /// the parent knowing.
     fn spawns_with_old_keys(&self, log: &[StoredStep]) -> Vec<String> {
         let spawns = calls(log).filter(|(_, entry)| entry.kind == kind::SPAWN && entry.is_workflow);
         let unchanged =

@@ -1,4 +1,4 @@
-//! Checks the steps, output and signals that clients send, as far as that needs no task's state.
+//! Stateless validation of the steps, output and signals that clients send.
 
 use super::settlement::ClientDisposition;
 use danube_core::Fault;
@@ -126,8 +126,8 @@ fn check_spawn(spawn: &Spawn, is_workflow: bool) -> Result<(), Fault> {
             "a deferred task could expire before its parent ends; remove `{EXPIRES_AT}`"
         )));
     }
-    // Outside a workflow, children may share a deduplication key: a duplicate gets the outcome of
-    // its original.
+    // Children of a task that is not a workflow may share a deduplication key. Only one of them
+    // runs, and the others get its outcome.
     if !is_workflow && spawn.on.is_empty() {
         return Ok(());
     }

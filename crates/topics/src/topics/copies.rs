@@ -24,8 +24,9 @@ use tokio::time::timeout;
 const UPLOAD_LAG_MAX: Duration = Duration::from_secs(5);
 
 impl Topics {
-    /// Waits until the upload can take `bytes` of a topic that is copied from another broker. Many
-    /// copies start at once, so each goes through pacing even if the upload is not behind yet.
+    /// Throttles the copying of a topic from another broker until the log's uploader can take
+    /// `bytes` more. This applies even before the uploader falls behind, because many copies start
+    /// at once.
     pub async fn pace_copy(&self, bytes: usize) {
         self.deps.pace(bytes).await;
     }
@@ -60,8 +61,8 @@ impl Topics {
             if danube_catalog::is_companion_topic(&handle.identity().name)
                 && copies.producer.is_none()
             {
-                // A former owner's unreplicated results, steps and output are void, because the queue's
-                // progress was lost with them.
+                // Discard task results, steps and output recovered from a former owner. They are
+                // useless, because the queue state that referred to them was lost.
                 return Ok(CopiesStored::default());
             }
             check_target(&handle.identity().name)?;
@@ -91,8 +92,9 @@ impl Topics {
                 }
                 if let Some(copy) = of_session {
                     self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery).await?;
-                    // The message has just been published, so the append below only syncs the log. That
-                    // must happen before the topic's former owner discards its copy.
+                    // The message is already published, so empty the batch. The append below is
+                    // still needed to fsync the log before the topic's former owner discards its
+                    // copy.
                     copies.records.clear();
                 }
                 handle.append_copies(copies).await?;

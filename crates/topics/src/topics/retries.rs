@@ -22,7 +22,8 @@ impl Topics {
             .map(|(_, record)| KeySeed::new(record.original_id(), record.created_at))
     }
 
-    /// Publishes the admitted retries of the principal `by` in order, and returns their offsets.
+    /// Publishes retries of failed tasks in order, and returns their offsets. They must have passed
+    /// admission. `by` is the principal that requested them.
     pub async fn publish_retries(
         &self,
         topic: &TopicHandle,
@@ -50,9 +51,9 @@ impl Topics {
         offsets
     }
 
-    /// Takes the tasks that `records` retry off the topic's list of failed tasks, and records the
-    /// links in its history, with the principal `by`. The records were stored from the offset
-    /// `first` on. An error is only logged, because the caller would publish them again.
+    /// Removes retried tasks from the topic's list of failed tasks, and links each to its retry in
+    /// the history, attributed to `by`. `records` are the retries, stored from the offset `first`
+    /// on. Errors are only logged, so that the caller does not publish the retries twice.
     ///
     /// The retries also inherit the steps of the failed tasks. Returns whether the steps of any of
     /// those tasks have expired.

@@ -76,10 +76,10 @@ async fn settle(
     Ok(outcomes)
 }
 
-/// Applies the acks, nacks and lease extensions. A nack that is stale, because its visibility
-/// timeout has passed, is sent again after the shortest possible lease extension. A standard queue
-/// may accept that extension even with the receipt of an earlier delivery. The nack then fails
-/// again, but the message becomes visible when the shortened lease expires.
+/// Applies the acks, nacks and lease extensions. If a nack fails because the visibility timeout has
+/// passed, renews the lease for the shortest possible time and repeats the nack. If a standard
+/// queue has redelivered the message meanwhile, only the renewal may succeed, and the message
+/// becomes visible when that short lease expires.
 async fn apply(call: &Call<'_>, settlements: Vec<Settlement>) -> Result<Vec<Settled>, SqsError> {
     let queues = &call.backend.queues;
     let nacks: Vec<_> = settlements

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 /// What the child tasks of one step log entry inherit. An empty field passes nothing on.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Inherited {
-    /// Each child's idempotency key derives from this one.
+    /// The base key from which each child task's idempotency key is derived.
     #[prost(string, tag = "1")]
     key: String,
     #[prost(string, tag = "2")]

@@ -15,12 +15,13 @@ use danube_wire::task_log::kind;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum number of finished tasks of a chain whose output a reader gets after a `gap` event.
+/// When a reader has to skip expired output in a chain of successor tasks, it resumes at most this
+/// many tasks before the newest one.
 const LINKS_AFTER_GAP_MAX: usize = 256;
 /// How long after its deadline a call keeps skipping successors that have no output.
 const OVERTIME: Duration = Duration::from_secs(2);
 
-/// One call that reads the output of a chain. Its `read` moves from each task to its successor.
+/// The state of a request that reads the output of a task and then of each of its successors.
 pub(super) struct ChainRead<'a> {
     pub(super) read: Read<'a>,
     pub(super) requested: TaskId,
@@ -102,8 +103,8 @@ impl ChainRead<'_> {
     /// Decides which task of the chain to read after the current one, whose final state is `row`.
     async fn next_link(&self, row: &Task, logs: &TaskLogs) -> Result<Option<NextLink>, Fault> {
         let Read { deps, caller, task, after, .. } = &self.read;
-        // Follow a retry only within a chain of successors. The output of any other task ends with
-        // its failure.
+        // Continue with a failed task's retry only if the task is itself a successor of another.
+        // Otherwise the output stream ends at the failure.
         let retry = offset_of(&row.retried_as).filter(|_| !row.first_task.is_empty());
         let next = offset_of(&row.continued_as).max(retry);
         if next.is_none() && !logs.is_expired {
@@ -134,8 +135,8 @@ impl ChainRead<'_> {
         Ok(Some(NextLink::AfterGap(earliest)))
     }
 
-    /// Walks the chain back from `last` towards the current task, and returns the earliest task
-    /// whose output is still kept.
+    /// Follows predecessors from the task `last` back towards the task being read, and returns the
+    /// earliest one whose output is still retained.
     async fn earliest_kept(&self, last: Offset, keep_ms: u64) -> Result<Offset, Fault> {
         let Read { deps, caller, task, subscription, .. } = &self.read;
         let queue = deps.topics.get(&task.topic).await?;

@@ -1,8 +1,9 @@
-//! What a subscription remembers about how its messages ended, in addition to the end reasons of
-//! the latest individual messages.
+//! Remembers why ranges of a subscription's messages ended without an ack, and which messages were
+//! duplicates of which. This supplements the per-message reasons, of which only the latest are
+//! kept.
 //!
-//! Invariant: once there is an [`OutcomeScope`], a finished message at or above its `known_from`
-//! that has no reason was acknowledged.
+//! Invariant: if the subscription has an [`OutcomeScope`], every finished message from the offset
+//! `known_from` on either was acknowledged or has a recorded reason for ending without an ack.
 
 use super::{END_REASONS_MAX, EndReason, TaskRecords, TaskStep};
 use crate::ids::Offset;
@@ -28,7 +29,7 @@ pub struct EndedRange {
 pub struct OutcomeScope {
     /// Below this offset, end reasons have been forgotten.
     pub known_from: Offset,
-    /// The end of the last purge whose messages got an end reason.
+    /// The end offset of the last purge that was recorded as the reason why its messages ended.
     pub purged_to: Offset,
     /// The lowest target of a seek, which may be before the subscription's start.
     pub lowest_seek: Option<Offset>,
@@ -43,7 +44,7 @@ pub struct Outcomes {
     pub scope: Option<OutcomeScope>,
     /// Disjoint ranges by their first offset. Adjacent ones have different reasons.
     ranges: BTreeMap<Offset, EndedRange>,
-    /// For each of the latest duplicates, the message that runs instead.
+    /// Maps the offset of each recent duplicate to that of its original, which runs instead.
     originals: BTreeMap<Offset, Offset>,
 }
 
@@ -133,8 +134,9 @@ impl TaskRecords {
 
     pub(super) fn add_end_reason(&mut self, offset: Offset, reason: EndReason) {
         self.end_reasons.insert(offset, reason);
-        // Keep an evicted reason as a range only if an `OutcomeScope` is journaled. Otherwise a
-        // broker of an earlier release, which cannot read ranges, may get this progress.
+        // When the table of reasons is full, move its lowest entry to the offset ranges. Without an
+        // `OutcomeScope`, drop the entry instead: this state may still go to an older broker, which
+        // cannot read ranges.
         if self.end_reasons.len() > END_REASONS_MAX
             && let Some((first, reason)) = self.end_reasons.pop_first()
             && self.outcomes.scope.is_some()
@@ -156,8 +158,8 @@ impl TaskRecords {
         }
     }
 
-    /// Returns the steps that restore what is known about the messages below `end`, and about lost
-    /// offsets, which no seek brings back.
+    /// Returns the journal records that restore the outcomes of the messages below `end`. Ranges of
+    /// lost messages are included at any offset, because a seek cannot bring those back.
     pub(in crate::delivery) fn outcome_steps_below(&self, end: Offset) -> Vec<TaskStep> {
         let clip = |step| match step {
             TaskStep::EndedRange(range) if range.reason != DiscardReason::Lost.into() => {

@@ -1,14 +1,16 @@
 //! The links between the records of one task's log, which lie among those of other tasks.
 //!
-//! A record links to the previous one, and to the last earlier 64th and 4,096th one. A reader who
-//! has the newest record therefore finds any other in at most about 150 reads.
+//! The records form a skip list: each links to the previous record, and to the latest earlier ones
+//! whose numbers are multiples of 64 and of 4,096. From the newest record, any other is therefore
+//! at most about 150 reads away.
 
 use crate::fault::Fault;
 use crate::ids::Offset;
 use std::fmt;
 use std::str::FromStr;
 
-/// Every record whose number is a multiple of one of these is the target of skip links.
+/// The strides of the skip list: skip links point to the records whose numbers are multiples of
+/// these.
 const SKIP_INTERVALS: [u32; 2] = [64, 4_096];
 
 /// The *head* of a task's log: its newest record and its length, from which a reader can find every

@@ -171,8 +171,8 @@ pub struct Emitted {
 pub struct StepWait {
     /// The number of entries that the worker has seen. Any later signal ends the wait.
     pub seen: u32,
-    /// The number of child outcomes after the seen entries that ends the wait, or 0 if outcomes do
-    /// not end it.
+    /// The wait ends once this many child outcomes have arrived that the worker has not seen. With
+    /// 0, outcomes do not end it.
     pub outcomes: u32,
     /// The number of child outcomes among the entries that the worker has seen. The broker counts
     /// them if `outcomes` is set.
@@ -207,8 +207,8 @@ pub struct TaskLog {
     pub output: Option<Chain>,
     pub counts: StepCounts,
     pub emitted: Emitted,
-    /// The number of attempts before the last one that recorded a step. The failure policy does not
-    /// count them.
+    /// The number of attempts that the failure policy ignores. Recording a step resets the retry
+    /// count, so these are all attempts before the latest one that recorded a step.
     pub retry_base: u32,
     /// Set if the task last parked to wait for its step log, and not for an answer. A failed
     /// attempt clears it.
@@ -262,15 +262,15 @@ impl TaskLog {
     }
 }
 
-/// The producer and the sequence numbers with which the children of a spawn are published, however
-/// often that is repeated.
+/// Identifies a spawn by the producer and the sequence numbers with which its child tasks are
+/// published. A repeated publish uses the same ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SpawnId {
     /// The number of the producer that publishes the children. It is unique within the parent's
     /// partition.
     pub producer: u64,
-    /// The base of the children's sequence numbers. It grows, with gaps, in the order in which a
-    /// producer's spawns are committed.
+    /// The number from which the child tasks' sequence numbers are derived. It is higher for each
+    /// spawn that the producer commits, and may skip values.
     pub first_sequence: u64,
 }
 
@@ -280,9 +280,9 @@ impl SpawnId {
         format!("{queue}/{producer}")
     }
 
-    /// Returns the sequence number of the spawn's first child in each partition. Doubling leaves a
-    /// gap before the next spawn's numbers, so that its children are not merged into a resent batch
-    /// of this one.
+    /// Returns the sequence number of the spawn's first child in each partition. `first_sequence`
+    /// is doubled to leave gaps between spawns, so that a resent batch is never merged with the
+    /// next spawn's children.
     pub fn first_published(self) -> u64 {
         self.first_sequence.saturating_mul(2)
     }
@@ -461,9 +461,9 @@ impl LogTable {
     }
 
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
-        // The engine normally journals a task's handover and deferred tasks before finishing it.
-        // Only a gap in the log, or the journal frame of a dead letter, finishes a task without
-        // that.
+        // The engine has normally journaled what happens to a task's successor, signals and
+        // deferred tasks by now. The exceptions, handled here, are tasks finished by a gap in the
+        // log or by a dead letter's journal frame.
         let lost = ParentEnd::Unacked(EndReason::Discarded(DiscardReason::Lost));
         for (task, handover) in self.missing_handovers(first, end, lost) {
             self.handovers.insert(task, handover);

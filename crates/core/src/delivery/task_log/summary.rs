@@ -88,7 +88,7 @@ impl LogTable {
         sums.map(|sum| sum.oldest).min()
     }
 
-    /// Adds up the kept logs that begin before the record `end`.
+    /// Returns the totals of the retained task logs that begin before the offset `end`.
     pub fn kept_before(&self, kind: LogKind, end: Offset) -> Option<KeptLogs> {
         let sums = self.by_task.summarized().filter_map(|(summary, entries)| {
             let all = summary.kept[kind as usize].filter(|all| all.oldest < end)?;

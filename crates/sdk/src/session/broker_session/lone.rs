@@ -7,8 +7,8 @@
 /// The number of consecutive lone publishes after which the next is expected to be alone too.
 const STREAK_MIN: u32 = 4;
 
-/// Counts the publishes that were alone in their frame, and sent after a response to the
-/// previous one.
+/// Counts consecutive publishes that were the only message in flight: not batched, and sent after
+/// the previous one was answered.
 #[derive(Debug, Default)]
 pub(super) struct LonePublishes {
     streak: u32,

@@ -274,8 +274,9 @@ impl TaskLease {
                     Err(error) if error.reason_code() == Reason::JournalBehind => {}
                     Err(Error::NotSettled { .. }) if refusals_left > 0 => refusals_left -= 1,
                     Err(Error::LeaseLost { .. }) => {}
-                    // Retry if the broker was busy, or has skipped this command only because it
-                    // refused a step or output of the same task in the same request.
+                    // Retry if the broker was busy. Also retry a command without steps or output:
+                    // it failed only because another command for the same task in that request was
+                    // refused.
                     Err(Error::StepRefused { source, .. })
                         if source.kind() == "Busy" || !command.uses_logs() => {}
                     result => return result,

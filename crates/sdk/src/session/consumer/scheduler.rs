@@ -1,10 +1,10 @@
 //! Decides when each task of the process runs (docs/protocol.md, "Suspects"). It does no I/O and
 //! reads no clock.
 //!
-//! A suspect is a task that may be crashing its workers, and a lease on standby costs its task no
-//! attempt in a crash. Invariant: a suspect starts only when every other handler waits for a task,
-//! and every other lease is on standby. Other tasks start only while all started suspects wait for
-//! a task.
+//! A *suspect* is a task that may be crashing its workers. Invariant: a suspect starts only when
+//! every other handler is blocked on another task's result, and every other lease is on *standby*,
+//! where a crash costs no attempt. Other tasks start only while all running suspects are blocked in
+//! the same way.
 
 use super::slots::{Flow, PlaceId, Slots};
 use std::collections::{BTreeMap, VecDeque};
@@ -66,8 +66,8 @@ pub(super) struct Scheduler {
     /// The suspect (a task that may be crashing its workers) that waits until it can run alone in
     /// the process.
     queued: Option<TicketId>,
-    /// The tasks that have been given the process to themselves because they may crash it, in that
-    /// order. A crash costs only the last one an attempt.
+    /// The tasks that were allowed to run alone because they may crash the process, oldest first. A
+    /// crash counts as a failed attempt only for the newest.
     suspects: Vec<TicketId>,
     /// Whether the isolation of a task that may crash the process is still in effect: leases may be
     /// on standby, or workers may have stopped taking tasks.
@@ -108,8 +108,8 @@ impl Scheduler {
         place: PlaceId,
         runs_alone: bool,
     ) {
-        // Queue at most one task that is suspected of crashing workers. While such a task waits to
-        // start, only the first few crashes of the process cost it no attempt.
+        // Queue at most one task that is suspected of crashing workers. A queued task may lose its
+        // worker only a limited number of times before that starts to use up its attempts.
         let is_surplus = runs_alone && (self.queued.is_some() || self.has_active_suspect());
         let Some(member) = self.members.get_mut(&worker) else {
             return self.out.push(Effect::Release(id));
@@ -180,7 +180,8 @@ impl Scheduler {
         self.suspects.iter().any(|id| self.tickets[id].waits == 0)
     }
 
-    /// Returns the effects of the events since the last call, which concerned `worker`.
+    /// Returns the actions to take after the events since the last call. `worker` is the worker
+    /// that those events concerned.
     pub(super) fn plan(&mut self, worker: WorkerId, now: Instant) -> Vec<Effect> {
         if self.is_isolating || self.queued.is_some() {
             let workers: Vec<_> = self.members.keys().copied().collect();

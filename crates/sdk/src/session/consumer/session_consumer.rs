@@ -273,7 +273,8 @@ impl SessionConsumer {
         }
     }
 
-    /// Fails the pending requests, and frees a worker's credit for its other sessions.
+    /// Fails the pending requests. For a worker, also releases this session's flow-control credit,
+    /// so that its other sessions can use it.
     fn end(&self) {
         let replies = self.outgoing.lock().end();
         fail_replies(replies);

@@ -11,8 +11,8 @@ use danube_protocol::suffix::may_record_confirmed_end;
 use std::rc::Rc;
 
 const RECORD_INTERVAL_MS: u64 = 2_000;
-/// Maximum interval at which a broker records how far its uploads were confirmed. It is longer than
-/// in a real broker, whose record can also lag after a power loss.
+/// Maximum interval at which a simulated broker saves the confirmed end of its uploads. A real
+/// broker saves it more often, but a power loss can leave that value stale too.
 const CONFIRM_INTERVAL_MS: u64 = 1_000;
 
 impl Broker {

@@ -25,8 +25,8 @@ pub(super) enum ChainAction {
     Extend,
     /// Write a full snapshot of the progress, which replaces all its earlier records.
     Rebase,
-    /// Write a full snapshot of a progress that has become small. Unlike `Rebase`, this frees the
-    /// files of the earlier records even if the write fails.
+    /// Write a full snapshot of subscription progress that has shrunk to a small size. Unlike
+    /// `Rebase`, this releases its old progress files even if the write fails.
     Restart,
 }
 
@@ -68,10 +68,10 @@ impl ChainRules {
         if is_small && chain.parts.is_empty() {
             Some(ChainAction::Inline)
         } else if is_small {
-            // Keep using progress files although this subscription's progress is small now.
-            // Segments may list its old locations, so a repair without a checkpoint needs either
-            // those files or the metadata of a newer progress file. Such a file is kept only while
-            // a subscription uses it.
+            // Do not move this progress back into the checkpoint, although it is small now.
+            // Segments may still refer to its old progress files, so a repair without a checkpoint
+            // needs those files or a newer one's metadata. A progress file is kept only while a
+            // subscription uses it.
             let has_shrunk = chain.written_bytes > self.inline_bytes_max;
             (is_due || has_shrunk || chain.flaw.is_some()).then_some(ChainAction::Restart)
         } else if chain.flaw.is_some() || chain.written_bytes + unwritten > allowed {

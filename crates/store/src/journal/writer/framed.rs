@@ -187,8 +187,8 @@ impl Writer {
     }
 }
 
-/// Removes the conditional subscription progress from an append at offset `first`, unless it
-/// expects that offset and its `claim` callback agrees.
+/// Drops the subscription progress attached to an append if its precondition fails: the append must
+/// land at the expected offset, and the `claim` callback must return true.
 fn drop_unclaimed_progress(work: &mut WritePayload, first: u64) {
     if let WritePayload::Append { batch, attached, .. } = work
         && let Some(condition) = attached.first_mut().and_then(|own| own.condition.take())

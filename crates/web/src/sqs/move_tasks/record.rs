@@ -1,8 +1,8 @@
 //! Stores the latest move tasks of a dead-letter queue in the labels of its topic, where every
 //! broker can read them.
 //!
-//! Only the broker that runs a task writes its record. A cancellation is a label of its own, so
-//! that a progress report cannot overwrite it.
+//! Only the broker that runs a move task writes its record. A cancellation is stored in a separate
+//! topic label, so that a progress update cannot overwrite it.
 
 use crate::sqs::labels::{self, LabelChange};
 use crate::sqs::params::TextMap;
@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 pub(super) const MOVE_TASKS_KEPT_MAX: u64 = 10;
 /// How long a running task may go without a progress report before it counts as failed.
 const ABANDONED_AFTER_MS: u64 = 30_000;
-/// The stored attribute with the id of the task that was last cancelled.
+/// The name of the stored queue attribute that holds the id of the last cancelled move task.
 const CANCELLED: &str = "MoveTaskCancelled";
 const ABANDONED: &str = "the task's broker has stopped, or its token is no longer valid";
 
@@ -57,7 +57,7 @@ pub(super) struct MoveTask {
     pub failure: Option<String>,
 }
 
-/// The broker that reads the records, and when.
+/// The broker that is reading the move task records, with its start time and the current time.
 #[derive(Clone, Copy)]
 pub(super) struct Reader {
     pub node: NodeId,

@@ -84,8 +84,8 @@ fn is_signed(headers: &HeaderMap) -> bool {
     headers.get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"AWS4-"))
 }
 
-/// Refuses a browser's request that any web page could have caused, such as with a link or an
-/// image. Those have no `Origin` for the server to check, and cannot have a signature header.
+/// Guards against cross-site request forgery by refusing browser requests that have neither an
+/// `Origin` nor a signature header. Any web page can cause those, with a link or an image.
 pub(super) fn check_not_forged(headers: &HeaderMap) -> Result<(), Fault> {
     if BrowserGuard::is_from_browser(headers)
         && !headers.contains_key(ORIGIN)

@@ -22,8 +22,8 @@ impl ReliableSubscription {
     pub(super) fn perform_all(&mut self, turn: &mut Turn<'_>, mut effects: Vec<EngineEffect>) {
         if !effects.is_empty() {
             let mut wall = None;
-            // Release message bodies last. A purge or a seek emits the release before it reports
-            // the task's end, which still needs the body.
+            // Free message bodies after all other effects. A purge or a seek emits `Release` before
+            // the effect that reports the task's end, which still needs the body.
             let is_release = |effect: &EngineEffect| matches!(effect, EngineEffect::Release { .. });
             for effect in effects.extract_if(.., |effect| !is_release(effect)) {
                 self.perform(turn, effect, &mut wall);

@@ -21,7 +21,7 @@ pub(in crate::topic::reliable) struct MemoryCharge {
     /// The access token with which the client that is charged for this memory last attached or
     /// pulled.
     token: Option<TokenRef>,
-    /// Why the last read was discarded.
+    /// The memory limit error for which the last batch read from the log was discarded.
     pub(super) refusal: Option<Box<Fault>>,
 }
 
@@ -46,8 +46,8 @@ impl MemoryCharge {
 }
 
 impl ReliableSubscription {
-    /// Takes the memory for a batch from the log, which it shortens if memory is short. Returns
-    /// `false` if the batch must be discarded.
+    /// Reserves memory for a batch that was read from the log, and truncates the batch if memory is
+    /// low. Returns `false` if the batch must be discarded.
     pub(super) fn charge_read(&mut self, turn: &mut Turn<'_>, batch: &mut ReadBatch) -> bool {
         let was_short = self.engine.is_memory_short();
         let missing = self.missing_bytes(batch);
@@ -76,8 +76,8 @@ impl ReliableSubscription {
         (self.engine.held_bytes() + bytes as u64).saturating_sub(self.memory.permit.amount())
     }
 
-    /// Charges the subscription's memory to `namespace` if the token of the caller that was charged
-    /// is revoked in `view`.
+    /// Moves the subscription's memory charge from a client to `namespace` if that client's access
+    /// token has been revoked.
     pub(super) fn replace_revoked_payer(
         &mut self,
         turn: &mut Turn<'_>,

@@ -20,7 +20,7 @@ pub(super) struct LeaseWorkers(HashMap<Offset, LeaseHolder>);
 
 #[derive(Default)]
 struct LeaseHolder {
-    /// `None` if the worker is not listed.
+    /// The worker that holds the lease, or `None` if it is not in the broker's list of workers.
     worker: Option<PulledLease>,
     /// The token that has last taken or extended the lease.
     token: Option<TokenRef>,
