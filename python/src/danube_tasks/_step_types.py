@@ -16,7 +16,7 @@ from ._values.json import loads
 
 R = TypeVar("R")
 
-# Only in a recursive union does mypy prefer the awaited type to the whole coroutine.
+# This alias is recursive so that mypy infers `R` as an async function's result, and not as its coroutine type.
 Returned: TypeAlias = "Awaitable[Returned[R]] | R"
 
 

@@ -175,7 +175,10 @@ def info_of(task: Any) -> TaskInfo:
 
 
 def result_of(task: Any, kind: Any, is_required: bool = False) -> Any:
-    """Returns the result of a task that has ended, or raises why it has none. With `is_required`, None must fit `kind`."""
+    """Returns a finished task's result, or raises an error if it has failed or its result has expired.
+
+    With `is_required`, a result of None is also checked against the type `kind`.
+    """
     if task.state != "done":
         error = task.error
         reason = ": ".join(filter(None, (error.type, error.message)))

@@ -50,7 +50,7 @@ from ._workers.outcome import Parked
 __all__ = ["DanubeDurability"]
 
 _run_id: ContextVar[str | None] = ContextVar("danube_agent_run", default=None)
-# The contexts for which dropped output has been logged.
+# The tasks for which a warning about dropped output has already been logged.
 _warned: WeakSet[object] = WeakSet()
 
 
@@ -63,7 +63,7 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
         durable_unit_noun="step",
         durable_container_noun="task",
         codec=JSON_CODEC,
-        # With these lifecycles, a replay connects to an MCP server only if it has a call left to make.
+        # MCP toolsets are entered inside a step, so a replay connects to an MCP server only for a call that is not recorded yet.
         toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
         control_flow_error_types=(Parked,),
@@ -98,7 +98,7 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
 
     @property
     def has_wrap_run_event_stream(self) -> bool:
-        # Pydantic AI streams its model calls if a capability wants the events.
+        # Returning true makes Pydantic AI stream the model's responses, which the option `stream` needs.
         return super().has_wrap_run_event_stream or (self._streams and self.in_durable_context)
 
     def get_durable_operation_backend(self) -> DurableOperationBackend[Any]:
@@ -106,8 +106,8 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
 
     def _companion_capabilities(self) -> list[AbstractCapability[AgentDepsT]]:
         companions = super()._companion_capabilities()
-        # The recorder is added only if this capability is not wrapped, because a wrapper cannot contain both an innermost and an
-        # outermost capability.
+        # Add `_ArgumentRecorder` only if no wrapper capability contains this one. The recorder must be ordered outermost and this
+        # capability innermost, and one wrapper cannot hold both.
         if self._agent and any(isinstance(branch, DanubeDurability) for branch in self._agent.root_capability.capabilities):
             return [_ArgumentRecorder(), *companions]
         return companions
@@ -215,7 +215,7 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
 
 
 class _ArgumentRecorder(AbstractCapability[Any]):
-    """Records the arguments of each call that needs approval, before any handler can show them."""
+    """Records the arguments of each tool call that needs approval, before they can be shown to an approver."""
 
     def get_ordering(self) -> CapabilityOrdering:
         return CapabilityOrdering(position="outermost")
@@ -261,7 +261,7 @@ async def _emitting_text(events: AsyncIterable[AgentStreamEvent]) -> AsyncIterat
 
 
 async def _emit(chunk: Any) -> None:
-    """Emits a chunk of the task's output. A chunk over the output limits is dropped, since the step's value has it too."""
+    """Emits a chunk of the task's output. A chunk over the limits is dropped; the step's result still has its content."""
     if task := current_task():
         try:
             await task.emit(chunk)

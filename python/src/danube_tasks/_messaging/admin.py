@@ -23,12 +23,12 @@ class Retried:
     """The id under which the task runs again. A task that was blocking its subscription keeps its id."""
     subscription: str
     repeated: tuple[str, ...]
-    """The recorded steps that run again."""
+    """The names of the already recorded steps that the retry runs again."""
     repeated_count: int
     kept_failures: tuple[str, ...]
-    """The steps that stay failed."""
+    """The names of the failed steps whose recorded failure the retry keeps, instead of running them again."""
     deferred_again: tuple[str, ...]
-    """The deferred tasks that have run, and can run again when the retry ends."""
+    """The deferred tasks that have already run for the failed task, and may run a second time when its retry ends."""
     has_expired_steps: bool
     warnings: tuple[str, ...]
 

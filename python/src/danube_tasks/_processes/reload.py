@@ -120,7 +120,8 @@ class Reloader:
             self._stopping_worker = None
 
     def _signalled(self, number: int, _: object) -> None:
-        # The first signal reaches the worker through `_stop`. Further ones end its grace period.
+        # On the first signal, `_stop` shuts the worker down gracefully. Further signals are forwarded, to cut its grace period
+        # short.
         if self._is_stopping and self._stopping_worker:
             self._stopping_worker.send_signal(number)
         self._is_stopping = True

@@ -9,9 +9,10 @@ from .store import BrokerStore, StepStore
 
 # How long other branches get to reach their next recorded call during a replay, in seconds.
 REPLAY_QUIET_S = 1.0
-# `REPLAY_QUIET_S` is counted in sleeps of this length, so that a stall of the process uses up only one.
+# The polling interval. `REPLAY_QUIET_S` is measured by counting polls, so that a stall of the process does not use it up.
 POLL_S = 0.01
-# A delivery times out on lagging branches at most this often, because a deploy may have removed a step from a long loop.
+# After this many timeouts, a delivery stops waiting for lagging branches. If a deploy has removed a step from a long loop, every
+# iteration would otherwise time out.
 _TIMEOUTS_MAX = 3
 # For up to this many seconds after a wait for a lagging branch has timed out, the tasks of that partition skip the same wait.
 # Thousands of them would otherwise take up all of the worker's slots.
@@ -28,20 +29,25 @@ class LateBranches:
         self.is_enabled = is_enabled
         self.quiet_s = REPLAY_QUIET_S
         self.busy: set[object] = set()
-        """The branches that are known to be still working: in `progress` or `submit`, or between two calls in a race."""
+        """The handler's branches that are known to be active: in `ctx.progress` or `ctx.submit`, or between calls in a race."""
         self._partition = task.rpartition("@")[0]
         self._path = path
         self._store = store
         self._given_up_before = 0
         self._awaited_entries = 0
         self._timeouts = 0
-        # The number of polls since the handler last began a durable call, and its number of calls at that time.
+        # `_polls` counts the polls since the handler last began a durable call. `_calls` is its call count then, to detect the
+        # next one.
         self._polls = 0
         self._calls = 0
 
     def confirmation(self, subject: str) -> threading.Event:
-        """Returns the flag that says whether this process has recently timed out on `subject`, for a task of this partition."""
-        # Tests and deploy checks never skip a wait, because only a broker redelivers a task that was held by mistake.
+        """Returns a flag that is set if a wait for `subject` has recently timed out.
+
+        All tasks of this partition in this process share the flag.
+        """
+        # Without a real broker, always wait in full for lagging branches. Skipping the wait can put a task on hold by mistake,
+        # and a test or a deploy check would not redeliver it.
         if not isinstance(self._store, BrokerStore):
             return threading.Event()
         return _confirmation(self._partition, subject, int(time.monotonic() // _CONFIRMED_S))
@@ -55,14 +61,17 @@ class LateBranches:
         self._given_up_before = max(self._given_up_before, entries)
 
     def should_wait(self, entries: int) -> bool:
-        """Returns whether to wait `POLL_S` for a lagging branch and ask again, before the run passes `entries` log entries."""
+        """Returns whether to keep waiting for a lagging branch to replay its calls among the first `entries` log entries.
+
+        If so, the caller sleeps for `POLL_S` and asks again.
+        """
         if not self.is_enabled or self._timeouts == _TIMEOUTS_MAX:
             return False
         missing = self.missing(entries)
         if not self.busy and (missing is None or self.confirmation(missing).is_set()):
             self.give_up(entries)
-            # A durable call that is blocked in `Gate` also polls this method, with a smaller `entries`. That must not restart the
-            # timeout for lagging branches.
+            # The divergence check (`Gate`) also polls this method, with a smaller `entries`. Its polls must not restart the
+            # timeout of another caller's wait.
             if entries >= self._awaited_entries:
                 self._polls = 0
             return False

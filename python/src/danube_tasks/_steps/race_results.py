@@ -1,6 +1,6 @@
-"""The recorded results of races. A race has no name, so a replay finds its result by the calls of its contestants.
+"""The recorded results of `ctx.race`. A race has no name, so a replay identifies it by the durable calls made in it.
 
-A call's *label* is its kind and numbered name, after one `>` for each race that lies between it and this one.
+Each call is identified by a *label*: its kind and numbered name, prefixed with one `>` for each level of nested races.
 """
 
 import json
@@ -19,11 +19,11 @@ class RaceResult:
     """The number of log entries that the handler has written, up to and including the race's own."""
     index: int
     won: str | None
-    """The first call of the winner."""
+    """The first durable call of the race's winning branch."""
     lost: set[str]
-    """All calls of the losers."""
+    """All durable calls of the race's losing branches."""
     cancelled: set[str]
-    """The calls of the losers that had not returned when the race ended."""
+    """The durable calls of the losing branches that were still pending when the race ended."""
     is_claimed: bool = False
 
 
@@ -35,7 +35,10 @@ class RaceResults:
         self._by_label: dict[str, list[RaceResult]] = {}
 
     def add(self, entry: Any, find: Callable[[str, str], Any]) -> None:
-        """Adds the race entry of an earlier run, unless an operator's retry has dropped the failure that ended the race."""
+        """Loads the result of a race from its step log entry.
+
+        The result is ignored if the race ended with a failure that an operator's retry has since removed from the log.
+        """
         if self.is_complete:
             return
         # A value of another shape is ignored, because a worker on the HTTP API may use the tag `race` in another way.

@@ -20,7 +20,7 @@ _REASON_LEN = 1_000
 
 
 class Need(NamedTuple):
-    """What a call waits for. It can continue after any of the signals, all the children, or the time."""
+    """What a blocked durable call waits for: any one of `signals`, the outcomes of all its children, or a timer."""
 
     step: str
     signals: Sequence[str] = ()
@@ -36,9 +36,9 @@ class SignalKey(NamedTuple):
 
 
 class Moment(NamedTuple):
-    """When a call has ended, in the log's order.
+    """A sort key for when a durable call completed, relative to the entries of the step log.
 
-    `entries` is the number of entries that the handler had written by then. The time and the position break ties.
+    `entries` is the number of entries that the handler had written by then. `at` and `position` break ties.
     """
 
     entries: int
@@ -54,7 +54,7 @@ class Replay:
         self.seen = 0
         self.now = 0
         self.next_index = 0
-        # What the calls wait for, once the run has parked.
+        # What the blocked durable calls wait for. It is set when the task parks.
         self.needs: Sequence[Need] = ()
         self.path = Path()
         self.races = RaceResults()
@@ -88,7 +88,7 @@ class Replay:
         self._skipped: Counter[str] = Counter()
 
     def add(self, entry: Any) -> None:
-        """Takes the next entry of the log, or one that this run has recorded, which has no position and no time yet."""
+        """Applies a step log entry. One that this run has just written has no position or timestamp yet."""
         self.seen = entry.position or self.seen
         if entry.kind == "signal" and entry.tag:
             if entry.tag == "accept":
@@ -144,7 +144,10 @@ class Replay:
             self._inherited_deferrals.setdefault(entry.name, set()).add(entry.fingerprint)
 
     def adds_to_inherited(self, name: str, fingerprint: str) -> bool:
-        """Returns whether a deferred task has the same name as inherited ones but other data, and so replaces none of them."""
+        """Returns whether deferred tasks named `name` were inherited from a predecessor, but none with this fingerprint.
+
+        A new deferred task is then added to them, instead of replacing one.
+        """
         return name in self._inherited_deferrals and fingerprint not in self._inherited_deferrals[name]
 
     def signal_taken_by(self, wait: str) -> SignalKey | None:
@@ -156,7 +159,7 @@ class Replay:
             self._taken_by[wait] = key
 
     def cancel_wait(self, name: str) -> None:
-        """Leaves the signal of a wait that has lost a race to the next wait, even if its entry is recorded."""
+        """Cancels a wait that has lost a race. Its signal goes to the next wait, even if it is recorded as consumed."""
         self._cancelled_waits.add(name)
         if key := self._taken_by.pop(name, None):
             self._takers[key].discard(name)
@@ -201,7 +204,10 @@ class Replay:
         return self._tries.get(name, 0)
 
     def may_have_lost_step(self, attempt: int) -> bool:
-        """Returns whether an attempt has ended since the last recorded step. A park or a failed try ends none."""
+        """Returns whether an earlier attempt may have been interrupted in a step that it never recorded.
+
+        That is so if an attempt has ended since the last recorded step. Parking and retrying a step do not end an attempt.
+        """
         return attempt not in (1, self._last_step_attempt)
 
     def fingerprints(self) -> list[str]:
@@ -218,11 +224,14 @@ class Replay:
         return Moment(entry.index + 1 if entry else 0)
 
     def end_of_sleep(self, name: str) -> Moment:
-        """Returns when a sleep has ended in the log's order, which is before any entry whose time equals its deadline."""
+        """Returns the point in the step log at which a sleep ended: before any entry written at or after its deadline."""
         return self._end_of_timer(self._recorded["sleep", name])
 
     def end_of_wait(self, name: str, signals: Sequence[str], ended: dict[str, Any]) -> Moment | None:
-        """Returns when a wait's signal came or its time ran out, if so. `ended` is empty until the wait has noticed that."""
+        """Returns the point in the step log at which a wait got its signal or timed out, or None if it is still pending.
+
+        `ended` is the wait's result, or empty if it has none yet.
+        """
         if "signal" in ended:
             return self._arrivals[self.signal(SignalKey(ended["signal"], ended["number"])).position]
         if not ended and (key := self._next_signal(name, signals)):
@@ -235,7 +244,7 @@ class Replay:
         return Moment(bisect_left(self._times, deadline, entry.index + 1), deadline, entry.position)
 
     def end_of_join(self, outcomes: Sequence[Any], failed: str | None) -> Moment:
-        """Returns when a join has ended in the log's order. `failed` names the failure entry that it has recorded, if any."""
+        """Returns the point in the step log at which a join completed. `failed` names its recorded failure, if any."""
         recorded = self.end_of("join", failed) if failed else Moment(0)
         return max([recorded, *(self._arrivals[outcome.position] for outcome in outcomes)])
 
@@ -243,14 +252,14 @@ class Replay:
         return Moment(len(self._times), math.inf)
 
     def end_of_replay(self) -> Moment:
-        """Returns a point after all step log entries read so far.
+        """Returns a sort key that comes after all step log entries read so far.
 
-        Unlike `end_of_read`, it makes `take_turn` also wait for lagging branches to replay those entries.
+        Unlike with `end_of_read`, a call with this key also waits for the handler's lagging branches to replay those entries.
         """
         return Moment(len(self._times), sys.maxsize)
 
     def has_read(self, entries: int) -> bool:
-        """Returns whether that many of the handler's entries were read from the log, with all that came before them."""
+        """Returns whether the step log has been read far enough to include the first `entries` entries of the handler."""
         return entries <= len(self._times)
 
     def need_of_sleep(self, name: str) -> Need | None:
@@ -270,7 +279,7 @@ class Replay:
         return Need(name, signals, wake_in_ms=left_ms) if left_ms else None
 
     def end_wait(self, name: str, signals: Sequence[str]) -> dict[str, Any]:
-        """Returns the value to record for a wait that has a signal or has timed out, and keeps other waits from that signal."""
+        """Completes a wait by consuming its next signal, or else as timed out. Returns the result to record in the step log."""
         if key := self._next_signal(name, signals):
             self._take(name, key)
             return {"signal": key.name, "number": key.number}
@@ -313,7 +322,8 @@ class Replay:
 
     def _left_ms(self, timer: Any) -> int:
         length_ms: int = json.loads(timer.value)["ms"]
-        # An entry that has not been read back has no time yet, and signals before it may be unread too.
+        # A timer cannot expire until its entry is read back from the log: its start time is unknown, and earlier signals may be
+        # unread.
         return max(0, int(timer.at) + length_ms - self.now) if timer.position else max(1, length_ms)
 
     def _next_signal(self, wait: str, signals: Sequence[str]) -> SignalKey | None:
@@ -341,7 +351,10 @@ def _reason(needs: Sequence[Need]) -> str:
 
 
 def _listed(beginning: str, names: Iterable[str]) -> str:
-    """Appends quoted names to a park's reason. The broker parses them as JSON, so those that do not fit are only counted."""
+    """Appends quoted names to the text that says why a task is parked.
+
+    Names that do not fit are replaced by a count, and not truncated, because the broker parses them as JSON.
+    """
     text, separator = beginning, ""
     omitted = 0
     for name in names:

@@ -4,7 +4,7 @@ from typing import Any
 
 LOG_ENTRIES = 10_000
 LOG_LEN = 64 << 20
-# A task gets a warning at this percentage, and again after each interval.
+# A warning is logged when a step log is this many percent full, and again every `_WARNING_INTERVAL` percentage points.
 _WARNING_FROM = 80
 _WARNING_INTERVAL = 5
 
@@ -16,7 +16,7 @@ class Usage:
         self.percent = 0
         """How full the step log was when the handler last wrote an entry, in percent.
 
-        Signals and child outcomes that arrive later show up as an increase in the delivery that writes the next entry.
+        Signals and child outcomes that arrive later are included only once the handler writes its next entry.
         """
         self._entries = 0
         self._len = 0

@@ -16,12 +16,13 @@ class Foreign(Away):
 class Outages:
     """The outage state that a client's calls share.
 
-    If no broker was ever reached and another server has refused calls for `patience_s`, the address counts as wrong.
+    The address counts as wrong if no broker has ever answered, and a server that is not a broker has refused calls for
+    `patience_s`.
     """
 
     def __init__(self, patience_s: float) -> None:
         self.has_reached_broker = False
-        # The calls that are retrying, by the warning that was logged for them.
+        # Maps each logged outage warning to the calls that are still retrying because of that outage.
         self.reported: dict[str, set[Retries]] = {}
         self._patience_s = patience_s
         self._first_foreign_at: float | None = None

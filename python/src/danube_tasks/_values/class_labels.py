@@ -1,8 +1,8 @@
-"""Names the classes in a payload that its JSON cannot tell apart, so that a union reads each value as what was sent.
+"""Labels a payload with the names of classes whose JSON looks alike, so that a union decodes to the class that was sent.
 
-A label is a JSON object. Each item of its `classes` is a class's name, followed by the keys and indexes that lead to the value.
-A handler that knows no labels may pass its attributes on with other data, or with another class that has the same JSON.
-So a label also has the `crc32` of its payload and the `parent` of its task.
+A label is a JSON object in a message attribute. Each item of its `classes` is a class name, followed by the path to the value. A
+handler that is unaware of labels may copy the attribute to a task with other data or classes. To detect that, a label also has
+the `crc32` of its payload and the `parent` of its task.
 """
 
 import dataclasses
@@ -25,7 +25,7 @@ _LABEL_START = '{"crc32":'
 _PARENT = PREFIX + "parent-msg-id"
 _SCALARS = frozenset((str, int, float, bool, NoneType))
 _LABEL_LEN_MAX = 1_024
-# The search for classes stops after this many, which is more than fit into a label.
+# Stop searching a payload after this many class instances. Their names would exceed `_LABEL_LEN_MAX` anyway.
 _ENTRIES_MAX = 256
 
 Path = tuple[Any, ...]
@@ -38,7 +38,10 @@ sent_classes: ContextVar[dict[int, str] | None] = ContextVar("sent_classes", def
 
 @lru_cache(maxsize=1_024)
 def has_lookalike(kind: type) -> bool:
-    """Returns whether the module of a record class has another with the same field names. Other classes need no label."""
+    """Returns whether `kind` is a dataclass or model with the same field names as another one in its module.
+
+    Only such classes are ambiguous in JSON and need a label.
+    """
     if not is_record_class(kind):
         return False
     names = field_names(kind)
@@ -53,7 +56,7 @@ def has_lookalike(kind: type) -> bool:
 def records_in(value: Any, path: Path = ()) -> abc.Iterator[tuple[Path, type]]:
     """Yields the path and class of each dataclass or model in a value.
 
-    It does not enter Pydantic's types, which have own rules.
+    It does not descend into Pydantic objects, because Pydantic serializes their fields by its own rules.
     """
     parts: abc.Iterable[tuple[Any, Any]] = ()
     if isinstance(value, abc.Mapping):

@@ -69,7 +69,7 @@ def encode_with_classes(value: Any, attributes: dict[str, str]) -> tuple[bytes, 
 
 
 def drop_stale_label(value: Any, attributes: dict[str, str], own_type: str) -> None:
-    """Removes the content type of the running task, `own_type`, if it was passed on with bytes that it does not describe."""
+    """Removes a content type that was copied from the running task (`own_type`) if the new binary payload does not match it."""
     is_binary = isinstance(value, bytes | bytearray | memoryview | ProtobufMessage)
     if is_binary and own_type and content_type_of(attributes) == own_type:
         try:

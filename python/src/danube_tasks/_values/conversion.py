@@ -200,7 +200,7 @@ def _model(value: Any, from_python: abc.Callable[..., Any], from_json: abc.Calla
     try:
         return from_json(text, **options)
     except ValueError as error:
-        # Pydantic's parser refuses lone surrogates and deep nesting.
+        # Pydantic's JSON parser refuses lone surrogates and deep nesting, so validate the Python value in those cases.
         if "type=json_invalid" not in str(error):
             raise
         return from_python(value, **options)
@@ -227,8 +227,8 @@ def _union(value: Any, choices: tuple[Any, ...], path: str) -> Any:
         inexact.append(converted)
     if not inexact:
         raise InvalidPayload("; ".join(errors))
-    # No member of the union encodes back to the same JSON, as happens with clients in other languages, so the first that fits
-    # wins.
+    # Fall back to the first union member that accepts the value, although none encodes it back to the same JSON. That happens
+    # with JSON from clients in other languages.
     return inexact[0]
 
 

@@ -120,7 +120,10 @@ class Backend(BaseTaskBackend):
 
 
 def named(task: Task, text: str) -> TaskName[Any, Any]:
-    """Returns the address that `enqueue_options(task_name=text)` gives a call of `task`. Its queue's tasks share the names."""
+    """Returns the `TaskName` for looking up a call of `task` that was enqueued with `enqueue_options(task_name=text)`.
+
+    Names are scoped to the queue, not to the task function.
+    """
     backend = task.get_backend()
     if not isinstance(backend, Backend):
         raise TypeError(f"the backend {task.backend!r} is not Danube's, so its tasks have no names")

@@ -36,7 +36,7 @@ class Stamp:
         return part_producer(self.producer, (sequence - self.first) // PART_ROWS) if self.is_divided else self.producer
 
     def parts(self) -> list["Stamp"]:
-        """Returns one `Stamp` for each producer name that the batch's rows have in the table, in order."""
+        """Splits the batch into consecutive ranges of rows, one for each of its producer names."""
         if not self.is_divided:
             return [self]
         firsts = range(self.first, self.last + 1, PART_ROWS)
@@ -93,8 +93,8 @@ class Ending:
     """
 
     stamp: Stamp
-    # The rows that the broker has stored. One without `track` is deleted. One with it gets `task`, an empty payload unless it is
-    # Django's, and `kept_until`: `KEPT_S` after now or `due_s`.
+    # The rows whose messages the broker has stored. They are deleted, unless `track` is set. A tracked row gets its task id, and
+    # is kept for `KEPT_S` from now or from its due time. Its payload is cleared, except for a Django task.
     stored: dict[int, Stored] = field(default_factory=dict)
     refused: dict[int, str] = field(default_factory=dict)
     # If true, the outcomes are not written if another relay has taken the batch over meanwhile.
@@ -127,7 +127,7 @@ class Store(Protocol):
     but `interrupt`. Times come from the database's clock.
     """
 
-    # Whether a busy relay may poll, and so also write, every few milliseconds.
+    # Whether the database tolerates a busy relay polling it every few milliseconds. Polls also write to it.
     allows_quick_polls: bool
 
     def waiting_topics(self, start: str, limit: int) -> list[str]:
@@ -140,10 +140,10 @@ class Store(Protocol):
         """Returns the batches whose claim has expired or whose producer is listed, oldest first."""
 
     def take_over(self, stamps: Sequence[Stamp], producers: Sequence[str], claim_s: float) -> list[Stamp]:
-        """Claims those of the batches that `expired` would still return, sets their `taken_over`, and returns them."""
+        """Claims the given batches if they still count as `expired`. Marks them as `taken_over`, and returns those claimed."""
 
     def renew(self, stamps: Sequence[Stamp], claim_s: float) -> list[Stamp]:
-        """Lets the claims end `claim_s` from now. Returns the batches that still have rows."""
+        """Extends the claims on the batches to `claim_s` seconds from now. Returns the batches that still have rows."""
 
     def read(self, stamps: Sequence[Stamp], row_size_max: int) -> list[list[Row]]:
         """Returns the rows of each batch, in the order of `sequence`."""
@@ -152,7 +152,7 @@ class Store(Protocol):
         """Sets the schema of the batch's rows that have this `schema_subject` and no `schema_id`."""
 
     def finish(self, endings: Sequence[Ending]) -> list[Stamp]:
-        """Writes the outcomes of batches. Returns those that it has left unchanged because of `needs_first_claim`."""
+        """Writes the outcomes of batches. Skips and returns those with `needs_first_claim` that another relay has taken over."""
 
     def purge(self, limit: int) -> int:
         """Deletes rows whose `kept_until` has passed, and returns their number."""
