@@ -61,7 +61,7 @@ export interface TaskError {
   type: string;
   message: string;
   traceback: string;
-  /** The step whose error it is, if any. */
+  /** The name of the step that threw the error, if any. */
   step?: string;
 }
 
@@ -191,7 +191,7 @@ export class Held extends Parked {
 const CAUSES_MAX = 100;
 const blamedSteps = new WeakMap<object, string>();
 
-/** Remembers the step whose function has thrown an error that is not recorded. */
+/** Remembers which step has thrown an error, for errors that are not recorded in the step log. */
 export function blameStep(thrown: unknown, step: string): void {
   blamedSteps.set(Object(thrown) as object, step);
 }

@@ -31,8 +31,8 @@ export class TelemetryGuard {
       }
       return outcome;
     };
-    // Pass the promise of `work` to the SDK, which may keep its scope until that is settled, and derive another promise
-    // from it.
+    // Return the promise of `work` to the telemetry SDK, which may keep its scope open until the promise settles. The
+    // SDK may return a derived promise, whose rejection must be handled.
     const derived = this.call(() =>
       enter(() => {
         const inner = runOnce();

@@ -1,8 +1,8 @@
 // One run of a handler over its step log: reads the log, tracks the durable calls under way, and parks the task when
 // all of them wait. A *branch* is one concurrent flow of the handler, such as an argument of `Promise.all`.
 //
-// A call that parks is never settled. A rejection would run the handler's `catch` blocks as if the wait had failed, and
-// would be unhandled in each branch that the handler is not awaiting yet.
+// When the task parks, the promises of its waiting calls stay pending forever. Rejecting them would run the handler's
+// `catch` blocks as if the wait had failed, and cause unhandled rejections in branches that are not awaited yet.
 
 import { asError, LeaseLost, Parked, Refused, StepRefused } from "../errors.js";
 import { Condition, Deferred, nextTurn } from "../transport/async.js";
@@ -19,8 +19,8 @@ import { Turns } from "./turns.js";
 /** How often the log is read for a waiting branch while another one is running. */
 const POLL_MS = 1_000;
 /**
- * A sentinel time for the `Moment` of a durable call that waits for the divergence check (`Gate`). Such a call sorts
- * last. It does not wait here for slow branches of the handler, because the check does that itself.
+ * A sentinel timestamp that sorts a durable call last while it awaits the divergence check (`Gate`). It also skips the
+ * wait for the handler's slow branches, because `Gate` waits for them itself.
  */
 const AT_GATE = Number.MAX_SAFE_INTEGER;
 const REFUSAL_TYPES: Record<string, string> = {
@@ -342,9 +342,9 @@ export class StepRun {
   }
 
   /**
-   * Looks for durable calls that must return before the given moment, and returns a promise if that takes time. Only a
-   * read of the step log shows whether a sleep or a join ended before an entry that this run wrote. A wait for a signal
-   * needs no such read, because it records its own end.
+   * Lets durable calls that completed before the given moment return first. Returns a promise if that needs a wait or a
+   * read of the step log. Only a read shows whether a pending sleep or join ended before this run's latest writes; a
+   * wait for a signal records its own end.
    */
   #catchUp([entries, at]: Moment): Promise<void> | undefined {
     if (this.hasEnded) return undefined;

@@ -86,13 +86,17 @@ export class Steps {
     return this.run.writer.emit(part, text, emitter);
   }
 
-  /** Waits for the running steps and the output. `ending` is absent if the handler was parked or interrupted. */
+  /**
+   * Waits for running steps to finish and for output to be sent. `ending` is the handler's outcome, or undefined if it
+   * was parked or interrupted.
+   */
   async finish(ending: PromiseSettledResult<unknown> | undefined): Promise<void> {
-    // A pending `ctx.wait` may still consume a signal, although the handler is no longer there to receive it.
+    // A pending `ctx.wait` may still consume a signal after the handler has ended. Such signals are given back below.
     const abandoned = [...this.calls.open].filter(({ kind }) => kind === "wait");
     try {
       if (ending) await this.#checkEnd(ending);
-      // `danube-tasks check` needs the step log even if the handler has parked before its first durable call.
+      // In a dry run (`danube-tasks check`), make an empty call to load the step log, in case the handler has parked
+      // without reading it.
       else if (this.run.host.dryRun) await this.run.call("handler", () => Promise.resolve());
     } finally {
       await this.run.finish().finally(() => (this.#hasFinished = true));
@@ -122,8 +126,8 @@ export class Steps {
   }
 
   /**
-   * Warns if the handler has caught a step's unrecorded error, because that step runs again. Call it when the task
-   * parks.
+   * Warns if the handler has caught a step's error that is not in the step log, because the step then runs again at
+   * each replay. Call it when the task parks.
    */
   warnOfCaughtError(): void {
     if (this.functions.unrecorded === undefined) return;
@@ -138,7 +142,7 @@ export class Steps {
     try {
       await this.run.writer.record(this.calls.failedEntry(thrown));
     } catch (error) {
-      // A full log must not hide the handler's error.
+      // Ignore a refused write, as to a full step log, so that it does not replace the handler's own error.
       if (!(error instanceof StepRefused)) throw error;
     }
   }
@@ -146,8 +150,8 @@ export class Steps {
   /** Predicts a divergence from the step log that may put the task on hold once it resumes, and returns its reason. */
   laterHold(awaitsAnswer: boolean): string | undefined {
     const { path } = this.run.log;
-    // Only a sleep or a join can resume in the middle of the step log. Any other durable call appends an entry when it
-    // completes, which leaves no later entry to skip.
+    // Check only pending sleeps and joins, which may resume before later step log entries and then skip them. Any other
+    // durable call appends an entry when it completes, and so resumes at the end of the log.
     const resuming = [...this.calls.open].filter(({ kind }) => kind === "sleep" || kind === "join");
     const marks = awaitsAnswer ? [path.mark] : resuming.map((call) => path.markAfter(call));
     const obstacle = awaitsAnswer || this.calls.open.size ? path.lastingObstacle() : undefined;
@@ -184,7 +188,8 @@ export class Steps {
     }
     const answer = !unused;
     const entry = this.calls.flagged({ tag: "patch", name: call.name, value: encode(answer), is_inserted: true });
-    // A replay gets the result of `patched` at once, so no other call may return while it is being recorded.
+    // Keep other calls from returning during this write. In a replay `patched` returns at once, and both runs must see
+    // the same order.
     await run.holdTurns(() => run.writer.record(entry));
     return answer;
   }

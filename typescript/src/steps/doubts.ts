@@ -26,8 +26,8 @@ export class Doubts {
   }
 
   /**
-   * Returns a warning if `call` may repeat a recorded call that the replay has skipped. A call that was renamed, moved
-   * and changed looks the same as one call removed and another added.
+   * Returns a warning if `call` may be an edited version of a recorded call that the replay has skipped, and so would
+   * run twice. This is uncertain, because one call may also have been removed and another added.
    */
   #skippedCall(call: PathCall): string | undefined {
     const skipped = !this.#hasReportedSkip && this.run.log.path.maybeReplacedBy(call);

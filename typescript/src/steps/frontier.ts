@@ -9,7 +9,10 @@ export class Frontier {
   loaded = 0;
   #isPassed = false;
 
-  /** Whether every result that this run has received so far was available to an earlier delivery too. */
+  /**
+   * Whether an earlier delivery of the task could have reached this point, because the handler has received no new
+   * result yet.
+   */
   get wasReachedBefore(): boolean {
     return this.loaded > 0 && !this.#isPassed;
   }

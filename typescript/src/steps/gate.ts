@@ -18,8 +18,8 @@ const SHORT_QUIET_MS = 10;
 
 export class Gate {
   /**
-   * The new durable calls, or the handler's end, that diverge from the step log for now. Concurrent branches may still
-   * resolve that by replaying the missing calls.
+   * The new durable calls, or the handler's end, that are blocked because they diverge from the step log. They may
+   * still pass if concurrent branches replay the recorded calls that were skipped.
    */
   readonly #blocked = new Set<Move>();
   /**
@@ -85,8 +85,8 @@ export class Gate {
       else if (this.#blocked.delete(move)) run.notify();
 
       const first = this.#firstBlocked();
-      // If an operator has accepted this call's divergence, let it pass even while other calls are blocked. The handler
-      // may replay the entries that they wait for only after this call.
+      // A new call that an operator has accepted passes even while other calls are blocked. Those may be waiting for
+      // recorded calls that the handler replays only after this one.
       if (!first || (!reason && move.action === "run" && path.isInserted(move.call))) return;
       if (first !== move || !reason) {
         await run.nextChange(Infinity);

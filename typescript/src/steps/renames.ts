@@ -1,8 +1,8 @@
-// Decides whether a new step may be one that a lost attempt began under another name. It does no I/O.
+// Detects steps that a deploy may have renamed after an interrupted attempt began to run them. It does no I/O.
 //
-// A worker that dies in a step leaves no record of it. The step log therefore lists the step names of each version of
-// the code, before that version runs a step. A version is *interrupted* if an attempt has ended while its list was the
-// latest, or if replaying its entries leads straight to an unrecorded step.
+// A worker that dies in a step leaves no record of that step. Each version of the code therefore writes all its step
+// names to the step log before it runs one. A version counts as *interrupted* if an attempt ended while it was the last
+// to have done so, or if replaying its entries leads straight to an unrecorded step.
 
 export const ENTRY_NAME = "step names";
 /** The placeholder for a part of a step name that is computed at run time. */
@@ -19,7 +19,7 @@ export interface Code {
   /** The step names in this version of the code, sorted. A name appears once for each call site. */
   names: readonly string[];
   /**
-   * The attempt in which this version of the code has run. It is 0 after an operator's retry, which does not keep it.
+   * The number of the attempt in which this version of the code has run. An operator's retry resets it to 0.
    */
   attempt: number;
 }
@@ -55,8 +55,8 @@ export class Renames {
   }
 
   /**
-   * Returns whether the running code must record its step names in the step log. Doing so resets the task's retry
-   * count, so two code versions that crash alternately must not do it each time.
+   * Returns whether the running code must record its step names in the step log. A version that was interrupted before
+   * does not record them again: each write resets the retry count, so two versions could crash in turns forever.
    */
   needsEntry(): boolean {
     const { names } = this.running();
@@ -64,16 +64,16 @@ export class Renames {
   }
 
   /**
-   * Yields a possible rename to the step `name` for each interrupted version of the code that lacks this name, and has
-   * one that the running code has lost.
+   * Yields the names that the step `name` may have had in earlier code versions whose attempt was interrupted. A
+   * candidate is a step that such a version had instead of `name`, and that the running code lacks.
    */
   to(name: string, isRecorded: IsRecorded, followsInterruption: boolean): Generator<Rename> {
     return this.#since(this.#interruptedBefore(this.running().attempt, followsInterruption), name, isRecorded);
   }
 
   /**
-   * Yields the possible renames to the step `name` from every outdated version of the code, because the log does not
-   * show every interruption.
+   * Yields the names that the step `name` may have had in any earlier code version, even one that is not known to have
+   * been interrupted. The step log does not show every interruption.
    */
   *unproven(name: string, isRecorded: IsRecorded): Generator<Rename> {
     for (const version of this.#outdated) yield* this.#since([version], name, isRecorded);
@@ -90,8 +90,8 @@ export class Renames {
       : own.filter((pattern) => fits(name, pattern)).sort((a, b) => b.length - a.length);
     if (written === undefined) return;
     for (const { names, index } of versions) {
-      // Stop at the first code version that has this step. The divergence check has kept any later version from running
-      // it under a different name.
+      // Stop at the first code version that already has this step name. A later version that renamed the step could not
+      // have run it, because this same check would have blocked it.
       if (Math.max(count(names, written), count(names, name)) >= count(own, written)) return;
       const gone = [...new Set(names)]
         .filter((old) => count(names, old) > count(own, old))

@@ -1,7 +1,7 @@
 // Finds the names of a workflow's steps in its source files. docs/design/steps.md says which it finds.
 //
-// Node.js exposes no parser, so this module searches the text. A false match cannot put a task on hold as a suspected
-// rename, unless a real step also has a new name.
+// Node.js exposes no parser, so this module uses regular expressions. Text that is mistaken for a step name is harmless
+// by itself: a task is put on hold for a suspected rename only if a real step has a new name too.
 
 import { readFileSync, realpathSync } from "node:fs";
 import { dirname, isAbsolute, resolve } from "node:path";
@@ -41,7 +41,7 @@ const sourcesByPath = new Map<string, Source | undefined>();
 
 /** The step calls, helper functions and imports found in one source text. */
 class Source {
-  /** The beginning of the first argument of each `step`, and whether that is all of it. */
+  /** For each call of `step`, the start of its name argument's source text, and whether that is the whole argument. */
   readonly steps: { argument: string; isWhole: boolean }[];
   /** The functions that name a step after the parameter which follows `ctx`. */
   readonly helpers: string[] = [];
@@ -70,7 +70,7 @@ class Source {
     this.mayLeadToSteps = this.steps.length > 0 || this.calls.length > 0 || REEXPORT.test(text);
   }
 
-  /** Returns the literal behind `CHARGE`, `STEPS.charge` or `Step.Charge`. */
+  /** Returns the string literal that defines a constant such as `CHARGE`, `STEPS.charge` or `Step.Charge`. */
   constant(expression: string): string | undefined {
     if (!this.#constants.has(expression))
       this.#constants.set(expression, definitionOf(expression)?.exec(this.#text)?.[1]);
@@ -153,7 +153,8 @@ function namesIn(source: Source, all: Source[]): string[] {
     return literal ? patternOf(literal) + (isWhole ? "" : COMPUTED) : COMPUTED;
   });
   for (const { callee, literal } of source.calls) {
-    // Take literals only from calls of helpers that name a step, because any other function's argument may be a secret.
+    // Collect string arguments only from helper functions that use them as step names. The names are stored in the step
+    // log, and another function's argument may be a secret.
     if ([source, ...all].some(({ helpers }) => helpers.includes(callee))) names.push(patternOf(literal));
   }
   return names.filter((name) => name && byteLength(name) <= NAME_LEN_MAX);

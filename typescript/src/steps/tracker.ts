@@ -41,7 +41,7 @@ export class CallTracker {
   readonly #joins = new StepNames();
   readonly #gate: Gate;
   readonly #doubts: Doubts;
-  /** The last call of each tag and name. */
+  /** The most recent durable call for each combination of kind and name. */
   readonly #byName = new Map<string, Call>();
   /**
    * The recorded failures that were thrown to the handler, each with the number of durable calls that had begun by
@@ -75,13 +75,15 @@ export class CallTracker {
     return step?.owner === this && step.isRunning ? step.name : undefined;
   }
 
-  /** The contestant of a race on whose behalf this code runs. */
+  /** The branch of a `ctx.race` in which the calling code is running, if any. */
   get currentBranch(): Branch | undefined {
     const contestant = currentContestant(this);
     return contestant instanceof Branch ? contestant : undefined;
   }
 
-  /** Throws inside a step, whose function a replay does not run. */
+  /**
+   * Throws if called from inside a step's function. A replay skips that function, so it must not make durable calls.
+   */
   checkOutsideStep(name: string): void {
     const outer = this.current;
     if (outer === undefined) return;
@@ -110,7 +112,10 @@ export class CallTracker {
     return this.#perform(this.#begin(tag, name, ""), work);
   }
 
-  /** Makes a join. It has no name, so a race knows it by its first child. */
+  /**
+   * Makes the durable call for a `ctx.join`. A join has no name, so race results identify it by the first child task
+   * that it awaits.
+   */
   join<T>(first: ChildPlace | undefined, work: Work<T>): Promise<T> {
     const name = first?.name ?? "join";
     this.checkOutsideStep(name);
@@ -126,15 +131,18 @@ export class CallTracker {
   /** Resolves once a call that has no recorded result has passed the divergence check, and may act. */
   async admit(call: Call): Promise<void> {
     if (call.sequence > this.#callsBeforeEnd) throw new Abandoned();
-    // Let the handler's other branches finish their replay first. If this call lost a `ctx.race` in an earlier
-    // delivery, that cancels it.
+    // Let the handler's other branches finish their replay first. They may show that this call has already lost a
+    // `ctx.race`, in which case it is cancelled before it acts.
     if (this.hasRaced) await this.run.takeTurnAfterReplay();
     await this.#gate.pass({ action: "run", call });
     throwIfCancelled(call);
     this.#doubts.warnBefore(call);
   }
 
-  /** Checks the handler's end against the log. Its other branches may replay meanwhile, but do nothing new. */
+  /**
+   * Runs the divergence check when the handler returns or throws. Its remaining branches may still replay recorded
+   * calls, but not make new ones.
+   */
   async end(action: End): Promise<void> {
     const { run } = this;
     const move = { action, mark: run.log.path.mark };
@@ -143,7 +151,7 @@ export class CallTracker {
     else this.#gate.warnOf(move);
   }
 
-  /** Completes an entry that is about to be recorded for a call. */
+  /** Builds the step log entry for `call`, by adding its name, fingerprint and flags to `fields`. */
   entryOf(call: Call, fields: Omit<NewStep, "name">): NewStep {
     this.#lastRecorded = Math.max(this.#lastRecorded, call.sequence);
     const entry: NewStep = { name: call.name, ...fields };
@@ -152,7 +160,7 @@ export class CallTracker {
     return this.flagged(entry);
   }
 
-  /** Marks the entry of a workflow, and removes the fields that an older broker would refuse. */
+  /** Sets `is_workflow` on a workflow's step log entry. For an older broker, removes the unsupported fields instead. */
   flagged(entry: NewStep): NewStep {
     if (this.run.owner.isOldBroker) {
       delete entry.fingerprint;
@@ -197,8 +205,8 @@ export class CallTracker {
     register(call, "ended");
     call.cancellation = error;
     call.cancelledAt = this.#returnedAt;
-    // Release the signals of a cancelled `ctx.wait`, unless a race's loser has made it only in this replay. Its
-    // numbered name then passes to the next wait, along with those signals.
+    // Release the signals of a cancelled `ctx.wait`. The exception is a wait that a losing race branch reached only in
+    // this replay: signals recorded under its name belong to the next wait, which takes over that name.
     if (call.kind === "wait" && this.run.log.path.hasAsked(call)) this.run.log.giveBackSignals(call.name);
     call.interrupt?.(error);
   }
@@ -214,7 +222,10 @@ export class CallTracker {
     return causesOf(thrown).flatMap((error) => this.#failures.get(error) ?? [])[0];
   }
 
-  /** Returns the entry that tells an operator's retry which failure has ended the task. */
+  /**
+   * Returns the step log entry that records which failure has ended the task. The broker reads it when an operator
+   * retries the task.
+   */
   failedEntry(thrown: unknown): NewStep {
     const failure = this.failureBehind(thrown);
     const fields = failure ? { tag: failure.tag, is_continued: this.#lastRecorded > failure.callsBefore } : {};
@@ -237,8 +248,8 @@ export class CallTracker {
     const { path } = this.run.log;
     const [oldest] = this.open;
     if (oldest) this.#forkMark = Math.min(this.#forkMark, oldest.mark);
-    // A branch that has awaited other I/O may be late, while other branches have advanced the replay position. Use the
-    // position at which the branches forked.
+    // If this branch has awaited non-durable I/O, other branches may have advanced the replay position meanwhile. In
+    // that case, use the position at which the branches forked.
     const mark = this.#isContinuation ? path.mark : Math.min(path.mark, this.#forkMark);
     const call: Call = { kind, name, fingerprint, mark, sequence: ++this.#calls, returnsBefore: this.#returns };
     this.open.add(call);
@@ -271,8 +282,8 @@ export class CallTracker {
   }
 
   /**
-   * Blocks a call that a race's loser had not made in the run that decided the race. Once the call is cancelled, frees
-   * its numbered name.
+   * Keeps a race's losing branch from getting further in a replay than it originally did. Its extra call blocks until
+   * it is cancelled, and then frees its name for the next call.
    */
   async #enterRaces(call: Call): Promise<void> {
     for (const { branch, label } of placesOf(call)) {
