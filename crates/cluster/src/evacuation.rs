@@ -6,6 +6,7 @@ use crate::storage_checks::StorageChecks;
 use danube_broker_node::storage::RemoteStorage;
 use danube_broker_node::{Availability, CatalogClient};
 use danube_catalog::change::Change;
+use danube_protocol::admission::UploadPhase;
 use danube_protocol::evacuation::{CHECK_INTERVAL, Evacuation, Observation, are_followers_alive};
 use std::sync::Arc;
 
@@ -31,6 +32,8 @@ pub async fn run(
             }
         } else if storage.phase().is_healthy() {
             Observation::Working
+        } else if matches!(storage.phase(), UploadPhase::Beginning { .. }) {
+            Observation::Attempting
         } else {
             Observation::Undecided
         };

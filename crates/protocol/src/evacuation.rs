@@ -40,6 +40,8 @@ pub enum Observation {
     /// This broker cannot reach a majority of its log's replicas, although [they are
     /// alive](are_followers_alive). Another broker that accepts topics can still upload.
     Stranded,
+    /// An attempt to start uploading is in progress, and has not failed so far.
+    Attempting,
     /// Uploads fail everywhere, or have only just begun.
     Undecided,
 }
@@ -76,6 +78,14 @@ impl Evacuation {
 
     /// Handles an observation, and returns the catalog changes to propose.
     pub fn on(&mut self, observation: Observation, view: &Catalog) -> Vec<Change> {
+        let observation = match observation {
+            // The time for the failover keeps running, so that a hanging attempt cannot extend it.
+            Observation::Attempting if self.must_fail_over => Observation::FailingAlone,
+            // A retry keeps the count of failed checks. Retries come every few seconds, so the
+            // broker might otherwise never act.
+            Observation::Attempting if self.last == Observation::FailingAlone => return Vec::new(),
+            other => other,
+        };
         self.count(observation);
         self.must_fail_over = false;
         let (Some(me), Some(checks)) =
@@ -102,7 +112,7 @@ impl Evacuation {
                 }
                 self.must_fail_over = FAILOVER_CHECKS.contains(&check) && self.can_fail_over(view);
             }
-            Observation::Working | Observation::Undecided => {}
+            Observation::Working | Observation::Attempting | Observation::Undecided => {}
         }
         changes
     }
@@ -135,6 +145,33 @@ fn needs_upload(name: &TopicName, topic: &Topic) -> bool {
 mod tests {
     use super::*;
     use crate::drain::tests::queues;
+
+    #[test]
+    fn retries_do_not_prevent_a_failover_or_extend_it() {
+        let view = queues(6);
+        let mut evacuation = Evacuation::new(NodeId(7));
+        for _ in 0..CHECKS_BEFORE_ACTING + FAILOVER_CHECKS.start {
+            assert!(evacuation.on(Observation::Attempting, &view).is_empty());
+            assert!(!evacuation.must_fail_over());
+            evacuation.on(Observation::FailingAlone, &view);
+        }
+        for _ in FAILOVER_CHECKS {
+            assert!(evacuation.must_fail_over());
+            evacuation.on(Observation::Attempting, &view);
+        }
+        assert!(!evacuation.must_fail_over());
+    }
+
+    #[test]
+    fn one_failure_and_a_slow_retry_move_no_topic() {
+        let view = queues(6);
+        let mut evacuation = Evacuation::new(NodeId(7));
+        evacuation.on(Observation::FailingAlone, &view);
+        for _ in 0..CHECKS_PER_ROUND {
+            assert!(evacuation.on(Observation::Attempting, &view).is_empty());
+            assert!(!evacuation.must_fail_over());
+        }
+    }
 
     #[test]
     fn a_broker_that_is_cut_off_from_its_replicas_fails_over_sooner() {

@@ -5,6 +5,7 @@ use crate::cluster::Bug;
 use danube_catalog::change::{LoseBroker, Outcome, RecordLogEnd};
 use danube_core::Fault;
 use danube_protocol::admission::PresumedDead;
+use danube_protocol::admission::UploadPhase;
 use danube_protocol::detector::{self, Effect, Event, FailureDetector, Liveness};
 use danube_protocol::evacuation::{self, Evacuation, Observation};
 use danube_protocol::suffix::may_record_confirmed_end;
@@ -71,6 +72,8 @@ impl Broker {
                 Observation::FailingAlone
             } else if !is_broken && self.phase().is_healthy() {
                 Observation::Working
+            } else if self.phase() == (UploadPhase::Beginning { is_failing: false }) {
+                Observation::Attempting
             } else {
                 Observation::Undecided
             };
