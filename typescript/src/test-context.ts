@@ -83,8 +83,8 @@ interface CallsByName {
 export class TestContext<T = unknown> extends Context<T> {
   readonly statuses: string[];
   /**
-   * The tasks that the handler has submitted, including spawned children, those of `submitWithAck`, and after the end
-   * of `run` the deferred ones.
+   * The tasks that the handler has submitted, also with `spawn` or `submitWithAck`. Tasks from `defer` are added when
+   * `run` ends.
    */
   readonly submitted: Submitted[];
   readonly #replies: Map<string, unknown>;

@@ -357,7 +357,8 @@ impl Store {
     }
 
     /// Logs and counts a message that can never be stored, because it is too large or malformed.
-    /// Returns `Dropped` if its sender was already disconnected for a similar message.
+    /// Returns `Dropped` if the same kind of error has already cost the sender its connection, so
+    /// that a client that resends the message is not disconnected forever.
     pub(crate) fn reject_unstorable(
         &self,
         sender: &Sender,

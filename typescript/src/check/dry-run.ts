@@ -120,8 +120,8 @@ class DryRun implements Observer {
       reason: `does not reach its recorded \`${unnumbered(name)}\``,
       detail: isWorkflow && hasEffect(tag) ? HOLDS_LATER : "",
     }));
-    // Only warn of changed arguments, since a new text such as a prompt is harmless. If they come from a reordered
-    // loop, the task is put on hold when a later iteration passes the recorded arguments.
+    // Only warn if a step's arguments differ from the recorded ones, since a new text such as a prompt is harmless. If
+    // a loop's order has changed, the task is put on hold once another iteration passes the recorded arguments.
     for (const name of this.#ctx.changedArguments())
       warnings.push({
         kind: "warning",

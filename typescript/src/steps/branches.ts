@@ -140,7 +140,7 @@ export class StepRun {
     this.#start();
   }
 
-  /** Blocks a call until `decide` has a value for it, or `call` is cancelled. */
+  /** Waits until the callback `decide` returns a value. Throws if the waiting `call` is cancelled first. */
   async until<T>(decide: () => Decision<T>, call?: Call): Promise<T> {
     if (call?.cancellation) throw call.cancellation;
     const first = decide();

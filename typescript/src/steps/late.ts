@@ -26,7 +26,9 @@ export class LateBranches {
 
   constructor(private readonly path: Path) {}
 
-  /** Returns a call recorded in the first `entries` log entries that the handler has not made, and still may. */
+  /**
+   * Returns a call in the first `entries` step log entries that the replay has not reached yet, but may still reach.
+   */
   missing(entries: number): RecordedCall | undefined {
     return this.path.unusedBetween(this.#givenUpBefore, entries);
   }

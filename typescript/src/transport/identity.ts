@@ -10,7 +10,7 @@ const CONSUMING = /(:pull|:attach|^\/v1\/settle)$/;
 
 let identity: string | undefined;
 
-/** Returns the header that identifies this process, if the request needs it and the runtime has a process. */
+/** Returns the header that identifies this process, if the request needs it and the global `process` exists. */
 export function processHeader(path: string): Record<string, string> {
   if (!CONSUMING.test(path) || typeof process !== "object") return {};
   identity ??= describe(process);

@@ -522,7 +522,7 @@ impl Permit {
         self.account.0.release(surplus);
     }
 
-    /// Moves `amount`, or all if that is less, into a permit of its own.
+    /// Moves up to `amount` from this permit into a new one.
     pub fn split_off(&mut self, amount: u64) -> Permit {
         let amount = amount.min(self.amount);
         self.amount -= amount;

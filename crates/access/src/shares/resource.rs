@@ -42,7 +42,8 @@ macro_rules! resources {
                 match self { $(Resource::$variant => $key,)+ }
             }
 
-            /// Returns a phrase that completes "the limit on".
+            /// Returns the resource's name as error messages use it, after the words "the limit
+            /// on".
             pub fn description(self) -> &'static str {
                 match self { $(Resource::$variant => $description,)+ }
             }

@@ -24,8 +24,8 @@ struct PatternSubscription {
     pattern: TopicPattern,
     /// ID of the first topic that has not been compared with the pattern yet.
     next: TopicId,
-    /// The topic IDs that were reserved for a restore when the pattern was last compared with the
-    /// catalog.
+    /// The IDs that the catalog had reserved for topics being restored from a backup, when it was
+    /// last searched for topics that match the pattern.
     reserved: Range<TopicId>,
     /// Topic IDs below `next` that must be compared with the pattern again, because a restore may
     /// have since created topics with them.

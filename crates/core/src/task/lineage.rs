@@ -27,8 +27,8 @@ fn within_limit(list: &str) -> &str {
 }
 
 impl TaskOptions {
-    /// Makes the task's parent attribute its nearest ancestor. A value with spaces is not a task
-    /// id, and is ignored.
+    /// Puts `parent` first in the task's list of ancestors. A value with spaces is not a task id,
+    /// and is ignored.
     pub(super) fn add_parent(&mut self, parent: &str) {
         let known = self.ancestors.as_deref().unwrap_or_default();
         if !parent.is_empty() && !parent.contains(' ') && ids(known).next() != Some(parent) {

@@ -217,8 +217,8 @@ impl Storage {
         self.unapplied.lock().remove_below(applied.next_index());
     }
 
-    /// Returns whether this replica would have the content of every object if it applied the rest
-    /// of its log to `index`.
+    /// Returns whether this replica would have the data of every replicated object, once its
+    /// remaining Raft entries are applied to the object index.
     pub(crate) fn has_all_content(
         &self,
         index: &ObjectIndex,

@@ -60,7 +60,7 @@ pub struct Environment {
     /// The deliveries that reached a consumer, oldest first.
     pub received: VecDeque<Receipt>,
     pub bodies: BTreeSet<Offset>,
-    /// The most bodies that were cached at once.
+    /// The most message bodies that the delivery engine has cached at once.
     pub bodies_max: usize,
     /// The number of messages that the engine has read from the log.
     pub messages_read: usize,

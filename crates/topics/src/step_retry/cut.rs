@@ -184,8 +184,8 @@ fn ends_call(entry: &StepEntry) -> bool {
     ![tag::TRY, tag::TIMER, tag::BEGIN].contains(&tag::of(entry))
 }
 
-/// Returns the entries to drop for the failure that ended the workflow, and for the failures of
-/// concurrent calls. The results of concurrent calls are kept.
+/// Returns the step log entries that a retry must drop, so that the call whose failure ended the
+/// workflow runs again. Concurrent calls lose their failures too, but keep their results.
 fn failures_from(log: &[StoredStep], cause: Cause<'_>) -> BTreeSet<u32> {
     whole_calls(log, |entry| entry.is_failure && entry.index >= cause.index)
 }

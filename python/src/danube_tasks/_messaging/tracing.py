@@ -52,7 +52,7 @@ class Tracing:
         with tolerating(_SDK):
             links = self._links(self._extract(fresh))
             kind = trace.SpanKind.CLIENT if links else trace.SpanKind.PRODUCER
-            # A thread that a handler has started has no current span.
+            # A thread that a handler has started has no current span, so use the task's span as the parent.
             ctx = current_task()
             parent = ctx._trace_context if ctx and not trace.get_current_span().get_span_context().is_valid else None
             span = self._tracer.start_span(f"send {topic}", parent, kind, _described("send", topic), links)

@@ -116,7 +116,7 @@ def exit_despite(threads: set[threading.Thread], code: int, has_grace: Callable[
             time.sleep(EXIT_S / _STEPS)
 
     def begin() -> None:
-        # `atexit` runs the function that is registered last first, so the event is set before the application's functions run.
+        # `atexit` runs its functions in reverse order, so `has_joined` is set before the application's exit functions run.
         atexit.register(has_joined.set)
         is_exiting.set()
 

@@ -43,7 +43,8 @@ pub(super) enum Need {
     /// The history event waits in memory without blocking the queue. Only tasks with a step log or
     /// output have such events, so the limit on saved task state bounds their number.
     Kept,
-    /// The queue's progress is not journaled until the event can be written with it.
+    /// The history event must be stored: the queue journals no acks or other progress until it can
+    /// write the event with them.
     Required,
 }
 
