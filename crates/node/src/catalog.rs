@@ -154,8 +154,8 @@ impl CatalogClient {
             };
             let needs_fence = command.change.needs_fence();
             if needs_fence {
-                // Without a quorum, the deletion fails here, before it is proposed, so clients' writes
-                // do not stay blocked.
+                // Without a quorum, the deletion fails here, before it is proposed, so clients'
+                // writes do not stay blocked.
                 let view = self.current_view().await?;
                 if self.in_cluster() && view.level() >= FENCE_LEVEL {
                     let fence =
@@ -164,8 +164,8 @@ impl CatalogClient {
                 }
             }
             let meta = self.0.meta.clone();
-            // The proposal continues if its caller disconnects, so a separate task owns its permits and
-            // the guard `hold`, which blocks writes during a deletion.
+            // The proposal continues if its caller disconnects, so a separate task owns its permits
+            // and the guard `hold`, which blocks writes during a deletion.
             let proposal = tokio::spawn(async move {
                 let fence = command.fence.as_ref().map(|fence| fence.incarnation);
                 let outcome = proposal::propose(&meta, command).await;

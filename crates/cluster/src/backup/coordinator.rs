@@ -104,8 +104,8 @@ impl Coordinator<'_> {
             let location = log_location(storage, NodeId::STANDALONE);
             let location =
                 location.map_err(failed_at(storage)).map_err(Failure::Final)?.to_string();
-            // Read the newest backup number from the location first, because a catalog that was rolled
-            // back would repeat numbers.
+            // Read the newest backup number from the location first, because a catalog that was
+            // rolled back would repeat numbers.
             let destination = self.open_destination().await;
             let newest = destination.as_ref().map_or(0, |destination| destination.newest);
             let (number, begun_at) = self.begin(&location, newest).await?;
@@ -113,21 +113,23 @@ impl Coordinator<'_> {
                 async { self.store(destination.map_err(Failure::Final)?, number, begun_at).await };
             let stored = tokio::select! {
                 stored = stored => stored,
-                () = self.catalog.until(|view| view.backups().has_ended(number)) => Err(cancelled()),
+                () = self.catalog.until(|view| view.backups().has_ended(number)) => {
+                    Err(cancelled())
+                }
             };
             let Stored { store, size, garbage, mut warnings } = match stored {
                 Ok(stored) => stored,
                 Err(failure) => {
-                    // Check whether the backup was cancelled. That interrupts the uploads as a broker
-                    // failure does, but must not lead to another attempt.
+                    // Check whether the backup was cancelled. That interrupts the uploads as a
+                    // broker failure does, but must not lead to another attempt.
                     self.catalog.catch_up().await;
                     let is_cancelled = self.catalog.view().backups().has_ended(number);
                     let failure = if is_cancelled { cancelled() } else { failure };
                     if let Failure::Interrupted(fault) | Failure::Final(fault) = &failure {
                         tracing::warn!(number, location, %fault, "the backup failed");
                         let why = text::message(&fault.message);
-                        // If there is no quorum to record the failure now, the backup is recorded later
-                        // as abandoned.
+                        // If there is no quorum to record the failure now, the backup is recorded
+                        // later as abandoned.
                         let _ = self.record(UpdateBackups::Fail { number, why }).await;
                     }
                     return Err(failure);
@@ -145,8 +147,8 @@ impl Coordinator<'_> {
             }
             let BackupSize { bytes, uploaded_bytes } = size;
             tracing::info!(number, location, bytes, uploaded_bytes, "the backup is complete");
-            // Deleting is safe: the catalog has confirmed that no other backup began while the unneeded
-            // objects were listed.
+            // Deleting is safe: the catalog has confirmed that no other backup began while the
+            // unneeded objects were listed.
             if let Err(fault) = store.delete_garbage(garbage).await.map_err(failed_at(storage)) {
                 warnings.push(not_expired(&fault));
             }

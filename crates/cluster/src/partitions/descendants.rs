@@ -132,8 +132,9 @@ impl Partitions {
                         Ok(Err(fault)) => fault.message,
                         Err(_) => "timed out".to_owned(),
                     };
-                    tracing::warn!(%task, %broker, why, "cannot search a broker for the descendants \
-                        of a cancelled task; those that do not name it may go on, so cancel it again");
+                    tracing::warn!(%task, %broker, why, "cannot search a broker for the \
+                        descendants of a cancelled task; those that do not name it may go on, so \
+                        cancel it again");
                     None
                 }
             });
@@ -142,8 +143,8 @@ impl Partitions {
             let room = DESCENDANTS_MAX.saturating_sub(known.len());
             let gap = if room == 0 {
                 Some(Fault::exhausted(format!(
-                    "task `{task}` is cancelled, but only {DESCENDANTS_MAX} of its descendants were \
-                     followed; cancel its tree by the root"
+                    "task `{task}` is cancelled, but only {DESCENDANTS_MAX} of its descendants \
+                     were followed; cancel its tree by the root"
                 )))
             } else if answers.iter().any(Option::is_none) {
                 Some(Fault::retry(format!(

@@ -102,8 +102,9 @@ impl Partitions {
                 Operation::CountDeferring(subscription) => {
                     let named = Some(subscription.as_str()).filter(|name| !name.is_empty());
                     let only = named.map(SubscriptionName::parse).transpose()?;
-                    // This count is requested only before a topic or subscription is deleted, so also
-                    // refuse a deletion that would leave running sessions without their signals.
+                    // This count is requested only before a topic or subscription is deleted, so
+                    // also refuse a deletion that would leave running sessions without their
+                    // signals.
                     topics.check_session_deletion(name, only.as_ref())?;
                     topics.count_deferring(name, only.as_ref()).encode_to_vec()
                 }

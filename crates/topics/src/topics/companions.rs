@@ -50,8 +50,8 @@ impl Topics {
                     self.try_serve_companion(queue, kind, begun.elapsed() > SEPARATION_MAX).await
                 {
                     cause = fault;
-                    // Give up if the queue is moving: the caller may be delaying the move, and can try
-                    // again at the next owner.
+                    // Give up if the queue is moving: the caller may be delaying the move, and can
+                    // try again at the next owner.
                     if !self.keeps_serving(queue) {
                         return false;
                     }
