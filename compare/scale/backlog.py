@@ -57,7 +57,7 @@ class Backlog(OneQueue):
         self.finished.add(offset)
 
     async def work(self, stopping: asyncio.Event) -> float:
-        """Runs and replaces one task after another. Returns the longest time that this has taken."""
+        """Publishes one task and runs one, again and again. Returns the longest time that such a pair has taken."""
         longest_s = 0.0
         while not stopping.is_set():
             began = time.monotonic()

@@ -106,7 +106,7 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
   checkOptions(given);
   const topic = queue instanceof Queue ? queue.topic : queue;
   const options = queue instanceof Queue ? withQueue(given, queue) : given;
-  // Keep the policy of a wrapped workflow: `danube-tasks worker` wraps one in order to override its options.
+  // `danube-tasks worker` wraps a workflow to override its options. The wrapper keeps the workflow's rules for replays.
   const wrapped = isWorker(handler) ? handler.policy : undefined;
   const policy = hasRules
     ? { options: { ...options }, names: stepNamesOf(handler, workflow), recentHolds: new RecentHolds() }

@@ -8,8 +8,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 /// Number of further topics that each round visits in rotation. That finds changes which nothing
 /// reports, such as a seek of the `edge` subscription by an operator.
 const SWEPT_PER_ROUND: usize = 256;
-/// Number of successive rounds of the forwarder that must find a changed topic idle before it
-/// counts as inactive. One is not enough, because a publish is reported before the log has it.
+/// How many polls in a row must find nothing to forward before a topic counts as inactive. One is
+/// not enough, because a publish marks its topic as active before the message is in the log.
 const IDLE_ROUNDS: u8 = 4;
 
 /// The forwarded topics whose log or sender has changed since the forwarder last asked.

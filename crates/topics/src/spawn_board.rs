@@ -37,7 +37,8 @@ pub struct Obstacle {
     pub tasks: BTreeSet<Offset>,
 }
 
-/// The work of a supervisor that an [`Obstacle`] holds up.
+/// The work on a queue's child tasks that cannot proceed, such as publishing them to their queue.
+/// An [`Obstacle`] gives the reason.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstructed {
     Publish {

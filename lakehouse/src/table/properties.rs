@@ -72,7 +72,7 @@ fn truncate(text: &str, len: usize, side: Side) -> Option<String> {
     Some(prefix)
 }
 
-/// Returns the metrics mode of each column of the files for `key`, by field id.
+/// Returns Iceberg's metrics mode, by field id, for each column of a partition's new data files.
 pub fn metrics(table: &TableMetadata, key: &PartitionKey) -> HashMap<i32, Metrics> {
     let default = get(table, "write.metadata.metrics.default", Metrics::parse);
     let of_column = |id| {

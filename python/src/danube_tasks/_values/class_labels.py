@@ -91,7 +91,10 @@ def label_of(value: Any, payload: bytes, attributes: abc.Mapping[str, str]) -> s
 
 
 def read_label(attributes: abc.Mapping[str, str], payload: bytes, value: Any) -> dict[int, str]:
-    """Returns a label's class names by the `id` of their JSON objects. It ignores a label that does not describe the payload."""
+    """Reads the message attribute that says from which class each JSON object in `value` was encoded.
+
+    Maps the `id()` of each such object to its class's name. An attribute that was written for another payload is ignored.
+    """
     names = {}
     with suppress(ValueError, LookupError, TypeError, RecursionError):
         parsed = json.loads(attributes[CLASS_LABEL])
