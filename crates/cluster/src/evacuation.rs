@@ -22,7 +22,8 @@ pub async fn run(
         tokio::time::sleep(CHECK_INTERVAL).await;
         let is_stranded = storage.why_no_majority().is_some()
             && are_followers_alive(&catalog.view(), catalog.node());
-        let observation = if is_stranded || storage.phase().is_broken() {
+        let phase = storage.phase();
+        let observation = if is_stranded || phase.is_broken() {
             if !checks.has_uploading_peer().await {
                 Observation::Undecided
             } else if is_stranded {
@@ -30,9 +31,9 @@ pub async fn run(
             } else {
                 Observation::FailingAlone
             }
-        } else if storage.phase().is_healthy() {
+        } else if phase.is_healthy() {
             Observation::Working
-        } else if matches!(storage.phase(), UploadPhase::Beginning { .. }) {
+        } else if matches!(phase, UploadPhase::Beginning { .. }) {
             Observation::Attempting
         } else {
             Observation::Undecided

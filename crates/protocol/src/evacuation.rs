@@ -61,7 +61,7 @@ pub struct Evacuation {
     node: NodeId,
     last: Observation,
     /// The number of consecutive upload health checks with the result `last`. `Stranded` and
-    /// `FailingAlone` count as the same result.
+    /// `FailingAlone` count as the same result, and a retry of the upload does not end the series.
     checks: u32,
     must_fail_over: bool,
 }
