@@ -71,7 +71,9 @@ class Scenarios(unittest.IsolatedAsyncioTestCase):
         asyncio.get_running_loop().set_debug(False)
         selected = selected_scenarios()
         self.assertTrue(selected, "SCENARIOS selects nothing")
-        selected = {name: scenario for name, scenario in selected.items() if (name in LONG_SCENARIOS) == self.is_long}
+        # A scenario that `SCENARIOS` names must also run in `verify`, which leaves out `LongScenarios`.
+        long = () if os.environ.get("SCENARIOS") else LONG_SCENARIOS
+        selected = {name: scenario for name, scenario in selected.items() if (name in long) == self.is_long}
         if not selected:
             self.skipTest("the selected scenarios belong to another test")
         package = Package(package_name, Path(self.enterContext(tempfile.TemporaryDirectory())))
