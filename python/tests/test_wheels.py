@@ -30,7 +30,8 @@ class Wheels(unittest.TestCase):
             self.assertEqual(ran.returncode, 0, ran.stdout + ran.stderr)
             return ran.stdout
 
-        run(sys.executable, HOME / "tools/wheels.py", os.environ["DANUBE_BIN"], home, env=inherited)
+        run("objcopy", "--strip-all", os.environ["DANUBE_BIN"], home / "stripped", env=inherited)
+        run(sys.executable, HOME / "tools/wheels.py", home / "stripped", home, env=inherited)
         wheels = sorted(home.glob("*.whl"))
         self.assertRegex(" ".join(wheel.name for wheel in wheels), r"^danube_broker-\S+-manylinux_2_\S+ danube_tasks-\S+$")
         venv.create(home / "venv", symlinks=True)

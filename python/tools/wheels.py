@@ -8,7 +8,6 @@ import stat
 import struct
 import subprocess
 import sys
-import tempfile
 import tomllib
 import zipfile
 from pathlib import Path
@@ -49,18 +48,6 @@ def platform_tag(binary: Path) -> str:
     return f"manylinux_2_{max(17, *minors)}_{architecture}" if minors else f"linux_{architecture}"
 
 
-def stripped(binary: Path) -> bytes:
-    with tempfile.TemporaryDirectory() as directory:
-        copy = Path(directory, "danube")
-        if sys.platform == "darwin":
-            subprocess.run(["strip", "-o", copy, binary], check=True)
-            # Apple silicon runs only signed code, and stripping can invalidate the signature.
-            subprocess.run(["codesign", "--force", "--sign", "-", copy], check=True)
-        else:
-            subprocess.run(["objcopy", "--strip-all", binary, copy], check=True)
-        return copy.read_bytes()
-
-
 def build_broker_wheel(binary: Path, output: Path) -> None:
     package = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]
     name, tag = f"danube_broker-{package['version']}", f"py3-none-{platform_tag(binary)}"
@@ -70,7 +57,7 @@ def build_broker_wheel(binary: Path, output: Path) -> None:
     )
     script, record = f"{name}.data/scripts/danube", f"{name}.dist-info/RECORD"
     files = {
-        script: stripped(binary),
+        script: binary.read_bytes(),
         f"{name}.dist-info/LICENSE": (ROOT / "LICENSE").read_bytes(),
         f"{name}.dist-info/METADATA": metadata.encode(),
         f"{name}.dist-info/WHEEL": f"Wheel-Version: 1.0\nGenerator: xtask\nRoot-Is-Purelib: false\nTag: {tag}\n".encode(),
@@ -90,7 +77,7 @@ def build_broker_wheel(binary: Path, output: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path)
+    parser.add_argument("binary", type=Path, help="the broker, which is packed as it is")
     parser.add_argument("output", type=Path)
     parser.add_argument("--no-client", action="store_true", help="build only danube-broker")
     options = parser.parse_args()

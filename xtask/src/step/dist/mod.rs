@@ -1,7 +1,7 @@
 //! `cargo xtask dist`: makes the files that a release publishes, in `target/packages`.
 //!
-//! The steps `package`, `python-tasks` and `typescript` of `verify` test the same packaging code
-//! with the binaries that `verify` builds anyway.
+//! The steps `python-tasks` and `typescript` of `verify`, and `release` of `soak`, test the same
+//! packaging code with the binaries that they build anyway.
 
 pub mod archive;
 pub mod checksums;

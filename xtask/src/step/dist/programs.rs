@@ -60,13 +60,7 @@ impl StrippedPrograms {
         shell.remove_path(&target)?;
         let programs = Programs::in_dir(&shell.create_dir(target.join("release"))?);
         for (original, copy) in originals.paths().into_iter().zip(programs.paths()) {
-            if cfg!(target_os = "macos") {
-                cmd!(shell, "strip -o {copy} {original}").run()?;
-                // Apple silicon runs only signed code, and stripping can invalidate the signature.
-                cmd!(shell, "codesign --force --sign - {copy}").run()?;
-            } else {
-                cmd!(shell, "objcopy --strip-all {original} {copy}").run()?;
-            }
+            strip(&shell, original, copy)?;
         }
         Ok(StrippedPrograms { target, programs })
     }
@@ -77,6 +71,18 @@ impl Drop for StrippedPrograms {
         // The next run removes whatever is left.
         let _ = std::fs::remove_dir_all(&self.target);
     }
+}
+
+/// Writes a copy of the program `original` without its symbols.
+pub fn strip(shell: &Shell, original: &Path, copy: &Path) -> Result<()> {
+    if cfg!(target_os = "macos") {
+        cmd!(shell, "strip -o {copy} {original}").run()?;
+        // Apple silicon runs only signed code, and stripping can invalidate the signature.
+        cmd!(shell, "codesign --force --sign - {copy}").run()?;
+    } else {
+        cmd!(shell, "objcopy --strip-all {original} {copy}").run()?;
+    }
+    Ok(())
 }
 
 /// Builds `danube` with the `dist` profile and returns its path.

@@ -22,12 +22,16 @@ pub fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         Some(binary) => std::path::absolute(binary)?,
         None => programs::build_broker(workspace)?,
     };
+    let shell = workspace.shell()?;
+    let scratch = shell.create_temp_dir()?;
+    let stripped = scratch.path().join("danube");
+    programs::strip(&shell, &binary, &stripped)?;
     let output = workspace.target.join("wheels");
-    workspace.shell()?.remove_path(&output)?;
-    build(workspace, &binary, &output)
+    shell.remove_path(&output)?;
+    build(workspace, &stripped, &output)
 }
 
-/// Writes both wheels to `output`.
+/// Writes both wheels to `output`. The caller has stripped `binary`.
 pub fn build(workspace: &Workspace, binary: &Path, output: &Path) -> Result<()> {
     let shell = workspace.shell()?;
     let python = interop::tasks_python(workspace)?;
