@@ -4,6 +4,7 @@
 use super::cluster::state;
 use crate::deps::AdminDeps;
 use danube_broker_api::replication_report;
+use danube_broker_cluster::ClusterReport;
 use danube_catalog::change::LEVEL;
 use danube_catalog::{Catalog, Diagnosis, Finding, Topic};
 use danube_core::{Fault, NodeId, TopicName};
@@ -17,8 +18,9 @@ pub(super) async fn call(
     deps: &AdminDeps,
     _: control::DescribeClusterRequest,
 ) -> Result<control::DescribeClusterResponse, Fault> {
-    let (members, Diagnosis { health, findings, .. }, reports) =
+    let ClusterReport { members, diagnosis, replication: reports } =
         deps.status.health.diagnose().await?;
+    let Diagnosis { health, findings, .. } = diagnosis;
     let view = deps.catalog.view();
     let findings = findings
         .into_iter()

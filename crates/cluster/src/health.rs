@@ -52,6 +52,13 @@ pub struct HealthMonitor {
     refreshing: Arc<Mutex<()>>,
 }
 
+/// The result of [`HealthMonitor::diagnose`].
+pub struct ClusterReport {
+    pub members: Vec<RaftMember>,
+    pub diagnosis: Diagnosis,
+    pub replication: ReplicationReports,
+}
+
 struct LastDiagnosis {
     at: Instant,
     problems: Vec<Problem>,
@@ -86,14 +93,11 @@ impl HealthMonitor {
         }
     }
 
-    /// Asks the brokers for their reports, and returns the members, the diagnosis and the state of
-    /// replication. Works without a quorum.
+    /// Asks the brokers for their reports, and diagnoses the cluster. Works without a quorum.
     ///
     /// # Errors
     /// `Retry` if the catalog is closing.
-    pub fn diagnose(
-        &self,
-    ) -> BoxFuture<'_, Result<(Vec<RaftMember>, Diagnosis, ReplicationReports), Fault>> {
+    pub fn diagnose(&self) -> BoxFuture<'_, Result<ClusterReport, Fault>> {
         Box::pin(async move {
             let members = self.catalog.meta().members().await?;
             let statuses: Vec<_> = members.iter().map(member_status).collect();
@@ -139,7 +143,7 @@ impl HealthMonitor {
                 problems,
                 responding,
             }));
-            Ok((members, diagnosis, replication))
+            Ok(ClusterReport { members, diagnosis, replication })
         })
     }
 

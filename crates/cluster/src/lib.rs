@@ -45,7 +45,7 @@ mod transfer;
 pub use backup::{Backups, LocalLogBackup, RestoreRequest, TopicRestorer};
 pub use client::{PeerConnections, Peers};
 pub use failover::Failovers;
-pub use health::{HealthMonitor, ReplicationReports, log_redundancy};
+pub use health::{ClusterReport, HealthMonitor, ReplicationReports, log_redundancy};
 pub use ids::new_node_id;
 pub use inspect::Inspector;
 pub use join::{ClusterJoin, JoinError, keep_member_file, register};
