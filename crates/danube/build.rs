@@ -18,10 +18,10 @@ fn main() {
     let is_release = variable("PROFILE").as_deref() == Some("release");
     let commit = variable("DANUBE_COMMIT").or_else(|| if is_release { commit() } else { None });
     let rustc = variable("RUSTC").and_then(|rustc| output(&rustc, &["--version"]));
-    set_build_env("DANUBE_BUILD_COMMIT", commit);
-    set_build_env("DANUBE_BUILD_RUSTC", rustc);
-    set_build_env("DANUBE_BUILD_TARGET", variable("TARGET"));
-    set_build_env("DANUBE_BUILD_EPOCH", variable("SOURCE_DATE_EPOCH"));
+    set_build_env("BUILD_INFO_COMMIT", commit);
+    set_build_env("BUILD_INFO_RUSTC", rustc);
+    set_build_env("BUILD_INFO_TARGET", variable("TARGET"));
+    set_build_env("BUILD_INFO_EPOCH", variable("SOURCE_DATE_EPOCH"));
     // A position-independent debug binary spends a quarter of a short command on its 400,000
     // relocations, and the tests start it thousands of times.
     if !is_release && variable("TARGET").is_some_and(|target| target.ends_with("-linux-gnu")) {
@@ -49,6 +49,8 @@ fn linker_accepts(argument: &str) -> Option<bool> {
     Some(rustc.output().ok()?.status.success())
 }
 
+/// `cargo run` also passes the variable to the program, so its name must not begin with `DANUBE_`.
+/// The broker would warn that it matches no configuration key.
 fn set_build_env(name: &str, value: Option<String>) {
     println!("cargo:rustc-env={name}={}", value.unwrap_or_default());
 }

@@ -22,13 +22,13 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 fn build_info() -> Value {
     let non_empty = |value: &'static str| (!value.is_empty()).then_some(value);
-    let epoch = non_empty(env!("DANUBE_BUILD_EPOCH")).and_then(|epoch| epoch.parse::<u64>().ok());
+    let epoch = non_empty(env!("BUILD_INFO_EPOCH")).and_then(|epoch| epoch.parse::<u64>().ok());
     json!({
         "version": env!("CARGO_PKG_VERSION"),
-        "commit": non_empty(env!("DANUBE_BUILD_COMMIT")),
+        "commit": non_empty(env!("BUILD_INFO_COMMIT")),
         "build_date_epoch": epoch,
-        "rustc": non_empty(env!("DANUBE_BUILD_RUSTC")),
-        "target": non_empty(env!("DANUBE_BUILD_TARGET")),
+        "rustc": non_empty(env!("BUILD_INFO_RUSTC")),
+        "target": non_empty(env!("BUILD_INFO_TARGET")),
         "formats": {
             "record": danube_wire::record::VERSION,
             "journal": danube_store::JOURNAL_VERSION,
