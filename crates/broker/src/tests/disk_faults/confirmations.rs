@@ -14,7 +14,6 @@ mod requests;
 
 use broker::SimulatedBroker;
 use claims::{Claim, Confirmation, Promise};
-use danube_core::delivery::LeaseReceipt;
 use danube_core::intent::Persistence;
 use danube_core::{TopicName, WalSyncMode};
 use requests::{ClientRequest, Response, Settlement};
@@ -84,17 +83,6 @@ impl Client {
     fn repeated_request(&self, random: &mut Random) -> Option<ClientRequest> {
         let age = random.pick(&[0, 0, 0, 1, 2, 3]);
         self.sent.iter().rev().nth(age).copied()
-    }
-
-    /// Returns whether the client has since asked to park the task of `receipt` under a new lease.
-    fn has_parked_again(&self, receipt: LeaseReceipt) -> bool {
-        let last_park = self.sent.iter().rev().find_map(|request| match request {
-            ClientRequest::Settle(park, Settlement::Park) if park.offset == receipt.offset => {
-                Some(*park)
-            }
-            _ => None,
-        });
-        last_park.is_some_and(|park| park != receipt)
     }
 }
 
@@ -224,16 +212,9 @@ impl History {
                     if request == ClientRequest::Settle(receipt, Settlement::Park)
                         && !is_repeat =>
                 {
-                    client.next.push(ClientRequest::Resume(receipt));
+                    client.next.push(ClientRequest::Resume(receipt.offset));
                 }
                 _ => {}
-            }
-            // A resume that is refused while the task runs can be answered in the same upload as
-            // the task's next park. The log then rightly has a parked task.
-            if let (ClientRequest::Resume(receipt), Claim::NotParked(_)) = (request, claim)
-                && client.has_parked_again(receipt)
-            {
-                continue;
             }
             // A request that overlaps a change of the settings may follow either.
             if revision == client.revision

@@ -51,8 +51,6 @@ pub(super) enum Claim {
     Leased(LeaseReceipt),
     LeaseEnded(LeaseReceipt),
     Checkpointed(Offset),
-    Resumed(Offset),
-    /// A resume was refused, because the task is not parked.
     NotParked(Offset),
     Finished(Offset),
     PurgedBelow(Offset),
@@ -94,7 +92,7 @@ impl Confirmation {
             Claim::Checkpointed(offset) => {
                 tasks.saved.contains_key(&offset) || progress.is_finished(offset)
             }
-            Claim::Resumed(offset) | Claim::NotParked(offset) => tasks.parked(offset).is_none(),
+            Claim::NotParked(offset) => tasks.parked(offset).is_none(),
             Claim::Finished(offset) => progress.is_finished(offset),
             Claim::PurgedBelow(offset) => offset <= log.bounds().start,
         }

@@ -74,7 +74,7 @@ pub(super) enum ClientRequest {
     OpenProducer,
     Pull,
     Settle(LeaseReceipt, Settlement),
-    Resume(LeaseReceipt),
+    Resume(Offset),
     Purge { to: u64 },
 }
 
@@ -103,7 +103,7 @@ impl ClientRequest {
             ClientRequest::OpenProducer => open_producer(&parts, &topic).await,
             ClientRequest::Pull => pull(&parts, &topic).await,
             ClientRequest::Settle(receipt, settlement) => settle(&parts, receipt, settlement).await,
-            ClientRequest::Resume(receipt) => resume(&parts, &topic, receipt.offset).await,
+            ClientRequest::Resume(offset) => resume(&parts, &topic, offset).await,
             ClientRequest::Purge { to } => purge(&parts, &topic, to).await,
         }
     }
@@ -158,9 +158,8 @@ async fn resume(parts: &Parts, topic: &TopicName, offset: Offset) -> Response {
     let tasks = TaskService { dispatcher: parts.dispatcher.clone(), deps: parts.task_deps.clone() };
     let request = ResumeTaskRequest { task: format!("{topic}@{offset}"), ..Default::default() };
     match Tasks::resume_task(&tasks, Request::new(request)).await {
-        Ok(_) => Some(Claim::Resumed(offset)),
-        Err(status) if status.code() == Code::FailedPrecondition => Some(Claim::NotParked(offset)),
-        Err(_) => None,
+        Err(status) if status.code() != Code::FailedPrecondition => None,
+        _ => Some(Claim::NotParked(offset)),
     }
 }
 
