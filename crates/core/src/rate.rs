@@ -34,22 +34,32 @@ impl RateLimit {
         self.per_second > 0
     }
 
+    /// Returns whether the bucket is full at `now`, so that a new one would behave the same.
+    pub fn is_full(&self, now: Tick) -> bool {
+        self.per_second == 0 || self.credit_at(now) == i64::from(self.per_second) * 1000
+    }
+
+    fn credit_at(&self, now: Tick) -> i64 {
+        let rate = i64::from(self.per_second);
+        let elapsed_ms = self.refilled_at.map_or(0, |at| now.0.saturating_sub(at.0));
+        let earned = i64::try_from(elapsed_ms).unwrap_or(i64::MAX).saturating_mul(rate);
+        self.credit.saturating_add(earned).min(rate * 1000)
+    }
+
     /// Refills the bucket and returns the milliseconds until a request is allowed, or 0 if it is
     /// allowed now.
     pub fn wait_ms(&mut self, now: Tick) -> u64 {
         if self.per_second == 0 {
             return 0;
         }
-        let rate = i64::from(self.per_second);
-        let elapsed_ms = self.refilled_at.map_or(0, |at| now.0.saturating_sub(at.0));
-        let earned = i64::try_from(elapsed_ms).unwrap_or(i64::MAX).saturating_mul(rate);
-        self.credit = self.credit.saturating_add(earned).min(rate * 1000);
-        self.refilled_at = Some(now);
+        self.credit = self.credit_at(now);
+        // Concurrent callers bring their times out of order. No interval may earn tokens twice.
+        self.refilled_at = self.refilled_at.max(Some(now));
         if self.credit > 0 {
             return 0;
         }
         // The time until the credit is positive again.
-        u64::try_from((-self.credit) / rate + 1).unwrap_or(1)
+        u64::try_from((-self.credit) / i64::from(self.per_second) + 1).unwrap_or(1)
     }
 
     /// Consumes `count` tokens, overdrawing the bucket if necessary.
@@ -93,6 +103,28 @@ mod tests {
         assert!(limit.wait_ms(Tick(0)) > 0);
         limit.set(0);
         assert_eq!(limit.wait_ms(Tick(0)), 0);
+    }
+
+    #[test]
+    fn a_bucket_is_full_once_its_overdraft_and_burst_are_earned_back() {
+        let mut limit = RateLimit::new(10);
+        assert!(limit.is_full(Tick(0)));
+        assert_eq!(limit.wait_ms(Tick(0)), 0);
+        limit.take(25);
+        assert!(!limit.is_full(Tick(2_499)));
+        assert!(limit.is_full(Tick(2_500)));
+        limit.set(0);
+        assert!(limit.is_full(Tick(0)), "an overdraft ends with its limit");
+    }
+
+    #[test]
+    fn times_out_of_order_earn_nothing_twice() {
+        let mut limit = RateLimit::new(10);
+        assert_eq!(limit.wait_ms(Tick(1_000)), 0);
+        limit.take(11);
+        for now in [500, 1_000, 0, 1_000] {
+            assert_eq!(limit.wait_ms(Tick(now)), 101, "at {now}");
+        }
     }
 
     #[test]

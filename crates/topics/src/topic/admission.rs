@@ -165,10 +165,11 @@ impl PublishAdmission {
         self.state.lock().producers.mark_streaming(producer);
     }
 
-    /// Returns whether all producers have been inactive long enough at `now` for the topic to be
-    /// unloaded.
-    pub(super) fn all_producers_inactive(&self, now: Tick) -> bool {
-        self.state.lock().producers.all_inactive(now)
+    /// Returns whether the topic can be unloaded at `now`. All producers must have been inactive
+    /// long enough, and the rate limit's bucket must be full, as it is after a load.
+    pub(super) fn is_idle(&self, now: Tick) -> bool {
+        let state = self.state.lock();
+        state.producers.all_inactive(now) && state.rate.is_full(now)
     }
 
     /// Returns whether the producer has recently published or sent a health check.
@@ -340,6 +341,20 @@ mod tests {
             "the limit covers all producers and applies for 1 ms more"
         );
         assert_eq!(fixture.rejection(106, "q", 1), None);
+    }
+
+    #[test]
+    fn a_topic_is_not_idle_until_its_rate_limit_has_recovered() {
+        let fixture = Fixture::new(&[(Limit::MaxPublishRate, 2)]);
+        assert!(fixture.admission.is_idle(Tick(0)));
+        assert!(fixture.admission.admit_scheduled(Tick(0), || true));
+        assert_eq!(fixture.admission.admit_signal(Tick(0)), Ok(()));
+        assert!(!fixture.admission.is_idle(Tick(999)));
+        assert!(fixture.admission.is_idle(Tick(1_000)));
+
+        assert_eq!(fixture.rejection(1_000, "p", 7_200), None);
+        assert!(!fixture.admission.is_idle(Tick(3_600_999)), "the overdraft outlasts its producer");
+        assert!(fixture.admission.is_idle(Tick(3_601_000)));
     }
 
     #[test]

@@ -267,9 +267,7 @@ impl TopicHandle {
         let dead_letter_log = shared.log.as_ref().filter(|_| shared.topic.name.is_dead_letter());
         let has_dead_letters =
             dead_letter_log.map(TopicLog::bounds).is_some_and(|log| log.next > log.start);
-        shared.gauges.is_quiescent(consumers)
-            && !has_dead_letters
-            && shared.admission.all_producers_inactive(now)
+        shared.gauges.is_quiescent(consumers) && !has_dead_letters && shared.admission.is_idle(now)
     }
 
     /// Converts this handle into one held by a connected client. `kind` decides whether it keeps
