@@ -90,6 +90,8 @@ impl Client {
 struct Answered {
     client: usize,
     revision: u32,
+    /// The end of the written log when the request was sent.
+    written_before: u64,
     request: ClientRequest,
     is_repeat: bool,
     response: Response,
@@ -186,9 +188,11 @@ impl History {
 
     fn send(&mut self, client: usize, request: ClientRequest, is_repeat: bool) {
         let revision = self.clients[client].revision;
+        let written_before = self.broker.log_ends().written;
         let response = request.send(self.broker.parts(), self.clients[client].topic.clone());
         self.pending.spawn(async move {
-            Answered { client, revision, request, is_repeat, response: response.await }
+            let response = response.await;
+            Answered { client, revision, written_before, request, is_repeat, response }
         });
     }
 
@@ -200,7 +204,9 @@ impl History {
             responses.push(answered.expect("a request does not panic"));
         }
         let ends = self.broker.log_ends();
-        for Answered { client, revision, request, is_repeat, response } in responses {
+        for answered in responses {
+            let Answered { client, revision, written_before, request, is_repeat, response } =
+                answered;
             let client = &mut self.clients[client];
             let Some(claim) = response else { continue };
             match claim {
@@ -226,9 +232,26 @@ impl History {
                     request: request.name(),
                     is_repeat,
                     claim,
+                    written_before,
                     log_end,
                 });
             }
+        }
+    }
+}
+
+impl History {
+    /// Sends a request and uploads until it is answered. Returns what the response claims.
+    async fn complete(&mut self, client: usize, request: ClientRequest) -> Claim {
+        self.send(client, request, false);
+        self.upload_until_answered().await;
+        self.confirmations.last().expect("the request is confirmed").claim
+    }
+
+    async fn upload_until_answered(&mut self) {
+        while !self.pending.is_empty() {
+            self.broker.upload();
+            self.collect_responses().await;
         }
     }
 }
@@ -258,4 +281,38 @@ async fn what_is_confirmed_survives_the_failure_that_its_topic_promises_to_survi
     }
     assert!(violations.is_empty(), "{} kinds of confirmations were taken back", violations.len());
     assert_eq!(confirmed, BTreeSet::from(ClientRequest::NAMES));
+}
+
+#[tokio::test]
+async fn a_refused_resume_is_checked_against_the_log_before_the_next_park() {
+    let mut history = History::start(0).await;
+    let is_tier = |client: &Client| client.promise.level == Persistence::Tier;
+    let client = history.clients.iter().rposition(is_tier).expect("every level has a topic");
+    history.complete(client, ClientRequest::Publish { sequence: 1 }).await;
+    let Claim::Leased(receipt) = history.complete(client, ClientRequest::Pull).await else {
+        panic!("the task is not leased");
+    };
+
+    // The refusal waits for an upload, which also carries the park that follows it.
+    for request in [
+        ClientRequest::Publish { sequence: 2 },
+        ClientRequest::Resume(receipt.offset),
+        ClientRequest::Settle(receipt, Settlement::Park),
+    ] {
+        let written = history.broker.log_ends().written;
+        history.send(client, request, false);
+        history.collect_responses().await;
+        while request.name() != "resume" && history.broker.log_ends().written == written {
+            history.collect_responses().await;
+        }
+    }
+    history.upload_until_answered().await;
+    assert!(claims::find_broken(&history.broker, &history.confirmations).is_empty());
+
+    // The same response to a request that was sent after the park would be wrong.
+    let is_refusal = |each: &&mut Confirmation| each.claim == Claim::NotParked(receipt.offset);
+    let refusal = history.confirmations.iter_mut().find(is_refusal).expect("it was refused");
+    refusal.written_before = refusal.log_end;
+    assert_eq!(claims::find_broken(&history.broker, &history.confirmations).len(), 1);
+    history.broker.stop().await;
 }

@@ -51,6 +51,8 @@ pub(super) enum Claim {
     Leased(LeaseReceipt),
     LeaseEnded(LeaseReceipt),
     Checkpointed(Offset),
+    Resumed(Offset),
+    /// A resume was refused, because the task is not parked.
     NotParked(Offset),
     Finished(Offset),
     PurgedBelow(Offset),
@@ -68,11 +70,23 @@ pub(super) struct Confirmation {
     pub(super) request: &'static str,
     pub(super) is_repeat: bool,
     pub(super) claim: Claim,
+    /// The end of the written log when the request was sent.
+    pub(super) written_before: u64,
     /// The claim must hold in the log that ends here.
     pub(super) log_end: u64,
 }
 
 impl Confirmation {
+    /// Returns whether this is a refusal that was true and durable as of its request. A park that
+    /// is sent later can overtake it, and be in the log when the refusal arrives.
+    fn was_true_refusal(&self, broker: &SimulatedBroker) -> bool {
+        if !matches!(self.claim, Claim::NotParked(_)) || self.written_before > self.log_end {
+            return false;
+        }
+        let dir = tempfile::tempdir().expect("a directory");
+        self.holds_in(&broker.restore(dir.path(), self.written_before))
+    }
+
     fn holds_in(&self, store: &Store) -> bool {
         let log = store.topic(self.topic.topic, Epoch(0));
         let progress = log.subscription(self.topic.subscription, Offset(0));
@@ -92,7 +106,7 @@ impl Confirmation {
             Claim::Checkpointed(offset) => {
                 tasks.saved.contains_key(&offset) || progress.is_finished(offset)
             }
-            Claim::NotParked(offset) => tasks.parked(offset).is_none(),
+            Claim::Resumed(offset) | Claim::NotParked(offset) => tasks.parked(offset).is_none(),
             Claim::Finished(offset) => progress.is_finished(offset),
             Claim::PurgedBelow(offset) => offset <= log.bounds().start,
         }
@@ -122,5 +136,6 @@ pub(super) fn find_broken<'a>(
         let store = broker.restore(dir.path(), end);
         broken.extend(confirmations.into_iter().filter(|each| !each.holds_in(&store)));
     }
+    broken.retain(|each| !each.was_true_refusal(broker));
     broken
 }

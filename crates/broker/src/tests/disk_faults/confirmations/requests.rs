@@ -158,8 +158,9 @@ async fn resume(parts: &Parts, topic: &TopicName, offset: Offset) -> Response {
     let tasks = TaskService { dispatcher: parts.dispatcher.clone(), deps: parts.task_deps.clone() };
     let request = ResumeTaskRequest { task: format!("{topic}@{offset}"), ..Default::default() };
     match Tasks::resume_task(&tasks, Request::new(request)).await {
-        Err(status) if status.code() != Code::FailedPrecondition => None,
-        _ => Some(Claim::NotParked(offset)),
+        Ok(_) => Some(Claim::Resumed(offset)),
+        Err(status) if status.code() == Code::FailedPrecondition => Some(Claim::NotParked(offset)),
+        Err(_) => None,
     }
 }
 
