@@ -3,12 +3,15 @@
 
 use super::Cluster;
 use super::replication::files_below;
+use super::runbook::{block, run_script};
 use crate::harness::{Node, Run, danube, get};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 pub(super) const JOBS: &str = "/default/jobs";
+/// The attribute of the recovery pages' blocks that the tests of this file run.
+const MARK: &str = "tested-by=\"crates/danube/tests/it/cluster/operator_errors.rs\"";
 
 fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
@@ -287,8 +290,8 @@ fn a_standalone_broker_catches_up_unless_its_catalog_went_back_too() {
     node.restart();
     let refused = danube(&[&listen[..], &["--data-dir", first.to_str().unwrap()]].concat());
     assert!(refused.stderr.contains("a later start of this broker"), "{refused:?}");
-    let log = first.join("wal");
-    assert_eq!(danube(&["doctor", "--accept-lost-log", log.to_str().unwrap()]).code, 0);
+    let script = block("A snapshot was put back", MARK);
+    run_script(home.path(), &node, script, &[("/var/lib/danube", first.to_str().unwrap())]);
     assert_has(&Node::start_in(&first, &[], &[]), &["a".to_owned()]);
     ok(&node, &format!("topics publish {JOBS} -m e"));
     assert_has(&node, &["a", "b", "c", "e"].map(String::from));
@@ -311,7 +314,8 @@ fn a_lost_object_stops_the_failover_until_the_owner_returns_or_the_loss_is_accep
         let status = cluster.ok("cluster status");
         assert!(status.contains(&format!("cannot take over `{JOBS}`")), "{status}");
         if accepts_loss {
-            cluster.ok(&format!("topics force-move {JOBS} --accept-loss"));
+            let script = block("An object is lost", MARK);
+            run_script(cluster.home.path(), &cluster.nodes[cluster.ctl_target], script, &[]);
             cluster.until_moves_finish();
             assert_eq!(cluster.payloads(JOBS), acknowledged[..acknowledged.len() - 2]);
         }

@@ -3,9 +3,13 @@
 
 use super::operator_errors::{JOBS, put_back};
 use super::replication::{files_below, pause};
+use super::runbook::{block, run_script};
 use super::{Cluster, TIMEOUT};
 use crate::harness::Node;
 use serde_json::Value;
+
+/// The attribute of the recovery pages' block that a test of this file runs.
+const MARK: &str = "tested-by=\"crates/danube/tests/it/cluster/rollback.rs\"";
 
 impl Cluster {
     fn add_voter(&mut self) {
@@ -162,6 +166,9 @@ async fn a_message_that_was_never_acknowledged_is_set_aside_and_not_duplicated()
     let message: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
     assert_eq!([&message["topic"], &message["payload"]], [JOBS, "in flight"]);
 
+    let node = &cluster.nodes[owner];
+    let examples = [("/var/lib/danube", node.data_dir().to_str().unwrap())];
+    run_script(cluster.home.path(), node, block("Data that was set aside", MARK), &examples);
     std::fs::remove_file(file).unwrap();
     assert!(!cluster.ok("cluster status").contains("has set aside"));
 }
