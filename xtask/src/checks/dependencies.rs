@@ -354,7 +354,7 @@ pub fn check(repo: &Repository) -> Vec<Finding> {
         for dependency in &package.dependencies {
             let name = dependency.name.as_str();
             let (is_allowed, kind) = if repo.packages.iter().any(|other| other.name == name) {
-                let unifies_features = dependency.is_dev && name == "workspace-hack";
+                let unifies_features = dependency.is_dev && unifies_features(allowed, name);
                 (allowed.internal.contains(&name) || unifies_features, "")
             } else {
                 let is_listed = allowed.external.is_none_or(|external| external.contains(&name));
@@ -368,6 +368,18 @@ pub fn check(repo: &Repository) -> Vec<Finding> {
         }
     }
     found
+}
+
+/// Returns whether a dev-dependency only gives `cargo test -p` the features of the workspace. Every
+/// crate that builds `danube-broker-node` enables its feature `fault-points` in that way.
+fn unifies_features(package: &Allowed, dependency: &str) -> bool {
+    match dependency {
+        "workspace-hack" => true,
+        "danube-broker-node" => {
+            package.name == dependency || package.internal.contains(&"danube-broker")
+        }
+        _ => false,
+    }
 }
 
 /// Applies [`CONFINED`] and [`FORBIDDEN`]. A name such as `tokio` also covers `tokio-util`.

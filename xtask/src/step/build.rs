@@ -1,7 +1,7 @@
 //! Builds the workspace in the debug profile and runs its Rust tests.
 //!
-//! Every command selects the whole workspace. With another selection, Cargo would unify features
-//! differently and compile most dependencies a second time.
+//! Every build includes dev-dependencies. Without them, Cargo would unify features differently and
+//! compile most dependencies a second time.
 
 use super::{clippy, test_command};
 use crate::workspace::Workspace;
@@ -35,17 +35,21 @@ pub fn broker(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Builds all Rust tests, and checks that a plain `cargo test` can use that build.
+/// Builds all Rust tests, and checks that `cargo test` can use that build for any one package.
 pub fn tests(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
     cmd!(shell, "cargo test --locked --workspace --tests --no-run").run()?;
     let plain = workspace.shell()?;
-    let progress = cmd!(plain, "cargo test --locked --tests --no-run").read_stderr()?;
-    if progress.contains("Compiling") {
-        bail!(
-            "a plain `cargo test` compiles crates again; add the features that differ to \
-             xtask/workspace-hack/Cargo.toml\n{progress}"
-        );
+    for package in plain.read_dir("crates")? {
+        let _in_package = plain.push_dir(&package);
+        let progress = cmd!(plain, "cargo test --locked --tests --no-run").quiet().read_stderr()?;
+        if progress.contains("Compiling") {
+            bail!(
+                "`cargo test` in {} compiles crates again; add the features that differ to \
+                 xtask/workspace-hack/Cargo.toml\n{progress}",
+                package.display()
+            );
+        }
     }
     Ok(())
 }
