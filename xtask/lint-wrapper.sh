@@ -6,12 +6,22 @@
 set -eu
 
 is_debug=''
+is_test=''
 for argument; do
     case "$argument" in
         --target) exec "$@" ;;
+        --test) is_test=yes ;;
         dependency=*/debug/deps) is_debug=yes ;;
     esac
 done
+
+# Cargo.toml optimises these libraries for the brokers and simulations that use them. Optimising their unit tests too would
+# take longer than it saves, and a Cargo profile cannot tell the two apart.
+if [ -n "$is_debug" ] && [ -n "$is_test" ]; then
+    case "${CARGO_CRATE_NAME:-}" in
+        danube_core | danube_meta | danube_schema | danube_store) set -- "$@" -C opt-level=0 ;;
+    esac
+fi
 
 # A toolchain without Clippy can still build. There, the step `purity` of `verify` fails.
 if [ -n "$is_debug" ] && clippy-driver --version >/dev/null 2>&1; then
