@@ -52,6 +52,11 @@ impl Job {
         if self.is_setup { Phase::Build } else { self.step.phase }
     }
 
+    /// Returns whether this job is a test beside which only background steps may run.
+    pub fn is_solo(self) -> bool {
+        self.phase() == Phase::Solo && !self.step.is_background
+    }
+
     pub fn resource(self) -> Option<Resource> {
         if self.is_setup { Some(Resource::Installer) } else { self.step.resource }
     }
@@ -80,7 +85,13 @@ impl Launcher<'_> {
     pub fn run(&self, job: Job) -> Result<Outcome> {
         let result_file = self.log_path(job).with_extension("result");
         std::fs::write(&result_file, "").context("failed to create the step's result file")?;
-        let mut command = Command::new(&self.program);
+        let mut command = if job.step.is_background {
+            let mut nice = Command::new("nice");
+            nice.args(["-n", "19"]).arg(&self.program);
+            nice
+        } else {
+            Command::new(&self.program)
+        };
         command
             .args(["job", self.suite.name, job.step.name])
             .args([&result_file, &self.workspace.root, &self.workspace.target])
@@ -94,7 +105,7 @@ impl Launcher<'_> {
         if let Some(filter) = &self.filter {
             filter.pass_to(&mut command);
         }
-        if cfg!(target_os = "linux") && job.phase() == Phase::Build {
+        if cfg!(target_os = "linux") && (job.phase() == Phase::Build || job.step.is_background) {
             // With huge pages in its allocator, jemalloc, rustc needs about 5 % less time.
             command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
         }

@@ -121,12 +121,11 @@ fn next_job(pending: &[Job], running: &[Job], limit: usize) -> Option<usize> {
         return None;
     }
     let phase = running.first().or(pending.first())?.phase();
-    if phase == Phase::Solo && !running.is_empty() {
-        return None;
-    }
+    let is_solo_running = running.iter().any(|job| job.is_solo());
     let is_free = |resource| running.iter().all(|job| job.resource() != Some(resource));
     pending.iter().position(|job| {
         job.phase() == phase
+            && !(job.is_solo() && is_solo_running)
             && job.resource().is_none_or(is_free)
             && !running.iter().chain(pending).any(|other| job.waits_for(*other))
     })
@@ -294,6 +293,19 @@ mod tests {
         };
         assert_eq!(next_job(&[workers, twins], &[], 3), Some(0));
         assert_eq!(next_job(&[twins], &[workers], 3), None);
+    }
+
+    #[test]
+    fn only_a_background_build_runs_beside_a_solo_step() {
+        let selected = jobs(&["workers", "twins", "lakehouse-binary", "newcomer"]);
+        let [.., build, workers, twins, newcomer] = selected[..] else {
+            panic!("expected four jobs")
+        };
+        assert!(build.step.is_background);
+        assert_eq!(next_job(&[workers, twins, newcomer], &[build], 3), Some(0));
+        assert_eq!(next_job(&[twins, build, newcomer], &[workers], 3), Some(1));
+        assert_eq!(next_job(&[twins, newcomer], &[build, workers], 3), None);
+        assert_eq!(next_job(&[newcomer], &[build], 3), None);
     }
 
     #[test]

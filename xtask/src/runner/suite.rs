@@ -17,14 +17,15 @@ pub struct Suite {
 }
 
 /// A stage of a run. Each phase finishes before the next one starts, because tests with timeouts
-/// become flaky while they compete with a compiler for the CPU.
+/// become flaky while they compete with a compiler of the same priority for the CPU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     Check,
     Build,
-    Test,
-    /// For a test that fails if other tests take most of the CPU.
+    /// For a test that fails if other tests take most of the CPU. Only background steps run beside
+    /// it.
     Solo,
+    Test,
 }
 
 /// A shared resource. Steps that use the same one run one at a time, in list order.
@@ -51,6 +52,8 @@ pub struct Step {
     pub resource: Option<Resource>,
     /// If set, the step runs only when named, and is otherwise skipped with this reason.
     pub opt_in: Option<&'static str>,
+    /// Whether the step runs at the lowest priority, on the CPU time that other steps leave idle.
+    pub is_background: bool,
 }
 
 impl Step {
@@ -65,6 +68,7 @@ impl Step {
             needs: &[],
             resource: None,
             opt_in: None,
+            is_background: false,
         }
     }
 
@@ -86,6 +90,10 @@ impl Step {
 
     pub const fn opt_in(self, reason: &'static str) -> Step {
         Step { opt_in: Some(reason), ..self }
+    }
+
+    pub const fn in_background(self) -> Step {
+        Step { is_background: true, ..self }
     }
 }
 

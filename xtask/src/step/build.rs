@@ -54,7 +54,7 @@ pub fn tests(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Runs the doc tests. They belong to the build phase, because compiling them is most of the work.
+/// Runs the doc tests. They count as a build, because compiling them is most of the work.
 pub fn doc_tests(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
     test_command::rust(|| cmd!(shell, "cargo test --locked --workspace --doc"))

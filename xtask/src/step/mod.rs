@@ -50,22 +50,32 @@ pub const VERIFY: Suite = Suite {
         Step::new(Build, "binary", "debug build of the broker", build::broker).uses(DebugBuild),
         Step::new(Build, "test-binaries", "debug build of all Rust tests", build::tests)
             .uses(DebugBuild),
-        Step::new(Build, "doc-test", "examples in doc comments", build::doc_tests)
+        Step::new(Build, "site", "the manual's links and site", site::run).setup(site::setup),
+        Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
+            .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
+        // The solo tests leave much of the CPU idle, and need none of these builds.
+        Step::new(Solo, "doc-test", "examples in doc comments", build::doc_tests)
             .needs(TEST_BINARIES)
-            .uses(DebugBuild),
-        Step::new(Build, "previous-release", "build for the upgrade test", build::previous_release)
+            .uses(DebugBuild)
+            .in_background(),
+        Step::new(Solo, "previous-release", "build for the upgrade test", build::previous_release)
             .needs(TEST_BINARIES)
-            .uses(DebugBuild),
+            .uses(DebugBuild)
+            .in_background(),
         Step::new(
-            Build,
+            Solo,
             "lakehouse-binary",
             "lints and debug build of the exporter",
             lakehouse::build,
         )
-        .uses(DebugBuild),
-        Step::new(Build, "site", "the manual's links and site", site::run).setup(site::setup),
-        Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
-            .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
+        .uses(DebugBuild)
+        .in_background(),
+        Step::new(Solo, "workers", "the rules for workers, on both packages", workers::run)
+            .setup(workers::setup)
+            .needs(BINARY),
+        Step::new(Solo, "twins", "a disturbed cluster against a standalone broker", interop::twins)
+            .setup(interop::setup_twins)
+            .needs(BINARY),
         Step::new(Test, "integration", "integration and process tests", build::integration_tests)
             .needs(&["test-binaries", "previous-release"]),
         Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
@@ -137,12 +147,6 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "compare", "lints and types of the comparisons", compare::check::run)
             .setup(compare::check::setup),
         Step::new(Test, "newcomer", "the README's tour", newcomer::run).needs(BINARY),
-        Step::new(Solo, "workers", "the rules for workers, on both packages", workers::run)
-            .setup(workers::setup)
-            .needs(BINARY),
-        Step::new(Solo, "twins", "a disturbed cluster against a standalone broker", interop::twins)
-            .setup(interop::setup_twins)
-            .needs(BINARY),
     ],
 };
 
