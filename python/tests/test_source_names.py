@@ -1,5 +1,7 @@
 """Which step names are found in a workflow's source. They depend on its files alone."""
 
+import ast
+import gc
 import importlib
 import os
 import py_compile
@@ -12,6 +14,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from danube_tasks import workflow
+from danube_tasks._steps import source_files
 
 HELPERS = """
 from enum import StrEnum
@@ -109,6 +112,39 @@ class SourceNames(unittest.TestCase):
             py_compile.compile(home / "order_flow.py")
         with warnings.catch_warnings(action="error"):
             self.assertEqual(self.imported(home)._policy.names, ("own",))
+
+    def test_a_finalizer_may_parse_too(self):
+        # Formatting a traceback calls `ast.parse`, and asyncio does that when it collects a task that has failed.
+        def on_collection(phase, info):
+            ast.parse("first + second")
+
+        home = self.directory({"order_flow.py": flow_with("len([1, 2])\n" * 2_000)})
+        gc.callbacks.append(on_collection)
+        self.addCleanup(gc.callbacks.remove, on_collection)
+        self.assertEqual(self.imported(home)._policy.names, ("own",))
+        self.assertTrue(gc.isenabled())
+
+    def test_a_disabled_garbage_collector_stays_disabled(self):
+        gc.disable()
+        self.addCleanup(gc.enable)
+        self.imported(self.directory({"order_flow.py": flow_with("# Without a garbage collector.")}))
+        self.assertFalse(gc.isenabled())
+
+    def test_the_warnings_of_the_application_are_not_hidden(self):
+        # Another thread may warn while a source is being parsed.
+        def parse(*arguments, real_parse=ast.parse):
+            warnings.warn("of the application", stacklevel=1)
+            return real_parse(*arguments)
+
+        home = self.directory({"order_flow.py": flow_with("# Beside a warning.")})
+        with patch.object(ast, "parse", parse), self.assertWarnsRegex(UserWarning, "of the application"):
+            self.imported(home)
+
+    def test_a_module_that_is_read_twice_counts_once(self):
+        # That happens when two threads miss the cache at the same time.
+        home = self.directory({"order_helpers.py": HELPERS, "order_flow.py": FLOW})
+        with patch.object(source_files, "_source_of", source_files._source_of.__wrapped__):
+            self.assertEqual(self.imported(home)._policy.names, NAMES)
 
     def test_code_without_a_source_has_no_names(self):
         home = self.directory({"source.py": flow_with("")})

@@ -4,13 +4,14 @@ import ast
 import linecache
 import re
 import sys
-import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import decode_source, find_spec, resolve_name
 from typing import Any, NamedTuple
+
+from .source_parser import parse
 
 _MAY_HAVE_STEPS = re.compile(r"\.step\(")
 _MAY_CALL_HELPER = re.compile(r"""\(\s*ctx\s*,\s*f?["']""")
@@ -38,9 +39,8 @@ class Contents:
         self.imports: list[tuple[str, str]] = []
         """Each imported name as the module knows it, or `*`, with its absolute dotted name."""
         self._package = package
-        # The compiler's warnings are suppressed, because importing the module has already reported them.
-        with suppress(SyntaxError, ValueError, RecursionError, MemoryError), warnings.catch_warnings(action="ignore"):
-            self._visit(ast.parse(text), "", {})
+        with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
+            self._visit(parse(text), "", {})
 
     def _visit(self, node: ast.AST, prefix: str, helpers_by_parameter: dict[str, str]) -> None:
         match node:
@@ -72,7 +72,8 @@ class Contents:
 
 
 class Source:
-    def __init__(self, text: str, package: str, application: _Application, is_package: bool) -> None:
+    def __init__(self, module: str, text: str, package: str, application: _Application, is_package: bool) -> None:
+        self.module = module
         self.text = text.rstrip()
         self.may_lead_to_steps = is_package or bool(_MAY_HAVE_STEPS.search(text) or _MAY_CALL_HELPER.search(text))
         self._package = package
@@ -86,11 +87,11 @@ class Source:
     def imported(self) -> list["Source"]:
         return [source for _, name in self.contents.imports for source, _ in self._owners(name)]
 
-    def constant(self, name: str, visited: set["Source"]) -> str | None:
+    def constant(self, name: str, visited: set[str]) -> str | None:
         """Returns the literal behind a name such as `CHARGE` or `names.Steps.CHARGE`."""
-        if name in self.contents.constants or self in visited:
+        if name in self.contents.constants or self.module in visited:
             return self.contents.constants.get(name)
-        visited.add(self)
+        visited.add(self.module)
         for local, absolute in self.contents.imports:
             if local == "*" or f"{name}.".startswith(f"{local}."):
                 for source, member in self._owners(absolute.removesuffix("*") + name.removeprefix(local)):
@@ -116,7 +117,9 @@ def source_with(module_globals: dict[str, Any]) -> Source:
     with suppress(Exception):
         linecache.checkcache(file)
         text = "".join(linecache.getlines(file, module_globals))
-    return Source(text, package, _Application(package.partition(".")[0], tuple(sys.path)), is_package=False)
+    application = _Application(package.partition(".")[0], tuple(sys.path))
+    # The module's name is left out, because it is `__main__` in some processes.
+    return Source("", text, package, application, is_package=False)
 
 
 def dotted_name(node: ast.expr) -> str:
@@ -135,7 +138,7 @@ def _source_of(module: str, application: _Application) -> Source | None:
         if spec.origin.endswith(".py"):
             is_package = spec.submodule_search_locations is not None
             package = module if is_package else module.rpartition(".")[0]
-            return Source(decode_source(spec.loader.get_data(spec.origin)), package, application, is_package)
+            return Source(module, decode_source(spec.loader.get_data(spec.origin)), package, application, is_package)
     return None
 
 

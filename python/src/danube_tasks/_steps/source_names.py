@@ -43,10 +43,12 @@ def _globals_of(handler: Callable[..., Any]) -> dict[str, Any]:
 
 def _sources_from(home: Source) -> list[Source]:
     sources = [home]
+    modules: set[str] = set()
     for source in sources:
         for imported in source.imported:
             # A circular import leads back to the handler's file, which may be running as `__main__`.
-            if imported.may_lead_to_steps and imported not in sources and imported.text not in ("", home.text):
+            if imported.may_lead_to_steps and imported.module not in modules and imported.text not in ("", home.text):
+                modules.add(imported.module)
                 sources.append(imported)
                 if len(sources) == _FILES_MAX:
                     return sources
