@@ -2,11 +2,12 @@
 
 import asyncio
 import gc
+import re
 import unittest
 
 from danube_tasks import worker, workflow
-from danube_tasks.testing import TestContext
-from support import soon
+from danube_tasks.testing import Parked, TestContext
+from support import HOME, soon
 
 
 async def waited(call):
@@ -96,3 +97,15 @@ class Parking(unittest.IsolatedAsyncioTestCase):
         for replay in (False, True):
             ctx = TestContext(signals={"a": 1, "b": 2})
             self.assertEqual(await soon(ctx.run(workflow("jobs")(handler), replay=replay)), ([(0, 1), (1, 2)], "none"))
+
+
+class Guide(unittest.IsolatedAsyncioTestCase):
+    async def test_the_example_refunds_only_after_a_yes(self):
+        page = (HOME.parent / "docs/tasks/parking.md").read_text()
+        scope = {}
+        exec(re.search(r"```python file=refunds.py\n(.*?)```", page, re.DOTALL)[1], scope)
+        refund = scope["refund"]
+        with self.assertRaisesRegex(Parked, "Refund 120 EUR"):
+            await refund(TestContext(120))
+        for answer, result in ((True, "refunded"), (False, "declined"), ("no", "declined")):
+            self.assertEqual(await refund(TestContext(120, answer=answer)), result)
