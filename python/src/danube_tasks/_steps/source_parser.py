@@ -16,7 +16,7 @@ _parsing = threading.RLock()
 def parse(text: str) -> ast.Module:
     """Parses a module, without repeating the compiler's warnings that importing it has reported.
 
-    In Python 3.11.5 to 3.11.7, `ast.parse` raises `SystemError` if another call of it runs meanwhile, as when a traceback is
+    In Python 3.11.0 to 3.11.7, `ast.parse` raises `SystemError` if another call of it runs meanwhile, as when a traceback is
     formatted (https://github.com/python/cpython/issues/106905). Only a garbage collection lets a finalizer or another thread run
     at that point, so the garbage collector is paused.
     """
