@@ -4,6 +4,7 @@
 mod release_5f07a24;
 mod release_7d52b48;
 mod release_829d86ec;
+mod release_e5eacec0;
 mod release_e7afb8c6;
 
 use crate::harness::Node;
@@ -40,4 +41,10 @@ async fn programs_of_829d86ec_run() {
 async fn programs_of_e7afb8c6_run() {
     let node = Node::start();
     within(release_e7afb8c6::steps(&node.addresses().broker)).await.expect("it works");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_of_e5eacec0_run() {
+    let node = Node::start();
+    within(release_e5eacec0::session(&node.addresses().broker)).await.expect("it works");
 }

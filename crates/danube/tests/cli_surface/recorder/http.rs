@@ -10,7 +10,7 @@ use std::net::TcpStream;
 
 /// URL paths to request, with the names of objects that `scenario.txt` creates. Those that the
 /// broker serves are recorded.
-const PAGES: [&str; 39] = [
+const PAGES: [&str; 45] = [
     "/healthz",
     "/readyz",
     "/metrics",
@@ -50,6 +50,12 @@ const PAGES: [&str; 39] = [
     "/topics/default/results-dlq/dead-letters",
     "/v1/openapi.json",
     "/workers",
+    "/tasks?state=held",
+    "/tasks?state=needs-input",
+    "/tasks?queue=/default/chats&signal=message&limit=1",
+    "/tasks?id=/default/chats@name:bob",
+    "/tasks/value?id=/default/results@1&position=1",
+    "/tasks/download?id=/default/results@1&position=1",
 ];
 
 pub fn observe(program: &Program, broker: &Broker) -> Facts {
