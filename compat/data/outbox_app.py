@@ -39,6 +39,7 @@ def record(database: str, broker: str) -> dict[str, str]:
         connection.execute("DROP FUNCTION refuse CASCADE")
 
         tickets["waiting"] = outbox.submit(connection, "mails", "waiting", key="ann", priority="high", track=True)
+        tickets["named"] = outbox.submit(connection, "orders", "named", task_name="order-42", track=True)
     return tickets
 
 

@@ -3,9 +3,9 @@
 #
 #   compat/data/record.sh PATH/TO/danube COMMIT SCENARIO...
 #
-# The scenarios are standalone, secured, tasks, histories, sqs, webhooks, edge, cluster, replicated,
-# steps, backup and outbox. They need curl, jq, mosquitto_pub and python3. For the last three, python3 must
-# import the release's `danube_tasks`. `outbox` also needs psycopg, and PostgreSQL's programs in POSTGRES_BIN.
+# The scenarios are standalone, secured, tasks, histories, sqs, webhooks, edge, cluster, replicated, subscriptions,
+# schemas, deltas, steps, backup, sessions and outbox. They need curl, jq, mosquitto_pub and python3. For the last four,
+# python3 must import the release's `danube_tasks`. `outbox` also needs psycopg, and PostgreSQL's programs in POSTGRES_BIN.
 #
 # Each scenario becomes compat/data/COMMIT/SCENARIO.tar.gz. The archive has the directories as the release
 # left them, and `observed/`: `danube ctl` commands (N.args) with what the release printed for them (N.json).
@@ -436,6 +436,172 @@ backup() {
   for n in 1 2 3; do await $n; done
   until_healthy
   steps_and_backups
+}
+
+# Takes the archive's only backup, and kills its broker.
+back_up_and_stop() {
+  mkdir backups
+  ctl cluster backup --to file:///proc/self/cwd/backups
+  sleep 2
+  stop KILL
+}
+
+# A standalone broker raises its catalog to level 21 only for a feature that needs it, such as a name.
+raise_level() {
+  ctl topics create /default/named --intent task_queue
+  ctl tasks submit /default/named -m first --task-name first
+  sleep 2
+}
+
+# Records the names, sessions, deferred tasks and held workflows of sessions_app.py.
+sessions() {
+  launch 1 data && await 1
+  ctl topics create /default/blobs --intent audit_log
+  for name in invoices chats archives orders refunds receipts payments; do
+    ctl topics create "/default/$name" --intent task_queue
+    ctl topics configure "/default/$name" --queue keep_finished=36500d
+  done
+  cp "$scripts/sessions_app.py" .
+  python3 sessions_app.py "http://$net.1:21650"
+  fill_journal /default/blobs 12
+
+  # These stay in the journal. No worker has seen them.
+  ctl tasks signal /default/chats@name:unstarted message '"one"' --start '[]'
+  ctl tasks submit /default/invoices -m '"third"' --task-name late
+  for task in chats@{0..4} chats@name:{waiting,continued,ended,unstarted} invoices@name:finished orders@{0..2}; do
+    observe tasks get "/default/$task"
+  done
+  for task in invoices@name:finished chats@name:ended; do observe tasks result "/default/$task"; done
+  for name in archives refunds; do observe topics peek "/default/$name"; done
+  # The state of a held task depends on the time, so the tests compare only parts of this.
+  output=held.json ctl tasks get /default/payments@0 --output json
+  back_up_and_stop
+}
+
+# Records subscriptions of each type and with each failure policy, which have finished some of the messages.
+subscriptions() {
+  subscribe() { # name, type, flags of its failure policy
+    ctl topics create-subscription /default/events -s "$1" --type "$2"
+    ctl topics set-failure-policy /default/events -s "$1" "${@:3}"
+  }
+  read_region() { # prefix of its keys, more flags
+    consume -t /default/events -m regions --sub-type key-shared --consumer "$1" --key-filter "$1-*" "${@:2}"
+  }
+  launch 1 data && await 1
+  raise_level
+  ctl topics create /default/blobs --intent audit_log
+  for name in events readings; do
+    ctl topics create "/default/$name" --intent event_stream
+    ctl topics configure "/default/$name" --retention-time forever
+  done
+  subscribe exclusive exclusive --ack-timeout-ms 600000
+  subscribe failover failover --max-redelivery-count 7
+  subscribe shared shared --backoff-strategy fixed --base-redelivery-delay-ms 1000
+  subscribe regions key_shared --max-redelivery-count 9
+  subscribe dead-letters shared --max-redelivery-count 0 --poison-policy dead_letter
+  subscribe drops shared --max-redelivery-count 0 --poison-policy drop
+  subscribe blocks exclusive --max-redelivery-count 0 --poison-policy block
+  ctl topics set-dispatch-config /default/events -s blocks --max-unacked-messages 1
+  ctl topics configure /default/events-dlq --retention-time forever
+  ctl topics create-subscription /default/readings -s sparse
+  ctl topics set-failure-policy /default/readings -s sparse --ack-timeout-ms 600000
+  ctl topics set-dispatch-config /default/readings -s sparse --max-unacked-messages 10000
+  # The catalog has both filters before the first message.
+  for region in eu us; do read_region $region --timeout 1; done
+  for n in 0 2 4 6 8; do
+    produce -t /default/events -m "event $n" --key "eu-$n"
+    produce -t /default/events -m "event $((n + 1))" --key "us-$((n + 1))"
+  done
+  python3 "$scripts/subscriptions_app.py" "http://$net.1:21080"
+  read_region eu --count 3
+  until_json 'length == 1' topics peek /default/events-dlq
+  fill_journal /default/blobs 12
+  ls data/wal/progress-*.log >/dev/null
+
+  # These stay in the journal.
+  read_region us --count 1
+  consume -t /default/readings -m sparse --count 1
+  for name in exclusive failover shared regions dead-letters drops blocks; do
+    observe topics get-failure-policy /default/events -s $name
+    observe topics peek /default/events -s $name -n 100
+  done
+  observe metadata get /topics/default/events/subscriptions/regions
+  observe topics peek /default/events-dlq
+  back_up_and_stop
+}
+
+# Records subjects of each schema type, and topics with a message of each version.
+schemas() {
+  register() { ctl schemas register "$1" --schema-type "$2" --schema "$3" "${@:4}"; }
+  launch 1 data && await 1
+  ctl topics create /default/blobs --intent audit_log
+  local order='{"type":"record","name":"Order","fields":[{"name":"id","type":"long"}'
+  local note='{"name":"note","type":"string","default":""}'
+  register Address avro '{"type":"record","name":"Address","fields":[{"name":"city","type":"string"}]}'
+  register orders avro "$order]}" --tags shop --description "The first orders"
+  register orders avro "$order,$note]}"
+  register orders avro "$order,$note"',{"name":"to","type":["null","Address"],"default":null}]}'
+  register orders avro "$order,$note"',{"name":"deleted","type":"long","default":0}]}'
+  ctl schemas delete orders --version 4 --confirm
+  ctl schemas set-compatibility orders --mode full
+  register events json_schema '{"type":"object","properties":{"id":{"type":"integer"}},"required":["id"]}'
+  register events json_schema '{"type":"object","properties":{"id":{"type":"number"}},"required":["id"]}'
+  ctl schemas set-compatibility events --mode backward --json-level strict
+  register pings protobuf 'syntax = "proto3"; message Ping { int32 id = 1; }'
+  register pings protobuf 'syntax = "proto3"; message Ping { int32 id = 1; string note = 2; }'
+  ctl schemas set-compatibility pings --mode full --protobuf-level json
+  for type in string number bytes; do ctl schemas register $type --schema-type $type; done
+  local subjects=(orders events pings string number bytes)
+  for subject in "${subjects[@]}"; do
+    ctl topics create "/default/$subject" --intent audit_log
+    ctl topics configure-schema "/default/$subject" --subject "$subject" --validation-policy enforce --enable-payload-validation
+  done
+  for subject in orders events pings; do ctl topics publish "/default/$subject" --schema-subject $subject --schema-version 1 -m '{"id":1}'; done
+  fill_journal /default/blobs 12
+
+  # These stay in the journal.
+  for subject in orders events pings; do
+    ctl topics publish "/default/$subject" --schema-subject $subject --schema-version 2 -m '{"id":2,"note":"new"}'
+    observe schemas get-compatibility $subject
+    for version in 1 2; do observe schemas get --subject $subject --version $version; done
+  done
+  ctl topics publish /default/orders -m '{"id":3,"note":"far","to":{"city":"Linz"}}'
+  for subject in string number bytes; do ctl topics publish "/default/$subject" -m 1234; done
+  observe schemas list-subjects
+  for subject in "${subjects[@]}"; do
+    observe schemas versions "$subject"
+    observe schemas get --subject "$subject"
+    observe topics get-schema-config "/default/$subject"
+    observe topics peek "/default/$subject"
+  done
+  back_up_and_stop
+}
+
+# Records shared storage with a catalog of so many topics that its last changes are stored as deltas.
+deltas() {
+  launch 1 data && await 1
+  raise_level
+  printf '{name: /default/t%s, intent: audit_log},' {1..1010} | sed 's/.*/topics: [&]/' >topics.yml
+  ctl apply -f topics.yml
+  mkdir store
+  ctl cluster storage shared-fs --root /proc/self/cwd/store
+  # The store gets a copy of the catalog every 10 s.
+  sleep 12
+  ctl topics delete /default/t1
+  ctl topics configure /default/t2 --label changed=yes
+  sleep 12
+  ctl namespaces create shop
+  ctl schemas register events --schema-type json_schema --schema '{"type":"object"}'
+  ctl topics create /shop/orders --intent audit_log --persistence tier
+  ctl topics create-subscription /shop/orders -s auditors
+  for n in 0 1; do produce -t /shop/orders -m "order $n"; done
+  consume -t /shop/orders -m auditors --count 1
+  observe metadata get /topics/default/t2/policy
+  observe schemas get --subject events
+  observe topics peek /shop/orders
+  sleep 12
+  stop KILL
+  rm -r data topics.yml
 }
 
 outbox() {
