@@ -1,8 +1,9 @@
 //! Unpacks a data directory that an earlier release wrote, from `compat/data`, and compares the
 //! current version's command output on it with the output of that release.
 
-use crate::harness::{Node, Run, address, danube};
-use serde_json::Value;
+use crate::harness::{Node, Run, address, danube, danube_ok};
+use flate2::read::GzDecoder;
+use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -29,6 +30,7 @@ const IN_DIRECTORY: &str = r#"cd "$0" && exec "$@""#;
 
 /// Timeout for anything that a test waits for. It expires only if something hangs.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Archive {
     dir: TempDir,
@@ -39,15 +41,17 @@ pub struct Archive {
 impl Archive {
     pub fn unpack(commit: &str, scenario: &str) -> Archive {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let archive =
+        let path =
             format!("{}/../../compat/data/{commit}/{scenario}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-        let tar = Command::new("tar").args(["-xzpf", &archive, "-C"]).arg(dir.path()).status();
-        assert!(tar.expect("tar is installed").success());
-        let wrapper = ["sh", "-c", IN_DIRECTORY, &dir.path().to_string_lossy()].map(str::to_owned);
+        let file = File::open(path).expect("the archive is checked in");
+        tar::Archive::new(GzDecoder::new(file)).unpack(dir.path()).expect("a valid archive");
+        let wrapper =
+            ["/bin/sh", "-c", IN_DIRECTORY, &dir.path().to_string_lossy()].map(str::to_owned);
         Archive { dir, wrapper: wrapper.into() }
     }
 
-    /// Sets the wall clock of the archive's brokers, for data that cannot be kept for ever.
+    /// Sets the wall clock of the archive's brokers, for data that cannot be kept for ever. This
+    /// relies on `LD_PRELOAD`, so only the tests for Linux may call it.
     pub fn a_day_after_recording(mut self) -> Archive {
         const DAY_S: i64 = 24 * 60 * 60;
         let recorded_at = self.read_json("recorded-at").as_i64().expect("Unix seconds");
@@ -57,7 +61,7 @@ impl Archive {
         let library = self.path("clock.so");
         let arguments = ["-shared", "-fPIC", &shift, source, "-ldl", "-o", &library];
         assert!(Command::new("cc").args(arguments).status().expect("cc is installed").success());
-        self.wrapper.extend(["env".to_owned(), format!("LD_PRELOAD={library}")]);
+        self.wrapper.extend(["/usr/bin/env".to_owned(), format!("LD_PRELOAD={library}")]);
         self
     }
 
@@ -88,6 +92,13 @@ impl Archive {
         Node::start_on(broker_addr, Path::new(&self.path(data_dir)), &self.wrapper(), &flags)
     }
 
+    /// Verifies the archive's only backup, and restores it onto a new standalone broker.
+    pub fn restore_backup(&self) -> Node {
+        let url = format!("file://{}", self.path("backups"));
+        danube_ok(&["tier", "verify", &url, "--backup", "1"]);
+        self.start("restored", &["--restore-from", &url, "--restore-backup", "1"])
+    }
+
     /// Parses a JSON file of the archive.
     pub fn read_json(&self, name: &str) -> Value {
         let bytes = fs::read(self.path(name)).expect("the archive has the file");
@@ -107,7 +118,7 @@ impl Archive {
             let command = fs::read_to_string(&path).expect("a command");
             let recorded = fs::read(path.with_extension("json")).expect("its output");
             let recorded: Value = serde_json::from_slice(&recorded).expect("JSON");
-            let printed = json(&ctl(node, access, &format!("{command} -o json")));
+            let printed = json(&once_available(node, access, &format!("{command} -o json")));
             assert_contains(&printed, &recorded, command.trim());
         }
     }
@@ -118,6 +129,18 @@ impl Archive {
 pub fn ctl(node: &Node, access: &[&str], command: &str) -> Run {
     let words: Vec<&str> = command.split_whitespace().collect();
     danube(&[&["ctl", "--endpoint", &node.addresses().admin], access, &words].concat())
+}
+
+/// Runs a read-only `danube ctl` command, and repeats it while its topic is unavailable. On a busy
+/// machine, a failover can take longer than one command waits.
+fn once_available(node: &Node, access: &[&str], command: &str) -> Run {
+    let begun = Instant::now();
+    loop {
+        let run = ctl(node, access, command);
+        if !run.stderr.contains("try again in a moment") || begun.elapsed() > TIMEOUT {
+            return run;
+        }
+    }
 }
 
 /// Asserts that the command succeeded, and parses its output.
@@ -144,7 +167,7 @@ pub fn until(node: &Node, command: &str, condition: impl Fn(&Value) -> bool) {
             return;
         }
         assert!(begun.elapsed() < TIMEOUT, "timed out at `{command}`: {run:?}");
-        std::thread::sleep(Duration::from_millis(200));
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -160,10 +183,20 @@ pub fn payloads(node: &Node, topic: &str) -> Vec<String> {
 /// line of `headers` ends in CRLF.
 #[track_caller]
 pub fn post(node: &Node, path: &str, headers: &str, body: &Value) -> Value {
+    request(node, "POST", path, headers, &body.to_string())
+}
+
+/// Like [`post`], for a `GET` request.
+#[track_caller]
+pub fn get(node: &Node, path: &str) -> Value {
+    request(node, "GET", path, "", "")
+}
+
+#[track_caller]
+fn request(node: &Node, method: &str, path: &str, headers: &str, body: &str) -> Value {
     let host = address(&node.addresses().http);
-    let body = body.to_string();
     let request = format!(
-        "POST {path} HTTP/1.0\r\nHost: {host}\r\n{headers}Content-Length: {}\r\n\r\n{body}",
+        "{method} {path} HTTP/1.0\r\nHost: {host}\r\n{headers}Content-Length: {}\r\n\r\n{body}",
         body.len()
     );
     let mut stream = TcpStream::connect(host).expect("the broker listens");
@@ -175,13 +208,35 @@ pub fn post(node: &Node, path: &str, headers: &str, body: &Value) -> Value {
     serde_json::from_str(body).expect("JSON")
 }
 
-/// Reserves the loopback addresses `NET.*`, which an archive has stored, until the file is dropped.
-/// The lock also excludes other test runs on the same machine.
-pub fn reserve(net: &str) -> File {
-    let path = std::env::temp_dir().join(format!("danube-stored-{net}.lock"));
-    let file = File::create(path).expect("a file");
-    file.lock().expect("a lock");
-    file
+/// Leases the next task of a queue.
+#[track_caller]
+pub fn pull(node: &Node, queue: &str) -> Value {
+    let request = json!({"subscription": "workers", "wait_ms": 60_000, "lease_ms": 600_000});
+    post(node, &format!("/v1/topics/default/{queue}:pull"), "", &request)["messages"][0].take()
+}
+
+/// Returns the details of a task.
+#[track_caller]
+pub fn describe(node: &Node, id: &str) -> Value {
+    succeeds(node, &format!("tasks get {id}"))["tasks"][0].take()
+}
+
+pub fn field_of_each<'a>(list: &'a Value, field: &str) -> Vec<&'a Value> {
+    list.as_array().expect("a list").iter().map(|item| &item[field]).collect()
+}
+
+/// Reserves the loopback addresses `NET.*`, which an archive has stored, until the result is
+/// dropped. The lock is a port and not a file, so that it works between test runs of any users.
+#[cfg(target_os = "linux")]
+#[expect(clippy::disallowed_methods, reason = "the tests block on child processes anyway")]
+pub fn reserve(net: &str) -> std::net::TcpListener {
+    loop {
+        match std::net::TcpListener::bind(format!("{net}.254:21999")) {
+            Ok(lock) => return lock,
+            Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse, "{error}"),
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 /// Receives and acknowledges `count` messages, and returns their payloads.

@@ -23,18 +23,38 @@ fn restore(archive: &Archive, number: &str) -> Node {
 
 #[test]
 fn the_backups_of_a_standalone_broker_of_e7afb8c6_are_restored() {
-    restores_both("steps");
+    restores_both("e7afb8c6", "steps");
+}
+
+#[test]
+fn the_backups_of_a_standalone_broker_of_e5eacec0_are_restored() {
+    restores_both("e5eacec0", "steps");
 }
 
 #[test]
 fn the_backups_of_a_cluster_of_e7afb8c6_are_restored() {
     let _reserved = reserve(NETWORK.net);
-    restores_both("backup");
+    restores_both("e7afb8c6", "backup");
+}
+
+#[test]
+fn the_backups_of_a_cluster_of_e5eacec0_are_restored() {
+    let _reserved = reserve(NETWORK.net);
+    restores_both("e5eacec0", "backup");
 }
 
 #[test]
 fn single_queues_are_restored_from_the_backup_of_a_cluster_of_e7afb8c6() {
-    let archive = Archive::unpack("e7afb8c6", "backup").a_day_after_recording();
+    restores_single_queues("e7afb8c6");
+}
+
+#[test]
+fn single_queues_are_restored_from_the_backup_of_a_cluster_of_e5eacec0() {
+    restores_single_queues("e5eacec0");
+}
+
+fn restores_single_queues(commit: &str) {
+    let archive = Archive::unpack(commit, "backup").a_day_after_recording();
     let node = archive.start("running", &[]);
     for queue in ["searches", "agents", "orders", "paused"] {
         succeeds(&node, &format!("topics restore /default/{queue} --from {LOCATION}"));
@@ -42,8 +62,8 @@ fn single_queues_are_restored_from_the_backup_of_a_cluster_of_e7afb8c6() {
     assert_tasks_continue(&node);
 }
 
-fn restores_both(scenario: &str) {
-    let archive = Archive::unpack("e7afb8c6", scenario).a_day_after_recording();
+fn restores_both(commit: &str, scenario: &str) {
+    let archive = Archive::unpack(commit, scenario).a_day_after_recording();
     let first = restore(&archive, "1");
     assert_eq!(payloads(&first, "/default/blobs").len(), 12);
     assert!(payloads(&first, "/default/paused").is_empty());
@@ -55,8 +75,17 @@ fn restores_both(scenario: &str) {
 
 #[test]
 fn the_cluster_of_e7afb8c6_continues_its_tasks_and_its_backups() {
+    continues("e7afb8c6");
+}
+
+#[test]
+fn the_cluster_of_e5eacec0_continues_its_tasks_and_its_backups() {
+    continues("e5eacec0");
+}
+
+fn continues(commit: &str) {
     let _reserved = reserve(NETWORK.net);
-    let archive = Archive::unpack("e7afb8c6", "backup").a_day_after_recording();
+    let archive = Archive::unpack(commit, "backup").a_day_after_recording();
     let nodes = NETWORK.start(&archive, [1, 2, 3]);
     until_healthy(&nodes[0]);
     archive.assert_unchanged(&nodes[0], &[]);

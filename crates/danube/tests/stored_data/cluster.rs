@@ -76,6 +76,11 @@ fn the_brokers_of_e7afb8c6_form_their_cluster_again() {
     forms_again("e7afb8c6", &SINCE_829D86EC);
 }
 
+#[test]
+fn the_brokers_of_e5eacec0_form_their_cluster_again() {
+    forms_again("e5eacec0", &SINCE_829D86EC);
+}
+
 fn forms_again(commit: &str, network: &Network) {
     let _reserved = reserve(network.net);
     let archive = Archive::unpack(commit, "cluster");
@@ -125,6 +130,11 @@ fn a_new_broker_restores_the_store_of_e7afb8c6() {
     restores("e7afb8c6", &SINCE_829D86EC);
 }
 
+#[test]
+fn a_new_broker_restores_the_store_of_e5eacec0() {
+    restores("e5eacec0", &SINCE_829D86EC);
+}
+
 fn restores(commit: &str, network: &Network) {
     let _reserved = reserve(network.net);
     let archive = Archive::unpack(commit, "cluster");
@@ -133,4 +143,14 @@ fn restores(commit: &str, network: &Network) {
     let node = archive.start("new", &flags);
     archive.assert_unchanged(&node, &[]);
     assert_consumers_continue(&node);
+}
+
+#[test]
+fn a_new_broker_restores_the_catalog_deltas_of_e5eacec0() {
+    let archive = Archive::unpack("e5eacec0", "deltas");
+    let node = archive.start("new", &["--restore-from", "file:///proc/self/cwd/store"]);
+    archive.assert_unchanged(&node, &[]);
+    assert_eq!(ctl(&node, &[], "topics describe /default/t1").code, 1, "a delta deletes it");
+    succeeds(&node, "topics describe /default/t1010");
+    assert_eq!(consume(&node, "/shop/orders", "auditors", 1), ["order 1"]);
 }

@@ -11,14 +11,19 @@ mod archive;
 mod backup;
 mod cluster;
 mod edge;
-#[path = "../it/harness.rs"]
+#[path = "../support/harness.rs"]
 mod harness;
 mod histories;
 mod migration;
 mod replicated;
+mod schemas;
 mod secured;
+mod sessions;
 mod sqs;
 mod standalone;
 mod steps;
+mod subscriptions;
 mod tasks;
 mod webhooks;
+
+use test_limit as _;

@@ -48,6 +48,11 @@ fn the_cluster_of_e7afb8c6_goes_on_and_survives_a_restart_and_a_lost_disk() {
     goes_on("e7afb8c6");
 }
 
+#[test]
+fn the_cluster_of_e5eacec0_goes_on_and_survives_a_restart_and_a_lost_disk() {
+    goes_on("e5eacec0");
+}
+
 fn goes_on(commit: &str) {
     let _reserved = reserve(NETWORK.net);
     let archive = Archive::unpack(commit, "replicated");
@@ -75,6 +80,11 @@ fn the_topics_of_a_lost_broker_fail_over_from_the_replicas_of_829d86ec() {
 #[test]
 fn the_topics_of_a_lost_broker_fail_over_from_the_replicas_of_e7afb8c6() {
     fails_over("e7afb8c6");
+}
+
+#[test]
+fn the_topics_of_a_lost_broker_fail_over_from_the_replicas_of_e5eacec0() {
+    fails_over("e5eacec0");
 }
 
 /// Broker 3 never starts, so its topics come only from the replicas that the release has written.

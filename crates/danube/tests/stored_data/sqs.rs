@@ -32,6 +32,11 @@ fn the_data_of_e7afb8c6_opens() {
     opens("e7afb8c6");
 }
 
+#[test]
+fn the_data_of_e5eacec0_opens() {
+    opens("e5eacec0");
+}
+
 fn opens(commit: &str) {
     let archive = Archive::unpack(commit, "sqs");
     let node = archive.start("data", &[]);

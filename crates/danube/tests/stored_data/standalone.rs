@@ -26,6 +26,11 @@ fn the_data_of_e7afb8c6_opens() {
     opens("e7afb8c6");
 }
 
+#[test]
+fn the_data_of_e5eacec0_opens() {
+    opens("e5eacec0");
+}
+
 fn opens(commit: &str) {
     let archive = Archive::unpack(commit, "standalone");
     let mut node = archive.start("data", &[]);

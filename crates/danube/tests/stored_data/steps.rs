@@ -4,16 +4,9 @@
 //! `python/tests/test_stored_steps.py` runs the tasks' own handlers on the same archive.
 #![cfg(target_os = "linux")]
 
-use crate::archive::{Archive, consume, post, succeeds};
+use crate::archive::{Archive, consume, describe, field_of_each, post, pull, succeeds};
 use crate::harness::Node;
-use serde_json::{Value, json};
-
-/// Leases the next task of a queue.
-#[track_caller]
-fn pull(node: &Node, queue: &str) -> Value {
-    let request = json!({"subscription": "workers", "wait_ms": 60_000});
-    post(node, &format!("/v1/topics/default/{queue}:pull"), "", &request)["messages"][0].take()
-}
+use serde_json::json;
 
 /// Finishes the task `id`, which must be the next of its queue, with a last chunk of output.
 #[track_caller]
@@ -27,15 +20,6 @@ fn finish(node: &Node, queue: &str, id: &str) {
     });
     post(node, "/v1/settle", "", &request);
     assert_eq!(describe(node, id)["state"], "done");
-}
-
-#[track_caller]
-fn describe(node: &Node, id: &str) -> Value {
-    succeeds(node, &format!("tasks get {id}"))["tasks"][0].take()
-}
-
-fn field_of_each<'a>(list: &'a Value, field: &str) -> Vec<&'a Value> {
-    list.as_array().expect("a list").iter().map(|item| &item[field]).collect()
 }
 
 #[track_caller]
@@ -70,7 +54,16 @@ pub fn assert_tasks_continue(node: &Node) {
 
 #[test]
 fn the_data_of_e7afb8c6_opens() {
-    let archive = Archive::unpack("e7afb8c6", "steps").a_day_after_recording();
+    opens("e7afb8c6");
+}
+
+#[test]
+fn the_data_of_e5eacec0_opens() {
+    opens("e5eacec0");
+}
+
+fn opens(commit: &str) {
+    let archive = Archive::unpack(commit, "steps").a_day_after_recording();
     let mut node = archive.start("data", &[]);
     archive.assert_unchanged(&node, &[]);
     node.kill();

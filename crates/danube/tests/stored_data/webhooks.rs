@@ -47,7 +47,16 @@ async fn the_data_of_829d86ec_opens() {
 
 #[tokio::test]
 async fn the_data_of_e7afb8c6_opens() {
-    let archive = Archive::unpack("e7afb8c6", "webhooks");
+    opens_with_recorded_id("e7afb8c6").await;
+}
+
+#[tokio::test]
+async fn the_data_of_e5eacec0_opens() {
+    opens_with_recorded_id("e5eacec0").await;
+}
+
+async fn opens_with_recorded_id(commit: &str) {
+    let archive = Archive::unpack(commit, "webhooks");
     let id = std::fs::read_to_string(archive.path("webhook-id")).expect("the archive has the file");
     opens(&archive, &id).await;
 }

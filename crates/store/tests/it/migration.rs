@@ -12,10 +12,10 @@ use danube_core::{Epoch, Incarnation, Offset, ProducerId, SubscriptionId, TopicI
 use danube_store::disk::{Disk, OsDisk};
 use danube_store::started::{self, StartMarker};
 use danube_store::{OpenError, ReadLimit, Store, StoreOptions, doctor, migrate};
+use flate2::read::GzDecoder;
 use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::{Arc, LazyLock, mpsc};
 
 const DIR: &str = "/log";
@@ -29,8 +29,8 @@ static OLD_LOG: LazyLock<Files> = LazyLock::new(|| {
     let unpacked = tempfile::tempdir().unwrap();
     let archive =
         concat!(env!("CARGO_MANIFEST_DIR"), "/../../compat/data/7d52b48/standalone.tar.gz");
-    let tar = Command::new("tar").args(["-xzf", archive, "-C"]).arg(unpacked.path()).status();
-    assert!(tar.unwrap().success());
+    let file = std::fs::File::open(archive).unwrap();
+    tar::Archive::new(GzDecoder::new(file)).unpack(unpacked.path()).unwrap();
     let wal = unpacked.path().join("data/wal");
     let paths = [OsDisk.list(&wal).unwrap(), OsDisk.list(&wal.join("segments")).unwrap()].concat();
     let is_data = |path: &&PathBuf| path.is_file() && !has_extension(path, "reserve");
