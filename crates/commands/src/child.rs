@@ -47,7 +47,11 @@ mod tests {
     #[test]
     fn a_child_that_hangs_is_killed() {
         let (mut reader, writer) = io::pipe().expect("a pipe");
-        let ended = run(Command::new("sleep").arg("600").stdout(writer), Duration::from_millis(10));
+        // The shell stops itself with a built-in command, so the test needs nothing on the PATH.
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", "kill -STOP $$"]).stdout(writer);
+        let ended = run(&mut command, Duration::from_millis(10));
+        drop(command);
         assert_eq!(ended.expect_err("it hangs").kind(), io::ErrorKind::TimedOut);
         let closed = within(Duration::from_secs(90), move || reader.read_to_end(&mut Vec::new()));
         closed.expect("the pipe closes when the child ends");
