@@ -95,17 +95,32 @@ mod tests {
     use super::*;
     use crate::disk::huge_page::{HUGE_PAGE_BYTES, HugePageBuffer};
     use crate::disk::{Disk, OsDisk};
+    use rustix::fs::{Mode, OFlags};
     use std::fs;
+
+    /// Returns a directory whose file system supports direct I/O. The temporary directory is often
+    /// a tmpfs, which does not before Linux 6.6, so the build directory is the second choice.
+    fn directory_with_direct_reads() -> Option<tempfile::TempDir> {
+        let program = std::env::current_exe().expect("the path of the test program");
+        let beside_program = || tempfile::tempdir_in(program.parent()?).ok();
+        let is_supported = |dir: &tempfile::TempDir| {
+            let flags = OFlags::CREATE | OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
+            rustix::fs::open(dir.path().join("probe"), flags, Mode::RWXU).is_ok()
+        };
+        let temporary = tempfile::tempdir().expect("directory");
+        Some(temporary).filter(is_supported).or_else(|| beside_program().filter(is_supported))
+    }
 
     #[test]
     fn direct_reads_see_recent_writes_and_stop_at_the_end_of_the_file() {
-        let dir = tempfile::tempdir().expect("directory");
+        let Some(dir) = directory_with_direct_reads() else {
+            println!("no direct I/O here; set TMPDIR to a file system that supports it");
+            return;
+        };
         let path = dir.path().join("f");
         let bytes: Vec<u8> = (0..3 * DIRECT_ALIGN + 5).map(|at| (at % 251) as u8).collect();
         fs::write(&path, &bytes).expect("writes");
-        let file = OsDisk
-            .open_uncached(&path)
-            .expect("this test needs direct I/O; set TMPDIR to a file system that supports it");
+        let file = OsDisk.open_uncached(&path).expect("opens");
         assert!(file.is_in_cache(0), "freshly written data is in the page cache");
         let mut memory = HugePageBuffer::new().expect("memory");
         let into = memory.bytes_mut(HUGE_PAGE_BYTES);
