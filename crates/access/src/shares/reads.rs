@@ -168,7 +168,7 @@ mod tests {
         Holder::Network([10, 0, 0, number].into())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn reads_leave_room_for_their_responses_and_for_other_callers() {
         let shares = shares(8 * READ_LEN);
         let budget = shares.read_budget(tenant(1)).for_large_response();
@@ -190,7 +190,7 @@ mod tests {
         assert!(reserved >= (DELIVERED_LEN_MAX + (8 << 20)) as u64);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_caller_with_a_full_share_reads_one_at_a_time() {
         let shares = shares(16 << 20);
         let _unread = shares.try_take(Resource::ResponseBytes, &tenant(1), 12 << 20).unwrap();

@@ -267,7 +267,8 @@ async fn attacks_10_and_11_open_streams_end_when_access_is_lost() {
     assert_eq!(code, Some(Code::Unauthenticated));
 
     fixture.bind("eve", "admin", &Scope::Cluster).await;
-    let eves = Streams::open(&fixture, "eve", 2_000).await;
+    // The token expires on the wall clock, and must outlast the opening on a starved machine.
+    let eves = Streams::open(&fixture, "eve", 10_000).await;
     assert!(eves.end().await.contains("expired"));
 }
 

@@ -217,14 +217,13 @@ mod tests {
         assert_eq!(next_backoff(at(2), 2, false, now + RECOVERY_DELAY), None);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn upload_that_progresses_outlasts_the_idle_timeout() {
         let pacer = Pacer::new(Duration::from_millis(20));
         let progress = Arc::new(Notify::new());
         let content = Bytes::from((0..=250).collect::<Vec<u8>>().repeat(5000));
         let slices: Vec<Bytes> =
             tracked(std::slice::from_ref(&content), &progress).into_iter().collect();
-        // The upload is polled first, so its progress is seen however late the timers fire.
         let upload = async {
             let mut sent = Vec::new();
             for slice in slices {
@@ -236,7 +235,7 @@ mod tests {
         assert!(pacer.send(upload, &progress).await.unwrap() == content);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn uploads_go_one_at_a_time_after_a_timeout() {
         let pacer = Pacer::new(Duration::from_millis(20));
         let progress = Notify::new();
