@@ -1,6 +1,6 @@
 //! Tests of consuming: deliveries, credit, leases, reconnects and closing.
 
-use crate::server::{MockBroker, MockSession, delivered, wait_for};
+use crate::server::{EXPIRING_CALL_TIMEOUT, MockBroker, MockSession, delivered, wait_for};
 use danube_sdk::{Consumer, ConsumerBuilder, Error, FaultKind, Position};
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::Deliveries;
@@ -97,11 +97,18 @@ async fn leases_of_prefetched_messages_are_extended() {
     let first = wait_for("a message", consumer.next()).await.expect("received");
     assert_eq!(first.offset(), 10);
     // Only buffered messages are extended, repeatedly for as long as they stay buffered.
-    for _ in 0..2 {
+    let mut extensions = 0;
+    while extensions < 2 {
         let settle = stream.next_settlement().await;
-        let [extension] = &settle.extensions[..] else { panic!("{settle:?}") };
-        let range = extension.range.expect("is set");
-        assert_eq!((range.first, range.count, extension.by_ms), (11, 3, 60));
+        // On a slow machine, extensions share a request or precede the call of `next`.
+        for extension in &settle.extensions {
+            let range = extension.range.expect("is set");
+            let found = (range.first, range.count, extension.by_ms);
+            if extensions > 0 || found != (10, 4, 60) {
+                assert_eq!(found, (11, 3, 60));
+                extensions += 1;
+            }
+        }
         stream.settled_all(&settle).await;
     }
     // The broker reports one lease as lost, so that message must not reach the application.
@@ -197,7 +204,7 @@ async fn a_refused_subscribe_returns_the_brokers_reason() {
 #[tokio::test]
 async fn subscribe_times_out_without_a_response() {
     let mut server = MockBroker::start().await;
-    let client = server.builder().call_timeout(Duration::from_millis(100)).build().expect("a URL");
+    let client = server.builder().call_timeout(EXPIRING_CALL_TIMEOUT).build().expect("a URL");
     let timeout_error = wait_for("an error", client.consumer("/default/t", "s").subscribe()).await;
     let timeout_error = timeout_error.expect_err("times out");
     assert!(matches!(timeout_error, Error::Timeout { .. }), "{timeout_error}");

@@ -1,12 +1,13 @@
 //! Tests of the calls that it takes to open a producer.
 
-use crate::server::{MockBroker, MockSession, opened, wait_for};
+use crate::server::{FrozenClock, MockBroker, MockSession, opened, wait_for};
 use danube_sdk::{Client, NewMessage, Producer};
 use danube_wire::peer::{BROKERS, SESSION_BROKER};
 use danube_wire::proto::stream::{
     BrokerFrame, Locate, Located, PartitionOwner, ProducerOpened, Refusal,
 };
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 const TOPIC: &str = "/default/t";
 
@@ -82,7 +83,10 @@ async fn a_refusing_or_silent_broker_does_not_block_the_topics_of_others() {
         set_header(&server, BROKERS, &owner.url);
         let moved = server.topology.moved_topics.clone();
         moved.lock().expect("no panic").insert(TOPIC.into(), owner.url.clone());
+        // Otherwise a slow response to the first open would count as silence.
+        let frozen = FrozenClock::start();
         let (client, mut stream, _first) = connected(&mut server).await;
+        drop(frozen);
         let opening = tokio::spawn(client.producer(TOPIC).open());
         let tried = stream.next_open_request().await;
         if !is_silent {
@@ -178,15 +182,14 @@ async fn a_late_open_is_closed_before_its_name_is_used_again() {
     let mut server = MockBroker::start().await;
     let other = MockBroker::start().await;
     set_header(&server, BROKERS, &other.url);
+    // Only the late open may outlast the client's wait. A slow lookup would go to the other broker.
+    let _frozen = FrozenClock::start();
     let (client, mut stream, _first) = connected(&mut server).await;
     let opening = tokio::spawn(client.producer(TOPIC).name("p").open());
     let late = stream.next_open_request().await;
-    wait_for("the lookup", async {
-        while server.topology.lookups.load(Ordering::Relaxed) == 0 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    let lookup = server.hold_next_lookup();
+    tokio::time::advance(Duration::from_secs(1)).await;
+    drop(lookup.await);
     let unrelated = tokio::spawn(client.producer("/default/unrelated").open());
     assert_eq!(stream.open(0).await.topic, "/default/unrelated");
     let _unrelated = wait_for("the other producer", unrelated).await;

@@ -1,6 +1,8 @@
 //! Tests of opening producers, batching, flow control and timeouts.
 
-use crate::server::{MockBroker, MockSession, messages, opened, payloads, wait_for};
+use crate::server::{
+    EXPIRING_CALL_TIMEOUT, MockBroker, MockSession, messages, opened, payloads, wait_for,
+};
 use danube_sdk::{Error, FaultKind, NewMessage, Producer};
 use danube_wire::proto::stream as proto;
 use std::collections::HashMap;
@@ -323,13 +325,10 @@ async fn a_refused_open_returns_the_brokers_reason() {
 #[tokio::test]
 async fn open_and_send_time_out() {
     let mut server = MockBroker::start().await;
-    let client_with_timeout = |ms| server.builder().call_timeout(Duration::from_millis(ms)).build();
-    let client = client_with_timeout(2_000).expect("a URL");
+    let new_client = || server.builder().call_timeout(EXPIRING_CALL_TIMEOUT).build();
     // The broker does not respond to the open request.
-    let timeout_error =
-        wait_for("an error", client.producer("/default/t").open()).await.expect_err("times out");
-    assert!(matches!(timeout_error, Error::Timeout { .. }), "{timeout_error}");
-    let client = client_with_timeout(2_000).expect("a URL");
+    let unanswered = tokio::spawn(new_client().expect("a URL").producer("/default/t").open());
+    let client = new_client().expect("a URL");
     let mut silent = server.session().await;
     silent.next_open_request().await;
 
@@ -340,6 +339,9 @@ async fn open_and_send_time_out() {
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let timeout_error =
         wait_for("an error", producer.send("m", None)).await.expect_err("times out");
+    assert!(matches!(timeout_error, Error::Timeout { .. }), "{timeout_error}");
+    let timeout_error =
+        wait_for("an error", unanswered).await.expect("no panic").expect_err("times out");
     assert!(matches!(timeout_error, Error::Timeout { .. }), "{timeout_error}");
     // The broker is down.
     let address = server.address().to_owned();

@@ -37,6 +37,31 @@ pub async fn wait_for<T>(what: &str, future: impl Future<Output = T>) -> T {
     result.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
+/// The call timeout of a test in which some calls must succeed and others must time out. The client
+/// measures it on the real clock, so it leaves room for a starved machine.
+pub const EXPIRING_CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Stops the timers of the test's runtime until it is dropped, or for at most [`EVENT_TIMEOUT`].
+pub struct FrozenClock {
+    _hold: std::sync::mpsc::SyncSender<()>,
+}
+
+impl FrozenClock {
+    pub fn start() -> FrozenClock {
+        tokio::time::pause();
+        // A paused clock jumps to the next timer unless the runtime has a blocking task.
+        let (hold, released) = std::sync::mpsc::sync_channel(0);
+        tokio::task::spawn_blocking(move || released.recv_timeout(EVENT_TIMEOUT));
+        FrozenClock { _hold: hold }
+    }
+}
+
+impl Drop for FrozenClock {
+    fn drop(&mut self) {
+        tokio::time::resume();
+    }
+}
+
 /// A running mock broker. Dropping it closes all its connections.
 pub struct MockBroker {
     pub url: String,
@@ -164,9 +189,16 @@ impl MockBroker {
         async { wait_for("a lookup", arrived).await.expect("the server runs") }
     }
 
-    /// Waits for the next session that a client opens.
+    /// Waits for the next session on which a client sends a request. A client whose lookups take
+    /// longer than a second closes its first session unused, and opens another.
     pub async fn session(&mut self) -> MockSession {
-        wait_for("a session", self.sessions.recv()).await.expect("the server runs")
+        loop {
+            let mut session =
+                wait_for("a session", self.sessions.recv()).await.expect("the server runs");
+            if session.receive_frame().await {
+                return session;
+            }
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of acks, nacks and lease extensions, and of the broker's responses to them.
 
 use crate::consume::{subscribed, subscribed_with};
-use crate::server::{MockBroker, delivered_of, wait_for};
+use crate::server::{EXPIRING_CALL_TIMEOUT, MockBroker, delivered_of, wait_for};
 use danube_sdk::{ConsumerBuilder, Error, Message};
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::Deliveries;
@@ -165,7 +165,7 @@ async fn acks_succeed_locally_on_non_reliable_topics() {
 #[tokio::test]
 async fn an_ack_timeout_causes_a_reconnect() {
     let mut server = MockBroker::start().await;
-    let client = server.builder().call_timeout(Duration::from_secs(2)).build().expect("a URL");
+    let client = server.builder().call_timeout(EXPIRING_CALL_TIMEOUT).build().expect("a URL");
     let subscribing =
         tokio::spawn(async move { client.consumer("/default/t", "s").subscribe().await });
     let mut stream = server.session().await;
