@@ -22,7 +22,9 @@ impl DirectoryId {
     /// # Errors
     /// Fails if `dir` cannot be read.
     pub fn of(dir: &Path) -> io::Result<DirectoryId> {
-        let path = fs::canonicalize(dir)?;
+        // A usable directory may have no canonical path: it can lie in another mount namespace, or
+        // below a directory that this user may not search.
+        let path = fs::canonicalize(dir).or_else(|_| std::path::absolute(dir))?;
         let metadata = fs::metadata(dir)?;
         let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let parts: [&[u8]; 4] = [
@@ -79,6 +81,24 @@ mod tests {
         assert!(writer(&[(1, 11), (3, 30)]).is_copy_of(&original));
         assert!(!writer(&[(1, 11), (2, 20)]).is_copy_of(&original));
         assert!(!original.is_copy_of(&BackupWriter::default()));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_directory_without_a_canonical_path_has_an_id() {
+        use std::os::fd::AsRawFd;
+
+        // Like a link into another mount namespace, this one leads to the directory, but its text
+        // does not.
+        let dir = tempfile::tempdir().unwrap();
+        let handle = fs::File::open(dir.path()).unwrap();
+        fs::remove_dir(dir.path()).unwrap();
+        let link = format!("/proc/self/fd/{}", handle.as_raw_fd());
+        assert!(fs::canonicalize(&link).is_err());
+
+        let id = DirectoryId::of(Path::new(&link)).unwrap();
+        assert_eq!(DirectoryId::of(Path::new(&link)).unwrap(), id);
+        assert!(DirectoryId::of(dir.path()).is_err(), "a missing directory has no id");
     }
 
     #[test]
