@@ -16,7 +16,10 @@ fn accepting_server() -> MockServer {
 async fn put_with(location: &StorageLocation, environment: AmazonS3Builder) {
     install_crypto_provider();
     let builder = location.s3_builder(environment, "bucket").unwrap();
-    let store = builder.with_http_connector(Connector::new(Retries::Few)).build().unwrap();
+    // The endpoints are plain HTTP, and the machine may have no trust store.
+    let mut connector = Connector::new(Retries::Few);
+    connector.has_system_certificates = false;
+    let store = builder.with_http_connector(connector).build().unwrap();
     store.put(&"a".into(), "x".into()).await.unwrap();
 }
 

@@ -169,7 +169,6 @@ async fn tls_failures_are_explained() {
     let elsewhere = serve(Some(tls(authority.identity("broker.example", 2100)))).await;
     let plain = serve(None).await;
     let results = [
-        attempt("https://", good, Credentials::default()).await,
         attempt("https://", good, trusting(&other.ca)).await,
         attempt("https://", expired, trusting(&authority.ca)).await,
         attempt("https://", elsewhere, trusting(&authority.ca)).await,
@@ -178,11 +177,19 @@ async fn tls_failures_are_explained() {
     ];
     expect![[r#"
         no secure connection to `https://localhost:PORT`: its certificate comes from an authority that is not trusted here; give that authority's certificate (`--ca`), which a broker with `--auth-mode auto-tls` keeps in `<data-dir>/tls/ca.pem`
-        no secure connection to `https://localhost:PORT`: its certificate comes from an authority that is not trusted here; give that authority's certificate (`--ca`), which a broker with `--auth-mode auto-tls` keeps in `<data-dir>/tls/ca.pem`
         no secure connection to `https://localhost:PORT`: its certificate has expired; renew it, and check the clock of this machine
         no secure connection to `https://localhost:PORT`: its certificate is for other names; connect with a host name that it lists, or reissue it for this one
         no secure connection to `https://localhost:PORT`: it does not speak TLS; use `http://` if this broker runs without TLS
         broken"#]].assert_eq(&results.join("\n"));
+
+    let with_system_roots = attempt("https://", good, Credentials::default()).await;
+    let system_roots = ClientTlsConfig::new().with_native_roots();
+    if tonic::transport::Channel::from_static("https://localhost").tls_config(system_roots).is_ok()
+    {
+        assert_eq!(with_system_roots, results[0]);
+    } else {
+        assert!(with_system_roots.ends_with("no native certs found"), "{with_system_roots}");
+    }
 }
 
 #[test]
@@ -238,6 +245,7 @@ fn invalid_pem_is_rejected() {
     let (certificate, key) = authority.identity("client", 2100);
     let (_, other_key) = authority.identity("client", 2100);
     let identity = |certificate: &[u8], key: &[u8]| Credentials {
+        ca: Some(authority.ca.clone()),
         identity: Some((certificate.to_vec(), key.to_vec())),
         ..Credentials::default()
     };
