@@ -2,6 +2,7 @@
 // DANUBE_BIN names the broker, and PYTHON an interpreter that can import `danube_tasks`.
 // If PACKAGE_FILE is set, it names the packed package to install.
 // If DANUBE_TEST_TLS is set, the brokers require TLS and a token, and the clients use `ca`.
+// DANUBE_TEST_LIMIT_S is the time limit of each test and hook, and 0 means none.
 
 import { execFileSync, spawnSync } from "node:child_process";
 import { cpSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
@@ -9,6 +10,8 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { pathToFileURL } from "node:url";
 
+const limitMs = Math.round(1000 * Number(process.env.DANUBE_TEST_LIMIT_S || 600));
+if (!(limitMs >= 0)) throw new RangeError("DANUBE_TEST_LIMIT_S must be a number of seconds");
 const source = dirname(import.meta.dirname);
 const project = mkdtempSync(join(tmpdir(), "danube-tasks-"));
 const npm = (cwd, ...args) =>
@@ -25,7 +28,11 @@ try {
   const files = process.argv[2]
     ? process.argv.slice(2)
     : readdirSync(project).filter((name) => name.endsWith(".test.js"));
-  const flags = ["--test", "--test-reporter=spec", "--test-concurrency=2", "--test-timeout=480000"];
+  const flags = ["--test", "--test-reporter=spec", "--test-concurrency=2"];
+  if (limitMs) {
+    const watchdog = pathToFileURL(join(project, "watchdog.js"));
+    flags.push(`--test-timeout=${limitMs}`, `--import=${watchdog}?limitMs=${limitMs}`);
+  }
   const env = { ...process.env, PACKAGE_SOURCE: source };
   if (process.env.DANUBE_TEST_TLS) {
     const { prepareTls } = await import(pathToFileURL(join(project, "tls-setup.js")));
