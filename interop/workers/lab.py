@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import Any, TypeVar
 from unittest import TestCase
 
+import leases
 from danube_tasks import Client, TaskInfo
 from danube_tasks.testing import LocalBroker
-from stalls import SHORT_LEASE_S, Stalls
+from stalls import Stalls
 
 T = TypeVar("T")
 
@@ -107,17 +108,18 @@ class Lab:
         """The command under which programs are started."""
         self._numbers = itertools.count()
         self._retrying = asyncio.Lock()
+        self._queues_for_deaths: list[str] = []
 
     async def retry(self, task: str, *flags: str) -> str:
         """Runs one `tasks retry` at a time. The broker refuses one that has waited 3 s for another of the same queue."""
         async with self._retrying:
             return await self.broker.ctl("tasks", "retry", task, *flags)
 
-    async def create_queue_with_short_leases(self, queue: str, retries: int, *flags: str) -> None:
-        """A death is noticed soon there. A stall can look like one, so the scenario is repeated if it fails in a stall."""
-        self.is_repeated_after_stall = True
+    async def create_queue_for_deaths(self, queue: str, retries: int, *flags: str) -> None:
+        """Creates a queue whose leases expire soon after their worker's death. Call it before that worker starts."""
+        self._queues_for_deaths.append(queue)
         await self.broker.ctl("topics", "create", queue, "--intent", "task_queue", *flags)
-        policy = [f"--max-redelivery-count={retries}", f"--ack-timeout-ms={SHORT_LEASE_S}s", "--base-redelivery-delay-ms=10"]
+        policy = [f"--max-redelivery-count={retries}", f"--ack-timeout-ms={leases.LEASE_S}s", "--base-redelivery-delay-ms=10"]
         await self.broker.ctl("topics", "set-failure-policy", queue, "--subscription=workers", *policy)
 
     async def worker(self, module: str, *flags: str, **variables: str) -> Process:
@@ -160,6 +162,8 @@ class Lab:
             "RUN_DIRECTORY": str(self.directory),
             **variables,
         }
+        if self._queues_for_deaths and not self.package.is_python:
+            arguments = ["--import=./receipts.js", *arguments]
         log = self.directory / f"output-{next(self._numbers)}"
         with log.open("wb") as output:
             fcntl.flock(output, fcntl.LOCK_EX)
@@ -169,7 +173,25 @@ class Lab:
         process = Process(started, log)
         self.processes.append(process)
         self.stack.push_async_callback(process.kill)
+        if self._queues_for_deaths:
+            self.stack.push_async_callback(_stop, asyncio.create_task(self._expire_leases_after_death(process, self.package)))
         return process
+
+    async def _expire_leases_after_death(self, process: Process, package: Package) -> None:
+        if await process.ended(limit_s=None) == 0:
+            return
+        await asyncio.sleep(leases.NOTICE_S)
+        if package.is_python:
+            for queue in self._queues_for_deaths:
+                await leases.expire_disconnected(self.client, queue, PATIENCE_S)
+        else:
+            await leases.expire_pulled(self.broker.console_url, self.directory / f"receipts-{process.pid}", PATIENCE_S)
+
+
+async def _stop(task: asyncio.Task[None]) -> None:
+    """Cancels a task, or raises the error with which it has ended."""
+    if not task.cancel():
+        await task
 
 
 async def until(check: Callable[[], T]) -> T:

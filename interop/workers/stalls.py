@@ -1,4 +1,4 @@
-"""Notices when the machine or the broker stalls for so long that the short lease of a live worker may expire."""
+"""Notices when the machine or the broker stalls for so long that a worker may miss a short deadline."""
 
 import asyncio
 import time

@@ -102,7 +102,7 @@ class LongScenarios(Scenarios):
 
 
 async def run_in_turn(scenario, name, new_lab, turns):
-    """Repeats a scenario only if it depends on a short lease or time limit, and has failed in a stall that could exceed it."""
+    """Repeats a scenario only if it depends on a short time limit, and has failed in a stall that could exceed it."""
     async with turns:
         for number in range(1, RUNS_IN_STALLS + 1):
             lab = new_lab(f"{name}r{number}")

@@ -100,7 +100,7 @@ async def a_check_finds_values_that_do_not_fit_even_if_the_handler_catches_that_
 
 async def a_step_that_was_killed_without_a_record_causes_warnings(lab):
     """The environment selects its name, so the source shows no rename."""
-    await lab.create_queue_with_short_leases(lab.queue, 20)
+    await lab.create_queue_for_deaths(lab.queue, 20)
     task = await lab.client.submit(lab.queue, "interrupted")
     old = await lab.worker("check")
     await lab.recorded("charging")

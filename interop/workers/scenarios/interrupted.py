@@ -30,8 +30,8 @@ def _keys(lab, task):
 
 
 async def a_step_that_was_killed_and_then_renamed_is_held(lab):
-    await lab.create_queue_with_short_leases(lab.queue, 20)
-    await lab.create_queue_with_short_leases(f"{lab.queue}-first", 0)
+    await lab.create_queue_for_deaths(lab.queue, 20)
+    await lab.create_queue_for_deaths(f"{lab.queue}-first", 0)
     old = await lab.worker("interrupted")
     waiting = await lab.client.submit(lab.queue, "waiting")
     await lab.reaches(waiting, "parked")
@@ -119,7 +119,7 @@ async def a_renamed_step_is_held_or_reported_after_an_operators_park(lab):
 async def a_task_with_only_lists_of_names_runs_out_of_retries(lab):
     """The first list is from the other package, and has other names. That holds nothing."""
     queue = f"{lab.queue}-first"
-    await lab.create_queue_with_short_leases(queue, 1)
+    await lab.create_queue_for_deaths(queue, 1)
     task = await lab.client.submit(queue, "first")
     own = lab.package
     lab.package = await asyncio.to_thread(Package, "typescript" if own.is_python else "python", lab.directory / "other")

@@ -12,7 +12,7 @@ from lab import PATIENCE_S, POLL_S, until
 
 async def _create_queues(lab, retries=1):
     for name in ("", "-second"):
-        await lab.create_queue_with_short_leases(lab.queue + name, retries)
+        await lab.create_queue_for_deaths(lab.queue + name, retries)
 
 
 def _results(lab, *tasks):

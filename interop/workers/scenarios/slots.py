@@ -27,7 +27,7 @@ async def _check_one_slot(lab, queues, module, *flags, **variables):
 
 
 async def a_worker_on_partitions_takes_only_what_it_runs(lab):
-    await lab.create_queue_with_short_leases(lab.queue, 1, "--partitions", "3")
+    await lab.create_queue_for_deaths(lab.queue, 1, "--partitions", "3")
     await _check_one_slot(lab, [lab.queue] * 3, "slots:first")
 
 
@@ -36,14 +36,14 @@ async def a_worker_on_a_pattern_takes_only_what_it_runs(lab):
     await lab.broker.ctl("namespaces", "create", namespace)
     queues = [f"/{namespace}/{name}" for name in ("one", "two", "three")]
     for queue in queues:
-        await lab.create_queue_with_short_leases(queue, 1)
+        await lab.create_queue_for_deaths(queue, 1)
     await _check_one_slot(lab, queues, "slots:first", SOURCE=f"/{namespace}/*")
 
 
 async def workers_that_share_processes_take_only_what_those_run(lab):
     queues = [lab.queue + name for name in ("", "-second", "-third")]
     for queue in queues:
-        await lab.create_queue_with_short_leases(queue, 1)
+        await lab.create_queue_for_deaths(queue, 1)
     await _check_one_slot(lab, queues, "slots", "--processes", "1")
 
 

@@ -149,9 +149,7 @@ async def no_healthy_task_becomes_a_dead_letter_among_misbehaving_ones(lab: Lab)
     soak = Soak(lab)
     for has_children in (False, True):
         for name, retries in RETRIES.items():
-            await lab.create_queue_with_short_leases(f"{soak.prefix(has_children)}-{name}", retries)
-    # Each round allows for stalls by itself. Repeating all of them could hide a rare failure.
-    lab.is_repeated_after_stall = False
+            await lab.create_queue_for_deaths(f"{soak.prefix(has_children)}-{name}", retries)
     finished = asyncio.get_running_loop().create_future()
     async with asyncio.TaskGroup() as group:
         for has_children in (False, False, True):

@@ -44,7 +44,7 @@ async def a_handler_does_the_same_in_a_child_process(lab):
 
 
 async def a_kill_repeats_only_the_running_step_and_replaces_its_output(lab):
-    await lab.create_queue_with_short_leases(lab.queue, 2)
+    await lab.create_queue_for_deaths(lab.queue, 2)
     process = await lab.worker("steps:main")
     task = await _submit(lab, "stream")
     reader = _Reader(lab, task)

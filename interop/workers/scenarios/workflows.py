@@ -50,7 +50,7 @@ async def the_values_of_a_workflow_may_exceed_a_mebibyte(lab):
 
 
 async def the_tries_of_a_step_are_counted_across_a_kill(lab):
-    await lab.create_queue_with_short_leases(lab.queue, 2)
+    await lab.create_queue_for_deaths(lab.queue, 2)
     process = await lab.worker("workflows:main")
     task = await _submit(lab, "hang_in_second_try")
     await lab.recorded("ran", 2)
