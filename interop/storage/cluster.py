@@ -90,5 +90,5 @@ class BrokerCase(unittest.TestCase):
     def assert_has(self, broker, acknowledged):
         """Compares without printing large payloads, after the topic has become available."""
         wait("the topic", lambda: danube("ctl", "--endpoint", broker.addresses[0], "topics", "peek", TOPIC).returncode == 0)
-        found = broker.messages()
+        found = broker.messages(len(acknowledged))
         self.assertTrue(found == acknowledged, f"{len(found)} of {len(acknowledged)} messages")

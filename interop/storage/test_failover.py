@@ -52,7 +52,7 @@ class TopicsFailOver(unittest.TestCase):
                 wanted += [f"{life}/{part}/{number}".ljust(8_000, ".") for number in range(20)]
                 asked.publish(wanted[-20:])
             owner.kill()
-            self.assertTrue(asked.messages() == wanted, level)
+            self.assertTrue(asked.messages(len(wanted)) == wanted, level)
             owner.start(*self.flags)
         self.assertIn("adopted sealed segments of the failed broker", "".join(log.read_text() for log in self.home.glob("*/broker.log")))
 

@@ -136,16 +136,19 @@ class Broker:
     def publish(self, lines):
         return self.run("produce", "-s", self.addresses[0], "-t", TOPIC, text="".join(f"{line}\n" for line in lines))
 
-    def messages(self):
-        text = self.run("consume", "-s", self.addresses[0], "-t", TOPIC, "--from", "earliest", "--timeout", "2",
-                        "--output", "jsonl")
-        return [json.loads(line)["payload"] for line in text.splitlines()]
+    def consume(self, start, *flags):
+        text = self.run("consume", "-s", self.addresses[0], "-t", TOPIC, "--from", start, *flags, "--output", "jsonl")
+        return [json.loads(line) for line in text.splitlines()]
+
+    def messages(self, at_least):
+        """Waits for that many messages, however slowly they come, and then briefly for any others."""
+        found = self.consume("earliest", "--count", str(at_least), "--timeout", "60")
+        found += self.consume(f"offset:{found[-1]['offset'] + 1}", "--timeout", "2")
+        return [message["payload"] for message in found]
 
     def restored_messages(self, at_least):
         """Like `messages`, but waits for no late ones: a standalone broker has restored its whole log when it is ready."""
-        text = self.run("consume", "-s", self.addresses[0], "-t", TOPIC, "--from", "earliest", "--count", str(at_least),
-                        "--timeout", "30", "--output", "jsonl")
-        found = [json.loads(line) for line in text.splitlines()]
+        found = self.consume("earliest", "--count", str(at_least), "--timeout", "60")
         rest = self.ctl("topics", "peek", TOPIC, "--from", f"offset:{found[-1]['offset'] + 1}", "--output", "json")
         return [message["payload"] for message in found + json.loads(rest)]
 

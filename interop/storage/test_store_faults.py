@@ -61,7 +61,8 @@ class SharedDirectory(FaultCase):
     def assert_restorable(self, acknowledged):
         self.broker.kill()
         restored = self.start_broker("--restore-from", f"file://{self.shared}", "--restore-owner", "ended")
-        self.assertEqual([line for line in restored.messages() if line != "unacknowledged"], acknowledged)
+        found = restored.restored_messages(len(acknowledged))
+        self.assertEqual([line for line in found if line != "unacknowledged"], acknowledged)
 
     def test_hanging_directory_stops_only_the_topics_that_need_it(self):
         broker, local = self.broker, "/default/local"

@@ -124,7 +124,7 @@ class AWriteBufferHasWhatTheStoreLacks(unittest.TestCase):
         self.assertIn("--restore-buffer none", alone.stderr)
         shutil.rmtree(self.home / "alone")
         self.restore("--restore-buffer", "none")
-        self.assertIn("one", self.broker.messages())
+        self.assertIn("one", self.broker.restored_messages(1))
 
 
 if __name__ == "__main__":
