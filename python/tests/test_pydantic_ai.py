@@ -318,6 +318,8 @@ class RealWorkers(Case):
         first = await asyncio.to_thread(subprocess.run, command, env=environment, capture_output=True, timeout=120)
         self.assertEqual(first.returncode, -signal.SIGKILL, first.stderr)
         self.assertEqual([entry.name for entry in await self.client.steps(task)], ["a/1/model"])
+        # Only the lease of the killed worker must be short.
+        await self.queue("ack_timeout_ms: 600000, max_redelivery_count: 50")
         # A repeat of the first model call would change the result.
         killed_model.rounds = ([call("fatal", "x", n=7)],)
         async with self.client.working(killed), asyncio.timeout(120):

@@ -106,12 +106,13 @@ class Results(ResultCase):
         self.assertIsNone(await self.result(topic="quiet"))
 
     async def test_a_cancelled_task_and_an_expired_result_are_errors(self) -> None:
-        await self.queue("", "queue: {keep_finished: 1s}")
+        await self.queue("")
         puppet = await self.puppet()
         failing = asyncio.create_task(self.failure())
         await puppet.next()
         self.assertEqual(await self.client.cancel("jobs@0", reason="not needed"), 1)
         self.assertRegex(str(await failing), "cancelled: not needed")
+        await self.queue("", "queue: {keep_finished: 1s}")
         task = await self.client.submit("jobs")
         (await puppet.next()).then(done)
         with self.assertRaises(ResultExpired):

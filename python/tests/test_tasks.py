@@ -202,7 +202,7 @@ class Requests(Case):
             await self.client.request("jobs", timeout=0.2)
 
     async def test_a_responder_that_dies_is_reported_and_one_that_is_told_to_stop_finishes_first(self):
-        await self.queue("ack_timeout_ms: 2000, max_redelivery_count: 0")
+        await self.queue("ack_timeout_ms: 600000, max_redelivery_count: 0")
         program = f"""if True:
             import asyncio, os
             from danube_tasks import Client, run, worker
@@ -216,6 +216,9 @@ class Requests(Case):
             process = await asyncio.create_subprocess_exec(sys.executable, "-c", program)
             try:
                 await self.until(await self.client.submit("jobs", 0), "done")
+                if signal == 9:
+                    # Only the delivery that kills its worker needs a short lease.
+                    await self.queue("ack_timeout_ms: 2000, max_redelivery_count: 0")
                 return await self.client.request("jobs", signal)
             finally:
                 self.assertEqual(await soon(process.wait()), code)

@@ -142,7 +142,8 @@ test("a stalled queue does not hold up the reports of another, and waiting repor
       return (await puppet(client, topic, { lease: topic === "stalled" ? "4s" : "2 min" })).next();
     }),
   );
-  void stalled.progress("stalls");
+  // The short lease gives this request a short timeout. On a busy machine, the lease may end before the test does.
+  stalled.progress("stalls").catch((error) => assert.ok(error instanceof LeaseLost, error));
   await Promise.all(range(1000).map((step) => healthy.progress(`step ${step}`)));
   isStalled = false;
   assert.deepEqual([(await client.get(healthy.id)).status, ...new Set(sent)], ["step 999", "step 999"]);
