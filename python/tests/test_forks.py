@@ -126,6 +126,8 @@ CLEAN = {"sockets": 0, "has_handler": False, "blocked": [], "wakeup": -1, "termi
 class Forks(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
+        # The workers would inherit the signals that this process's parent has blocked.
+        cls.addClassCleanup(signal.pthread_sigmask, signal.SIG_SETMASK, signal.pthread_sigmask(signal.SIG_SETMASK, []))
         cls.broker = cls.enterClassContext(sync_local_broker())
         cls.client = cls.enterClassContext(SyncClient(cls.broker.url, timeout=PATIENCE_S))
         cls.home = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
