@@ -1,6 +1,7 @@
 //! Tests that `cargo xtask compare` refuses bad arguments before it builds or installs anything.
 
 use std::process::Command;
+use test_limit as _;
 
 #[test]
 fn bad_arguments_are_refused_and_nothing_is_written() -> anyhow::Result<()> {

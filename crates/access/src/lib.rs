@@ -30,3 +30,6 @@ pub use broker_auth::BrokerAuth;
 pub use browser_guard::BrowserGuard;
 pub use guard::AccessControl;
 pub use options::{Quota, SecurityOptions};
+
+#[cfg(test)]
+use test_limit as _;

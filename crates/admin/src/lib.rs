@@ -71,6 +71,8 @@ pub use deps::{AdminDeps, AdminState, ConfigFiles};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 pub use task_admin::TaskAdminService;
+#[cfg(test)]
+use test_limit as _;
 
 /// Implements all admin gRPC services.
 #[derive(Clone)]

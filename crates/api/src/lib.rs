@@ -28,3 +28,6 @@ pub use danube_broker_cluster::gateway::CallError;
 pub use dispatch::{CallFuture, Dispatcher};
 pub use services::Services;
 pub use status::BrokerStatus;
+
+#[cfg(test)]
+use test_limit as _;

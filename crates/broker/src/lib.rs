@@ -45,3 +45,6 @@ pub use error::{StartError, StopError};
 pub use in_process::InProcessAccess;
 pub use options::{BrokerOptions, DispatchOptions, Policies};
 pub use restore::{RestoreFailed, RestoreOptions, restore};
+
+#[cfg(test)]
+use test_limit as _;

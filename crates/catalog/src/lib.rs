@@ -142,6 +142,8 @@ use security::Security;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use subject_uses::SubjectUses;
+#[cfg(test)]
+use test_limit as _;
 use topic::TopicRef;
 use topic_table::TopicTable;
 

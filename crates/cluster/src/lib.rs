@@ -60,3 +60,6 @@ pub use server::PeerService;
 pub use snapshot_pause::SnapshotPause;
 pub use storage_checks::StorageChecks;
 pub use transfer::Transfers;
+
+#[cfg(test)]
+use test_limit as _;

@@ -42,6 +42,8 @@ mod yaml;
 
 use failure::Failure;
 use futures::future::LocalBoxFuture;
+#[cfg(test)]
+use test_limit as _;
 
 /// A command that runs when it is awaited.
 pub type CommandFuture = LocalBoxFuture<'static, Result<(), Failure>>;

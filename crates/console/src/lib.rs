@@ -40,3 +40,6 @@ mod viewers;
 pub use access::Access;
 pub use server::{Console, Options};
 pub use viewers::ViewerLimit;
+
+#[cfg(test)]
+use test_limit as _;

@@ -60,3 +60,6 @@ pub use reason::Reason;
 pub use retention::Retention;
 pub use schema::{Compatibility, CompatibilityLevels, SchemaType, SubjectName, ValidationPolicy};
 pub use secret::Secret;
+
+#[cfg(test)]
+use test_limit as _;

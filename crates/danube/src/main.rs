@@ -25,6 +25,8 @@ use danube_commands::{complete, demo, doctor, health, manual, mcp, memory, start
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::num::NonZero;
 use std::process::ExitCode;
+#[cfg(test)]
+use test_limit as _;
 
 /// mimalloc is fast for many short-lived messages that are freed on other threads.
 #[global_allocator]

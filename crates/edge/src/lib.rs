@@ -39,3 +39,6 @@ mod window;
 pub use backend::Backend;
 pub use forwarder::{EdgeStatus, Forwarder};
 pub use options::{EdgeOptions, WhenFull};
+
+#[cfg(test)]
+use test_limit as _;

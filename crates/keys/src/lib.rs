@@ -25,3 +25,6 @@ pub use token::{
     COMPACT_TOKEN_HEADER, COMPACT_TOKEN_PREFIX, IssuedToken, SECRET_LEN_MIN, TOKEN_LEN_MAX,
     TaskScope, TokenClaims, TokenError, TokenKey, TokenKeyError,
 };
+
+#[cfg(test)]
+use test_limit as _;

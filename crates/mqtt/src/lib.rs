@@ -40,3 +40,6 @@ pub use backend::{Backend, EdgeAdmission};
 pub use listener::{MqttServer, MqttStatus};
 pub use mapping::TopicMapping;
 pub use options::MqttOptions;
+
+#[cfg(test)]
+use test_limit as _;

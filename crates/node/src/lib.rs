@@ -29,6 +29,8 @@ pub use rejoin::mark_alive;
 pub use topic_changes::{AffectedTopics, TopicChanges};
 
 use std::time::Duration;
+#[cfg(test)]
+use test_limit as _;
 
 /// How long a request waits for a topic before it fails with a retryable error. The upstream
 /// clients set no deadline, so the broker must bound every call.

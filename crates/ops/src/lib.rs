@@ -55,3 +55,6 @@ pub use operation::{Call, Op, Operation, Output, Reply, Spec};
 pub use reference::reference;
 pub use session::Session;
 pub use tonic::transport::Channel;
+
+#[cfg(test)]
+use test_limit as _;

@@ -27,3 +27,6 @@ mod takeover_tests;
 
 #[cfg(test)]
 mod regressions;
+
+#[cfg(test)]
+use test_limit as _;

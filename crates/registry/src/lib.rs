@@ -30,6 +30,9 @@ pub use schemas::Schemas;
 pub use schemas::validator::{EnforcedSchema, TaggedPayload, TopicValidator, ValidatorSnapshot};
 pub use topic_config::{RequestedSchemaVersion, adopt, choose, describe};
 
+#[cfg(test)]
+use test_limit as _;
+
 /// Handlers of the schema RPCs that only the native control API has.
 pub mod control {
     pub use crate::check::native as check;

@@ -31,3 +31,6 @@ pub use group::{ReplicaCounters, ReplicaUsage};
 pub use host::Replicas;
 pub use network::Traffic;
 pub use space::{LogSpace, Volume};
+
+#[cfg(test)]
+use test_limit as _;

@@ -38,3 +38,6 @@ pub use references::{NoReferences, References};
 pub use schema::Schema;
 pub use utf16::utf16_to_utf8;
 pub use verdict::{Break, Direction, Verdict, Warning};
+
+#[cfg(test)]
+use test_limit as _;

@@ -84,6 +84,9 @@ pub use tasks::{
 };
 pub use typed::{TypedConsumer, TypedMessage, TypedProducer};
 
+#[cfg(test)]
+use test_limit as _;
+
 /// Compiles the examples in the user guide as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/clients/rust-sdk.md")]

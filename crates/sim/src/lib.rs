@@ -9,6 +9,8 @@ pub mod engine;
 mod rng;
 
 use std::fmt;
+#[cfg(test)]
+use test_limit as _;
 
 /// An invariant violation, with the details needed to reproduce it.
 #[derive(Debug, Clone)]

@@ -4,6 +4,7 @@
 //! `DANUBE_TEST_HISTORIES` raises the number of fixed seeds.
 
 use danube_sim::cluster::{Bug, Report, run};
+use test_limit as _;
 
 const SEEDS: u64 = 200;
 /// On average, each path must be reached once in this many histories.

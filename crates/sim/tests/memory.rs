@@ -11,6 +11,7 @@ use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick, WallMs};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
+use test_limit as _;
 
 #[global_allocator]
 static HEAP: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;

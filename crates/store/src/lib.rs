@@ -95,3 +95,6 @@ pub use store::topic_log::spans::StoredSpan;
 pub use store::topic_log::{TopicBounds, TopicLog};
 pub use topic::export::{ExportedFrames, relabel_frames, take_frames};
 pub use topic::read_batch::{ReadBatch, ReadLimit};
+
+#[cfg(test)]
+use test_limit as _;

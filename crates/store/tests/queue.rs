@@ -82,6 +82,7 @@ use queue::{Queue, Refused};
 use shuttle::thread;
 use std::sync::Arc;
 use std::time::Duration;
+use test_limit as _;
 
 /// Number of interleavings to try with each scheduler.
 /// `DANUBE_TEST_INTERLEAVINGS` overrides it.

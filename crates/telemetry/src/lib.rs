@@ -9,3 +9,6 @@ pub mod metrics;
 pub mod traces;
 
 pub use clock::Clock;
+
+#[cfg(test)]
+use test_limit as _;

@@ -87,3 +87,6 @@ pub use tiered_disk::retention::LocalRetention;
 pub use uploader::{
     LogUploader, OffloadOptions, ScrubOptions, UploadError, UploadMode, UploaderOptions,
 };
+
+#[cfg(test)]
+use test_limit as _;

@@ -31,6 +31,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 use tempfile::TempDir;
+use test_limit as _;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 

@@ -32,6 +32,9 @@ pub use topics::{
     Suspended, Topics, TopicsConfig, key_filters, owner_down, retry_if_not_found,
 };
 
+#[cfg(test)]
+use test_limit as _;
+
 /// A hash map with a fast non-cryptographic hasher, for lookups that happen once per message.
 pub type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 

@@ -40,6 +40,7 @@ use shuttle::sync::Mutex;
 use std::sync::Arc;
 use sync::Notify;
 use table::{Handle, Table, Unavailable};
+use test_limit as _;
 use tokio::sync::oneshot;
 
 /// Number of interleavings explored per scenario and scheduler.

@@ -21,3 +21,6 @@ pub use backend::{Backend, CatalogReader};
 pub use digest::RecentDigests;
 pub use options::{ApiMode, WebOptions, parse_origin};
 pub use server::WebServer;
+
+#[cfg(test)]
+use test_limit as _;

@@ -38,6 +38,9 @@ mod task_state;
 pub mod trace_context;
 pub mod unary;
 
+#[cfg(test)]
+use test_limit as _;
+
 /// The build directory that holds the generated sources of [`proto`]. The public API test reads it.
 #[doc(hidden)]
 pub const GENERATED_DIR: &str = env!("OUT_DIR");

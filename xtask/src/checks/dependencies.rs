@@ -322,6 +322,7 @@ const ALLOWED: &[Allowed] = &[
         internal: &["danube-catalog", "danube-core", "danube-protocol"],
         external: Some(&[]),
     },
+    Allowed { name: "test-limit", internal: &[], external: None },
     Allowed { name: "workspace-hack", internal: &[], external: None },
     Allowed { name: "xtask", internal: &[], external: None },
 ];
@@ -354,8 +355,8 @@ pub fn check(repo: &Repository) -> Vec<Finding> {
         for dependency in &package.dependencies {
             let name = dependency.name.as_str();
             let (is_allowed, kind) = if repo.packages.iter().any(|other| other.name == name) {
-                let unifies_features = dependency.is_dev && unifies_features(allowed, name);
-                (allowed.internal.contains(&name) || unifies_features, "")
+                let supports_tests = name == "test-limit" || unifies_features(allowed, name);
+                (allowed.internal.contains(&name) || (dependency.is_dev && supports_tests), "")
             } else {
                 let is_listed = allowed.external.is_none_or(|external| external.contains(&name));
                 let is_allowed = (is_listed || dependency.is_dev) && !is_forbidden(allowed, name);

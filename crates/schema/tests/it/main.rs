@@ -19,6 +19,7 @@ use danube_schema::{
     Verdict, check,
 };
 use serde_json::Value;
+use test_limit as _;
 
 /// Parses a definition, and panics if it is invalid.
 pub(crate) fn parse(kind: SchemaType, definition: &str) -> Schema {

@@ -9,3 +9,5 @@ mod resend;
 mod secured;
 mod server;
 mod settle;
+
+use test_limit as _;

@@ -13,3 +13,5 @@ mod offers;
 mod seeds;
 mod sessions;
 mod tasks;
+
+use test_limit as _;

@@ -10,3 +10,5 @@ mod power_loss;
 mod settings;
 mod sim;
 mod stores;
+
+use test_limit as _;

@@ -1,0 +1,110 @@
+//! Runs the tests in a child process, and kills it once its output has stopped for too long.
+
+use crate::LIMIT_VARIABLE;
+use crate::progress::Progress;
+use rustix::process::{Pid, Signal, kill_process};
+use std::io::{self, IsTerminal, Read, Write};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::time::Duration;
+
+/// Silence is counted in these steps, so that a suspended process does not use up the limit.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs the tests of this binary with its arguments, and returns their exit code.
+pub(crate) fn run_tests(limit: Duration) -> Result<i32, String> {
+    let mut child = start().map_err(|error| format!("failed to start the tests: {error}"))?;
+    let outcome = watch(&mut child, limit);
+    if outcome.is_err() && matches!(child.try_wait(), Ok(None)) {
+        kill_tree(Pid::from_child(&child));
+        // The error that led here is the one to report.
+        let _ = child.wait();
+    }
+    outcome
+}
+
+fn start() -> io::Result<Child> {
+    let mut command = Command::new(std::env::current_exe()?);
+    let chooses_color = std::env::args_os().any(|word| word.to_string_lossy().contains("--color"));
+    if io::stdout().is_terminal() && !chooses_color {
+        command.arg("--color=always");
+    }
+    command
+        .args(std::env::args_os().skip(1))
+        .env(LIMIT_VARIABLE, "0")
+        .stdout(Stdio::piped())
+        .spawn()
+}
+
+fn watch(child: &mut Child, limit: Duration) -> Result<i32, String> {
+    let output = read_in_background(child.stdout.take().expect("the output is piped"));
+    let mut progress = Progress::default();
+    let mut silence = Duration::ZERO;
+    while silence < limit {
+        match output.recv_timeout(POLL_INTERVAL) {
+            Ok(piece) => {
+                silence = Duration::ZERO;
+                progress.read(&piece);
+                let passed_on = io::stdout().write_all(&piece).and_then(|()| io::stdout().flush());
+                passed_on.map_err(|error| format!("failed to print the tests' output: {error}"))?;
+            }
+            Err(RecvTimeoutError::Timeout) => silence += POLL_INTERVAL,
+            Err(RecvTimeoutError::Disconnected) => return exit_code(child),
+        }
+        // A process that a test has left behind may keep the pipe open.
+        if silence >= Duration::from_secs(5) && matches!(child.try_wait(), Ok(Some(_))) {
+            return exit_code(child);
+        }
+    }
+    let mut names = progress.unfinished().join(", ");
+    if names.is_empty() {
+        names = "unknown; repeat the run with --test-threads 1".to_owned();
+    }
+    Err(format!(
+        "no test has ended for {} s, the limit that {LIMIT_VARIABLE} sets; hanging tests: {names}",
+        limit.as_secs()
+    ))
+}
+
+fn read_in_background(mut pipe: impl Read + Send + 'static) -> Receiver<Vec<u8>> {
+    let (sender, receiver) = sync_channel(16);
+    std::thread::spawn(move || {
+        let mut buffer = [0; 8192];
+        while let Ok(length @ 1..) = pipe.read(&mut buffer) {
+            if sender.send(buffer[..length].to_vec()).is_err() {
+                return;
+            }
+        }
+    });
+    receiver
+}
+
+fn exit_code(child: &mut Child) -> Result<i32, String> {
+    let status = child.wait().map_err(|error| format!("failed to wait for the tests: {error}"))?;
+    status.code().ok_or_else(|| format!("the tests were ended by {status}"))
+}
+
+/// Kills a process and the brokers that its tests have started.
+fn kill_tree(process: Pid) {
+    let children = children_of(process);
+    // An error means that the process has ended already.
+    let _ = kill_process(process, Signal::KILL);
+    children.into_iter().for_each(kill_tree);
+}
+
+#[cfg(target_os = "linux")]
+fn children_of(process: Pid) -> Vec<Pid> {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
+    let mut children = Vec::new();
+    for thread in threads.into_iter().flatten().flatten() {
+        let list = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        children.extend(list.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)));
+    }
+    children
+}
+
+/// Other systems have no such list, so the brokers of a hanging test keep running there.
+#[cfg(not(target_os = "linux"))]
+fn children_of(_process: Pid) -> Vec<Pid> {
+    Vec::new()
+}
