@@ -3,10 +3,9 @@
 //! exit codes, routes, MCP tools, metrics, and the HTTP, SQS and MQTT APIs.
 //! `compat/surface/README.md` describes the records.
 
-#[path = "../it/harness.rs"]
+#[path = "../support/harness.rs"]
 mod harness;
 
-mod admin_port;
 mod quantities;
 mod recorder;
 mod records;
@@ -15,6 +14,7 @@ mod scripts;
 use recorder::Program;
 use records::{assert_compatible, repository};
 use std::path::Path;
+use test_limit as _;
 
 fn program() -> Program {
     Program::new(Path::new(harness::DANUBE))

@@ -1,7 +1,7 @@
 //! Tests the connection limit, which closes idle connections without affecting those in use,
 //! and the listing of `danube ctl brokers connections`.
 
-use crate::harness::{Node, danube_ok, get};
+use crate::harness::{Node, SH, danube_ok, get};
 use crate::wire::{Wire, message, within};
 use danube_sdk::Client;
 use danube_wire::connect::Connector;
@@ -15,7 +15,7 @@ const IDLE: usize = 400;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn excess_connections_are_rejected_and_existing_ones_keep_working() {
-    let wrapper = ["sh", "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
+    let wrapper = [SH, "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
     let node = block_in_place(|| Node::start_under(&wrapper, &[]));
     let at = node.addresses().clone();
     let mut wire = Wire::connect(&at.broker).await;

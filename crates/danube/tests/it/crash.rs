@@ -3,39 +3,14 @@
 
 use crate::harness::Node;
 use crate::load::Load;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use crate::random::Random;
+use std::time::Duration;
 use tokio::task::block_in_place;
 
 /// Number of kills, all on the same data directory.
 const ROUNDS: u32 = 20;
 /// Maximum time under load before a kill. Short runs also hit clients that are still connecting.
 const UPTIME_MAX_US: u64 = 200_000;
-
-/// A xorshift64 random number generator, so that a printed seed reproduces the kill times.
-pub struct Random(u64);
-
-impl Random {
-    /// Returns a generator and its seed, taken from `DANUBE_TEST_SEED` or else from the clock.
-    pub fn seeded() -> (Random, u64) {
-        let given = std::env::var("DANUBE_TEST_SEED").ok();
-        let seed = given.map_or_else(
-            || {
-                let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                u64::from(since.subsec_nanos()) ^ since.as_secs() << 30
-            },
-            |text| text.parse().expect("DANUBE_TEST_SEED is a number"),
-        );
-        (Random(seed | 1), seed)
-    }
-
-    /// Returns a random number less than `bound`.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost_by_sigkill() {

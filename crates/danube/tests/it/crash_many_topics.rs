@@ -3,11 +3,11 @@
 //!
 //! The topics share one journal, so a kill during a group commit affects many of them at once.
 
-use crate::crash::Random;
 use crate::harness::{Addresses, Node};
 use crate::load::{
     AUDIT, AckHistory, ProducerHistory, WORKERS, check_log, consume, payload, read_all,
 };
+use crate::random::Random;
 use crate::wire::{Control, Wire, message, within};
 use std::collections::BTreeMap;
 use std::time::Duration;

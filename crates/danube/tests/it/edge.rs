@@ -1,26 +1,14 @@
 //! Starting, inspecting and stopping an edge. `interop/edge` tests MQTT and forwarding in depth.
 
 use crate::harness::{Node, address, danube, get};
-use crate::pull::ctl;
-use serde_json::{Value, json};
+use crate::observe::status_when;
+use crate::puller::ctl;
+use serde_json::json;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Polls `danube ctl NOUN status` until `condition` holds.
-pub fn status_when(node: &Node, noun: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    let started = Instant::now();
-    loop {
-        let status = ctl(node, &format!("{noun} status --output json"));
-        let status: Value = serde_json::from_str(&status).expect("JSON");
-        if condition(&status) {
-            return status;
-        }
-        assert!(started.elapsed() < TIMEOUT, "timed out at {status}");
-    }
-}
 
 /// Publishes `hello` with MQTT 3.1.1 and QoS 1, and stays connected.
 fn publish(node: &Node) -> TcpStream {

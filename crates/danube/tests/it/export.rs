@@ -1,9 +1,9 @@
 //! The calls of the lakehouse exporter. `interop/lakehouse` tests the program itself.
 
-use crate::publish_read::{Queues, batch};
-use crate::pull::{Puller, ctl};
-use crate::tasks::start;
+use crate::puller::{Puller, ctl};
+use crate::queues::{Queues, batch};
 use crate::wire::within;
+use crate::workers::start;
 use danube_wire::proto::queue::{ExportRequest, ExportResponse, ListPartitionsRequest, Partition};
 use tonic::Code;
 

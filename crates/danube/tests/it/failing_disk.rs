@@ -1,7 +1,7 @@
 //! Tests that failing log writes show in readiness, metrics, the overview and the console, and
 //! clear on recovery. A file size limit of zero simulates the broken disk.
 
-use crate::harness::{Node, danube, danube_ok, get};
+use crate::harness::{Node, SH, danube, danube_ok, get};
 use crate::wire::{Wire, message, within};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::Value;
@@ -27,7 +27,7 @@ fn first_problem(node: &Node) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failing_log_writes_are_reported_until_the_disk_recovers() {
     // Ignore SIGXFSZ, so that a write beyond the limit fails instead of killing the process.
-    let wrapper = ["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"];
+    let wrapper = [SH, "-c", "trap '' XFSZ; exec \"$@\"", "sh"];
     let node = block_in_place(|| Node::start_under(&wrapper, &[]));
     let at = node.addresses().clone();
     let ready = || block_in_place(|| get(&format!("{}/readyz", at.http)));

@@ -1,12 +1,12 @@
 //! Tests file permissions: messages and secrets are private, and shared files stay readable.
 
-use crate::harness::{Node, danube_ok};
+use crate::harness::{Node, SH, danube_ok};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 /// Wrapper command that runs the broker with umask 022, regardless of the test's own umask.
-const UMASK_022: [&str; 4] = ["sh", "-c", "umask 022 && exec \"$@\"", "sh"];
+const UMASK_022: [&str; 4] = [SH, "-c", "umask 022 && exec \"$@\"", "sh"];
 
 fn mode(path: &Path) -> String {
     format!("{:o}", fs::metadata(path).expect("it exists").mode() & 0o777)

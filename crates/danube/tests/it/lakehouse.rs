@@ -1,12 +1,14 @@
 //! `lakehouse status`, and the supervision of a script that stands in for the exporter.
 //! `interop/lakehouse` runs the real one.
 
-use crate::edge::status_when;
-use crate::harness::{DANUBE, Node, Run, get};
-use crate::pull::ctl;
+use crate::harness::{DANUBE, Node, Run, SH, get};
+use crate::observe::status_when;
+use crate::puller::ctl;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use std::fs::Permissions;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
@@ -31,10 +33,11 @@ impl Installation {
     fn with_exporter(self) -> Installation {
         // If this process wrote it, another test's fork could hold it open, and it could not be
         // run.
-        let script = r#"printf %s "$0" > danube-lakehouse && chmod +x danube-lakehouse"#;
-        let written =
-            Command::new("sh").args(["-c", script, EXPORTER]).current_dir(&self.0).status();
+        let script = r#"printf %s "$0" > danube-lakehouse"#;
+        let written = Command::new(SH).args(["-c", script, EXPORTER]).current_dir(&self.0).status();
         assert!(written.expect("sh runs").success());
+        let exporter = self.0.path().join("danube-lakehouse");
+        std::fs::set_permissions(exporter, Permissions::from_mode(0o755)).expect("it exists");
         self
     }
 
@@ -59,7 +62,7 @@ impl Installation {
 fn the_exporter_is_restarted_and_stopped_with_the_broker() {
     let installed = Installation::new().with_exporter();
     let script = r#"shift; export DANUBE_LAKEHOUSE_CONFIG=good; exec "$0/danube" "$@""#;
-    let wrapper = ["sh", "-c", script, installed.0.path().to_str().unwrap()];
+    let wrapper = [SH, "-c", script, installed.0.path().to_str().unwrap()];
     let mut node = Node::start_under(&wrapper, &[]);
     let running = |restarts: u64| {
         let mut status = status_when(&node, "lakehouse", |status| {

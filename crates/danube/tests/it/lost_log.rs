@@ -1,7 +1,7 @@
 //! Tests that a broker refuses to start if its log is missing, until an operator accepts the loss,
 //! or if the log and the catalog are from different points in time.
 
-use crate::harness::{Node, danube, danube_ok};
+use crate::harness::{Node, copy_dir, danube, danube_ok};
 use crate::wire::{Control, Wire, message, offset_of, within};
 use std::path::Path;
 use tokio::task::block_in_place;
@@ -100,14 +100,10 @@ async fn a_stale_log_or_catalog_prevents_startup() {
     let dir = node.data_dir().to_path_buf();
     let copies = tempfile::tempdir().expect("a temporary directory can be made");
     block_in_place(|| {
-        let copy = |from: &Path, to: &Path| {
-            let status = std::process::Command::new("cp").arg("-a").args([from, to]).status();
-            assert!(status.expect("cp is installed").success());
-        };
         let start_with_stale = |part: &str| {
             let now = copies.path().join(format!("{part}-now"));
             std::fs::rename(dir.join(part), &now).expect("moved");
-            copy(&copies.path().join(part), &dir.join(part));
+            copy_dir(&copies.path().join(part), &dir.join(part));
             // Try repeatedly: a failed start must not make the stale copy look current.
             let errors: Vec<String> = (0..3).map(|_| failed_start(&dir)).collect();
             std::fs::remove_dir_all(dir.join(part)).expect("removed");
@@ -116,7 +112,7 @@ async fn a_stale_log_or_catalog_prevents_startup() {
         };
         assert!(node.terminate().success());
         for part in ["wal", "raft"] {
-            copy(&dir.join(part), &copies.path().join(part));
+            copy_dir(&dir.join(part), &copies.path().join(part));
         }
         node.restart();
         assert!(node.terminate().success());

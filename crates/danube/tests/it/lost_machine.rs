@@ -1,9 +1,10 @@
 //! Tests that a new broker restores the log from remote storage after a machine and its disk are
 //! lost, and how the broker behaves when remote storage is unavailable or holds the only copy.
 
-use crate::crash::Random;
 use crate::harness::{Node, Run, danube, danube_ok};
 use crate::load::{Load, TOPICS};
+use crate::observe::count_offloaded_files;
+use crate::random::Random;
 use crate::wire::{Wire, message};
 use serde_json::Value;
 use std::path::Path;
@@ -60,13 +61,6 @@ fn wait_until_shipped(node: &Node) {
         let behind = status["behind_ms"].as_u64().map(Duration::from_millis);
         behind.is_some_and(|behind| behind < started.elapsed())
     });
-}
-
-/// Counts the log files of the data directory `data` that are offloaded to remote storage.
-pub fn count_offloaded_files(data: &Path) -> usize {
-    let names =
-        std::fs::read_dir(data.join("wal")).expect("lists").flatten().map(|entry| entry.path());
-    names.filter(|path| path.extension().is_some_and(|end| end == "away")).count()
 }
 
 fn shared() -> (TempDir, String) {
@@ -324,13 +318,13 @@ async fn a_branch_is_restored_and_topics_inherit_the_default_persistence() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_and_errors_are_restored_with_their_queue() {
     let (dir, url) = shared();
-    let (mut node, client) = crate::tasks::start().await;
+    let (mut node, client) = crate::workers::start().await;
     use_shared_storage(&node, dir.path());
     ctl_ok(&node, &["topics", "create", "jobs", "--intent", "task_queue", "--persistence", "tier"]);
     let mut finished = Vec::new();
     for _ in 0..2 {
         wait_until_shipped(&node);
-        finished.push(crate::tasks::results::Finished::run(&client).await);
+        finished.push(crate::results::Finished::run(&client).await);
         node.kill();
         let lost = tempfile::tempdir().expect("a directory");
         node.lose_machine(&lost.path().join("data"), &restore_flags(&url));

@@ -1,8 +1,8 @@
 //! A broker whose journal has lost its last writes, as in a power loss.
 
 use crate::harness::Node;
-use crate::publish_read::{Queues, batch};
-use crate::pull::{Puller, ctl};
+use crate::puller::{Puller, ctl};
+use crate::queues::{Queues, batch};
 use std::os::unix::fs::FileExt;
 
 const EVENTS: &str = "/default/events";

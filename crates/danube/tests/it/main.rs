@@ -1,9 +1,7 @@
 //! Black-box tests of the `danube` binary: its flags, its configuration and a running broker.
 //!
-//! The tests run the real binary as a child process. Unit tests live next to the code they test.
-
-// Some helpers are used only by the tests that need Linux.
-#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+//! The tests run the real binary as a child process. Each takes seconds, and starts no other
+//! program than `/bin/sh` and `/usr/bin/env`. All other process tests belong in `tests/system`.
 
 mod apply;
 mod bad_input;
@@ -12,7 +10,6 @@ mod browser_origin;
 mod cases;
 mod cli;
 mod cli_usability;
-#[cfg(target_os = "linux")]
 mod cluster;
 mod config;
 mod connections;
@@ -22,20 +19,16 @@ mod crash_many_topics;
 mod ctl;
 mod demo;
 mod deploy;
-#[cfg(target_os = "linux")]
-mod disk_full;
 mod doctor;
 mod edge;
 mod export;
 #[cfg(target_os = "linux")]
 mod failing_disk;
 mod file_modes;
-mod harness;
 mod lakehouse;
 mod limits;
 mod limits_page;
 mod listeners;
-mod load;
 mod lost_log;
 mod lost_machine;
 mod lost_tail;
@@ -52,6 +45,8 @@ mod secured;
 mod secured_clients;
 mod security;
 mod stop;
+#[path = "../support/mod.rs"]
+mod support;
 mod tasks;
 mod templates;
 mod tools;
@@ -60,5 +55,6 @@ mod traces;
 mod trust_store;
 mod typed_input;
 mod untrusted;
-mod unwritable_stderr;
-mod wire;
+
+use support::{harness, load, mocks, observe, puller, queues, random, results, wire, workers};
+use test_limit as _;

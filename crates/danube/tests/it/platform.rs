@@ -1,7 +1,7 @@
 //! Tests the integration with service managers and container runtimes: `sd_notify` messages and
 //! the `danube health` probe.
 
-use crate::harness::{Node, danube};
+use crate::harness::{ENV, Node, danube};
 use std::os::unix::net::UnixDatagram;
 
 #[test]
@@ -10,7 +10,7 @@ fn the_service_manager_is_notified_of_readiness_and_shutdown() {
     let socket = folder.path().join("notify");
     let manager = UnixDatagram::bind(&socket).expect("bound");
     let socket = format!("NOTIFY_SOCKET={}", socket.display());
-    let mut node = Node::start_under(&["env", &socket], &[]);
+    let mut node = Node::start_under(&[ENV, &socket], &[]);
     let receive = || {
         let mut buffer = [0; 32];
         let len = manager.recv(&mut buffer).expect("received");

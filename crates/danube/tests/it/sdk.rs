@@ -1,7 +1,8 @@
 //! Tests the Rust SDK against a real broker: acknowledged messages are stored exactly once across
 //! broker kills, prefetched messages do not count as delivery attempts, and schemas round-trip.
 
-use crate::harness::{Node, danube_ok, get};
+use crate::harness::{Node, danube_ok};
+use crate::observe::discovery_calls;
 use danube_sdk::{Client, Consumer, Error, NewMessage, Position, SchemaChoice};
 use futures::future::join_all;
 use std::collections::BTreeSet;
@@ -40,15 +41,6 @@ fn create(node: &Node, topic: &str, intent: &str) {
     block_in_place(|| {
         danube_ok(&["ctl", "--endpoint", &admin, "topics", "create", topic, "--intent", intent]);
     });
-}
-
-/// Returns the number of `Discovery` calls that the broker has answered.
-pub(crate) fn discovery_calls(node: &Node) -> u64 {
-    let metrics = block_in_place(|| get(&format!("{}/metrics", node.addresses().http)));
-    let series = metrics.lines().filter(|line| {
-        line.starts_with("danube_broker_rpc_total") && line.contains(r#"service="Discovery""#)
-    });
-    series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,6 @@
 //! Tests a broker's TLS and secret handling, and its defences against unauthenticated clients.
 
-use crate::harness::{Node, address, danube, danube_with, get};
+use crate::harness::{ENV, Node, SH, address, danube, danube_with, get};
 use crate::wire::{Wire, within};
 use danube_keys::{ClusterSecret, PemKeyPair, TokenKey};
 use rustix::process::Signal;
@@ -257,7 +257,7 @@ fn attack_17_an_invalid_certificate_does_not_replace_the_current_one() {
     let host = "127.0.0.1";
     let (first, authority) = issue_certificate(host, now);
     let flags = tls_flags(home.path(), &first, &authority, &"k".repeat(32));
-    let node = Node::start_under(&["env", OPEN_METRICS], &flags.each_ref().map(String::as_str));
+    let node = Node::start_under(&[ENV, OPEN_METRICS], &flags.each_ref().map(String::as_str));
     let presented = || {
         let stream = TcpStream::connect(address(&node.addresses().broker)).expect("it listens");
         let stream = handshake(stream, authority.as_bytes(), host).expect("a trusted certificate");
@@ -289,7 +289,7 @@ fn attack_17_an_invalid_certificate_does_not_replace_the_current_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn attack_18_half_open_connections_do_not_lock_out_other_clients() {
-    let wrapper = ["env", OPEN_METRICS, "sh", "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
+    let wrapper = [ENV, OPEN_METRICS, SH, "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
     let node = block_in_place(|| Node::start_under(&wrapper, &["--auth-mode", "auto-tls"]));
     let at: SocketAddr = address(&node.addresses().broker).parse().expect("an address");
     let ca = read(node.data_dir().join("tls/ca.pem")).expect("readable");

@@ -4,53 +4,16 @@
 mod admin;
 mod commands;
 mod reload;
-pub mod results;
+mod results;
 mod sessions;
 pub mod steps;
 mod workers;
 
 use crate::harness::{Node, Run, danube, danube_ok};
 use crate::wire::within;
-use danube_sdk::{Client, Error, Keep, NewMessage, Outcome, Park, Priority, Task, Worker};
+use crate::workers::{JOBS, LONG_TIME, ScriptedWorker, start};
+use danube_sdk::{Error, Keep, NewMessage, Outcome, Park, Priority};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
-
-pub const JOBS: &str = "/default/jobs";
-const LONG_TIME: Duration = Duration::from_secs(60);
-
-/// A worker whose task outcomes the test decides. Dropping an [`OutcomeSender`] panics its handler.
-pub struct ScriptedWorker {
-    pub worker: Worker,
-    pub started: mpsc::Receiver<(Task, OutcomeSender)>,
-}
-
-type OutcomeSender = oneshot::Sender<Outcome>;
-
-impl ScriptedWorker {
-    pub async fn start(client: &Client, topic: &str) -> ScriptedWorker {
-        let (start, started) = mpsc::channel(1);
-        let worker = client.worker(topic, "workers").start(move |task| {
-            let start = start.clone();
-            let (end, ended) = oneshot::channel();
-            async move {
-                start.send((task, end)).await?;
-                Ok(ended.await.unwrap_or_else(|_| panic!("scripted")))
-            }
-        });
-        ScriptedWorker { worker: worker.await.expect("starts"), started }
-    }
-
-    pub async fn next(&mut self) -> (Task, OutcomeSender) {
-        within("a task", self.started.recv()).await.expect("the worker is running")
-    }
-
-    /// Waits for the next task, completes it with `outcome` and returns it.
-    pub async fn end(&mut self, outcome: Outcome) -> Task {
-        let (task, end) = self.next().await;
-        end.send(outcome).expect("the handler is running");
-        task
-    }
-}
 
 fn ctl(node: &Node, line: &str) -> Run {
     let line = format!("ctl {line} --endpoint {}", node.addresses().admin);
@@ -62,12 +25,6 @@ fn ctl_ok(node: &Node, line: &str) -> String {
     let run = ctl(node, line);
     assert_eq!(run.code, 0, "{line}: {run:?}");
     run.stdout
-}
-
-pub async fn start() -> (Node, Client) {
-    let node = Node::start();
-    let client = Client::connect(&node.addresses().broker).await.expect("connects");
-    (node, client)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,10 +1,10 @@
 //! Tests that a topic's role decides what patterns deliver and where clients may publish.
 
 use crate::harness::danube;
-use crate::pull::{Puller, ctl, submit, topic_of};
-use crate::tasks::results::worker;
-use crate::tasks::{JOBS, start};
+use crate::puller::{Puller, ctl, submit, topic_of};
+use crate::results::worker;
 use crate::wire::{Wire, message, within};
+use crate::workers::{JOBS, start};
 use danube_sdk::{NewMessage, Position};
 use danube_wire::proto::queue::Nack;
 use danube_wire::proto::queue::settlement::Action;

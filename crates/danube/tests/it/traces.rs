@@ -1,8 +1,8 @@
 //! Tests trace export with an in-process OTLP collector. On both protocols, a traced message yields
 //! one connected trace from publish to ack, and an untraced message yields no spans.
 
-use crate::harness::Node;
-use crate::publish_read::{Queues, batch};
+use crate::harness::{ENV, Node};
+use crate::queues::{Queues, batch};
 use crate::wire::{Control, Wire, message, within};
 use danube_sdk::{Client, NewMessage};
 use opentelemetry::trace::{SpanKind, TraceContextExt, Tracer, TracerProvider};
@@ -250,7 +250,7 @@ async fn an_unreachable_collector_does_not_affect_publishing() {
 /// Runs a broker with these variables for one traced publish, and returns its log.
 async fn publish_traced(variables: &[String], flags: &[&str]) -> String {
     let wrapper: Vec<&str> =
-        ["env"].into_iter().chain(variables.iter().map(String::as_str)).collect();
+        [ENV].into_iter().chain(variables.iter().map(String::as_str)).collect();
     let mut node = block_in_place(|| Node::start_under(&wrapper, flags));
     let at = node.addresses().clone();
     Control::connect(&at.admin).await.create_topic(TOPIC, "task_queue").await;

@@ -1,7 +1,7 @@
 //! Tests that commands and files accept values as people type them, and warn about likely mistakes.
 
-use crate::harness::{Node, Run, command, danube, danube_ok};
-use crate::tasks::{ScriptedWorker, start};
+use crate::harness::{ENV, Node, Run, command, danube, danube_ok};
+use crate::workers::{ScriptedWorker, start};
 use danube_sdk::{NewMessage, Outcome, Park, Schedule};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -128,7 +128,7 @@ fn creating_a_topic_says_whether_it_keeps_messages() {
         &["keeps no messages", "--intent task_queue"],
     );
     assert!(!ok(&node, "ctl topics publish x -m lost -o json").stdout.contains("\"task\""));
-    let node = Node::start_under(&["env", "DANUBE_DEFAULT_INTENT=task_queue"], &[]);
+    let node = Node::start_under(&[ENV, "DANUBE_DEFAULT_INTENT=task_queue"], &[]);
     assert_contains(
         &ok(&node, "ctl topics create x").stderr,
         &["reliable task_queue", "a power loss"],

@@ -1,8 +1,8 @@
 //! Kills the broker while it dead-letters messages. Wherever SIGKILL lands between writing the dead
 //! letter and advancing the cursor, each message is dead-lettered exactly once.
 
-use crate::crash::Random;
 use crate::harness::Node;
+use crate::random::Random;
 use crate::tools::{receive, topics_json, topics_ok};
 use crate::wire::{Control, Wire, message};
 use danube_wire::proto::danube::{NackRequest, StreamMessage};

@@ -33,7 +33,13 @@ async fn a_failed_dead_letter_write_keeps_the_message_and_is_retried() {
     wire.ack(&y, "s").await.expect("acknowledged");
 
     let mut control = Control::connect(&node.addresses().admin).await;
-    let failing = |why: &str| why.contains("dead-letter copy of offset 0 failed at try 2");
+    // A slow test may see only a later try than the second.
+    let failing = |why: &str| {
+        let rest =
+            why.split_once("dead-letter copy of offset 0 failed at try ").unwrap_or_default().1;
+        let number: String = rest.chars().take_while(char::is_ascii_digit).collect();
+        number.parse::<u32>().is_ok_and(|number| number >= 2)
+    };
     within("a second attempt to write the dead letter", async {
         while !failing(&control.describe(TOPIC).await.subscriptions[0].why) {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -2,7 +2,7 @@
 
 use super::Mcp;
 use crate::harness::Node;
-use crate::tasks::{ScriptedWorker, start};
+use crate::workers::{ScriptedWorker, start};
 use danube_sdk::Outcome;
 use serde_json::{Value, json};
 

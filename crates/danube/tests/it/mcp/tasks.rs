@@ -1,9 +1,10 @@
 //! The toolset `tasks` and MCP's tasks extension.
 
 use super::Mcp;
-use crate::tasks::results::worker;
-use crate::tasks::{start, steps};
+use crate::results::worker;
+use crate::tasks::steps;
 use crate::wire::within;
+use crate::workers::start;
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! The data and the order are our own. Every flag that a page documents appears in a row. Each row
 //! pairs a command line with text that its output must contain.
 
-use crate::harness::{DANUBE, Node, Run, danube_ok};
+use crate::harness::{DANUBE, Node, Run, SH, danube_ok};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -22,7 +22,7 @@ impl<'a> Shell<'a> {
     fn command(&self, line: &str) -> Command {
         let bin = Path::new(DANUBE).parent().expect("a binary is in a directory");
         let path = std::env::var("PATH").unwrap_or_default();
-        let mut command = Command::new("sh");
+        let mut command = Command::new(SH);
         command.args(["-c", line]).current_dir(self.dir.path()).stdin(Stdio::null());
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("DANUBE_") {

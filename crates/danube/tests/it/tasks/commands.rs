@@ -1,8 +1,8 @@
 //! The commands of `danube ctl tasks` that submit, await, inspect and retry tasks.
 
-use super::results::{Finished, worker};
 use super::{LONG_TIME, ctl, ctl_ok, start};
 use crate::harness::{Node, danube};
+use crate::results::{Finished, worker};
 use serde_json::{Value, json};
 
 #[track_caller]

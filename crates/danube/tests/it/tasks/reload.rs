@@ -2,7 +2,7 @@
 
 use super::{JOBS, ctl_ok, start};
 use crate::harness::{Node, get};
-use crate::pull::{ACK, Puller};
+use crate::puller::{ACK, Puller};
 use danube_core::task::attribute::{ANCESTORS, PARENT};
 use danube_sdk::{Keep, NewMessage};
 use danube_wire::proto::queue::settlement::Action;

@@ -2,72 +2,14 @@
 
 use super::{JOBS, LONG_TIME, ctl_ok, start};
 use crate::harness::{Node, danube_ok};
+use crate::results::{Finished, builder, echoed, failure, obey, submit, worker};
 use crate::wire::within;
 use danube_core::task::RESULT_LEN_MAX;
 use danube_sdk::{
-    Client, Error, FaultKind, MessageId, NewMessage, Outcome, Park, Task, TaskError, TaskResult,
-    Worker, WorkerBuilder,
+    Client, Error, FaultKind, MessageId, NewMessage, Outcome, Task, TaskError, TaskResult,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// Does what the payload says. A number returns that many bytes, and other text is echoed.
-async fn obey(task: Task) -> Result<Outcome, Box<dyn std::error::Error + Send + Sync>> {
-    let text = String::from_utf8(task.payload().to_vec())?;
-    match text.as_str() {
-        "nothing" => {}
-        "fail" => return Err(format!("attempt {}", task.attempt()).into()),
-        "flaky" if task.attempt() == 1 => return Err("not yet".into()),
-        "permanent" => {
-            task.progress("half", None).await?;
-            return Err(permanent_error().into());
-        }
-        "panic" => panic!("out of {text}"),
-        "hang" => std::future::pending::<()>().await,
-        "ask" => match task.answer() {
-            None => return Ok(Outcome::Park(Park::new("may I?"))),
-            Some(answer) => task.set_result(TaskResult::text(String::from_utf8(answer)?)),
-        },
-        "confirm" => match task.approved() {
-            None => return Ok(Outcome::Park(Park::yes_or_no("may I?"))),
-            Some(approved) => task.set_result(TaskResult::json(&approved)?),
-        },
-        text => match text.parse::<usize>() {
-            Ok(len) => return Ok(Outcome::Reply(vec![b'x'; len].into())),
-            Err(_) => task.set_result(TaskResult::json(&text)?),
-        },
-    }
-    Ok(Outcome::Done)
-}
-
-fn permanent_error() -> TaskError {
-    TaskError::new("Gone", "no customer").with_traceback("line 1\nline 2").permanent()
-}
-
-fn builder(client: &Client) -> WorkerBuilder {
-    client.worker(JOBS, "workers").concurrency(16).retries(1).backoff(Duration::from_millis(10))
-}
-
-pub async fn worker(client: &Client) -> Worker {
-    builder(client).start(obey).await.expect("starts")
-}
-
-async fn submit(client: &Client, text: &str) -> MessageId {
-    client.submit(JOBS, NewMessage::new(text.to_owned())).await.expect("stored")
-}
-
-async fn echoed(client: &Client, id: &MessageId) -> String {
-    let result = client.result(id, LONG_TIME).await.expect("succeeds").expect("a result");
-    assert_eq!(result.content_type(), "application/json");
-    result.parse_json().expect("JSON")
-}
-
-async fn failure(client: &Client, id: &MessageId) -> TaskError {
-    match client.result(id, LONG_TIME).await {
-        Err(Error::TaskFailed { state, error, .. }) if state == "dead_lettered" => error,
-        other => panic!("{id}: {other:?}"),
-    }
-}
 
 async fn until_expired(client: &Client, id: &MessageId) {
     let expiry = async {
@@ -76,43 +18,6 @@ async fn until_expired(client: &Client, id: &MessageId) {
         }
     };
     within("the result to expire", expiry).await;
-}
-
-/// A task that succeeded at its second attempt, and one that failed permanently.
-pub struct Finished {
-    done: MessageId,
-    dead: MessageId,
-}
-
-impl Finished {
-    /// Runs both tasks, and stops their worker.
-    pub async fn run(client: &Client) -> Finished {
-        let worker = worker(client).await;
-        let finished = Finished {
-            done: submit(client, "flaky").await,
-            dead: submit(client, "permanent").await,
-        };
-        finished.check(client).await;
-        worker.close(LONG_TIME).await;
-        finished
-    }
-
-    pub async fn check(&self, client: &Client) {
-        assert_eq!(echoed(client, &self.done).await, "flaky");
-        assert_eq!(failure(client, &self.dead).await, permanent_error());
-        let done = client.task(&self.done).await.expect("found");
-        let attempts = done
-            .history
-            .iter()
-            .map(|attempt| (attempt.number, attempt.error.as_ref().map(TaskError::message)));
-        assert_eq!(attempts.collect::<Vec<_>>(), [(1, Some("not yet")), (2, None)]);
-        assert!(
-            done.history.iter().all(|attempt| (1..=attempt.ended_ms).contains(&attempt.started_ms)),
-            "{done:?}"
-        );
-        let dead = client.task(&self.dead).await.expect("found");
-        assert_eq!((dead.history.len(), dead.progress.as_str()), (1, "half"), "{dead:?}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,16 +56,18 @@ async fn every_end_of_a_handler_is_reported_with_its_reason() {
         .cancel_task_tree(JOBS, &cancelled.to_string(), Some("obsolete"))
         .await
         .expect("cancelled");
-    let _worker =
-        builder(&client).timeout(Duration::from_millis(50)).start(obey).await.expect("starts");
+    let without_timeout = worker(&client).await;
     assert_eq!(client.result(submit(&client, "nothing").await, LONG_TIME).await, Ok(None));
-    for (text, reason) in [
-        ("fail", "Error: attempt 2"),
-        ("panic", "Panic: the worker panicked: out of panic"),
-        ("hang", "Timeout: the task did not finish within 50ms"),
-    ] {
+    for (text, reason) in
+        [("fail", "Error: attempt 2"), ("panic", "Panic: the worker panicked: out of panic")]
+    {
         assert_eq!(failure(&client, &submit(&client, text).await).await.to_string(), reason);
     }
+    without_timeout.close(LONG_TIME).await;
+    let _worker =
+        builder(&client).timeout(Duration::from_millis(50)).start(obey).await.expect("starts");
+    let hanging = failure(&client, &submit(&client, "hang").await).await;
+    assert_eq!(hanging.to_string(), "Timeout: the task did not finish within 50ms");
     let error = client.result(&cancelled, LONG_TIME).await.expect_err("cancelled");
     assert_eq!(error.to_string(), "task `/default/jobs@0` is cancelled: obsolete");
     let stale = NewMessage::new("stale").expires(Duration::ZERO);

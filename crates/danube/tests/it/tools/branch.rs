@@ -1,7 +1,7 @@
 //! `topics branch`: a branch keeps its messages when the source is deleted or the broker is killed.
 
 use super::*;
-use crate::harness::{command, danube_ok};
+use crate::harness::{command, copy_dir, danube_ok};
 use std::process::Stdio;
 
 const TOPIC: &str = "/default/jobs";
@@ -33,8 +33,7 @@ fn a_branch_of_a_branch_gets_its_messages_from_a_log_that_has_neither() {
     assert!(node.terminate().success());
     let log = node.data_dir().join("wal");
     let earlier = node.data_dir().join("earlier");
-    let copied = std::process::Command::new("cp").arg("-a").args([&log, &earlier]).status();
-    assert!(copied.expect("cp runs").success());
+    copy_dir(&log, &earlier);
     node.restart();
     topics_ok(&node, &["branch", TOPIC, BRANCH]);
     topics_ok(&node, &["branch", BRANCH, NESTED]);

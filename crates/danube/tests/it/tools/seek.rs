@@ -13,7 +13,7 @@ async fn seek_cancels_in_flight_deliveries() {
     let mut wire = Wire::connect(&node.addresses().broker).await;
     let consumer = wire.subscribe(topic, "s", "c").await.expect("attached");
     block_in_place(|| {
-        topics_ok(&node, &["set-failure-policy", topic, "-s", "s", "--ack-timeout-ms", "1000"]);
+        topics_ok(&node, &["set-failure-policy", topic, "-s", "s", "--ack-timeout-ms", "600000"]);
         let ten = ["set-dispatch-config", topic, "-s", "s", "--max-unacked-messages", "10"];
         topics_ok(&node, &ten);
     });
@@ -46,11 +46,27 @@ async fn seek_cancels_in_flight_deliveries() {
     });
 
     // The seek freed the window, so the next ten messages are delivered.
-    let mut held = Vec::new();
     for offset in 80..90 {
         let message = receive(&mut stream).await;
         assert_eq!(offset_of(&message), offset, "no message from before the seek is delivered");
-        held.push(message);
+    }
+
+    // The same seek with a short ack timeout, which may expire any number of times before the seek.
+    block_in_place(|| {
+        let policy = ["--ack-timeout-ms", "1000", "--max-redelivery-count", "100"];
+        topics_ok(&node, &[&["set-failure-policy", topic, "-s", "s"][..], &policy].concat());
+        topics_ok(&node, &["seek", topic, "-s", "s", "--to", "offset:0"]);
+    });
+    while offset_of(&receive(&mut stream).await) != 9 {}
+    block_in_place(|| topics_ok(&node, &["seek", topic, "-s", "s", "--to", "offset:80"]));
+    let mut held = Vec::new();
+    while held.len() < 10 {
+        let message = receive(&mut stream).await;
+        if offset_of(&message) >= 80 {
+            held.push(message);
+        } else {
+            assert!(held.is_empty(), "offset {} follows the seek", offset_of(&message));
+        }
     }
     // Wait for the ack timeout to redeliver 80 to 89. By then the timers of 0 to 9 would also have
     // expired, had the seek not cancelled them. Later messages are delivered in the meantime.

@@ -7,8 +7,8 @@
 use super::interfaces::{
     Arguments, Browser, Direct, Mcp, Page, ctl_operation, example, object, operation, start_broker,
 };
-use super::mocks::Mocks;
-use crate::harness::{Node, danube};
+use crate::harness::{Node, SH, danube};
+use crate::mocks::Mocks;
 use crate::wire::{Wire, message, within};
 use danube_core::text::is_unsafe;
 use danube_ops::{Effect, ErrorKind, OPS, Op};
@@ -393,7 +393,7 @@ impl Fixture {
         let script = "PATH=\ndanube() { printf '[%s]' \"$@\"; echo; }\n".to_owned();
         let path = self.directory.path().join("suggested.sh");
         std::fs::write(&path, script + &commands.collect::<String>()).expect("it can be written");
-        let mut shell = std::process::Command::new("sh");
+        let mut shell = std::process::Command::new(SH);
         let output =
             shell.arg(path).current_dir(&self.directory).output().expect("sh is installed");
         assert_eq!(String::from_utf8_lossy(&output.stderr), "");

@@ -1,7 +1,7 @@
 //! Runs an operation with a document of arguments through each interface: in this process, the
 //! command line, MCP and the console.
 
-use crate::harness::{Node, Run, address, command, danube};
+use crate::harness::{ENV, Node, Run, address, command, danube};
 use danube_ops::tools::{ToolAccess, tools};
 use danube_ops::{Credentials, OPS, Op, OpError, Reply, Session};
 use danube_wire::connect::Token;
@@ -16,7 +16,7 @@ pub type Arguments = Map<String, Value>;
 
 /// Starts a broker that sees no credentials, endpoints or proxies of this machine.
 pub fn start_broker(flags: &[&str]) -> Node {
-    Node::start_under(&["env", "-i"], flags)
+    Node::start_under(&[ENV, "-i"], flags)
 }
 
 /// Returns the operation with this [`Op::name`].

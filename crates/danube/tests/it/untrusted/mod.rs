@@ -6,5 +6,4 @@
 mod hostile;
 mod interfaces;
 mod message_fields;
-pub(crate) mod mocks;
 mod secrets;

@@ -6,8 +6,8 @@
 use super::interfaces::{
     Arguments, Browser, Direct, Mcp, ctl, ctl_operation, example, object, operation,
 };
-use super::mocks::{BUCKET, Mocks};
-use crate::harness::{Node, danube};
+use crate::harness::{ENV, Node, danube};
+use crate::mocks::{BUCKET, Mocks};
 use danube_ops::{Effect, OPS, Op};
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ const HOOKED: &str = "/default/hooked";
 /// Starts a broker with the topic [`HOOKED`], whose webhooks may call only the mock.
 async fn start_with_webhooks(mocks: &Mocks, flags: &[&str]) -> Node {
     let hosts = format!("DANUBE_HTTP__PUSH_HOSTS={}", mocks.s3);
-    let node = Node::start_under(&["env", "-i", &hosts], flags);
+    let node = Node::start_under(&[ENV, "-i", &hosts], flags);
     Direct::connect(&node)
         .run_ok("topics_create", json!({"topic": HOOKED, "intent": "task_queue"}))
         .await;

@@ -1,0 +1,46 @@
+//! Clusters under faults, and the work of their operators.
+
+mod attacks;
+mod backup;
+mod bursts;
+mod confirmations;
+mod damage;
+mod disasters;
+mod failover;
+mod faults;
+mod former_owner;
+mod forwarding;
+mod health;
+mod history;
+mod lab;
+mod late_commits;
+mod links;
+mod lossy;
+mod lost_steps;
+mod member_changes;
+mod membership;
+mod mounts;
+mod moves;
+mod operating;
+mod operator_errors;
+mod partitions;
+mod power;
+mod publish_consume;
+mod publish_read;
+mod pull;
+mod queue_state;
+mod reconnecting;
+mod repair;
+mod replication;
+mod replication_reports;
+mod restore;
+mod rollback;
+mod runbook;
+mod space;
+mod sync_rounds;
+mod tasks;
+mod traffic;
+mod unsynced_tail;
+mod upgrade;
+
+use crate::support::cluster::{Cluster, TIMEOUT, pause_between_polls, raft_address};

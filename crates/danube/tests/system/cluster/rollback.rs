@@ -1,0 +1,174 @@
+//! Replicas that go back in time while their owner is away. The failover waits, or the returning
+//! owner recovers what it lacks. An ordinary failover neither waits nor duplicates.
+
+use super::operator_errors::{JOBS, put_back};
+use super::replication::{files_below, pause};
+use super::runbook::{block, run_script};
+use super::{Cluster, TIMEOUT};
+use crate::harness::Node;
+use serde_json::Value;
+
+/// The attribute of the recovery pages' block that a test of this file runs.
+const MARK: &str = "tested-by=\"crates/danube/tests/system/cluster/rollback.rs\"";
+
+impl Cluster {
+    fn add_voter(&mut self) {
+        let raft = super::raft_address();
+        let node = std::thread::scope(|scope| {
+            let starting = scope.spawn(|| Node::start_with(&["--raft-addr", &raft, "--join"]));
+            self.until("it is added", |cluster| {
+                cluster.ctl(&format!("cluster add-node --node-addr {raft}")).code == 0
+            });
+            starting.join().expect("the broker starts")
+        });
+        self.nodes.push(node);
+        let id = self.id_of(self.nodes.len() - 1);
+        self.ids.push(id);
+        self.until("it votes", |cluster| {
+            cluster.ctl(&format!("cluster promote-node --node-id {id}")).code == 0
+        });
+    }
+
+    fn restart_together(&mut self, indexes: &[usize]) {
+        std::thread::scope(|scope| {
+            for (at, node) in self.nodes.iter_mut().enumerate() {
+                if indexes.contains(&at) {
+                    scope.spawn(|| node.restart());
+                }
+            }
+        });
+    }
+
+    fn uploaded_end(&self, at: usize) -> u64 {
+        let entry = self.ok(&format!("metadata get /cluster/register/{}", self.ids[at]));
+        let entry: Value = serde_json::from_str(&entry).expect("JSON");
+        entry["uploaded_end"].as_u64().unwrap_or(0)
+    }
+
+    /// Waits until the cluster is healthy, and deletes the replicas that the returned `owner` set
+    /// aside.
+    fn until_healthy_without_diverged_replicas(&self, owner: usize) {
+        self.until("the cluster is healthy", |cluster| {
+            let replicas = std::fs::read_dir(cluster.nodes[owner].data_dir().join("replicas"));
+            for replica in replicas.into_iter().flatten().flatten() {
+                if replica.file_name().to_string_lossy().contains(".diverged-") {
+                    std::fs::remove_dir_all(replica.path()).expect("removed");
+                }
+            }
+            cluster.json("cluster status")["health"] == "healthy"
+        });
+    }
+
+    fn assert_no_panic(&self) {
+        for node in &self.nodes {
+            assert!(!node.stderr().contains("panicked"));
+        }
+    }
+}
+
+#[test]
+fn a_failover_waits_if_the_replicas_lack_what_the_catalog_has_recorded() {
+    let (mut cluster, owner) = Cluster::replicated("audit_log");
+    cluster.add_voter();
+    cluster.add_voter();
+    let holders = |cluster: &Cluster| -> Vec<usize> {
+        (0..5).filter(|at| *at != owner && cluster.replica_dir(*at, owner).exists()).collect()
+    };
+    cluster.until("the copies have settled", |cluster| {
+        cluster.json("cluster status")["health"] == "healthy" && holders(cluster).len() == 2
+    });
+    cluster.until_status_says("survives the loss of 1 of them at a time, since a log has 3 copies");
+    let followers = holders(&cluster);
+    cluster.ctl_target = (0..5).find(|at| *at != owner && !followers.contains(at)).unwrap();
+    let mut acknowledged = Vec::new();
+    cluster.publish_jobs(1, &mut acknowledged);
+    let snapshots: Vec<_> = followers.iter().map(|at| cluster.snapshot(*at)).collect();
+    cluster.publish_jobs(18, &mut acknowledged);
+    // The first record may have been on its way before the snapshots.
+    for _ in 0..2 {
+        let before = cluster.uploaded_end(owner);
+        cluster.publish_jobs(1, &mut acknowledged);
+        cluster.until("the end is recorded", |cluster| cluster.uploaded_end(owner) > before);
+    }
+    followers.iter().for_each(|at| pause(&cluster.nodes[*at]));
+    cluster.nodes[owner].kill();
+    for (at, snapshot) in followers.iter().zip(&snapshots) {
+        cluster.nodes[*at].kill();
+        put_back(&cluster.nodes[*at], snapshot);
+    }
+    cluster.restart_together(&followers);
+    cluster.until_status_says("went back in time and lacks acknowledged writes");
+    cluster.until_status_says(&format!("start broker {} again", cluster.ids[owner]));
+    assert_eq!(cluster.owner(JOBS), owner);
+
+    cluster.nodes[owner].restart();
+    cluster.until_healthy_without_diverged_replicas(owner);
+    cluster.publish_jobs(1, &mut acknowledged);
+    assert_eq!(cluster.payloads(JOBS), acknowledged);
+    cluster.assert_no_panic();
+}
+
+#[test]
+fn a_returning_owner_republishes_and_reports_what_a_majority_has_forgotten() {
+    let (mut cluster, owner) = Cluster::replicated("audit_log");
+    let forgetful = (owner + 1) % 3;
+    let absent = (owner + 2) % 3;
+    let mut acknowledged = Vec::new();
+    cluster.publish_jobs(1, &mut acknowledged);
+    cluster.until_healthy();
+    let snapshot = cluster.snapshot(forgetful);
+    cluster.nodes[absent].kill();
+    cluster.until_declared_dead(absent);
+    cluster.publish_jobs(20, &mut acknowledged);
+    cluster.nodes[owner].kill();
+    cluster.nodes[forgetful].kill();
+    put_back(&cluster.nodes[forgetful], &snapshot);
+    // These two have also forgotten the catalog's record of the log's end.
+    cluster.restart_together(&[forgetful, absent]);
+    cluster.until("the topic has failed over", |cluster| cluster.owner(JOBS) != owner);
+    cluster.publish_jobs(1, &mut acknowledged);
+    assert_eq!(cluster.payloads(JOBS), ["job-0", "job-21"]);
+
+    cluster.nodes[owner].restart();
+    cluster.until_status_says("had confirmed writes that a failover did not find");
+    cluster.until_healthy_without_diverged_replicas(owner);
+    cluster.publish_jobs(1, &mut acknowledged);
+    let mut consumed = cluster.payloads(JOBS);
+    consumed.sort();
+    acknowledged.sort();
+    assert_eq!(consumed, acknowledged);
+    cluster.assert_no_panic();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_was_never_acknowledged_is_set_aside_and_not_duplicated() {
+    let (mut cluster, owner) = Cluster::replicated("audit_log");
+    let followers = [1, 2].map(|step| (owner + step) % 3);
+    let producer = cluster.client(owner).producer(JOBS).timeout(TIMEOUT).open().await.unwrap();
+    producer.send("acknowledged", None).await.unwrap();
+    cluster.until_healthy();
+    followers.iter().for_each(|at| pause(&cluster.nodes[*at]));
+    let pending = tokio::spawn(async move { producer.send("in flight", None).await });
+    cluster.ctl_target = owner;
+    cluster.until("the owner has it", |cluster| cluster.payloads(JOBS).len() == 2);
+    cluster.kill_all();
+    cluster.restart_together(&followers);
+    cluster.avoid(owner);
+    cluster.until("the topic has failed over", |cluster| cluster.owner(JOBS) != owner);
+
+    cluster.nodes[owner].restart();
+    pending.await.unwrap().unwrap();
+    cluster.until_status_says("has set aside messages");
+    cluster.until_healthy();
+    assert_eq!(cluster.payloads(JOBS), ["acknowledged", "in flight"]);
+    let files = files_below(&cluster.nodes[owner].data_dir().join("wal/set-aside"));
+    let [file] = &files[..] else { panic!("{files:?}") };
+    let message: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    assert_eq!([&message["topic"], &message["payload"]], [JOBS, "in flight"]);
+
+    let node = &cluster.nodes[owner];
+    let examples = [("/var/lib/danube", node.data_dir().to_str().unwrap())];
+    run_script(cluster.home.path(), node, block("Data that was set aside", MARK), &examples);
+    std::fs::remove_file(file).unwrap();
+    assert!(!cluster.ok("cluster status").contains("has set aside"));
+}

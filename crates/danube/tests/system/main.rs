@@ -1,0 +1,19 @@
+//! The process tests that are slow, or need more than Rust and a C compiler: user namespaces,
+//! Python, bash or the git history. `cargo test` leaves them out, and `cargo xtask verify system`
+//! runs them.
+
+#![cfg(target_os = "linux")]
+
+mod admin_port;
+mod cluster;
+mod disk_full;
+mod python_surface;
+#[path = "../api_surface/records.rs"]
+mod records;
+#[path = "../support/mod.rs"]
+mod support;
+mod terminal;
+mod unwritable_stderr;
+
+use support::{harness, load, mocks, observe, puller, queues, random, results, wire, workers};
+use test_limit as _;
