@@ -10,8 +10,8 @@ ARG DANUBE_COMMIT=""
 ENV DANUBE_COMMIT=$DANUBE_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    RUSTUP_TOOLCHAIN=$RUST_VERSION cargo build --profile dist --locked --package danube \
-    && RUSTUP_TOOLCHAIN=$RUST_VERSION cargo build --release --locked \
+    cargo build --profile dist --locked --package danube \
+    && cargo build --release --locked \
         --manifest-path lakehouse/Cargo.toml --target-dir target \
     && cp target/dist/danube target/release/danube-lakehouse /usr/local/bin/
 

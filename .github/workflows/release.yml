@@ -42,7 +42,7 @@ jobs:
           # The checkout belongs to the runner's user, and the container runs as root.
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Check the tag and build the packages
-        run: RUSTUP_TOOLCHAIN="$RUST_VERSION" cargo xtask dist ${TAG:+--tag "$TAG"} ${{ matrix.flags }}
+        run: cargo xtask dist ${TAG:+--tag "$TAG"} ${{ matrix.flags }}
       - uses: actions/upload-artifact@v7
         with:
           name: built-${{ matrix.runner }}

@@ -18,6 +18,8 @@ mod workspace;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
+#[cfg(test)]
+use test_limit as _;
 use workspace::Workspace;
 
 /// Development tasks for Danube.
@@ -30,7 +32,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run all checks and tests, as CI does. Changes nothing in the checkout.
+    /// Run the checks and tests that CI adds to `cargo test --workspace`. Changes nothing in the
+    /// checkout.
     Verify {
         #[command(flatten)]
         options: runner::Options,

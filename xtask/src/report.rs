@@ -1,5 +1,6 @@
 //! Records the outcome and duration of each step and formats the final summary.
 
+use anyhow::{Result, bail};
 use std::time::Duration;
 
 /// The length at which a line is cut when it is repeated from a step's log.
@@ -46,6 +47,28 @@ impl Report {
         self.rows.iter().any(|row| matches!(row.outcome, Outcome::Failed(_)))
     }
 
+    /// Like [`has_failure`](Self::has_failure), without the setups.
+    pub fn has_failed_step(&self) -> bool {
+        let mut steps = self.rows.iter().filter(|row| row.label == row.step);
+        steps.any(|row| matches!(row.outcome, Outcome::Failed(_)))
+    }
+
+    /// Returns the last line of a run of `suite`. Fails if a step has failed, or was skipped in CI.
+    pub fn verdict(&self, suite: &str, is_ci: bool) -> Result<String> {
+        if self.has_failure() {
+            bail!("{suite} failed");
+        }
+        let skipped = self.rows.iter().filter(|row| matches!(row.outcome, Outcome::Skipped(_)));
+        let skipped = skipped.map(|row| row.step).collect::<Vec<_>>().join(", ");
+        if skipped.is_empty() {
+            return Ok(format!("{suite} passed"));
+        }
+        if is_ci {
+            bail!("{suite} failed, because CI must run every step; skipped: {skipped}");
+        }
+        Ok(format!("no step failed, but {suite} is incomplete; skipped: {skipped}"))
+    }
+
     /// Checks whether the named step or its setup failed or was skipped.
     pub fn did_not_pass(&self, step: &str) -> bool {
         self.rows.iter().any(|row| row.step == step && row.outcome != Outcome::Passed)
@@ -78,8 +101,11 @@ pub fn failure_messages(log: &str) -> String {
     const FAILURES_MAX: usize = 4;
     const LINES_EACH: usize = 4;
     let lines: Vec<&str> = log.lines().collect();
-    let is_start =
-        |line: &str| line.contains(" panicked at ") || line.starts_with("AssertionError");
+    let is_start = |line: &str| {
+        let is_python_error =
+            line.starts_with("AssertionError") || line.starts_with("TimeoutError");
+        is_python_error || line.contains(" panicked at ") || line.contains("hanging tests: ")
+    };
     let is_message = |line: &&str| !line.is_empty() && !line.contains("backtrace");
     let mut text = String::new();
     for start in (0..lines.len()).filter(|at| is_start(lines[*at])).take(FAILURES_MAX) {
@@ -124,6 +150,18 @@ mod tests {
         let log = format!("{}\ntest b ... ", "test a ... ok\n".repeat(20));
         assert_eq!(last_lines(&log), format!("{}\n   test b ... ", "\n   test a ... ok".repeat(7)));
         assert_eq!(last_lines(""), "");
+    }
+
+    #[test]
+    fn a_skipped_step_is_named_and_fails_the_run_only_in_ci() {
+        let mut report = Report::default();
+        report.add("fmt", "fmt".into(), Outcome::Passed, Duration::ZERO);
+        assert_eq!(report.verdict("verify", true).unwrap(), "verify passed");
+        report.add("edge", "edge".into(), Outcome::Skipped(String::new()), Duration::ZERO);
+        assert!(report.verdict("verify", false).unwrap().ends_with("skipped: edge"));
+        assert!(report.verdict("verify", true).unwrap_err().to_string().ends_with("skipped: edge"));
+        report.add("sqs", "sqs-setup".into(), Outcome::Failed(String::new()), Duration::ZERO);
+        assert!(report.verdict("verify", false).is_err());
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl Baseline {
 
 impl fmt::Display for Baseline {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "# Written by `cargo xtask bench --record`. See docs/testing.md.")?;
+        writeln!(out, "# Written by `cargo xtask bench --record`. See README.md.")?;
         writeln!(out, "architecture: {}\ncompiler: {}\n", self.architecture, self.compiler)?;
         for ((scenario, unit), value) in &self.measurements {
             writeln!(out, "{scenario:<20} {unit:<28} {value:>8}")?;

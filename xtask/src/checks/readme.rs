@@ -1,14 +1,15 @@
 //! Checks that the README shows the commands to run and to test Danube, that its tour parses, that
-//! CI runs the test command, and that its figures are those of the performance page. The `newcomer`
+//! CI runs all tests, and that its figures are those of the performance page. The `newcomer`
 //! step executes the tour.
 
 use super::{Finding, Repository};
 use crate::tour;
 
-const COMMANDS: &[&str] = &["cargo run --release -- start", "cargo xtask verify"];
+const COMMANDS: &[&str] = &["cargo run --release -- start", "cargo test --workspace"];
+const CI_COMMANDS: &[&str] = &["cargo test --workspace --locked", "cargo xtask verify"];
 const FENCED: &str = "put it alone on a line of a fenced ```sh block";
 const TOUR: &str = "mark its blocks ```sh tour terminal=N, see xtask/src/tour.rs";
-const CI: &str = "let .ci/run call exactly `cargo xtask verify`";
+const CI: &str = "put it alone on a line of .ci/run";
 const PERFORMANCE: &str = "docs/performance.md";
 const COPY_ROW: &str = "copy the workload and its figure from a table in docs/performance.md";
 
@@ -29,8 +30,10 @@ pub fn check(repo: &Repository) -> Vec<Finding> {
         Ok(_) => {}
         Err(error) => found.push(Finding::new("README.md", error.to_string(), TOUR)),
     }
-    if !repo.text(".ci/run").lines().any(|line| line == "cargo xtask verify") {
-        found.push(Finding::new(".ci/run", "CI does not run the README's test command", CI));
+    for command in CI_COMMANDS {
+        if !repo.text(".ci/run").lines().any(|line| line == *command) {
+            found.push(Finding::new(".ci/run", format!("CI does not run `{command}`"), CI));
+        }
     }
     found.extend(check_figures(repo));
     found
@@ -88,8 +91,8 @@ fn fenced_lines(text: &str) -> Vec<&str> {
 mod tests {
     use super::*;
 
-    const TOUR_AND_VERIFY: &str = "```sh tour terminal=1 until=\"ready\"\n\
-        cargo run --release -- start\n```\n```sh\ncargo xtask verify\n```\n";
+    const TOUR_AND_TEST: &str = "```sh tour terminal=1 until=\"ready\"\n\
+        cargo run --release -- start\n```\n```sh\ncargo test --workspace\n```\n";
 
     const FIGURES: &str =
         "\n## Performance\n\n| Workload | Result |\n|---|---:|\n| Publish | 227/s |\n";
@@ -97,8 +100,8 @@ mod tests {
 
     #[test]
     fn a_complete_readme_passes() {
-        let readme = format!("{TOUR_AND_VERIFY}{FIGURES}\n## Pages\n\n| Other | table |\n");
-        let ci = "#!/usr/bin/env bash\ncargo xtask verify\n";
+        let readme = format!("{TOUR_AND_TEST}{FIGURES}\n## Pages\n\n| Other | table |\n");
+        let ci = "#!/usr/bin/env bash\ncargo test --workspace --locked\ncargo xtask verify\n";
         let files = [("README.md", readme.as_str()), (".ci/run", ci), (PERFORMANCE, MEASURED)];
         assert_eq!(check(&Repository::with_files(&files)), []);
     }
@@ -121,6 +124,6 @@ mod tests {
     #[test]
     fn commands_in_prose_do_not_count() {
         let repo = Repository::with_files(&[("README.md", "cargo run --release -- start\n")]);
-        assert_eq!(check(&repo).len(), 5, "two commands, the tour, CI and the figures");
+        assert_eq!(check(&repo).len(), 6, "two commands each here and in CI, tour, figures");
     }
 }

@@ -16,6 +16,9 @@ use std::process::{Command, Stdio};
 pub const SEED_VARIABLES: [&str; 3] =
     ["DANUBE_TEST_SEED", "PROPTEST_RNG_SEED", "SHUTTLE_RANDOM_SEED"];
 
+/// The environment variable with the seconds after which a hanging test fails. 0 is no limit.
+const LIMIT_VARIABLE: &str = "DANUBE_TEST_LIMIT_S";
+
 /// The environment variable that tells a child process which suite and step it runs.
 const STEP_VARIABLE: &str = "DANUBE_XTASK_STEP";
 
@@ -101,6 +104,9 @@ impl Launcher<'_> {
             .stdin(Stdio::null());
         for name in cargo_run_variables() {
             command.env_remove(name);
+        }
+        if !self.suite.limits_tests && std::env::var_os(LIMIT_VARIABLE).is_none() {
+            command.env(LIMIT_VARIABLE, "0");
         }
         if let Some(filter) = &self.filter {
             filter.pass_to(&mut command);

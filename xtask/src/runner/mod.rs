@@ -2,16 +2,19 @@
 
 mod filter;
 mod job;
+mod prerequisite;
 mod suite;
 
 pub use filter::TestFilter;
 pub use job::{JobOptions, SEED_VARIABLES, is_current_step, run_job, seed};
+pub use prerequisite::Prerequisite;
 pub use suite::{Phase, Resource, Step, Suite, skip};
 
 use crate::report::{Outcome, Report, failure_messages, last_lines};
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use job::{Job, Launcher};
+use prerequisite::Missing;
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroUsize;
 use std::sync::mpsc::sync_channel;
@@ -42,7 +45,9 @@ pub struct Options {
     seed: Option<u32>,
 }
 
-/// Runs the selected steps and prints a summary. Fails if a step fails or changes the checkout.
+/// Runs the selected steps and prints a summary. Fails if a step fails or changes the checkout,
+/// and in CI also if a step is skipped.
+///
 /// With `test`, the steps run only the tests whose names contain it, and at least one must match.
 pub fn run(
     workspace: &Workspace,
@@ -56,7 +61,9 @@ pub fn run(
         }
         return Ok(());
     }
-    let jobs = plan(&suite.select(&options.steps)?);
+    let steps = suite.select(&options.steps)?;
+    let missing = Missing::find(&steps, |prerequisite| (prerequisite.is_met)(workspace));
+    eprint!("{}", missing.message());
     let default_limit = if options.steps.len() == 1 { 1 } else { suite.jobs };
     let limit = options.jobs.map_or(default_limit, NonZeroUsize::get);
     let seed = options.seed.or(suite.seed).unwrap_or_else(random_seed);
@@ -76,27 +83,35 @@ pub fn run(
         eprintln!("== output is shown when a step ends; live logs: {}", launcher.logs.display());
     }
 
-    let before = git_status(workspace)?;
+    let before = git_status(workspace);
     let started = Instant::now();
-    let report = run_jobs(&launcher, jobs, limit, options);
+    let report = run_jobs(&launcher, plan(&steps), limit, options, &missing);
     let mut command = format!("cargo xtask {}", suite.name);
     if suite.seed != Some(seed) {
         command.push_str(&format!(" --seed {seed}"));
     }
     eprint!("{}", report.summary(&command, started.elapsed()));
-    let after = git_status(workspace)?;
-    if before != after {
+    if let (Some(before), Some(after)) = (before, git_status(workspace))
+        && before != after
+    {
         bail!(
             "the checkout changed during the run; `git status` before:\n{before}\nafter:\n{after}"
         );
     }
-    if report.has_failure() {
-        bail!("{} failed", suite.name);
-    }
+    eprintln!("== {}", report.verdict(suite.name, is_ci())?);
     if let Some(filter) = launcher.filter.filter(|filter| !filter.has_matched()) {
-        bail!("no test of {} has `{}` in its name", options.steps.join(" or "), filter.text);
+        bail!(
+            "no test of {} that ran has `{}` in its name",
+            options.steps.join(" or "),
+            filter.text
+        );
     }
     Ok(())
+}
+
+/// CI systems set the variable `CI`, usually to `true`.
+fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| !["", "0", "false"].contains(&&*value.to_lowercase()))
 }
 
 /// Draws a seed. It is never 0, which libFuzzer would replace with a seed of its own.
@@ -131,14 +146,13 @@ fn next_job(pending: &[Job], running: &[Job], limit: usize) -> Option<usize> {
     })
 }
 
-fn skip_reason(job: Job, report: &Report, options: &Options) -> Option<String> {
+fn skip_reason(job: Job, report: &Report, options: &Options, missing: &Missing) -> Option<String> {
     let step = job.step;
-    if let Some(reason) = step.opt_in
-        && !options.steps.iter().any(|name| name == step.name)
-    {
-        return Some(reason.to_owned());
+    if let Some(reason) = missing.skip_reason(step.name) {
+        return Some(reason);
     }
-    if report.has_failure() && !options.keep_going {
+    // A tool that cannot be installed stops only its own step.
+    if report.has_failed_step() && !options.keep_going {
         return Some("an earlier step failed".to_owned());
     }
     if report.did_not_pass(step.name) {
@@ -153,6 +167,7 @@ fn run_jobs(
     mut pending: Vec<Job>,
     limit: usize,
     options: &Options,
+    missing: &Missing,
 ) -> Report {
     let mut report = Report::default();
     let mut running: Vec<Job> = Vec::new();
@@ -161,9 +176,12 @@ fn run_jobs(
         while !pending.is_empty() || !running.is_empty() {
             if let Some(index) = next_job(&pending, &running, limit) {
                 let job = pending.remove(index);
-                if let Some(reason) = skip_reason(job, &report, options) {
-                    let outcome = Outcome::Skipped(reason);
-                    report.add(job.step.name, job.label(), outcome, Duration::ZERO);
+                if let Some(reason) = skip_reason(job, &report, options, missing) {
+                    // The step itself is skipped for the same reason, and one row is enough.
+                    if !job.is_setup {
+                        let outcome = Outcome::Skipped(reason);
+                        report.add(job.step.name, job.label(), outcome, Duration::ZERO);
+                    }
                     continue;
                 }
                 let about = if job.is_setup { "install the step's tools" } else { job.step.about };
@@ -214,9 +232,10 @@ fn print_progress(launcher: &Launcher<'_>, running: &[Job]) {
     }
 }
 
-fn git_status(workspace: &Workspace) -> Result<String> {
-    let shell = workspace.shell()?;
-    Ok(cmd!(shell, "git status --porcelain --untracked-files=all").quiet().read()?)
+/// Returns `None` without git, or in a source archive.
+fn git_status(workspace: &Workspace) -> Option<String> {
+    let shell = workspace.shell().ok()?;
+    cmd!(shell, "git status --porcelain --untracked-files=all").quiet().ignore_stderr().read().ok()
 }
 
 #[cfg(test)]
@@ -236,7 +255,7 @@ mod tests {
     #[test]
     fn steps_run_in_list_order_after_their_builds_and_setups() {
         assert_eq!(labels(&["clippy", "repository"]), ["repository", "clippy"]);
-        assert_eq!(labels(&["test"])[3..], ["integration", "unit-test", "test"]);
+        assert_eq!(labels(&["system"]), ["test-binaries", "previous-release", "system"]);
         assert_eq!(
             labels(&["browser", "repository"]),
             ["repository", "binary", "browser-setup", "browser"]
@@ -309,19 +328,42 @@ mod tests {
     }
 
     #[test]
+    fn an_opt_in_step_runs_only_when_it_is_named() {
+        assert!(!labels(&[]).contains(&"fuzz".to_owned()));
+        assert_eq!(labels(&["fuzz"]), ["fuzz"]);
+    }
+
+    fn options(keep_going: bool) -> Options {
+        Options { steps: Vec::new(), list: false, keep_going, jobs: None, seed: None }
+    }
+
+    #[test]
     fn a_failure_skips_its_dependants_or_all_later_steps() {
         let [_binary, fuzz, newcomer] = jobs(&["fuzz", "newcomer"])[..] else {
             panic!("expected three jobs")
         };
-        let mut options =
-            Options { steps: Vec::new(), list: false, keep_going: true, jobs: None, seed: None };
+        let missing = Missing::default();
         let mut report = Report::default();
-        assert!(skip_reason(fuzz, &report, &options).is_some(), "fuzz is opt-in");
-        options.steps.push("fuzz".to_owned());
         report.add("binary", "binary".into(), Outcome::Failed(String::new()), Duration::ZERO);
-        assert!(skip_reason(newcomer, &report, &options).is_some());
-        assert_eq!(skip_reason(fuzz, &report, &options), None);
-        options.keep_going = false;
-        assert!(skip_reason(fuzz, &report, &options).is_some());
+        assert!(skip_reason(newcomer, &report, &options(true), &missing).is_some());
+        assert_eq!(skip_reason(fuzz, &report, &options(true), &missing), None);
+        assert!(skip_reason(fuzz, &report, &options(false), &missing).is_some());
+    }
+
+    #[test]
+    fn a_missing_tool_or_a_failed_setup_skips_only_its_own_step() {
+        let [.., browser, newcomer] = jobs(&["browser", "newcomer"])[..] else {
+            panic!("expected two jobs")
+        };
+        let mut report = Report::default();
+        let missing = Missing::find(&[browser.step], |required| required.name != "Chromium");
+        assert!(skip_reason(browser, &report, &options(false), &missing).is_some());
+        assert_eq!(skip_reason(newcomer, &report, &options(false), &missing), None);
+
+        let missing = Missing::default();
+        let failure = Outcome::Failed(String::new());
+        report.add("browser", "browser-setup".into(), failure, Duration::ZERO);
+        assert!(skip_reason(browser, &report, &options(false), &missing).is_some());
+        assert_eq!(skip_reason(newcomer, &report, &options(false), &missing), None);
     }
 }

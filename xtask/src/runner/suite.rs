@@ -1,5 +1,6 @@
 //! Describes the steps of `verify` and `soak`, and selects the ones to run.
 
+use super::Prerequisite;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result};
 
@@ -12,6 +13,8 @@ pub struct Suite {
     pub seed: Option<u32>,
     /// The default number of steps that run at the same time.
     pub jobs: usize,
+    /// Whether a test fails after the usual time limit. Long randomised tests run for hours.
+    pub limits_tests: bool,
     /// The steps in the order in which they start within a phase.
     pub steps: &'static [Step],
 }
@@ -49,9 +52,11 @@ pub struct Step {
     pub setup: Option<StepFn>,
     /// Steps that must pass first. Each is listed earlier, and not in a later phase.
     pub needs: &'static [&'static str],
+    /// What the machine must have. Without it, the step is skipped.
+    pub requires: &'static [Prerequisite],
     pub resource: Option<Resource>,
-    /// If set, the step runs only when named, and is otherwise skipped with this reason.
-    pub opt_in: Option<&'static str>,
+    /// Whether the step runs only when it is named.
+    pub is_opt_in: bool,
     /// Whether the step runs at the lowest priority, on the CPU time that other steps leave idle.
     pub is_background: bool,
 }
@@ -66,8 +71,9 @@ impl Step {
             run,
             setup: None,
             needs: &[],
+            requires: &[],
             resource: None,
-            opt_in: None,
+            is_opt_in: false,
             is_background: false,
         }
     }
@@ -88,8 +94,12 @@ impl Step {
         Step { resource: Some(resource), ..self }
     }
 
-    pub const fn opt_in(self, reason: &'static str) -> Step {
-        Step { opt_in: Some(reason), ..self }
+    pub const fn requires(self, requires: &'static [Prerequisite]) -> Step {
+        Step { requires, ..self }
+    }
+
+    pub const fn opt_in(self) -> Step {
+        Step { is_opt_in: true, ..self }
     }
 
     pub const fn in_background(self) -> Step {
@@ -98,7 +108,8 @@ impl Step {
 }
 
 impl Suite {
-    /// Returns the named steps and the steps that they need, in list order. No names selects all.
+    /// Returns the named steps and the steps that they need, in list order. No names selects all
+    /// but the opt-in steps.
     pub fn select(&self, names: &[String]) -> Result<Vec<&'static Step>> {
         let mut selected = Vec::new();
         for name in names {
@@ -106,7 +117,7 @@ impl Suite {
         }
         // A step is listed after the steps that it needs, so one backward pass is enough.
         for step in self.steps.iter().rev() {
-            if names.is_empty() || selected.contains(&step.name) {
+            if (names.is_empty() && !step.is_opt_in) || selected.contains(&step.name) {
                 selected.push(step.name);
                 selected.extend(step.needs);
             }
@@ -136,7 +147,7 @@ impl std::fmt::Display for Skipped {
 
 impl std::error::Error for Skipped {}
 
-/// Ends a step as skipped. The summary shows the reason, and the run does not fail.
+/// Ends a step as skipped. The summary shows the reason, and the run fails only in CI.
 pub fn skip(reason: &'static str) -> Result<()> {
     Err(Skipped(reason).into())
 }

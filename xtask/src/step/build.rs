@@ -1,30 +1,26 @@
-//! Builds the workspace in the debug profile and runs its Rust tests.
+//! Builds the workspace in the debug profile and runs the Rust tests that `cargo test` leaves out.
 //!
 //! Every build includes dev-dependencies. Without them, Cargo would unify features differently and
 //! compile most dependencies a second time.
 
-use super::{clippy, test_command};
+use super::test_command;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use cargo_metadata::Message;
 use std::path::PathBuf;
 use xshell::{Shell, cmd};
 
+/// Selects the test targets with `test = false` in their manifests, which `cargo test` leaves out.
+pub const VERIFY_TARGETS: [&str; 4] = ["--test", "system", "--bin", "xtask"];
+
 /// Returns the path of the `danube` binary that the `binary` step builds.
 pub fn debug_binary(workspace: &Workspace) -> PathBuf {
     workspace.target.join("debug/danube")
 }
 
-/// Returns a shell whose Cargo commands share the debug build with the `clippy` step.
-pub fn shell(workspace: &Workspace) -> Result<Shell> {
-    let shell = workspace.shell()?;
-    clippy::lint_while_compiling(workspace, &shell);
-    Ok(shell)
-}
-
 /// Builds the `danube` binary that the Rust tests run, but not those tests.
 pub fn broker(workspace: &Workspace) -> Result<()> {
-    let shell = shell(workspace)?;
+    let shell = workspace.shell()?;
     // An example makes Cargo apply the features of dev-dependencies, such as `fault-points`.
     // Without one, the tests would compile most crates again.
     cmd!(shell, "cargo build --locked --workspace --bin danube --example record_surface").run()?;
@@ -37,12 +33,12 @@ pub fn broker(workspace: &Workspace) -> Result<()> {
 
 /// Builds all Rust tests, and checks that `cargo test` can use that build for any one package.
 pub fn tests(workspace: &Workspace) -> Result<()> {
-    let shell = shell(workspace)?;
+    let shell = workspace.shell()?;
     cmd!(shell, "cargo test --locked --workspace --tests --no-run").run()?;
-    let plain = workspace.shell()?;
-    for package in plain.read_dir("crates")? {
-        let _in_package = plain.push_dir(&package);
-        let progress = cmd!(plain, "cargo test --locked --tests --no-run").quiet().read_stderr()?;
+    cmd!(shell, "cargo test --locked --workspace --no-run").args(VERIFY_TARGETS).run()?;
+    for package in shell.read_dir("crates")? {
+        let _in_package = shell.push_dir(&package);
+        let progress = cmd!(shell, "cargo test --locked --tests --no-run").quiet().read_stderr()?;
         if progress.contains("Compiling") {
             bail!(
                 "`cargo test` in {} compiles crates again; add the features that differ to \
@@ -54,29 +50,21 @@ pub fn tests(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Runs the doc tests. They count as a build, because compiling them is most of the work.
-pub fn doc_tests(workspace: &Workspace) -> Result<()> {
-    let shell = shell(workspace)?;
-    test_command::rust(|| cmd!(shell, "cargo test --locked --workspace --doc"))
-}
-
 /// Builds the previous Danube release for the rolling upgrade test, unless it is cached.
 pub fn previous_release(workspace: &Workspace) -> Result<()> {
-    matching_tests(&shell(workspace)?, "previous_release_builds")
+    matching_tests(&workspace.shell()?, "previous_release_builds")
 }
 
-/// Runs the tests in each crate's `src/`.
-pub fn unit_tests(workspace: &Workspace) -> Result<()> {
-    let shell = shell(workspace)?;
-    test_command::rust(|| {
-        cmd!(shell, "cargo test --locked --workspace --lib --bins --no-fail-fast")
-    })
+/// Runs the process tests that are slow, or need more than Rust and a C compiler.
+pub fn system_tests(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    test_command::rust(|| cmd!(shell, "cargo test --locked --workspace --test system"))
 }
 
-/// Runs the tests in each crate's `tests/`.
-pub fn integration_tests(workspace: &Workspace) -> Result<()> {
-    let shell = shell(workspace)?;
-    test_command::rust(|| cmd!(shell, "cargo test --locked --workspace --test * --no-fail-fast"))
+/// Runs this program's own unit tests, which need git, Python and Clippy.
+pub fn xtask_tests(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    test_command::rust(|| cmd!(shell, "cargo test --locked --workspace --bin xtask"))
 }
 
 /// Runs the tests of every package but `danube`. It starts the test binaries itself, because Cargo
@@ -103,10 +91,10 @@ pub fn library_tests(workspace: &Workspace, shell: &Shell) -> Result<()> {
     Ok(())
 }
 
-/// Runs the tests under `tests/it` whose names contain `filter`. Fails if there are none, so that
+/// Runs the tests of `it` and `system` whose names contain `filter`. Fails if there are none, so that
 /// renaming a test cannot silently disable a step.
 pub fn matching_tests(shell: &Shell, filter: &str) -> Result<()> {
-    let cargo_test = || cmd!(shell, "cargo test --locked --workspace --test it");
+    let cargo_test = || cmd!(shell, "cargo test --locked --workspace --test it --test system");
     if !test_command::rust_matching(cargo_test, filter)? {
         bail!("no integration test matches `{filter}`; update the filter in xtask/src/step");
     }

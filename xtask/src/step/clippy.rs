@@ -8,6 +8,7 @@ use crate::workspace::Workspace;
 use anyhow::{Result, bail};
 use cargo_metadata::{CompilerMessage, Message};
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use xshell::{Shell, cmd};
 
@@ -37,9 +38,29 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("std::process::exit", "let _ = || std::process::exit(1);"),
 ];
 
+const WRAPPER_VARIABLE: &str = "RUSTC_WORKSPACE_WRAPPER";
+const WRAPPER: &str = "xtask/lint-wrapper.sh";
+const BUILD_ALL: &[&str] = &["build", "--all-targets"];
+
 /// Runs clippy on all targets of the main workspace.
 pub fn run(workspace: &Workspace) -> Result<()> {
-    lint(&build::shell(workspace)?)
+    let shell = workspace.shell()?;
+    // `.ci/run` sets the wrapper for `cargo test` too, so that build has the lints already.
+    let is_wrapped =
+        shell.var_os(WRAPPER_VARIABLE).is_some_and(|path| Path::new(&path).ends_with(WRAPPER));
+    if is_wrapped {
+        report(&diagnostics(&shell, BUILD_ALL)?)?;
+        let build_tests = [&["test", "--no-run"][..], &build::VERIFY_TARGETS].concat();
+        return report(&diagnostics(&shell, &build_tests)?);
+    }
+    check(&shell, &["--all-targets"])?;
+    check(&shell, &[&["--profile=test"][..], &build::VERIFY_TARGETS].concat())
+}
+
+/// Runs `cargo clippy` with `arguments`, and fails on a warning. `-D warnings` would not, because
+/// `.cargo/config.toml` caps all lints at warnings.
+pub fn check(shell: &Shell, arguments: &[&str]) -> Result<()> {
+    report(&diagnostics(shell, &[&["clippy"], arguments].concat())?)
 }
 
 /// Makes the shell's Cargo commands compile the workspace's own crates with `clippy-driver`.
@@ -47,12 +68,15 @@ pub fn run(workspace: &Workspace) -> Result<()> {
 /// That adds a tenth to their build time. A separate `cargo clippy` would add half, and also
 /// type-check every dependency a second time.
 pub fn lint_while_compiling(workspace: &Workspace, shell: &Shell) {
-    shell.set_var("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/lint-wrapper.sh"));
+    shell.set_var(WRAPPER_VARIABLE, workspace.root.join(WRAPPER));
 }
 
 /// Builds all targets in a shell that [`lint_while_compiling`] has set up, and fails on a warning.
 pub fn lint(shell: &Shell) -> Result<()> {
-    let found = diagnostics(shell)?;
+    report(&diagnostics(shell, BUILD_ALL)?)
+}
+
+fn report(found: &BTreeSet<String>) -> Result<()> {
     found.iter().for_each(|text| eprint!("{text}"));
     if !found.is_empty() {
         bail!("clippy reported warnings or errors; `cargo xtask fix` corrects some of them");
@@ -60,9 +84,9 @@ pub fn lint(shell: &Shell) -> Result<()> {
     Ok(())
 }
 
-/// Builds all targets and returns the warnings and errors. Cargo repeats those of cached crates.
-fn diagnostics(shell: &Shell) -> Result<BTreeSet<String>> {
-    let build = cmd!(shell, "cargo build --locked --workspace --all-targets --message-format=json");
+/// Runs a Cargo command and returns the warnings and errors. Cargo repeats those of cached crates.
+fn diagnostics(shell: &Shell, command: &[&str]) -> Result<BTreeSet<String>> {
+    let build = cmd!(shell, "cargo {command...} --locked --workspace --message-format=json");
     let output = Command::from(build).stderr(Stdio::inherit()).output()?;
     let mut found = BTreeSet::new();
     for message in Message::parse_stream(output.stdout.as_slice()) {
@@ -94,7 +118,7 @@ pub fn purity(workspace: &Workspace) -> Result<()> {
     shell.set_var("CARGO_TARGET_DIR", probe.join("target"));
     shell.set_var("CLIPPY_CONF_DIR", workspace.root.join("crates/core"));
     lint_while_compiling(workspace, &shell);
-    let output: String = diagnostics(&shell)?.into_iter().collect();
+    let output: String = diagnostics(&shell, BUILD_ALL)?.into_iter().collect();
     let unreported: Vec<&str> = FORBIDDEN
         .iter()
         .map(|(path, _)| *path)
@@ -122,7 +146,8 @@ mod tests {
     fn a_warning_fails_in_every_kind_of_target_and_the_program_is_built() -> Result<()> {
         let dir = tempfile::tempdir()?;
         let workspace = Workspace { target: dir.path().join("target"), ..Workspace::find()? };
-        let shell = build::shell(&workspace)?;
+        let shell = workspace.shell()?;
+        lint_while_compiling(&workspace, &shell);
         shell.change_dir(dir.path());
         shell.write_file("Cargo.toml", "[workspace]\nmembers = ['crates/*']\nresolver = '3'")?;
         shell.change_dir(shell.create_dir("crates/probe")?);
@@ -142,7 +167,7 @@ mod tests {
 
         for (path, text) in files {
             shell.write_file(path, format!("{text} pub fn one() -> u8 {{ return 1; }}"))?;
-            let errors: String = diagnostics(&shell)?.into_iter().collect();
+            let errors: String = diagnostics(&shell, BUILD_ALL)?.into_iter().collect();
             assert!(errors.contains("needless_return") && errors.contains(path), "{errors}");
             assert!(lint(&shell).is_err(), "a cached warning still fails");
             shell.write_file(path, text)?;

@@ -3,7 +3,7 @@
 //! Only sanitizers need a nightly compiler, and this workspace forbids unsafe code. New inputs and
 //! crashes are saved under the target directory; the corpus in the checkout is only read.
 
-use crate::runner::{seed, skip};
+use crate::runner::seed;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use xshell::cmd;
@@ -30,10 +30,6 @@ pub fn long(workspace: &Workspace) -> Result<()> {
 
 fn run(workspace: &Workspace, seconds_per_target: u32) -> Result<()> {
     let shell = workspace.shell()?;
-    let compiler = shell.var("CXX").unwrap_or_else(|_| "c++".to_owned());
-    if cmd!(shell, "{compiler} --version").quiet().ignore_stdout().run().is_err() {
-        return skip("building libFuzzer requires a C++ compiler");
-    }
     shell.change_dir(workspace.root.join("fuzz"));
     let build_dir = workspace.target.join("fuzz");
     // With an explicit `--target`, build scripts and proc macros are not instrumented.

@@ -1,6 +1,6 @@
 //! Builds, lints and unit-tests `danube-lakehouse`, which is a Cargo workspace of its own.
 
-use super::{build, clippy, test_command};
+use super::{clippy, test_command};
 use crate::workspace::Workspace;
 use anyhow::Result;
 use std::path::PathBuf;
@@ -14,7 +14,8 @@ pub fn debug_binary(workspace: &Workspace) -> PathBuf {
 }
 
 fn shell(workspace: &Workspace) -> Result<Shell> {
-    let shell = build::shell(workspace)?;
+    let shell = workspace.shell()?;
+    clippy::lint_while_compiling(workspace, &shell);
     shell.change_dir("lakehouse");
     shell.set_var("CARGO_TARGET_DIR", workspace.target.join("lakehouse"));
     // Most dependencies are those of the main workspace; see xtask/workspace-hack.

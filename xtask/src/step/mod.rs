@@ -15,6 +15,7 @@ mod newcomer;
 mod outbox;
 mod package;
 mod platforms;
+mod prerequisites;
 mod release;
 mod released;
 mod site;
@@ -28,37 +29,45 @@ mod workers;
 use crate::runner::Phase::{Build, Check, Solo, Test};
 use crate::runner::Resource::DebugBuild;
 use crate::runner::{Step, Suite};
+use prerequisites::{
+    CHECKOUT, CHROMIUM, CLIPPY, CURL, CXX, HISTORY, LINUX, MOSQUITTO, NAMESPACES, NGINX, PGBOUNCER,
+    POSTGRES, PROMETHEUS, PYTHON, RECENT_PYTHON, RUSTFMT, SHELL_TOOLS, SYSTEMD,
+};
 
 const BINARY: &[&str] = &["binary"];
 const TEST_BINARIES: &[&str] = &["test-binaries"];
 const BOTH_BINARIES: &[&str] = &["binary", "lakehouse-binary"];
 
-/// The steps of `cargo xtask verify`. The longest tests come first, so that the short ones fill
-/// the remaining time.
+/// The steps of `cargo xtask verify`: what CI adds to `cargo test --workspace`. The longest tests
+/// come first, so that the short ones fill the remaining time.
 pub const VERIFY: Suite = Suite {
     name: "verify",
     seed: Some(2_654_435_761),
     // Most of the tests wait for timeouts and child processes, so three fit on two cores.
     jobs: 3,
+    limits_tests: true,
     steps: &[
-        Step::new(Check, "repository", "repository checks", crate::checks::run).alias("house"),
-        Step::new(Check, "fmt", "Rust formatting", fmt::run),
-        Step::new(Build, "clippy", "Rust lints", clippy::run).uses(DebugBuild),
+        Step::new(Check, "repository", "repository checks", crate::checks::run)
+            .requires(&[CHECKOUT])
+            .alias("house"),
+        Step::new(Check, "fmt", "Rust formatting", fmt::run).requires(&[RUSTFMT]),
+        Step::new(Build, "clippy", "Rust lints", clippy::run).requires(&[CLIPPY]).uses(DebugBuild),
         Step::new(Check, "purity", "clippy rejects clocks and I/O in the core", clippy::purity)
+            .requires(&[CLIPPY, SHELL_TOOLS])
             .alias("fence"),
-        Step::new(Check, "ruff", "Python lints and formatting", interop::ruff),
+        Step::new(Check, "ruff", "Python lints and formatting", interop::ruff).requires(&[PYTHON]),
         Step::new(Build, "binary", "debug build of the broker", build::broker).uses(DebugBuild),
         Step::new(Build, "test-binaries", "debug build of all Rust tests", build::tests)
             .uses(DebugBuild),
-        Step::new(Build, "site", "the manual's links and site", site::run).setup(site::setup),
+        Step::new(Build, "site", "the manual's links and site", site::run)
+            .requires(&[CHECKOUT, PYTHON, SHELL_TOOLS])
+            .setup(site::setup),
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
-            .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
+            .requires(&[CXX])
+            .opt_in(),
         // The solo tests leave much of the CPU idle, and need none of these builds.
-        Step::new(Solo, "doc-test", "examples in doc comments", build::doc_tests)
-            .needs(TEST_BINARIES)
-            .uses(DebugBuild)
-            .in_background(),
         Step::new(Solo, "previous-release", "build for the upgrade test", build::previous_release)
+            .requires(&[LINUX, SHELL_TOOLS, HISTORY])
             .needs(TEST_BINARIES)
             .uses(DebugBuild)
             .in_background(),
@@ -68,17 +77,22 @@ pub const VERIFY: Suite = Suite {
             "lints and debug build of the exporter",
             lakehouse::build,
         )
+        .requires(&[CLIPPY, SHELL_TOOLS])
         .uses(DebugBuild)
         .in_background(),
         Step::new(Solo, "workers", "the rules for workers, on both packages", workers::run)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, NGINX, NAMESPACES])
             .setup(workers::setup)
             .needs(BINARY),
         Step::new(Solo, "twins", "a disturbed cluster against a standalone broker", interop::twins)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
             .setup(interop::setup_twins)
             .needs(BINARY),
-        Step::new(Test, "integration", "integration and process tests", build::integration_tests)
+        Step::new(Test, "system", "clusters, failing disks and upgrades", build::system_tests)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, NAMESPACES])
             .needs(&["test-binaries", "previous-release"]),
         Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
             .setup(interop::setup_http)
             .needs(BINARY),
         Step::new(
@@ -87,26 +101,28 @@ pub const VERIFY: Suite = Suite {
             "remote storage on real S3 and Valkey servers",
             interop::storage,
         )
+        .requires(&[LINUX, SHELL_TOOLS, PYTHON])
         .setup(interop::setup_storage)
         .needs(BINARY),
         Step::new(Test, "docs", "the commands in docs/", docs::run)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CURL, MOSQUITTO, POSTGRES])
             .alias("book")
             .setup(interop::setup_docs)
             .needs(BINARY),
         Step::new(Test, "outbox", "the outbox and Django's tasks on PostgreSQL", outbox::run)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, POSTGRES, PGBOUNCER, RECENT_PYTHON])
             .setup(outbox::setup)
             .needs(BINARY),
         Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
             .setup(interop::setup_python_tasks)
             .needs(BINARY),
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHROMIUM])
             .setup(interop::setup_browser)
             .needs(BINARY),
-        Step::new(Test, "unit-test", "unit and property tests", build::unit_tests)
-            .needs(TEST_BINARIES),
-        Step::new(Test, "test", "selects `doc-test`, `integration` and `unit-test`", |_| Ok(()))
-            .needs(&["doc-test", "integration", "unit-test"]),
         Step::new(Test, "typescript", "the danube-tasks TypeScript package", typescript::run)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT])
             .setup(typescript::setup)
             .needs(BINARY),
         Step::new(
@@ -115,38 +131,54 @@ pub const VERIFY: Suite = Suite {
             "the last release's tests of both packages",
             released::latest_tests,
         )
+        .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, POSTGRES])
         .setup(released::setup_latest_tests)
         .needs(BINARY),
         Step::new(Test, "sqs", "boto3, Celery and the JavaScript clients of SQS", interop::sqs)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
             .setup(interop::setup_sqs)
             .needs(BINARY),
         Step::new(Test, "python-client", "the upstream Python client", interop::python_client)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
             .setup(interop::setup_python_client)
             .needs(BINARY),
         Step::new(Test, "lakehouse", "Iceberg export to a real catalog and S3", interop::lakehouse)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CURL])
             .setup(interop::setup_lakehouse)
             .needs(BOTH_BINARIES),
         Step::new(Test, "edge", "MQTT clients, and forwarding through faults", interop::edge)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, MOSQUITTO, NAMESPACES])
             .setup(interop::setup_edge)
             .needs(BINARY),
         Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
+            .requires(&[LINUX])
             .setup(interop::setup_rust_client)
             .needs(BINARY),
         Step::new(Test, "connectors", "the upstream connector framework", interop::connectors)
+            .requires(&[LINUX, SHELL_TOOLS, CLIPPY])
             .setup(interop::setup_connectors)
             .needs(BINARY),
         Step::new(Test, "deploy", "Helm chart, Dockerfile and systemd unit", interop::deploy)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, SYSTEMD])
             .setup(interop::setup_deploy)
             .needs(BOTH_BINARIES),
         Step::new(Test, "mcp-client", "the official MCP clients", interop::mcp_client)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
             .setup(interop::setup_mcp_client)
             .needs(BINARY),
         Step::new(Test, "observability", "alerts and dashboard on Prometheus", interop::prometheus)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, PROMETHEUS])
             .setup(interop::setup_prometheus)
             .needs(BOTH_BINARIES),
         Step::new(Test, "compare", "lints and types of the comparisons", compare::check::run)
+            .requires(&[PYTHON, CLIPPY])
             .setup(compare::check::setup),
-        Step::new(Test, "newcomer", "the README's tour", newcomer::run).needs(BINARY),
+        Step::new(Test, "newcomer", "the README's tour", newcomer::run)
+            .requires(&[SHELL_TOOLS])
+            .needs(BINARY),
+        Step::new(Test, "xtask", "the unit tests of this program", build::xtask_tests)
+            .requires(&[SHELL_TOOLS, PYTHON, CLIPPY, CHECKOUT])
+            .needs(TEST_BINARIES),
     ],
 };
 
@@ -155,6 +187,7 @@ pub const SOAK: Suite = Suite {
     name: "soak",
     seed: None,
     jobs: 1,
+    limits_tests: false,
     steps: &[
         Step::new(Build, "binary", "debug build of the broker", build::broker).uses(DebugBuild),
         Step::new(
@@ -229,7 +262,7 @@ pub const SOAK: Suite = Suite {
             "simulation of a cluster and its operator",
             soak::cluster_simulation,
         ),
-        Step::new(Test, "fuzz", "each fuzz target for a minute", fuzz::long),
+        Step::new(Test, "fuzz", "each fuzz target for a minute", fuzz::long).requires(&[CXX]),
         Step::new(Test, "macos", "Rust lints for macOS", platforms::macos),
         Step::new(Test, "arm", "the README's example and the log on emulated ARM", platforms::arm)
             .setup(interop::setup_python_tasks),

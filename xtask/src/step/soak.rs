@@ -39,20 +39,20 @@ const CLUSTER_HISTORIES: &str = "100000";
 const CLUSTER_PATH_HISTORIES: &str = "1000";
 
 pub fn cluster(workspace: &Workspace) -> Result<()> {
-    let shell = build::shell(workspace)?;
+    let shell = workspace.shell()?;
     interop::set_default_rounds(&shell, CLUSTER_ROUNDS);
     build::matching_tests(&shell, "cluster::lab::")
 }
 
 pub fn disasters(workspace: &Workspace) -> Result<()> {
-    let shell = build::shell(workspace)?;
+    let shell = workspace.shell()?;
     interop::set_default_rounds(&shell, DISASTER_ROUNDS);
     shell.set_var("TOKIO_WORKER_THREADS", DISASTER_SERVING_THREADS);
     build::matching_tests(&shell, "cluster::disasters::")
 }
 
 pub fn replica_simulation(workspace: &Workspace) -> Result<()> {
-    let shell = build::shell(workspace)?;
+    let shell = workspace.shell()?;
     shell.set_var("DANUBE_TEST_HISTORIES", REPLICA_HISTORIES);
     // Optimising the dev profile makes the simulation eight times as fast and, unlike `--release`,
     // keeps openraft's assertions.
@@ -61,7 +61,7 @@ pub fn replica_simulation(workspace: &Workspace) -> Result<()> {
 }
 
 pub fn crashes(workspace: &Workspace) -> Result<()> {
-    let shell = build::shell(workspace)?;
+    let shell = workspace.shell()?;
     interop::set_default_rounds(&shell, LOST_MACHINE_ROUNDS);
     build::matching_tests(&shell, "lost_machine::")?;
     build::matching_tests(&shell, "crash")
@@ -101,7 +101,7 @@ pub fn lakehouse(workspace: &Workspace) -> Result<()> {
 /// Repeats the library tests with consecutive seeds. Raising `PROPTEST_CASES` instead would give
 /// cheap and expensive properties the same number of cases.
 pub fn properties(workspace: &Workspace) -> Result<()> {
-    let shell = build::shell(workspace)?;
+    let shell = workspace.shell()?;
     let first = seed()?;
     shell.set_var("DANUBE_TEST_INTERLEAVINGS", INTERLEAVINGS);
     for seed in first..first + PROPERTY_PASSES {
@@ -127,7 +127,7 @@ pub fn power_loss(workspace: &Workspace) -> Result<()> {
 }
 
 pub fn stores(workspace: &Workspace) -> Result<()> {
-    let shell = build::shell(workspace)?;
+    let shell = workspace.shell()?;
     shell.set_var("DANUBE_TEST_SEED", seed()?.to_string());
     shell.set_var("DANUBE_TEST_HISTORIES", STORE_HISTORIES);
     Ok(cmd!(shell, "cargo test --quiet --locked -p danube-store --test it stores::").run()?)
@@ -148,7 +148,7 @@ pub fn cluster_simulation(workspace: &Workspace) -> Result<()> {
     cmd!(shell, "cargo run --release --locked -p danube-sim --example cluster --")
         .args([&seed, CLUSTER_HISTORIES])
         .run()?;
-    let debug_shell = build::shell(workspace)?;
+    let debug_shell = workspace.shell()?;
     debug_shell.set_var("DANUBE_TEST_HISTORIES", CLUSTER_PATH_HISTORIES);
     run_test(&debug_shell, "fixed_seeds_keep_every_invariant_and_reach_every_path")
 }

@@ -147,6 +147,29 @@ class Sample(unittest.TestCase):
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn a_python_test_that_hangs_is_named_and_its_processes_are_killed() -> Result<()> {
+        const HANGING: &str = "
+import subprocess, unittest
+class Sample(unittest.TestCase):
+    def test_hangs(self): subprocess.run(['sleep', '3600'])
+";
+        let dir = tempfile::tempdir()?;
+        let shell = Shell::new()?;
+        shell.change_dir(dir.path());
+        shell.write_file("test_sample.py", HANGING)?;
+        let script = include_str!("select_tests.py");
+        let run = cmd!(shell, "python3 -c {script} discover").env("DANUBE_TEST_LIMIT_S", "10");
+        // `sleep` shares the pipes, so this returns only once it has been killed.
+        let output = run.quiet().ignore_status().output()?;
+        let errors = String::from_utf8(output.stderr)?;
+        assert!(!output.status.success());
+        assert!(errors.contains("Sample.test_hangs has not ended within 10 s"), "{errors}");
+        assert!(errors.contains("line 4 in test_hangs"), "{errors}");
+        Ok(())
+    }
+
+    #[test]
     fn a_typescript_file_without_a_selected_test_is_no_match() {
         assert!(!reports_a_test("# Subtest: steps.test.js\nok 1 - steps.test.js\n# pass 1\n"));
         assert!(reports_a_test("# Subtest: a step runs\nok 1 - a step runs\n# pass 1\n"));

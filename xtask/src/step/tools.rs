@@ -13,6 +13,7 @@ use xshell::{Shell, cmd};
 
 /// The file that records which versions are installed in a directory.
 const STAMP: &str = "made-for";
+const POSTGRES: &[&str] = &["initdb", "postgres", "psql"];
 
 /// Returns the interpreter of the Python virtual environment `name`, which has the packages in
 /// `dir/requirements.txt`. Recreates it when that file or the Python version has changed.
@@ -70,17 +71,22 @@ pub fn combined_virtualenv(
     Ok(python)
 }
 
-/// Returns Python 3.12 or later: one that is installed, or else conda-forge's build.
-pub fn recent_python(workspace: &Workspace) -> Result<PathBuf> {
+/// Returns an installed Python 3.12 or later.
+pub fn installed_recent_python(workspace: &Workspace) -> Option<PathBuf> {
     const PRINT_PATH: &str =
         "import sys; assert sys.version_info >= (3, 12); print(sys.executable)";
-    let shell = workspace.shell()?;
-    for version in ["3", "3.12", "3.13", "3.14"] {
+    let shell = workspace.shell().ok()?;
+    ["3", "3.12", "3.13", "3.14"].into_iter().find_map(|version| {
         // pyenv's wrappers run only a version that is selected.
         let probe = cmd!(shell, "python{version} -c {PRINT_PATH}").env("PYENV_VERSION", version);
-        if let Ok(path) = probe.ignore_stderr().read() {
-            return Ok(path.into());
-        }
+        probe.ignore_stderr().read().ok().map(PathBuf::from)
+    })
+}
+
+/// Returns Python 3.12 or later: one that is installed, or else conda-forge's build.
+pub fn recent_python(workspace: &Workspace) -> Result<PathBuf> {
+    if let Some(python) = installed_recent_python(workspace) {
+        return Ok(python);
     }
     let install_dir = conda_forge(workspace, "recent-python", "python=3.13")
         .context("the tests of Django 6 need Python 3.12 or later, or micromamba, on the PATH")?;
@@ -111,26 +117,24 @@ pub fn node(workspace: &Workspace) -> Result<Node> {
     Node::of_python(&workspace.shell()?, &python)
 }
 
-/// Returns the browser in `DANUBE_CHROMIUM` or on the PATH. As root, installs it if it is missing.
+/// Returns the browser in `DANUBE_CHROMIUM` or on the PATH.
+pub fn installed_chromium() -> Option<PathBuf> {
+    // The headless shell has the same engine, and needs a third less CPU time.
+    let names = ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
+    let on_path = || names.iter().find_map(|name| Some(find_on_path(&[name])?.join(name)));
+    std::env::var_os("DANUBE_CHROMIUM").map(PathBuf::from).or_else(on_path)
+}
+
+/// Returns the browser, and installs it if it is missing.
 pub fn chromium(shell: &Shell) -> Result<PathBuf> {
     const MISSING: &str = "the console tests need a browser; install Chromium (Debian package \
                            `chromium`) or set DANUBE_CHROMIUM";
-    if let Some(path) = std::env::var_os("DANUBE_CHROMIUM") {
-        return Ok(path.into());
-    }
-    let find = || {
-        // The headless shell has the same engine, and needs a third less CPU time.
-        ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"]
-            .iter()
-            .find_map(|name| cmd!(shell, "which {name}").quiet().ignore_stderr().read().ok())
-            .map(PathBuf::from)
-    };
-    if find().is_none() && cmd!(shell, "id -u").quiet().read().is_ok_and(|id| id == "0") {
+    if installed_chromium().is_none() {
         apt_install(shell, "chromium-headless-shell")
             .or_else(|_| apt_install(shell, "chromium"))
             .context(MISSING)?;
     }
-    find().context(MISSING)
+    installed_chromium().context(MISSING)
 }
 
 /// Installs systemd if it is missing. The tests expand the unit's system call groups with
@@ -184,16 +188,17 @@ pub fn pgbouncer(workspace: &Workspace) -> Result<PathBuf> {
     Ok(programs(workspace, "pgbouncer", &["pgbouncer"])?.join("pgbouncer"))
 }
 
+/// Returns the directory of an installed PostgreSQL's server and `psql`.
+pub fn installed_postgres() -> Option<PathBuf> {
+    // Debian keeps the server off the PATH.
+    let versions = Shell::new().ok()?.read_dir("/usr/lib/postgresql").unwrap_or_default();
+    let mut installed = versions.iter().rev().map(|version| version.join("bin"));
+    installed.find(|dir| has_programs(dir, POSTGRES)).or_else(|| find_on_path(POSTGRES))
+}
+
 /// Returns the directory that contains PostgreSQL's server and `psql`.
 pub fn postgres(workspace: &Workspace) -> Result<PathBuf> {
-    const NAMES: &[&str] = &["initdb", "postgres", "psql"];
-    // Debian keeps the server off the PATH.
-    let versions = workspace.shell()?.read_dir("/usr/lib/postgresql").unwrap_or_default();
-    let mut installed = versions.iter().rev().map(|version| version.join("bin"));
-    match installed.find(|dir| has_programs(dir, NAMES)) {
-        Some(dir) => Ok(dir),
-        None => programs(workspace, "postgresql", NAMES),
-    }
+    installed_postgres().map_or_else(|| programs(workspace, "postgresql", POSTGRES), Ok)
 }
 
 fn apt_install(shell: &Shell, package: &str) -> Result<()> {

@@ -2,7 +2,7 @@
 //! system.
 
 use super::LOAD_MANIFEST;
-use crate::step::{interop, test_command};
+use crate::step::{clippy, interop, test_command};
 use crate::workspace::Workspace;
 use anyhow::Result;
 use xshell::cmd;
@@ -13,7 +13,7 @@ pub fn setup(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
     // In a separate target directory, Clippy does not wait for Cargo's lock on the main one.
     shell.set_var("CARGO_TARGET_DIR", workspace.target.join("compare/lints"));
-    Ok(cmd!(shell, "cargo clippy --locked --manifest-path {LOAD_MANIFEST} -- -D warnings").run()?)
+    clippy::check(&shell, &["--manifest-path", LOAD_MANIFEST])
 }
 
 /// Type-checks the Python code and tests the report.

@@ -1,5 +1,5 @@
 //! `cargo xtask compare`: installs other systems, builds Danube, and runs the comparisons in
-//! `compare/`, which save their results and print the tables. See `docs/testing.md`.
+//! `compare/`, which save their results and print the tables. See `compare/README.md`.
 
 pub mod check;
 mod peers;

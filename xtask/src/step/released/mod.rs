@@ -8,9 +8,13 @@ use super::{build, interop, test_command, tools};
 use crate::node::Node;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result};
-use releases::{LATEST, OLDER, Release};
+pub use releases::LATEST;
+use releases::{OLDER, Release};
 use std::path::{Path, PathBuf};
 use xshell::{Shell, cmd};
+
+/// The release that cannot record a task's steps.
+const WITHOUT_STEPS: &str = "829d86ec";
 
 /// The version of the packages that the tests import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,12 +52,14 @@ pub fn packages(workspace: &Workspace) -> Result<()> {
 
 /// Repeats the rolling upgrade tests from each release before the last. They build its binary.
 pub fn older_upgrades(workspace: &Workspace) -> Result<()> {
-    let shell = build::shell(workspace)?;
+    let shell = workspace.shell()?;
     for release in OLDER {
         shell.set_var("DANUBE_TEST_UPGRADE_FROM", release.commit);
-        // Leave out the `durable_tasks` tests, because these releases cannot record a task's steps.
         build::matching_tests(&shell, "upgraded_and_rolled_back")?;
         build::matching_tests(&shell, "cluster::upgrade::reunion::")?;
+        if release.commit != WITHOUT_STEPS {
+            build::matching_tests(&shell, "cluster::upgrade::durable_tasks::")?;
+        }
     }
     Ok(())
 }
