@@ -7,6 +7,7 @@ use danube_core::{Fault, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -22,6 +23,8 @@ type Turn = Arc<tokio::sync::Mutex<()>>;
 #[derive(Default)]
 pub(super) struct Network {
     pub faults: Mutex<NetworkFaults>,
+    /// Whether the occasional message that takes up to 800 ms is left out.
+    pub has_no_stalls: AtomicBool,
     /// Messages from and to these brokers are held.
     pub paused: watch::Sender<BTreeSet<NodeId>>,
     /// Held while a part of a message crosses a slow link.
@@ -83,7 +86,8 @@ impl Network {
         random: &Random,
     ) -> Result<(), Fault> {
         let Message { from, to, traffic, bytes, is_response } = message;
-        let delay_max = if random.below(200) == 0 { 800 } else { 3 };
+        let stalls = !self.has_no_stalls.load(Ordering::Relaxed) && random.below(200) == 0;
+        let delay_max = if stalls { 800 } else { 3 };
         wait_ms(random.below(delay_max)).await;
         let is_running =
             |paused: &BTreeSet<NodeId>| !paused.contains(&from) && !paused.contains(&to);

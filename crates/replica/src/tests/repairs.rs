@@ -29,7 +29,7 @@ async fn put_segment(world: &World, name: &str) {
 }
 
 async fn with_segment() -> Arc<World> {
-    let world = World::new(0);
+    let world = World::scripted();
     settle(&world).await;
     put_segment(&world, "segment").await;
     wait_ms(5_000).await;
@@ -149,6 +149,8 @@ async fn lose_majority_with_restarted_learner(has_snapshot: bool, has_segment: b
         kill_and_remove(&world, LEARNER, "/replicas/2/blobs");
     }
     kill_and_remove(&world, OWNER, "/replicas/2");
+    // An append that is still in transit would make the restarted voter delete its chunk.
+    wait_ms(1_000).await;
     world.start(LEARNER);
     settle(&world).await;
     world
@@ -221,7 +223,7 @@ async fn a_founder_that_loses_its_log_gives_way_to_a_learner_that_has_copied_it(
 /// Turns replication off and on again, without the brokers `down`. The owner crashes
 /// after `calls` disk operations and restarts. Returns `None` if it had founded the group by then.
 async fn interrupt_founding(calls: usize, down: &[NodeId]) -> Option<Arc<World>> {
-    let world = World::new(0);
+    let world = World::scripted();
     let replicate = |is_enabled| {
         world.apply(OWNER, UpdateReplication::Enabled { is_enabled, force: true }).unwrap();
     };

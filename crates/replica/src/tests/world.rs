@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -55,6 +56,15 @@ impl World {
             network,
             catalog_leader,
         })
+    }
+
+    /// Returns a world in which no message stalls, for a test that must cause each fault at an
+    /// exact point. A seed does not decide which message stalls, because Tokio wakes the receivers
+    /// of a watch channel in a random order, which changes the order of the draws.
+    pub(super) fn scripted() -> Arc<World> {
+        let world = World::new(0);
+        world.network.has_no_stalls.store(true, Ordering::Relaxed);
+        world
     }
 
     fn now(&self) -> WallMs {
