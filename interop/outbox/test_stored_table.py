@@ -26,7 +26,14 @@ class StoredTable(RelayCase):
         return json.loads((self.broker.home / "tickets.json").read_text())
 
     def test_each_row_of_e7afb8c6_is_stored_once(self) -> None:
-        tickets = self.restore("e7afb8c6")
+        self.relay_each_row(self.restore("e7afb8c6"))
+
+    def test_each_row_of_e5eacec0_is_stored_once(self) -> None:
+        self.relay_each_row(self.restore("e5eacec0"))
+        (named,) = self.broker.messages("/default/orders")
+        self.assertEqual(named.attributes["x-original-task-name"], "order-42")
+
+    def relay_each_row(self, tickets: dict[str, str]) -> None:
         self.assertEqual(self.values("/default/mails"), ["relayed", "claimed"])
         self.assertEqual(self.count("producer IS NOT NULL AND task IS NULL AND error IS NULL"), 1)
         connection = self.enterContext(self.connect(autocommit=True))

@@ -3,6 +3,7 @@
 import asyncio
 import gzip
 import json
+import logging
 import random
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,8 @@ from replays.play import DELIVERIES_MAX, DELIVERY_LIMIT_S
 from replays.world import Delivery, Task
 
 RELEASED = Path(__file__).parent / "replays/released"
+# A `defer` returns nothing, which each language prints in its own way.
+PYTHON_SPELLINGS = {"undefined": "None"}
 
 
 class WatchedDelivery(Delivery):
@@ -32,12 +35,21 @@ class WatchedDelivery(Delivery):
 
 def value_in(text):
     token = TOKEN.search(text)
-    return token[0] if token else text
+    return token[0] if token else PYTHON_SPELLINGS.get(text, text)
 
 
 class ReleasedLogs(unittest.IsolatedAsyncioTestCase):
     async def test_the_logs_of_e7afb8c6_replay_whole_and_cut_short(self):
-        logs = json.loads(gzip.decompress((RELEASED / "e7afb8c6.json.gz").read_bytes()))
+        await self.replay("e7afb8c6")
+
+    async def test_the_logs_of_e5eacec0_replay_whole_and_cut_short(self):
+        await self.replay("e5eacec0")
+
+    async def replay(self, release):
+        # Generated code causes warnings, such as of signals that it has not taken.
+        logging.disable()
+        self.addCleanup(logging.disable, logging.NOTSET)
+        logs = json.loads(gzip.decompress((RELEASED / f"{release}.json.gz").read_bytes()))
         asyncio.get_running_loop().set_debug(False)
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(len(logs)))
         for name, open_library in LIBRARIES.items():

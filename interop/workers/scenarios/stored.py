@@ -1,4 +1,4 @@
-"""Finishes the tasks in a data directory of release e7afb8c6."""
+"""Finishes the tasks in the data directories of releases."""
 
 import asyncio
 import shutil
@@ -8,22 +8,26 @@ from danube_tasks import Client
 from danube_tasks.testing import local_broker
 from lab import PATIENCE_S
 
-_ARCHIVE = Path(__file__).parents[3] / "compat/data/e7afb8c6/steps.tar.gz"
+_ARCHIVES = Path(__file__).parents[3] / "compat/data"
 
 
 async def a_worker_continues_the_tasks_of_a_release(lab):
-    await _check(lab, "worker")
+    await _check(lab, "e7afb8c6", "worker")
 
 
 async def a_workflow_continues_the_tasks_of_a_release(lab):
-    await _check(lab, "workflow")
+    await _check(lab, "e7afb8c6", "workflow")
 
 
-async def _check(lab, decorator):
+async def a_worker_continues_the_tasks_of_e5eacec0(lab):
+    await _check(lab, "e5eacec0", "worker")
+
+
+async def _check(lab, release, decorator):
     broker = await lab.stack.enter_async_context(local_broker())
     await broker.kill()
     shutil.rmtree(broker.data_dir)
-    await asyncio.to_thread(shutil.unpack_archive, _ARCHIVE, broker.data_dir.parent)
+    await asyncio.to_thread(shutil.unpack_archive, _ARCHIVES / release / "steps.tar.gz", broker.data_dir.parent)
     await broker.start()
     client = await lab.stack.enter_async_context(Client(broker.url, timeout=PATIENCE_S))
     await lab.worker("stored", DECORATOR=decorator, DANUBE_SERVICE_ADDR=broker.url, DANUBE_HTTP_ADDR=broker.console_url)
