@@ -112,6 +112,10 @@ fn start(
         runtime.enable_io();
     }
     let runtime = runtime.build().map_err(|error| not_started(error.to_string()))?;
+    #[cfg(test)]
+    if let Some(clock) = options.clock.clone() {
+        runtime.block_on(clock.follow());
+    }
     let new = options_cluster.as_ref().map_or(STANDALONE_NODE, |cluster| cluster.new_node.0);
     let is_member = options_cluster.is_some();
     let is_restart = options.dir.join(FILE).exists();

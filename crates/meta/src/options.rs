@@ -15,12 +15,20 @@ pub struct MetaOptions {
     /// Number of Raft log entries between snapshots while the catalog and the entries are small.
     /// Otherwise the size of the log decides.
     pub snapshot_every: u64,
+    /// The simulated clock that the Raft thread follows.
+    #[cfg(test)]
+    pub(crate) clock: Option<Arc<crate::lockstep::ClockMember>>,
 }
 
 impl MetaOptions {
     /// Returns the default options for a catalog in `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> MetaOptions {
-        MetaOptions { dir: dir.into(), snapshot_every: 1000 }
+        MetaOptions {
+            dir: dir.into(),
+            snapshot_every: 1000,
+            #[cfg(test)]
+            clock: None,
+        }
     }
 }
 

@@ -9,6 +9,7 @@ mod storage;
 
 use crate::cluster::RaftCluster;
 use crate::file::CatalogFile;
+use crate::lockstep::LockstepClock;
 use crate::log::{APPEND_BYTES_MAX, RaftLogStore};
 use crate::node::{NodeRequest, PROPOSALS_MAX, start_standalone};
 use crate::published::PublishedState;
@@ -45,6 +46,13 @@ fn create(name: &str) -> CreateTopic {
 
 async fn open(dir: &Path) -> Meta {
     Meta::open(MetaOptions::new(dir)).await.expect("the catalog opens")
+}
+
+/// Opens the catalog on a simulated clock, on which a large change takes no time and so cannot time
+/// out. A test can call this only once.
+async fn open_without_timeouts(dir: &Path) -> Meta {
+    let clock = Some(LockstepClock::start().await.add_member());
+    Meta::open(MetaOptions { clock, ..MetaOptions::new(dir) }).await.expect("the catalog opens")
 }
 
 /// Creates the topics numbered `first..end` and returns the resulting catalog.
@@ -222,7 +230,7 @@ async fn concurrent_proposals_each_get_their_own_result() {
 #[tokio::test]
 async fn a_batch_of_proposals_is_limited_by_bytes() {
     let dir = tempfile::tempdir().expect("a directory");
-    let meta = open(dir.path()).await;
+    let meta = open_without_timeouts(dir.path()).await;
     let mut proposals = tokio::task::JoinSet::new();
     for at in 0..PROPOSALS_MAX {
         let meta = meta.clone();
@@ -338,7 +346,7 @@ async fn command_of_a_newer_level_stops_the_catalog_permanently() {
 async fn a_change_that_visits_many_topics_is_applied_in_order_and_replayed() {
     use danube_catalog::change::{CreateTopic, FinalizeUpgrade};
     let dir = tempfile::tempdir().expect("a directory");
-    let meta = open(dir.path()).await;
+    let meta = open_without_timeouts(dir.path()).await;
     for name in ["/default/a", "/default/b", "/default/c"] {
         let partitioned = CreateTopic { partitions: Some(1_000), ..create(name) };
         meta.propose(partitioned, WallMs(1)).await.expect("created");

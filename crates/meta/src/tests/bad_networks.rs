@@ -10,18 +10,18 @@ use danube_core::FaultKind;
 use std::time::Duration;
 use tokio::time::timeout;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn changes_commit_although_every_append_takes_longer_than_an_election_timeout() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [(_a, first), (_b, second), (_c, third)] = start_leader_first(&net).await;
     net.delay_entries(Duration::from_millis(1_500));
     create_with_retry(&second, "/default/slow").await;
     assert_converged(&[&second, &first, &third]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn concurrent_removals_of_the_leader_all_succeed_while_it_is_slow() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [(_a, first), (_b, second), (_c, third)] = start_leader_first(&net).await;
     net.delay_entries(Duration::from_millis(200));
     let remove = || MembershipChange::Remove { node: first.node().0 };
@@ -45,9 +45,9 @@ async fn concurrent_removals_of_the_leader_all_succeed_while_it_is_slow() {
     assert_eq!(second.members().await.expect("the catalog is open").len(), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn no_removal_relies_on_a_voter_that_was_cut_off_a_moment_ago() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [(_a, first), (_b, second), (c, _third)] = start_leader_first(&net).await;
     // The voter's last response arrives after the removal has begun.
     net.delay_heartbeat_responses(&c.address, Duration::from_millis(1_000));
@@ -68,9 +68,9 @@ async fn no_removal_relies_on_a_voter_that_was_cut_off_a_moment_ago() {
     create_with_retry(&first, "/default/after").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_new_node_joins_although_the_leader_that_it_asked_could_not_commit_that() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [(a, _first), (b, second), (_c, _third)] = start_leader_first(&net).await;
     // The old leader still confirms its leadership with heartbeats, but only its new member gets
     // entries.

@@ -1,7 +1,9 @@
 //! Multi-node Raft tests in one process, over an in-memory network that can be partitioned.
+//! The nodes and the test share a simulated clock.
 
 use super::{create, topic};
 use crate::cluster::PeerRpcHandler;
+use crate::lockstep::LockstepClock;
 use crate::{
     BoxedFuture, ClusterOptions, MembershipChange, Meta, MetaError, MetaOptions, PeerTransport,
     PeerTransportError, StartupWait,
@@ -22,8 +24,8 @@ use tokio::time::timeout;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// In-memory network that routes peer RPCs by address and can partition nodes.
-#[derive(Clone, Default)]
-pub(super) struct TestNetwork(Arc<Mutex<NetworkState>>);
+#[derive(Clone)]
+pub(super) struct TestNetwork(Arc<Mutex<NetworkState>>, LockstepClock);
 
 #[derive(Default)]
 struct NetworkState {
@@ -47,6 +49,19 @@ struct NetworkState {
 struct TestTransport(TestNetwork, String);
 
 impl TestNetwork {
+    /// Creates a network, and puts the current runtime on its clock.
+    pub(super) async fn start() -> TestNetwork {
+        TestNetwork::on(LockstepClock::start().await)
+    }
+
+    pub(super) fn on(clock: LockstepClock) -> TestNetwork {
+        TestNetwork(Arc::default(), clock)
+    }
+
+    fn options_for(&self, node: &Node) -> MetaOptions {
+        MetaOptions { clock: Some(self.1.add_member()), ..MetaOptions::new(node.dir.path()) }
+    }
+
     pub(super) fn cut_off(&self, address: &str) {
         self.0.lock().unwrap().cut_off.insert(address.to_owned());
     }
@@ -201,7 +216,7 @@ pub(super) async fn try_open(
             wait_tx.iter().for_each(|wait_tx| drop(wait_tx.try_send(waiting.clone())));
         }),
     };
-    let opened = Meta::open_in_cluster(MetaOptions::new(node.dir.path()), cluster);
+    let opened = Meta::open_in_cluster(net.options_for(node), cluster);
     timeout(TIMEOUT, opened).await.expect("startup completes in time")
 }
 
@@ -248,9 +263,9 @@ pub(super) async fn assert_converged(metas: &[&Meta]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn three_seeds_form_one_cluster_and_survive_losing_the_leader() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let nodes = start_three_nodes(&net).await;
     for (at, (_, meta)) in nodes.iter().enumerate() {
         create_with_retry(meta, &format!("/default/t{at}")).await;
@@ -279,9 +294,9 @@ async fn three_seeds_form_one_cluster_and_survive_losing_the_leader() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn partitioned_leader_cannot_commit() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let nodes = start_three_nodes(&net).await;
     create_with_retry(&nodes[0].1, "/default/before").await;
     let leader = nodes[0].1.stats().leader.expect("there is a leader");
@@ -306,19 +321,18 @@ async fn partitioned_leader_cannot_commit() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let first = node("a");
-    let standalone =
-        Meta::open(MetaOptions::new(first.dir.path())).await.expect("the catalog opens");
+    let standalone = Meta::open(net.options_for(&first)).await.expect("the catalog opens");
     create_with_retry(&standalone, "/default/mine").await;
     assert_eq!(standalone.cluster_name(), None);
     standalone.close().await;
     let meta = open(&net, &first, NodeSetup { number: 5, ..NodeSetup::default() }, None).await;
     assert_eq!(meta.node(), NodeId::STANDALONE);
     assert!(meta.view().topic(&topic("/default/mine")).is_some());
-    let refused = Meta::open(MetaOptions::new(first.dir.path())).await;
+    let refused = Meta::open(net.options_for(&first)).await;
     assert!(refused.is_err(), "the directory is already in use");
 
     // A second node waits to be added and reports its node id.
@@ -392,7 +406,7 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
 
 #[tokio::test]
 async fn forced_recovery_keeps_the_longest_log_and_excludes_other_brokers() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [(a, first), (b, second), (c, third)] = start_three_nodes(&net).await;
     let d = node("d");
     let joins = NodeSetup { number: 40, seeds: &SEEDS, ..NodeSetup::default() };
@@ -422,7 +436,7 @@ async fn forced_recovery_keeps_the_longest_log_and_excludes_other_brokers() {
 
 #[tokio::test]
 async fn node_joining_a_restored_broker_receives_the_restored_catalog() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let a = node("a");
     let b = node("b");
     let mut catalog = danube_catalog::Catalog::default();
@@ -450,9 +464,9 @@ async fn until_voters_are(meta: &Meta, expected: &[u64]) {
     timeout(TIMEOUT, reached).await.expect("the seed nodes become voters");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn seed_nodes_that_join_later_become_voters_and_other_nodes_do_not() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [a, b, c, d, replacement] = ["a", "b", "c", "d", "c"].map(node);
     let seeded = |number| NodeSetup { number, seeds: &SEEDS, ..NodeSetup::default() };
     let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
@@ -475,7 +489,7 @@ async fn seed_nodes_that_join_later_become_voters_and_other_nodes_do_not() {
 
 #[tokio::test]
 async fn a_broker_of_another_cluster_cannot_be_added() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let a = node("a");
     let b = node("b");
     let ours = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;

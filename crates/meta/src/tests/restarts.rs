@@ -6,6 +6,7 @@ use super::cluster::{
 };
 use super::topic;
 use crate::file::CatalogFile;
+use crate::lockstep::LockstepClock;
 use crate::{FILE_NAME, MembershipChange, Meta, StartupWait};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -73,7 +74,7 @@ async fn assert_all_have(metas: &[&Meta], name: &str) {
 
 #[tokio::test]
 async fn a_restarted_leader_leads_only_in_a_new_term() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let a = node("a");
     let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
     let term = first.stats().term;
@@ -83,8 +84,9 @@ async fn a_restarted_leader_leads_only_in_a_new_term() {
 
 #[tokio::test]
 async fn a_leader_or_follower_on_an_older_copy_catches_up() {
+    let clock = LockstepClock::start().await;
     for position in [0, 1] {
-        let net = TestNetwork::default();
+        let net = TestNetwork::on(clock.clone());
         let mut nodes = start_leader_first(&net).await;
         nodes.swap(0, position);
         let [(a, first), (_b, second), (_c, third)] = nodes;
@@ -118,7 +120,7 @@ async fn neither_does_a_voter_on_a_copy_from_before_the_cluster_was_formed() {
 /// Commits an entry on two voters, stops both, and starts the first on what `take_copy` returned
 /// earlier. The third voter campaigns before the second returns.
 async fn lose_the_quorum_of_an_entry(take_copy: impl Fn(&Node, &Meta) -> Node) {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [(a, first), (b, second), (c, third)] = start_leader_first(&net).await;
     let older = take_copy(&a, &first);
     net.cut_off(&c.address);
@@ -142,7 +144,7 @@ async fn lose_the_quorum_of_an_entry(take_copy: impl Fn(&Node, &Meta) -> Node) {
 
 #[tokio::test]
 async fn a_copy_from_before_the_cluster_grew_does_not_elect_itself() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [a, b, c] = SEEDS.map(node);
     let seeded = |number| NodeSetup { number, seeds: &SEEDS, ..NodeSetup::default() };
     let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
@@ -159,7 +161,7 @@ async fn a_copy_from_before_the_cluster_grew_does_not_elect_itself() {
 
 #[tokio::test]
 async fn the_only_voter_does_not_start_on_a_copy_that_is_older_than_a_learner() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let a = node("a");
     let b = node("b");
     let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
@@ -186,7 +188,7 @@ async fn the_only_voter_does_not_start_on_a_copy_that_is_older_than_a_learner() 
 
 #[tokio::test]
 async fn a_broker_that_starts_without_a_majority_names_the_missing_voters() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [(a, first), (b, second), (c, third)] = start_three_nodes(&net).await;
     for (node, meta) in [(&a, first), (&b, second), (&c, third)] {
         close(&net, node, meta).await;
@@ -197,7 +199,7 @@ async fn a_broker_that_starts_without_a_majority_names_the_missing_voters() {
 
 #[tokio::test]
 async fn a_majority_starts_without_the_third_voter() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [(a, first), (b, second), (c, third)] = start_leader_first(&net).await;
     for (node, meta) in [(&a, first), (&b, second), (&c, third)] {
         close(&net, node, meta).await;
@@ -209,7 +211,7 @@ async fn a_majority_starts_without_the_third_voter() {
 
 #[tokio::test]
 async fn a_copy_starts_at_a_new_address_only_after_the_original_has_stopped() {
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let [(a, leader), (_b, second), (_c, third)] = start_leader_first(&net).await;
     let moved = copy(&a, "new");
     let refused = try_open(&net, &moved, NodeSetup::default(), None).await;
@@ -226,7 +228,7 @@ async fn a_copy_starts_at_a_new_address_only_after_the_original_has_stopped() {
 async fn new_seed_addresses_suffice_when_all_brokers_have_moved() {
     // Two brokers swap their addresses, and the third gets an unknown one.
     const MOVED: [&str; 3] = ["b", "a", "z"];
-    let net = TestNetwork::default();
+    let net = TestNetwork::start().await;
     let mut nodes = Vec::new();
     for ((mut node, meta), address) in start_three_nodes(&net).await.into_iter().zip(MOVED) {
         close(&net, &node, meta).await;
