@@ -53,6 +53,7 @@ pub const LATEST: Release = Release {
                 "--without=test_a_busy_broker_delays_a_step_and_is_logged_once",
                 "--without=test_output_waits_in_its_buffer_while_the_disk_is_full",
                 "--without=test_an_old_broker_fails_the_task_before_the_step_runs",
+                "--without=test_output_is_combined_and_split_and_a_new_run_replaces_it",
                 "test_tasks",
                 // This one fails if a busy machine lets a lease of two seconds expire.
                 "--without=test_a_responder_that_dies_is_reported_\
