@@ -108,6 +108,12 @@ impl Content {
         self.durable_names.retain(|path, _| !path.starts_with(dir));
     }
 
+    /// Counts the bytes that equal `byte` in the files below `dir`.
+    pub(super) fn count_below(&self, dir: &str, byte: u8) -> usize {
+        let files = self.names.iter().filter(|(path, _)| path.starts_with(dir));
+        files.flat_map(|(_, inode)| &self.inodes[*inode].0).filter(|each| **each == byte).count()
+    }
+
     pub(super) fn bytes_below(&self, dir: &str) -> usize {
         let files = self.names.iter().filter(|(path, _)| path.starts_with(dir));
         files.map(|(_, inode)| self.inodes[*inode].0.len()).sum()

@@ -10,6 +10,7 @@ const NODES: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
 const OWNER: NodeId = NODES[0];
 const LEARNER: NodeId = NodeId(5);
 const CHUNK_BYTES: usize = 10_000;
+const CHUNK_FILLER: u8 = 7;
 
 fn store(world: &World) -> Arc<dyn ObjectStore> {
     world.machine(OWNER).replicas.store(OWNER, world.view().recorded_replica_set(OWNER).epoch)
@@ -63,15 +64,17 @@ async fn an_object_outlives_its_majority_only_if_a_replica_has_its_blobs() {
 
 /// Stores an object in the Raft log that is larger than the rest of that log.
 async fn put_chunk(world: &World) {
-    store(world).put(&"chunk".into(), vec![7; CHUNK_BYTES].into()).await.unwrap();
+    store(world).put(&"chunk".into(), vec![CHUNK_FILLER; CHUNK_BYTES].into()).await.unwrap();
 }
 
 /// Waits until a learner has the chunk. It fetches the segment, and then votes, 500 ms later.
 async fn until_chunk_is_on(world: &World, node: NodeId) {
-    let stored = || world.machine(node).disk.device.lock().content.bytes_below("/replicas/2/raft");
+    // The size of the log shows nothing, because a file has its full size from its first entry on.
+    let disk = world.machine(node).disk;
+    let stored = || disk.device.lock().content.count_below("/replicas/2/raft", CHUNK_FILLER);
     for _ in 0..6_000 {
         wait_ms(10).await;
-        if stored() > CHUNK_BYTES {
+        if stored() >= CHUNK_BYTES {
             return wait_ms(50).await;
         }
     }
