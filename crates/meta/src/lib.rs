@@ -26,6 +26,8 @@ mod elections;
 mod error;
 mod file;
 mod handle;
+#[cfg(test)]
+mod lockstep;
 mod log;
 mod member_file;
 mod network;
