@@ -1,12 +1,12 @@
 // Runs generated code on a release's package, for `replays/record.py`. A task's result is what each call has got.
 
-import { PermanentError, worker } from "danube-tasks";
+import { PermanentError, worker, workflow } from "danube-tasks";
 import { CHILDREN, Interpreter } from "./interpreter.js";
 import { QUEUE, record } from "./observed.js";
 
 let tokens = 0;
 
-export const main = worker(QUEUE, { concurrency: 8, retries: 0 }, async (ctx) => {
+export const main = workflow(QUEUE, { concurrency: 8, retries: 0 }, async (ctx) => {
   const values = {};
   const world = {
     run: (node) => ({ token: `<${node.call} ${++tokens}>` }),

@@ -3,7 +3,7 @@
 import itertools
 from typing import Any
 
-from danube_tasks import Context, PermanentError, worker
+from danube_tasks import Context, PermanentError, worker, workflow
 from interpreter import CHILDREN, Interpreter, Node
 from observed import QUEUE, record
 
@@ -25,7 +25,7 @@ class World:
         self.values[node["call"]] = text
 
 
-@worker(QUEUE, concurrency=8, retries=0)
+@workflow(QUEUE, concurrency=8, retries=0)
 async def main(ctx: Context[Any]) -> dict[str, str]:
     world = World(ctx)
     await Interpreter(ctx, world, "1s").run(ctx.data)

@@ -22,20 +22,19 @@ from stalls import Stalls
 
 from .programs import Block, Generator, Json, Scope, unroll
 
-TASKS = 30
-# Release e7afb8c6 has no `defer` and no `race`, records only permanent failures, and does not order a set.
-KINDS = {"defer": "step", "recorded_set": "loop"}
+TASKS = 20
+# Each log is replayed in every kind of handler. They differ in the order of a set, and in whether a failure ends a gather.
+KINDS = {"recorded_set": "loop"}
 MODES = {"fails_once": "", "fails_always": "fails_permanently"}
 
 
-def as_released(block: Block, has_arguments: bool) -> Block:
+def as_portable(block: Block) -> Block:
     return tuple(
         replace(
             node,
             kind=KINDS.get(node.kind, node.kind),
-            mode="native" if node.kind == "race" else MODES.get(node.mode, node.mode),
-            argument=node.argument if has_arguments else "",
-            blocks=tuple(as_released(inner, has_arguments) for inner in node.blocks),
+            mode="settled" if node.kind == "gather" else MODES.get(node.mode, node.mode),
+            blocks=tuple(as_portable(inner) for inner in node.blocks),
         )
         for node in block
     )
@@ -44,7 +43,7 @@ def as_released(block: Block, has_arguments: bool) -> Block:
 async def record_task(lab: Lab, number: int) -> Json:
     dice = random.Random(number)
     program = Generator(dice, shares_names=True).program()
-    task = await lab.client.submit(lab.queue, unroll(as_released(program, lab.package.is_python), dice, Scope()))
+    task = await lab.client.submit(lab.queue, unroll(as_portable(program), dice, Scope()))
     signalled: set[str] = set()
     while (info := await lab.client.get(task)).state not in ("done", "dead_lettered"):
         await asyncio.sleep(dice.choice([0.3, 0.3, 2]))
@@ -57,7 +56,7 @@ async def record_task(lab: Lab, number: int) -> Json:
         page = json.load(response)
     assert len(page["entries"]) == page["len"]
     print(lab.package.name, number, info.state, info.error.message if info.error else "")
-    code = unroll(as_released(program, has_arguments=True), dice, Scope())
+    code = unroll(as_portable(program), dice, Scope())
     return {"package": lab.package.name, "code": code, "entries": page["entries"], "values": info.result}
 
 
