@@ -113,10 +113,8 @@ mod tests {
 
     #[test]
     fn direct_reads_see_recent_writes_and_stop_at_the_end_of_the_file() {
-        let Some(dir) = directory_with_direct_reads() else {
-            println!("no direct I/O here; set TMPDIR to a file system that supports it");
-            return;
-        };
+        let dir = directory_with_direct_reads()
+            .expect("this test needs direct I/O; set TMPDIR to a file system that supports it");
         let path = dir.path().join("f");
         let bytes: Vec<u8> = (0..3 * DIRECT_ALIGN + 5).map(|at| (at % 251) as u8).collect();
         fs::write(&path, &bytes).expect("writes");
