@@ -57,6 +57,9 @@ pub use peers::{BoxedFuture, MembershipChange, PeerTransport, PeerTransportError
 pub use published::MetaStats;
 pub use restore::restore;
 
+#[cfg(test)]
+use test_limit as _;
+
 /// The `tracing` target of openraft, for configuring log levels. It is noisy at `info`.
 pub const CONSENSUS_LOG_TARGET: &str = "openraft";
 

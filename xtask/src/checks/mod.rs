@@ -15,6 +15,7 @@ mod module_docs;
 mod readme;
 mod repository;
 mod semaphores;
+mod time_limits;
 mod unfinished;
 pub mod versions;
 
@@ -54,6 +55,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("every Rust file has a module comment", module_docs::check),
     ("Rust lines fit in 100 columns", line_width::check),
     ("no to-do markers, stubs or disabled tests", unfinished::check),
+    ("every test binary has a time limit", time_limits::check),
     ("limits that callers share have shares", semaphores::check),
     ("every page is in the docs index", docs::check),
     ("the users' book is within its word limit", docs::check_length),

@@ -91,8 +91,8 @@ pub fn library_tests(workspace: &Workspace, shell: &Shell) -> Result<()> {
     Ok(())
 }
 
-/// Runs the tests of `it` and `system` whose names contain `filter`. Fails if there are none, so that
-/// renaming a test cannot silently disable a step.
+/// Runs the tests of `it` and `system` whose names contain `filter`. Fails if there are none, so
+/// that renaming a test cannot silently disable a step.
 pub fn matching_tests(shell: &Shell, filter: &str) -> Result<()> {
     let cargo_test = || cmd!(shell, "cargo test --locked --workspace --test it --test system");
     if !test_command::rust_matching(cargo_test, filter)? {

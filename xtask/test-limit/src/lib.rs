@@ -28,7 +28,8 @@ ctor::declarative::ctor! {
 /// Returns only if this process is to run the tests itself.
 #[expect(clippy::disallowed_methods, reason = "returning would run the tests a second time")]
 fn supervise_and_exit() {
-    // Some C libraries, such as musl, provide no arguments before `main`. Nextest has its own limit.
+    // Some C libraries, such as musl, provide no arguments before `main`. Nextest starts a process
+    // for each test, and can limit those itself.
     if std::env::args_os().len() == 0 || std::env::var_os("NEXTEST").is_some() {
         return;
     }

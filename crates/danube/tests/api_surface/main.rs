@@ -1,7 +1,7 @@
 //! Tests backward compatibility with the APIs of every release: the protobuf services,
 //! `danube-sdk` and `danube_wire::proto`. `tests/system` checks the Python package.
 //!
-//! [`releases`] compares the current sources with the API descriptions recorded in `compat/surface`.
+//! [`releases`] compares the current sources with the APIs recorded in `compat/surface`.
 //! [`programs`] has programs written against each release. `compat/surface/README.md` explains how
 //! to record a release.
 

@@ -85,8 +85,8 @@ fn resources() {
             ("danube ctl topics list --namespace shop", "/shop/carts"),
             ("danube ctl topics list --namespace shop --output json", "\"/shop/clicks\""),
             (
-                "danube ctl topics list --broker $(danube ctl brokers list -o json | tr -dc \
-                 '0-9a-z\\n:_' | sed -n 's/broker_id://p')",
+                "id=$(danube ctl brokers list -o json); id=${id#*broker_id}; id=${id%%,*}; \
+                 id=${id#*: }; id=${id#?}; danube ctl topics list --broker ${id%?}",
                 "/shop/mails",
             ),
             ("danube ctl topics describe /shop/mails", "Intent: task_queue (delivery=reliable"),
