@@ -2,7 +2,7 @@
 //! network.
 //!
 //! `cargo bench -p danube-broker --bench path -- [OPTION]... [SCENARIO]...` prints one line per
-//! scenario. `docs/testing.md` lists the scenarios and options, and `cargo xtask bench` reads the
+//! scenario. `README.md` lists the scenarios and options, and `cargo xtask bench` reads the
 //! output. A message delivered to several subscriptions counts once for each.
 //!
 //! Times are for one serving thread. The fastest round is reported, because other load on the
@@ -54,7 +54,7 @@ impl Options {
                     options.selected.push(word.to_owned());
                 }
                 word => {
-                    return Err(format!("{word} is no scenario or option; see docs/testing.md"));
+                    return Err(format!("{word} is no scenario or option; see benches/README.md"));
                 }
             }
         }

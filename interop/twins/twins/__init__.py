@@ -1,4 +1,4 @@
-"""Runs the same stories on a standalone broker and on a disturbed cluster, and compares them. See docs/testing.md."""
+"""Runs the same stories on a standalone broker and on a disturbed cluster, and compares them. See README.md."""
 
 from pathlib import Path
 

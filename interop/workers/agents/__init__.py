@@ -1,1 +1,1 @@
-"""The soak for steps: agents on a replicated cluster whose workers and brokers are killed. See docs/testing.md."""
+"""The soak for steps: agents on a replicated cluster whose workers and brokers are killed. See README.md."""
