@@ -23,8 +23,13 @@ if [ -n "$is_debug" ] && [ -n "$is_test" ]; then
     esac
 fi
 
-# A toolchain without Clippy can still build. There, the step `purity` of `verify` fails.
+# A toolchain without Clippy can still build. There, `verify` skips the steps that lint.
 if [ -n "$is_debug" ] && clippy-driver --version >/dev/null 2>&1; then
-    exec clippy-driver "$@"
+    # Under the cap from .cargo/config.toml, an `allow` could lift the ban on unsafe code.
+    uncapped=()
+    for argument; do
+        [ "$argument" = --cap-lints=warn ] || uncapped+=("$argument")
+    done
+    exec clippy-driver "${uncapped[@]}"
 fi
 exec "$@"

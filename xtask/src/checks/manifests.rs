@@ -3,11 +3,14 @@
 
 use super::{Finding, Repository};
 
+/// The one package that runs code before `main`, which counts as unsafe. Only tests link it.
+const OWN_LINTS: &str = "test-limit";
 const REMEDY: &str = "add the two lines `[lints]` and `workspace = true`";
 
 pub fn check(repo: &Repository) -> Vec<Finding> {
     repo.packages
         .iter()
+        .filter(|package| package.name != OWN_LINTS)
         .filter(|package| {
             repo.file(&package.manifest).is_none_or(|file| {
                 !file.text.replace(' ', "").contains("[lints]\nworkspace=true\n")

@@ -3,9 +3,9 @@
 //!
 //! Each test binary links this crate with `use test_limit as _`. Before `main`, the process starts
 //! a copy of itself that runs the tests, and passes on its output. The test harness prints a line
-//! whenever a test ends, so a long silence means that the remaining tests hang.
+//! whenever a test ends, so a long time without one means that the remaining tests hang.
 //!
-//! `DANUBE_TEST_LIMIT_S` sets the longest silence in seconds. With 0, the tests run in the original
+//! `DANUBE_TEST_LIMIT_S` sets that time in seconds. With 0, the tests run in the original
 //! process without a limit, as a debugger needs it.
 
 mod progress;
@@ -34,7 +34,7 @@ fn supervise_and_exit() {
         return;
     }
     let outcome = match read_limit() {
-        Ok(Duration::ZERO) => return,
+        Ok(Duration::ZERO) => return supervisor::end_with_supervisor(),
         Ok(limit) => supervisor::run_tests(limit),
         Err(error) => Err(error),
     };

@@ -1,4 +1,4 @@
-//! Finds the unfinished tests in the output of Rust's test harness.
+//! Follows the output of Rust's test harness, to learn which tests are unfinished.
 
 use std::collections::BTreeSet;
 
@@ -6,46 +6,66 @@ use std::collections::BTreeSet;
 const IS_SLOW: &str = " has been running for over ";
 /// Follows a test's name when it has ended, or when it begins if the harness uses one thread.
 const BEFORE_RESULT: &str = " ... ";
+const RESULTS: [&str; 3] = ["ok", "FAILED", "ignored"];
 /// The part of a line that is kept. Tests can print lines of any length.
 const LINE_BYTES_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Progress {
     slow: BTreeSet<String>,
+    /// The test whose result comes next. With one thread, its own output may come first.
+    current: Option<String>,
     /// The line that has not ended yet.
     line: Vec<u8>,
 }
 
 impl Progress {
-    /// Takes the next piece of the output, which may end within a line.
-    pub(crate) fn read(&mut self, output: &[u8]) {
+    /// Takes the next piece of the output, which may end within a line. Returns whether a test has
+    /// begun or ended, as opposed to output of the tests themselves.
+    pub(crate) fn read(&mut self, output: &[u8]) -> bool {
+        let mut has_advanced = false;
         for &byte in output {
             if byte == b'\n' {
                 self.end_line();
             } else if self.line.len() < LINE_BYTES_MAX {
                 self.line.push(byte);
+                if self.line.ends_with(BEFORE_RESULT.as_bytes())
+                    && let Some(name) = name_before(BEFORE_RESULT, &self.line)
+                {
+                    self.slow.remove(&name);
+                    self.current = Some(name);
+                    has_advanced = true;
+                }
             }
         }
+        has_advanced
     }
 
     fn end_line(&mut self) {
-        if let Some(name) = name_before(IS_SLOW, &self.line) {
-            self.slow.insert(name);
-        } else if let Some(name) = name_before(BEFORE_RESULT, &self.line) {
-            self.slow.remove(&name);
+        self.slow.extend(name_before(IS_SLOW, &self.line));
+        let line = String::from_utf8_lossy(&self.line);
+        let rest = line.split_once(BEFORE_RESULT).map_or(&*line, |(_, rest)| rest);
+        // A coloured result follows an escape sequence, which ends in `m`.
+        let rest = if rest.starts_with('\x1b') {
+            rest.split_once('m').unwrap_or_default().1
+        } else {
+            rest
+        };
+        if RESULTS.iter().any(|result| rest.starts_with(result)) {
+            self.current = None;
         }
         self.line.clear();
     }
 
     /// Returns the names of the tests that the harness has mentioned, but given no result.
     pub(crate) fn unfinished(&self) -> Vec<String> {
-        self.slow.iter().cloned().chain(name_before(BEFORE_RESULT, &self.line)).collect()
+        self.slow.iter().chain(&self.current).cloned().collect()
     }
 }
 
 fn name_before(marker: &str, line: &[u8]) -> Option<String> {
     let line = String::from_utf8_lossy(line);
-    // With `--quiet`, the dots of finished tests come first.
+    // Output of another test may come first.
     let (_, rest) = line.split_once("test ")?;
     let (name, _) = rest.split_once(marker)?;
     Some(name.trim_end_matches(" - should panic").to_owned())
@@ -57,7 +77,9 @@ mod tests {
 
     fn unfinished(output: &str) -> Vec<String> {
         let mut progress = Progress::default();
-        output.as_bytes().chunks(7).for_each(|piece| progress.read(piece));
+        for piece in output.as_bytes().chunks(7) {
+            progress.read(piece);
+        }
         progress.unfinished()
     }
 
@@ -67,13 +89,24 @@ mod tests {
                       test a::panics has been running for over 60 seconds\n\
                       ..test a::hangs has been running for over 60 seconds\n\
                       test a::quick ... ok\n\
-                      test a::slow ... ok\n\
-                      test a::panics - should panic ... ok\n";
+                      test a::slow ... FAILED\n\
+                      test a::panics - should panic ... \x1b[32mok\x1b(B\x1b[m\n";
         assert_eq!(unfinished(output), ["a::hangs"]);
     }
 
     #[test]
-    fn with_one_thread_the_last_line_names_the_running_test() {
-        assert_eq!(unfinished("running 2 tests\ntest a ... ok\ntest b ... "), ["b"]);
+    fn with_one_thread_a_test_is_unfinished_from_its_name_to_its_result() {
+        let output = "running 2 tests\ntest a ... ok\ntest b ... ";
+        assert_eq!(unfinished(output), ["b"]);
+        assert_eq!(unfinished(&format!("{output}its own output\n")), ["b"]);
+        assert_eq!(unfinished(&format!("{output}its own output\nok\n")), [""; 0]);
+    }
+
+    #[test]
+    fn only_the_name_of_a_test_is_progress() {
+        let mut progress = Progress::default();
+        assert!(progress.read(b"test a ... ok\n"));
+        assert!(!progress.read(b"still waiting ... \n"));
+        assert!(!progress.read(b"test b has been running for over 60 seconds\n"));
     }
 }

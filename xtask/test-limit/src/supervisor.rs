@@ -1,4 +1,4 @@
-//! Runs the tests in a child process, and kills it once its output has stopped for too long.
+//! Runs the tests in a child process, and kills it once no test has ended for too long.
 
 use crate::LIMIT_VARIABLE;
 use crate::progress::Progress;
@@ -6,10 +6,27 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::io::{self, IsTerminal, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Silence is counted in these steps, so that a suspended process does not use up the limit.
+/// Holds the process id of the supervisor, in the process that runs the tests.
+const SUPERVISOR_VARIABLE: &str = "TEST_LIMIT_SUPERVISOR";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long to wait for the end of the output after the tests have exited. A process that a test
+/// has left behind may keep the pipe open.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// In the process that runs the tests, arranges that it is killed when its supervisor is.
+#[cfg(target_os = "linux")]
+pub(crate) fn end_with_supervisor() {
+    let parent = std::os::unix::process::parent_id().to_string();
+    if std::env::var(SUPERVISOR_VARIABLE).is_ok_and(|supervisor| supervisor == parent) {
+        // Without it, the tests run all the same.
+        let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn end_with_supervisor() {}
 
 /// Runs the tests of this binary with its arguments, and returns their exit code.
 pub(crate) fn run_tests(limit: Duration) -> Result<i32, String> {
@@ -32,38 +49,62 @@ fn start() -> io::Result<Child> {
     command
         .args(std::env::args_os().skip(1))
         .env(LIMIT_VARIABLE, "0")
+        .env(SUPERVISOR_VARIABLE, std::process::id().to_string())
         .stdout(Stdio::piped())
         .spawn()
 }
 
+/// Returns whether the harness prints a line with the name of each test.
+fn prints_names() -> bool {
+    !std::env::args_os().any(|word| {
+        let word = word.to_string_lossy();
+        ["-q", "--quiet", "terse", "--format=terse"].contains(&&*word)
+    })
+}
+
 fn watch(child: &mut Child, limit: Duration) -> Result<i32, String> {
     let output = read_in_background(child.stdout.take().expect("the output is piped"));
+    let prints_names = prints_names();
     let mut progress = Progress::default();
-    let mut silence = Duration::ZERO;
-    while silence < limit {
-        match output.recv_timeout(POLL_INTERVAL) {
+    let mut waited = Duration::ZERO;
+    loop {
+        let has_exited = matches!(child.try_wait(), Ok(Some(_)));
+        if waited >= limit && !has_exited {
+            return Err(describe_hang(&progress, limit, prints_names));
+        }
+        let began = Instant::now();
+        let received = output.recv_timeout(if has_exited { DRAIN_TIMEOUT } else { POLL_INTERVAL });
+        // Time during which the run was suspended does not count.
+        waited += began.elapsed().min(POLL_INTERVAL);
+        match received {
             Ok(piece) => {
-                silence = Duration::ZERO;
-                progress.read(&piece);
+                if progress.read(&piece) || !prints_names {
+                    waited = Duration::ZERO;
+                }
                 let passed_on = io::stdout().write_all(&piece).and_then(|()| io::stdout().flush());
                 passed_on.map_err(|error| format!("failed to print the tests' output: {error}"))?;
+                if has_exited && waited >= limit {
+                    return exit_code(child);
+                }
             }
-            Err(RecvTimeoutError::Timeout) => silence += POLL_INTERVAL,
-            Err(RecvTimeoutError::Disconnected) => return exit_code(child),
-        }
-        // A process that a test has left behind may keep the pipe open.
-        if silence >= Duration::from_secs(5) && matches!(child.try_wait(), Ok(Some(_))) {
-            return exit_code(child);
+            Err(RecvTimeoutError::Timeout) if !has_exited => {}
+            Err(_) => return exit_code(child),
         }
     }
-    let mut names = progress.unfinished().join(", ");
-    if names.is_empty() {
-        names = "unknown; repeat the run with --test-threads 1".to_owned();
-    }
-    Err(format!(
+}
+
+fn describe_hang(progress: &Progress, limit: Duration, prints_names: bool) -> String {
+    let names = progress.unfinished().join(", ");
+    let names = match (names.is_empty(), prints_names) {
+        (false, true) => names,
+        (true, true) => "unknown; repeat the run with --test-threads 1".to_owned(),
+        (false, false) => format!("some of {names}"),
+        (true, false) => "unknown; repeat the run without --quiet".to_owned(),
+    };
+    format!(
         "no test has ended for {} s, the limit that {LIMIT_VARIABLE} sets; hanging tests: {names}",
         limit.as_secs()
-    ))
+    )
 }
 
 fn read_in_background(mut pipe: impl Read + Send + 'static) -> Receiver<Vec<u8>> {

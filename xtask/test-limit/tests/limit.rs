@@ -1,6 +1,8 @@
 //! Runs this test binary again, with one test that behaves as the variable `BEHAVIOUR` says.
 
+use std::io::Write;
 use std::process::{Command, Output};
+use std::time::Duration;
 use test_limit as _;
 
 const SUBJECT: &str = "a_failure_keeps_its_exit_code_and_output";
@@ -17,13 +19,15 @@ fn a_failure_keeps_its_exit_code_and_output() {
     match std::env::var("BEHAVIOUR").as_deref() {
         Ok("fail") => panic!("on purpose"),
         Ok("hang") => loop {
-            std::thread::park();
+            // The harness does not capture this, and it must not count as progress.
+            std::io::stdout().write_all(b"still here\n").expect("written");
+            std::thread::park_timeout(Duration::from_millis(100));
         },
         // The child inherits the pipes, so the outermost test ends only if the child is killed too.
         Ok("hang in a child") => {
             let mut child = Command::new(std::env::current_exe().expect("a path"));
             child.args(["--exact", SUBJECT, "--test-threads", "1"]).env("BEHAVIOUR", "hang");
-            child.stdout(std::process::Stdio::null()).status().expect("the child starts");
+            child.status().expect("the child starts");
         }
         _ => {
             let output = run_subject("fail", "600");
