@@ -98,7 +98,6 @@ class Lab:
         self.queue = f"/default/{name}"
         """The handlers read it from `QUEUE`. Further queues have it as a prefix."""
         self.stalls = stalls
-        self.is_repeated_after_stall = False
         self.stack = AsyncExitStack()
         self.processes: list[Process] = []
         self.directory = package.home / "runs" / name

@@ -9,9 +9,7 @@ import inspect
 import logging
 import os
 import pkgutil
-import sys
 import tempfile
-import time
 import unittest
 from contextlib import nullcontext
 from functools import partial
@@ -40,7 +38,6 @@ IDLE_SCENARIOS = (
 # These keep a core busy for long, so they have a test of their own.
 LONG_SCENARIOS = ("output.output_beyond_the_limit_raises_in_emit_or_else_fails_its_step_or_its_task",)
 SCENARIO_LIMIT_S = 3 * PATIENCE_S + 10 * ROUNDS
-RUNS_IN_STALLS = 3
 
 logging.getLogger("danube_tasks").setLevel(logging.CRITICAL)
 
@@ -102,20 +99,11 @@ class LongScenarios(Scenarios):
 
 
 async def run_in_turn(scenario, name, new_lab, turns):
-    """Repeats a scenario only if it depends on a short time limit, and has failed in a stall that could exceed it."""
     async with turns:
-        for number in range(1, RUNS_IN_STALLS + 1):
-            lab = new_lab(f"{name}r{number}")
-            began = time.monotonic()
-            try:
-                return await run_once(scenario, lab)
-            except Exception as error:
-                if number == RUNS_IN_STALLS or not (lab.is_repeated_after_stall and lab.stalls.has_occurred_since(began)):
-                    raise
-                print(f"repeating {scenario.__name__}, which failed during a stall: {error!r}", file=sys.stderr)
+        await run_scenario(scenario, new_lab(name))
 
 
-async def run_once(scenario, lab):
+async def run_scenario(scenario, lab):
     async with lab.stack:
         try:
             await asyncio.wait_for(scenario(lab), SCENARIO_LIMIT_S)

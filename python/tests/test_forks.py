@@ -70,6 +70,9 @@ def where(ctx):
 def decoded(ctx):
     return [ctx.data, ctx.payload.hex(), ctx.is_last_attempt]
 
+# On a slow machine, the supervisor would kill the child before it has cleaned up.
+child_process.CLEANUP_S = 600
+
 @worker(QUEUE + "-cancelled", retries=0)
 async def cancelled(ctx):
     try:
@@ -204,16 +207,12 @@ class Forks(unittest.TestCase):
             self.assertEqual(self.result("pool-leak", 220), first)
             self.assertNotEqual(self.result("pool-leak", 170), first)
         with self.subTest("a cancelled coroutine cleans up"):
-            self.assertTrue(any(self.cleans_up(process) for _ in range(3)))
-
-    def cleans_up(self, process: subprocess.Popen[str]) -> bool:
-        """On a stalled machine, the child may be killed first."""
-        task = self.client.submit("pool-cancelled")
-        self.assertEqual(self.wait_for_line(process), "waiting\n")
-        self.client.cancel(task)
-        # The next task runs when the interrupted child is gone.
-        self.result("pool-thread")
-        return bool(select.select([process.stdout], [], [], 0)[0]) and process.stdout.readline() == "cleaned up True\n"
+            task = self.client.submit("pool-cancelled")
+            self.assertEqual(self.wait_for_line(process), "waiting\n")
+            self.client.cancel(task)
+            self.assertEqual(self.wait_for_line(process), "cleaned up True\n")
+            # The next task runs when the interrupted child is gone.
+            self.result("pool-thread")
 
     def test_run_returns_and_a_thread_of_a_handler_does_not_keep_the_program_alive(self) -> None:
         program = """

@@ -138,7 +138,6 @@ async def a_check_reads_every_partition_of_a_pattern_and_the_whole_of_a_long_log
 
 
 async def a_check_fails_if_it_cannot_replay_a_task(lab):
-    lab.is_repeated_after_stall = True
     missing = await _check(lab, 1)
     lab.test.assertRegex(missing[1], f"^  incomplete: .*{lab.queue}")
     lab.test.assertEqual(missing[2], "failed: 0 of 0 tasks; the check of 1 worker is incomplete")
@@ -149,7 +148,8 @@ async def a_check_fails_if_it_cannot_replay_a_task(lab):
         "exits": "failed: ",
         "runs": "error: a module starts workers during the check",
     }
-    reports = await asyncio.gather(*(_check(lab, 1, "--timeout=3s", FAULT=fault) for fault in complaints))
+    timeouts = {"hangs": "3s", "blocks": "3s", "exits": "10min", "runs": "10min"}
+    reports = await asyncio.gather(*(_check(lab, 1, f"--timeout={timeouts[fault]}", FAULT=fault) for fault in complaints))
     for complaint, lines in zip(complaints.values(), reports, strict=True):
         lab.test.assertIn(complaint, "\n".join(lines))
 

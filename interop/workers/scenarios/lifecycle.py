@@ -40,7 +40,6 @@ async def the_exit_hook_of_a_child_may_use_the_grace_period(lab):
 
 async def the_default_grace_period_does_not_delay_the_replacement_of_a_child(lab):
     # A supervisor that stalls kills the child too late.
-    lab.is_repeated_after_stall = True
     supervisor = await lab.worker("lifecycle", "--processes", "1", "--max-tasks-per-child", "1")
     await _process_id(lab, flush_s=ALMOST_DEFAULT_GRACE_S)
     await until(lambda: "raise --grace above 10s" in supervisor.output or lab.records("flushed"))
@@ -59,7 +58,6 @@ async def an_exit_hook_neither_hides_an_error_nor_changes_the_exit_code(lab):
 
 async def an_exit_hook_that_is_cut_off_is_reported(lab):
     # A process that is cut off has only a second for its report.
-    lab.is_repeated_after_stall = True
     worker = await lab.worker("lifecycle", "--grace", "0s")
     await _process_id(lab, flush_s=FOREVER_S)
     worker.send(signal.SIGTERM)

@@ -187,7 +187,6 @@ async def _messages(lab, suffix, count):
 
 async def _stop(lab, worker):
     # A process that exits has only a few seconds to flush its spans and events.
-    lab.is_repeated_after_stall = True
     worker.send(signal.SIGTERM)
     lab.test.assertEqual(await worker.ended(), 0)
 

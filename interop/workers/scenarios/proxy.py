@@ -52,7 +52,6 @@ async def batches_adapt_and_what_the_proxy_refuses_has_a_clear_error(lab):
 
 async def an_answer_that_is_not_the_brokers_is_waited_out(lab):
     # A worker that has never reached a broker gives up after 15 s.
-    lab.is_repeated_after_stall = True
     nginx = await Nginx(lab).start("return 404;", forwards=False)
     worker = await lab.worker("proxy", **nginx.variables)
     await worker.prints("answered in its place with HTTP status 404")
@@ -83,7 +82,6 @@ async def an_address_that_has_never_led_to_a_broker_is_refused(lab):
 
 
 async def a_worker_answers_requests_while_it_sends_more_than_the_proxy_takes_at_once(lab):
-    lab.is_repeated_after_stall = True
     nginx = await Nginx(lab).start()
     worker = await lab.worker("proxy", **nginx.variables)
     await worker.prints(" started on ")

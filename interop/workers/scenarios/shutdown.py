@@ -15,7 +15,6 @@ _CONTAINERS = (["unshare", "--pid", "--kill-child"], ["unshare", "--map-root-use
 
 async def _survives(lab, habits, *flags, is_program=False, codes=(0,)):
     # A worker that exits gives the broker only a few seconds to take its tasks back.
-    lab.is_repeated_after_stall = True
     process = await (lab.program("shutdown_program") if is_program else lab.worker("shutdown", "--grace", "100ms", *flags))
     tasks = []
     for habit in habits:
@@ -59,7 +58,6 @@ async def _container():
 async def the_first_process_of_a_container_ends_although_native_code_blocks_it(lab):
     """Without a container, this checks an ordinary process. The tests of each package check how it ends a first one."""
     # TypeScript's watchdog has only a few seconds for its report.
-    lab.is_repeated_after_stall = True
     lab.wrapper = await _container()
     os.mkfifo(lab.directory / "pipe")
     importing = await lab.worker("shutdown", HANGS_AT_IMPORT="1")

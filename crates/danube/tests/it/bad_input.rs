@@ -201,7 +201,8 @@ async fn commands_report_invalid_input_with_one_error() {
         assert_rejected(&danube(&["publish"]), 2, &["publish"]);
 
         // An address with no listener: a port that was just free, on an unused loopback IP.
-        let unreachable_url = TcpListener::bind("127.250.0.1:0").expect("a free port").local_addr();
+        let host = if cfg!(target_os = "linux") { "127.250.0.1" } else { "127.0.0.1" };
+        let unreachable_url = TcpListener::bind((host, 0)).expect("a free port").local_addr();
         let unreachable_url = format!("http://{}", unreachable_url.expect("bound"));
         assert_rejected(
             &danube(&["produce", "-s", &unreachable_url, "-m", "x"]),

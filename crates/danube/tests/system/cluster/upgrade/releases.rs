@@ -16,7 +16,7 @@ pub(super) fn binary_below_level_21() -> String {
     binary_of(LAST_AT_LEVEL_20)
 }
 
-/// `cargo xtask verify` runs this test by name in its build phase, so that the compiler does not
+/// `cargo xtask verify` runs this test by name before the others, so that the compiler does not
 /// compete with tests that have timeouts.
 #[test]
 fn previous_release_builds() {
