@@ -2,6 +2,7 @@
 //! formats, and updates test snapshots.
 
 use crate::checks::versions;
+use crate::step::VERIFY_TARGETS;
 use crate::workspace::{Workspace, cargo_run_variables};
 use anyhow::Result;
 use xshell::cmd;
@@ -15,16 +16,9 @@ pub fn run(workspace: &Workspace) -> Result<()> {
             .fold(cmd!(shell, "cargo"), |cargo, name| cargo.env_remove(name))
     };
     // Clippy runs before rustfmt, because its changes may need formatting.
-    cargo()
-        .args([
-            "clippy",
-            "--fix",
-            "--allow-dirty",
-            "--allow-staged",
-            "--workspace",
-            "--all-targets",
-        ])
-        .run()?;
+    let fix = ["clippy", "--fix", "--allow-dirty", "--allow-staged", "--workspace"];
+    cargo().args(fix).arg("--all-targets").run()?;
+    cargo().args(fix).arg("--profile=test").args(VERIFY_TARGETS).run()?;
     cmd!(shell, "cargo fmt --all").run()?;
     for other in workspace.other_workspaces() {
         let manifest = other.join("Cargo.toml");

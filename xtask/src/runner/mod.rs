@@ -6,7 +6,7 @@ mod prerequisite;
 mod suite;
 
 pub use filter::TestFilter;
-pub use job::{JobOptions, SEED_VARIABLES, is_current_step, run_job, seed};
+pub use job::{JobOptions, LIMIT_VARIABLE, SEED_VARIABLES, is_current_step, run_job, seed};
 pub use prerequisite::Prerequisite;
 pub use suite::{Phase, Resource, Step, Suite, skip};
 
@@ -64,6 +64,7 @@ pub fn run(
     let steps = suite.select(&options.steps)?;
     let missing = Missing::find(&steps, |prerequisite| (prerequisite.is_met)(workspace));
     eprint!("{}", missing.message());
+    let steps = without_unused_builds(steps, &options.steps, &missing);
     let default_limit = if options.steps.len() == 1 { 1 } else { suite.jobs };
     let limit = options.jobs.map_or(default_limit, NonZeroUsize::get);
     let seed = options.seed.or(suite.seed).unwrap_or_else(random_seed);
@@ -107,6 +108,28 @@ pub fn run(
         );
     }
     Ok(())
+}
+
+/// Leaves out the steps that were not named, and that only skipped steps need.
+fn without_unused_builds(
+    steps: Vec<&'static Step>,
+    names: &[String],
+    missing: &Missing,
+) -> Vec<&'static Step> {
+    let mut needed = Vec::new();
+    let mut kept = Vec::new();
+    for step in steps.into_iter().rev() {
+        if names.is_empty()
+            || names.iter().any(|name| step.is_called(name))
+            || needed.contains(&step.name)
+        {
+            if missing.skip_reason(step.name).is_none() {
+                needed.extend(step.needs);
+            }
+            kept.insert(0, step);
+        }
+    }
+    kept
 }
 
 /// CI systems set the variable `CI`, usually to `true`.
@@ -277,7 +300,7 @@ mod tests {
     #[test]
     fn an_unknown_step_is_rejected_with_the_list() {
         let error = VERIFY.select(&["tset".to_string()]).err().expect("no such step").to_string();
-        assert!(error.contains("`tset`") && error.contains("repository, fmt, clippy"), "{error}");
+        assert!(error.contains("`tset`") && error.contains("repository, fmt, ruff"), "{error}");
     }
 
     #[test]
@@ -331,6 +354,16 @@ mod tests {
     fn an_opt_in_step_runs_only_when_it_is_named() {
         assert!(!labels(&[]).contains(&"fuzz".to_owned()));
         assert_eq!(labels(&["fuzz"]), ["fuzz"]);
+    }
+
+    #[test]
+    fn nothing_is_built_for_a_step_that_is_skipped() {
+        let names = ["system".to_owned(), "newcomer".to_owned()];
+        let steps = VERIFY.select(&names).expect("the steps exist");
+        let missing = Missing::find(&steps, |required| required.name != "the git history");
+        let kept = without_unused_builds(steps, &names, &missing);
+        let kept: Vec<&str> = kept.iter().map(|step| step.name).collect();
+        assert_eq!(kept, ["binary", "system", "newcomer"]);
     }
 
     fn options(keep_going: bool) -> Options {

@@ -16,14 +16,20 @@ pub struct Prerequisite {
 pub struct Missing(Vec<(&'static Prerequisite, Vec<&'static str>)>);
 
 impl Missing {
-    /// Calls `is_met` once for each prerequisite of `steps`.
+    /// Calls `is_met` once for each prerequisite of `steps`. A step also requires what the steps
+    /// that it needs do, and those come before it.
     pub fn find(steps: &[&'static Step], is_met: impl Fn(&Prerequisite) -> bool) -> Missing {
         let mut required: Vec<(&'static Prerequisite, Vec<&'static str>)> = Vec::new();
         for step in steps {
             for prerequisite in step.requires {
-                match required.iter_mut().find(|(known, _)| known.name == prerequisite.name) {
-                    Some((_, names)) => names.push(step.name),
-                    None => required.push((prerequisite, vec![step.name])),
+                if required.iter().all(|(known, _)| known.name != prerequisite.name) {
+                    required.push((prerequisite, Vec::new()));
+                }
+            }
+            for (prerequisite, names) in &mut required {
+                let is_own = step.requires.iter().any(|own| own.name == prerequisite.name);
+                if is_own || step.needs.iter().any(|needed| names.contains(needed)) {
+                    names.push(step.name);
                 }
             }
         }
@@ -72,5 +78,8 @@ mod tests {
         assert_eq!(missing.skip_reason("browser").as_deref(), Some("missing: Chromium"));
         assert_eq!(missing.skip_reason("http"), None);
         assert_eq!(Missing::find(&steps, |_| true).message(), "");
+
+        let missing = Missing::find(&steps, |required| required.name != "Clippy");
+        assert!(missing.skip_reason("observability").is_some(), "it needs `lakehouse-binary`");
     }
 }

@@ -78,6 +78,10 @@ impl Step {
         }
     }
 
+    pub fn is_called(&self, name: &str) -> bool {
+        self.name == name || self.alias == Some(name)
+    }
+
     pub const fn alias(self, alias: &'static str) -> Step {
         Step { alias: Some(alias), ..self }
     }
@@ -127,7 +131,7 @@ impl Suite {
 
     /// Returns the step with this name or alias.
     fn find(&self, name: &str) -> Result<&'static Step> {
-        let found = self.steps.iter().find(|step| step.name == name || step.alias == Some(name));
+        let found = self.steps.iter().find(|step| step.is_called(name));
         found.with_context(|| {
             let all: Vec<&str> = self.steps.iter().map(|step| step.name).collect();
             format!("there is no step `{name}`; the steps are {}", all.join(", "))

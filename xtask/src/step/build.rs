@@ -4,6 +4,7 @@
 //! compile most dependencies a second time.
 
 use super::test_command;
+use crate::runner::LIMIT_VARIABLE;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use cargo_metadata::Message;
@@ -52,7 +53,10 @@ pub fn tests(workspace: &Workspace) -> Result<()> {
 
 /// Builds the previous Danube release for the rolling upgrade test, unless it is cached.
 pub fn previous_release(workspace: &Workspace) -> Result<()> {
-    matching_tests(&workspace.shell()?, "previous_release_builds")
+    let shell = workspace.shell()?;
+    // The build prints nothing, and runs at the lowest priority.
+    shell.set_var(LIMIT_VARIABLE, "3600");
+    matching_tests(&shell, "previous_release_builds")
 }
 
 /// Runs the process tests that are slow, or need more than Rust and a C compiler.

@@ -35,10 +35,18 @@ pub fn set_default_rounds(shell: &Shell, rounds: u32) {
     }
 }
 
+fn ruff_python(workspace: &Workspace) -> Result<PathBuf> {
+    tools::virtualenv(workspace, "ruff", "xtask/ruff")
+}
+
+pub fn setup_ruff(workspace: &Workspace) -> Result<()> {
+    ruff_python(workspace).map(drop)
+}
+
 /// Checks the lints and the formatting of the Python files that `ruff.toml` selects.
 pub fn ruff(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
-    let python = tools::virtualenv(workspace, "ruff", "xtask/ruff")?;
+    let python = ruff_python(workspace)?;
     cmd!(shell, "{python} -m ruff check --no-cache").run()?;
     Ok(cmd!(shell, "{python} -m ruff format --check --no-cache").run()?)
 }

@@ -26,12 +26,14 @@ mod typescript;
 mod versions;
 mod workers;
 
+pub use build::VERIFY_TARGETS;
+
 use crate::runner::Phase::{Build, Check, Solo, Test};
 use crate::runner::Resource::DebugBuild;
 use crate::runner::{Step, Suite};
 use prerequisites::{
     CHECKOUT, CHROMIUM, CLIPPY, CURL, CXX, HISTORY, LINUX, MOSQUITTO, NAMESPACES, NGINX, PGBOUNCER,
-    POSTGRES, PROMETHEUS, PYTHON, RECENT_PYTHON, RUSTFMT, SHELL_TOOLS, SYSTEMD,
+    PGREP, POSTGRES, PROMETHEUS, PYTHON, RECENT_PYTHON, RUSTFMT, SCRIPT, SHELL_TOOLS, SYSTEMD,
 };
 
 const BINARY: &[&str] = &["binary"];
@@ -51,11 +53,13 @@ pub const VERIFY: Suite = Suite {
             .requires(&[CHECKOUT])
             .alias("house"),
         Step::new(Check, "fmt", "Rust formatting", fmt::run).requires(&[RUSTFMT]),
+        Step::new(Build, "ruff", "Python lints and formatting", interop::ruff)
+            .requires(&[PYTHON])
+            .setup(interop::setup_ruff),
         Step::new(Build, "clippy", "Rust lints", clippy::run).requires(&[CLIPPY]).uses(DebugBuild),
         Step::new(Check, "purity", "clippy rejects clocks and I/O in the core", clippy::purity)
             .requires(&[CLIPPY, SHELL_TOOLS])
             .alias("fence"),
-        Step::new(Check, "ruff", "Python lints and formatting", interop::ruff).requires(&[PYTHON]),
         Step::new(Build, "binary", "debug build of the broker", build::broker).uses(DebugBuild),
         Step::new(Build, "test-binaries", "debug build of all Rust tests", build::tests)
             .uses(DebugBuild),
@@ -89,7 +93,7 @@ pub const VERIFY: Suite = Suite {
             .setup(interop::setup_twins)
             .needs(BINARY),
         Step::new(Test, "system", "clusters, failing disks and upgrades", build::system_tests)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, NAMESPACES])
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, NAMESPACES, SCRIPT])
             .needs(&["test-binaries", "previous-release"]),
         Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON])
@@ -110,7 +114,16 @@ pub const VERIFY: Suite = Suite {
             .setup(interop::setup_docs)
             .needs(BINARY),
         Step::new(Test, "outbox", "the outbox and Django's tasks on PostgreSQL", outbox::run)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, POSTGRES, PGBOUNCER, RECENT_PYTHON])
+            .requires(&[
+                LINUX,
+                SHELL_TOOLS,
+                PYTHON,
+                CHECKOUT,
+                POSTGRES,
+                PGBOUNCER,
+                RECENT_PYTHON,
+                PGREP,
+            ])
             .setup(outbox::setup)
             .needs(BINARY),
         Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
@@ -143,7 +156,7 @@ pub const VERIFY: Suite = Suite {
             .setup(interop::setup_python_client)
             .needs(BINARY),
         Step::new(Test, "lakehouse", "Iceberg export to a real catalog and S3", interop::lakehouse)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CURL])
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CURL, PGREP])
             .setup(interop::setup_lakehouse)
             .needs(BOTH_BINARIES),
         Step::new(Test, "edge", "MQTT clients, and forwarding through faults", interop::edge)

@@ -27,17 +27,26 @@ pub const CLIPPY: Prerequisite = Prerequisite {
 
 pub const SHELL_TOOLS: Prerequisite = Prerequisite {
     name: "bash and the usual Unix commands",
-    remedy: "install bash, coreutils, findutils, grep, sed, tar and util-linux, and put them on \
-             the PATH",
-    is_met: |_| {
-        let commands = ["bash", "sh", "cp", "env", "nice", "find", "grep", "sed", "tar", "script"];
-        are_installed(&commands)
-    },
+    remedy: "put bash, sh, cp, env, find, grep, nice, sed and tar on the PATH",
+    is_met: |_| are_installed(&["bash", "sh", "cp", "env", "find", "grep", "nice", "sed", "tar"]),
+};
+
+pub const SCRIPT: Prerequisite = Prerequisite {
+    name: "script",
+    remedy: "install it (Debian package `bsdutils`)",
+    is_met: |_| are_installed(&["script"]),
+};
+
+pub const PGREP: Prerequisite = Prerequisite {
+    name: "pgrep",
+    remedy: "install it (Debian package `procps`)",
+    is_met: |_| are_installed(&["pgrep"]),
 };
 
 pub const CHECKOUT: Prerequisite = Prerequisite {
     name: "a git checkout",
-    remedy: "install git, and use `git clone` instead of a source archive",
+    remedy: "install git, and use `git clone` instead of a source archive; `git status` must \
+             work",
     is_met: |workspace| succeeds(workspace, "git", &["ls-files", "--error-unmatch", "Cargo.toml"]),
 };
 

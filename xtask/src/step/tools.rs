@@ -151,7 +151,7 @@ pub fn systemd(shell: &Shell) -> Result<()> {
 
 /// Installs `mosquitto_pub` if it is missing.
 pub fn mosquitto_clients(shell: &Shell) -> Result<()> {
-    if cmd!(shell, "which mosquitto_pub").quiet().ignore_stdout().run().is_ok() {
+    if find_on_path(&["mosquitto_pub"]).is_some() {
         return Ok(());
     }
     apt_install(shell, "mosquitto-clients").context(
