@@ -5,7 +5,6 @@
 
 mod apply;
 mod bad_input;
-mod bench;
 mod browser_origin;
 mod cases;
 mod cli;
@@ -15,7 +14,6 @@ mod config;
 mod connections;
 mod console;
 mod crash;
-mod crash_many_topics;
 mod ctl;
 mod demo;
 mod deploy;
@@ -54,7 +52,6 @@ mod topic_roles;
 mod traces;
 mod trust_store;
 mod typed_input;
-mod untrusted;
 
-use support::{harness, load, mocks, observe, puller, queues, random, results, wire, workers};
+use support::{harness, load, observe, puller, queues, random, results, wire, workers};
 use test_limit as _;

@@ -6,7 +6,6 @@
 pub mod cluster;
 pub mod harness;
 pub mod load;
-pub mod mocks;
 pub mod observe;
 pub mod puller;
 pub mod queues;

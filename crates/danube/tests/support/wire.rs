@@ -209,3 +209,21 @@ impl Control {
         }
     }
 }
+
+/// Receives the next message from a stream.
+pub async fn receive(stream: &mut Streaming<StreamMessage>) -> StreamMessage {
+    let next = within("a message", stream.message()).await;
+    next.expect("the stream is open").expect("a message")
+}
+
+/// Nacks a message with the reason `broken`.
+pub async fn nack(wire: &mut Wire, message: &StreamMessage, subscription: &str) {
+    let request = NackRequest {
+        request_id: message.request_id,
+        msg_id: message.msg_id.clone(),
+        subscription_name: subscription.into(),
+        delay_ms: None,
+        reason: Some("broken".into()),
+    };
+    within("Nack", wire.consumers.nack(request)).await.expect("nacked");
+}

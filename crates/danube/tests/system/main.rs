@@ -5,15 +5,19 @@
 #![cfg(target_os = "linux")]
 
 mod admin_port;
+mod bench;
 mod cluster;
+mod crash_many_topics;
 mod disk_full;
+mod mocks;
 mod python_surface;
 #[path = "../api_surface/records.rs"]
 mod records;
 #[path = "../support/mod.rs"]
 mod support;
 mod terminal;
+mod untrusted;
 mod unwritable_stderr;
 
-use support::{harness, load, mocks, observe, puller, queues, random, results, wire, workers};
+use support::{harness, load, observe, puller, queues, random, results, wire, workers};
 use test_limit as _;

@@ -3,8 +3,8 @@
 
 use crate::harness::Node;
 use crate::random::Random;
-use crate::tools::{receive, topics_json, topics_ok};
-use crate::wire::{Control, Wire, message};
+use crate::tools::{topics_json, topics_ok};
+use crate::wire::{Control, Wire, message, receive};
 use danube_wire::proto::danube::{NackRequest, StreamMessage};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 //! After the fault is fixed, it writes the dead letter exactly once.
 
 use crate::harness::Node;
-use crate::tools::{nack, next_offset, publish, receive, topics_json, topics_ok};
-use crate::wire::{Control, Wire, offset_of, within};
+use crate::tools::{next_offset, publish, topics_json, topics_ok};
+use crate::wire::{Control, Wire, nack, offset_of, receive, within};
 use std::time::Duration;
 use tokio::task::block_in_place;
 

@@ -2,8 +2,8 @@
 //! has been redelivered.
 
 use crate::harness::Node;
-use crate::tools::{publish, receive, topics_ok};
-use crate::wire::{Control, Wire, offset_of};
+use crate::tools::{publish, topics_ok};
+use crate::wire::{Control, Wire, offset_of, receive};
 use tokio::task::block_in_place;
 
 const TOPIC: &str = "/default/jobs";

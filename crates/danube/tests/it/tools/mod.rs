@@ -10,9 +10,9 @@ mod replay;
 mod seek;
 
 use crate::harness::{Node, Run, danube};
-use crate::wire::{Wire, message};
+use crate::wire::{Wire, message, nack, receive};
 use danube_core::{Position, WallMs};
-use danube_wire::proto::danube::{NackRequest, StreamMessage};
+use danube_wire::proto::danube::StreamMessage;
 use serde_json::Value;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tonic::Streaming;
@@ -81,22 +81,4 @@ fn time_boundary() -> String {
         std::thread::yield_now();
     }
     Position::Time(WallMs(middle)).to_string()
-}
-
-/// Receives the next message from a stream.
-pub async fn receive(stream: &mut Streaming<StreamMessage>) -> StreamMessage {
-    let next = crate::wire::within("a message", stream.message()).await;
-    next.expect("the stream is open").expect("a message")
-}
-
-/// Nacks a message with the reason `broken`.
-pub async fn nack(wire: &mut Wire, message: &StreamMessage, subscription: &str) {
-    let request = NackRequest {
-        request_id: message.request_id,
-        msg_id: message.msg_id.clone(),
-        subscription_name: subscription.into(),
-        delay_ms: None,
-        reason: Some("broken".into()),
-    };
-    crate::wire::within("Nack", wire.consumers.nack(request)).await.expect("nacked");
 }

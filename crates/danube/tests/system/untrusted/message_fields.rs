@@ -2,8 +2,7 @@
 //! protocols, and stored ones keep working.
 
 use super::interfaces::{Browser, Direct, Mcp, ctl, object, operation, start_broker};
-use crate::tools::{nack, receive};
-use crate::wire::{Wire, message, within};
+use crate::wire::{Wire, message, nack, receive, within};
 use danube_core::{Epoch, ProducerId, WalSyncMode};
 use danube_sdk::{Client, NewMessage};
 use danube_store::disk::OsDisk;
