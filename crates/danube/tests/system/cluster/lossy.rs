@@ -26,8 +26,10 @@ fn a_topic_move_resumes_after_a_connection_reset() {
     });
     faults.set(&cluster, owner, Fault::Lossy(&[1, 2].map(|step| (owner + step) % 3), 1));
     cluster.until("the topic has moved", |cluster| {
+        // In the other order, a move that ends in between would be followed by a move back.
+        let is_moving = cluster.json("brokers moves")["total"] != 0;
         let stays = cluster.owner(JOBS) == owner;
-        if stays && cluster.json("brokers moves")["total"] == 0 {
+        if stays && !is_moving {
             // The command may be rejected or time out. It is then retried.
             cluster.ctl(&format!("topics unload {JOBS}"));
         }
