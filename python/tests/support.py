@@ -1,13 +1,19 @@
 """A broker and a client for each test, and stubs as anybody would generate them from the contract."""
 
 import asyncio
+import json
 import logging
 import subprocess
 import sys
+import threading
+import time
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from danube_tasks import Client, worker
+from danube_tasks._lease import Lease
+from danube_tasks._transport.outage import Retries
 from danube_tasks.testing import local_broker
 
 HOME = Path(__file__).parents[1]
@@ -24,6 +30,35 @@ def protoc(*arguments):
 
 def soon(awaitable):
     return asyncio.wait_for(awaitable, PATIENCE_S)
+
+
+def frequent_renewals():
+    """Makes workers renew every 50 ms, so that a test sees renewals of a lease that is too long to expire."""
+    renew_within = Lease._renew_within
+    return mock.patch.object(Lease, "_renew_within", lambda lease, left_ms: renew_within(lease, min(left_ms, 150)))
+
+
+async def time_out_after(cause, call):
+    """Awaits a client's call, and moves the clock past its timeout once a try has failed with `cause` in its message."""
+    has_failed, has_ended = threading.Event(), threading.Event()
+    failed = Retries.failed
+
+    def hold(retries, why):
+        if cause in str(why):
+            has_failed.set()
+            # This blocks the I/O thread, so that no later try replaces the cause.
+            has_ended.wait()
+        failed(retries, why)
+
+    loop = asyncio.get_running_loop()
+    with mock.patch.object(Retries, "failed", hold):
+        calling = asyncio.ensure_future(call)
+        try:
+            assert await asyncio.to_thread(has_failed.wait, PATIENCE_S), f"no try has failed with {cause}"
+            with mock.patch.object(loop, "time", lambda: time.monotonic() + 2 * PATIENCE_S):
+                return await calling
+        finally:
+            has_ended.set()
 
 
 class Puppet:
@@ -97,3 +132,13 @@ class Case(unittest.IsolatedAsyncioTestCase):
             while (info := await self.client.get(task)).state != state:
                 await asyncio.sleep(0.01)
         return info
+
+    def block_until_renewed(self, task):
+        """Blocks the event loop until the broker has moved the end of the task's lease twice."""
+        command = [self.broker._program, "ctl", "--endpoint", self.broker.url, "tasks", "get", task, "-o", "json"]
+        lease_ends, deadline = set(), time.monotonic() + PATIENCE_S
+        while len(lease_ends) < 3:
+            self.assertLess(time.monotonic(), deadline, "the lease is not renewed")
+            (info,) = json.loads(subprocess.check_output(command, env=self.broker._environment))["tasks"]
+            self.assertEqual((info["state"], info["attempts"]), ("running", 1))
+            lease_ends.add(info["until"])

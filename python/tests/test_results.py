@@ -4,12 +4,11 @@ import asyncio
 import dataclasses
 import json
 import threading
-import time
 from typing import Any
 from unittest import mock
 
 from danube_tasks import Context, PermanentError, Refused, RequestFailed, ResultExpired, TaskFailed, Worker, worker
-from support import JOBS, PATIENCE_S, Case, done, soon
+from support import JOBS, PATIENCE_S, Case, done, frequent_renewals, soon
 from test_values import ORDER, Order
 
 
@@ -213,11 +212,12 @@ class Failures(ResultCase):
             self.assertEqual(await soon(self.client.result(task)), "yes")
 
     async def test_a_handler_that_blocks_the_event_loop_keeps_its_lease(self) -> None:
-        await self.queue("ack_timeout_ms: 2000")
+        self.enterContext(frequent_renewals())
+        await self.queue("ack_timeout_ms: 600000")
 
         @worker(JOBS)
         async def block(ctx: Context) -> int:
-            time.sleep(3)
+            self.block_until_renewed(ctx.id)
             return ctx.attempt
 
         await self.start(block, block)

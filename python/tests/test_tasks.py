@@ -6,7 +6,7 @@ import time
 from collections import Counter
 
 from danube_tasks import Client, DanubeError, NoResponder, Refused, RequestFailed, ResponderLost, worker
-from support import JOBS, Case, Puppet, done, fail, soon
+from support import JOBS, PATIENCE_S, Case, Puppet, done, fail, frequent_renewals, soon, time_out_after
 
 
 class Leases(Case):
@@ -50,13 +50,21 @@ class Leases(Case):
         self.assertEqual(runs, Counter((number, 1) for number in range(3_000)))
 
     async def test_u25_a_lease_is_renewed_up_to_the_cap_and_the_next_attempt_has_the_checkpoint(self):
-        await self.queue("ack_timeout_ms: 1500", "queue: {lease_total_max: 3s}")
+        self.enterContext(frequent_renewals())
+        await self.queue("ack_timeout_ms: 600000")
         puppet, began = await self.puppet(), time.monotonic()
-        await self.client.submit("jobs")
+        task = await self.client.submit("jobs")
         ctx = await puppet.next()
         await ctx.progress(checkpoint={"page": 7})
-        again = await puppet.next()
+        self.block_until_renewed(task)
+        # The cap is at least the ack timeout. The pause keeps the next attempt from getting that short lease.
+        await self.client.pause_queue("jobs")
+        await self.queue("ack_timeout_ms: 1500", "queue: {lease_total_max: 3s}")
+        await soon(ctx.ended.wait())
         self.assertGreater(time.monotonic() - began, 2.9)
+        await self.queue("ack_timeout_ms: 600000")
+        await self.client.resume_queue("jobs")
+        again = await puppet.next()
         self.assertEqual((ctx.cancelled, again.attempt, again.checkpoint), (True, 2, {"page": 7}))
 
     async def test_failures_end_as_a_dead_letter_and_parking_and_closing_use_no_attempt(self):
@@ -229,6 +237,6 @@ class Requests(Case):
 
     async def test_without_a_broker_a_call_ends_and_says_why(self):
         await self.broker.kill()
-        async with Client(self.broker.url, timeout=1) as client:
+        async with Client(self.broker.url, timeout=PATIENCE_S) as client:
             with self.assertRaisesRegex(TimeoutError, self.broker.url):
-                await client.submit("jobs")
+                await time_out_after(self.broker.url, client.submit("jobs"))
