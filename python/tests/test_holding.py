@@ -1,6 +1,8 @@
 """A workflow that leaves its recorded path is held before it has an effect, and unchanged code never is."""
 
 import asyncio
+import itertools
+import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -408,18 +410,48 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.effects, ["a", "b", "crashed"])
 
     async def test_a_new_call_waits_for_the_patch_of_another_thread(self):
+        is_patch_open, has_outwaited, is_patch_closed, still_waits, has_replayed = (threading.Event() for _ in range(5))
+        polls = itertools.count()
+        local = threading.local()
+
+        async def pause(duration_s):
+            """Keeps the patch open for longer than the new call would wait without it. No other time passes."""
+            if local.is_patching:
+                is_patch_open.set()
+                self.assertTrue(has_outwaited.wait(PATIENCE_S))
+            elif has_outwaited.is_set():
+                still_waits.set()
+                self.assertTrue(has_replayed.wait(PATIENCE_S))
+            else:
+                self.assertTrue(is_patch_open.wait(PATIENCE_S))
+                if next(polls) * duration_s > 1:
+                    has_outwaited.set()
+                    self.assertTrue(is_patch_closed.wait(PATIENCE_S))
+
         def handler(ctx):
+            def new():
+                local.is_patching = False
+                try:
+                    ctx.step("new", self.effect("new"))
+                finally:
+                    has_outwaited.set()
+                    still_waits.set()
+
             def patched():
+                local.is_patching = True
                 ctx.patched("p")
+                is_patch_closed.set()
+                self.assertTrue(still_waits.wait(PATIENCE_S))
                 ctx.sleep("a", 0)
 
             with ThreadPoolExecutor(2) as pool:
-                pool.submit(ctx.step, "new", self.effect("new"))
-                pool.submit(patched)
+                pool.submit(new)
+                pool.submit(patched).add_done_callback(lambda _: has_replayed.set())
 
         await self.deploy(lambda ctx: ctx.sleep("a", 0))
-        with quiet_for(1):
+        with mock.patch("danube_tasks._steps.gate.pause", pause):
             self.assertIsNone(await self.deploy(handler))
+        self.assertEqual(self.effects, ["new"])
 
     async def test_a_spawn_that_records_nothing_does_not_hold(self):
         def handler(ctx):
