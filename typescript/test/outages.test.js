@@ -57,15 +57,21 @@ test("a lease is renewed while its handler runs", async (t) => {
 });
 
 test("a worker that is cut off aborts its task, and the next attempt's result counts", async (t) => {
+  let cutsOff = false;
   let isCutOff = false;
-  const isolated = connect(t, broker, {
-    fetch: (...args) => (isCutOff ? Promise.reject(new Error("cut off")) : fetch(...args)),
-  });
+  // Only the last renewal before the cut gets a short lease, so that no other can expire.
+  const cutting = async (url, init) => {
+    if (isCutOff) throw new Error("cut off");
+    if (!cutsOff || !init.body?.includes('"extend"')) return fetch(url, init);
+    [cutsOff, isCutOff] = [false, true];
+    return fetch(url, { ...init, body: init.body.replace(/"lease_ms":\d+/, '"lease_ms":1000') });
+  };
+  const isolated = connect(t, broker, { fetch: cutting });
   const client = connect(t, broker);
-  const { next } = await puppet(isolated, "lost", { lease: "2s", backoff: "1ms" });
+  const { next } = await puppet(isolated, "lost", { backoff: "1ms" });
   const lost = assert.rejects(client.request("lost", null, { timeout: 60 }), ResponderLost);
   const first = await next();
-  isCutOff = true;
+  cutsOff = true;
   await until(() => first.cancelled);
   assert.ok(first.signal.reason instanceof LeaseLost);
   await lost;
