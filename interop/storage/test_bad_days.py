@@ -203,6 +203,32 @@ class BadDays(unittest.TestCase):
                                "--timeout", "3", "--output", "jsonl")
         return [(line["offset"], parse(line["payload"])) for line in map(json.loads, text.splitlines())]
 
+    def read_log(self, level):
+        """Reads the whole topic. The broker confirms the end, because a silence may also be a stall."""
+        log = []
+
+        def read_on():
+            log.extend(self.read(level, "--from", start()))
+            return not json.loads(self.broker.ctl("topics", "peek", f"/default/{level}", "--from", start(), "-o", "json"))
+
+        def start():
+            return f"offset:{log[-1][0] + 1}" if log else "earliest"
+
+        wait("the end of the log", read_on)
+        return log
+
+    def read_backlog(self, level):
+        """Consumes until the subscription has no backlog, and returns the offsets."""
+        offsets = []
+
+        def read_on():
+            offsets.extend(offset for offset, _ in self.read(level, "-m", "workers", "--sub-type", "exclusive", "-n", "c"))
+            (workers,) = json.loads(self.broker.ctl("topics", "describe", f"/default/{level}", "-o", "json"))["subscriptions"]
+            return workers["backlog"] == 0
+
+        wait("an empty backlog", read_on)
+        return offsets
+
     def test_each_level_keeps_its_word(self):
         seed = int(os.environ.get("DANUBE_TEST_SEED", random.getrandbits(32)))
         print(f"moments from DANUBE_TEST_SEED={seed}", flush=True)
@@ -224,8 +250,8 @@ class BadDays(unittest.TestCase):
                 self.broker.start(*self.flags)
         self.mend()
         for level, history in self.histories.items():
-            log = self.read(level, "--from", "earliest")
-            rest = [offset for offset, _ in self.read(level, "-m", "workers", "--sub-type", "exclusive", "-n", "c")]
+            log = self.read_log(level)
+            rest = self.read_backlog(level)
             print(f"{level}: {len(history.published)} acknowledged, {len(history.lost(log))} of them lost", flush=True)
             with self.subTest(level):
                 self.assertEqual(list(history.judge(log, rest, wiped))[:10], [])
