@@ -15,9 +15,9 @@ from typing import Any, TypeVar
 from unittest import TestCase
 
 import leases
+import long_deadlines
 from danube_tasks import Client, TaskInfo
 from danube_tasks.testing import LocalBroker
-from stalls import Stalls
 
 T = TypeVar("T")
 
@@ -44,6 +44,7 @@ class Package:
     def _install(self, built: Path) -> None:
         modules = self.home / "node_modules"
         shutil.copytree(built / "dist", modules / "danube-tasks/dist")
+        long_deadlines.prepare_typescript(modules / "danube-tasks/dist")
         shutil.copy(built / "package.json", modules / "danube-tasks")
         for module in (built / "node_modules").iterdir():
             (modules / module.name).symlink_to(module)
@@ -93,11 +94,12 @@ class Process:
 class Lab:
     """One run of one scenario. Scenarios share the broker, so each has queues of its own."""
 
-    def __init__(self, test: TestCase, name: str, package: Package, broker: LocalBroker, client: Client, stalls: Stalls) -> None:
+    def __init__(self, test: TestCase, name: str, package: Package, broker: LocalBroker, client: Client) -> None:
         self.test, self.package, self.broker, self.client = test, package, broker, client
         self.queue = f"/default/{name}"
         """The handlers read it from `QUEUE`. Further queues have it as a prefix."""
-        self.stalls = stalls
+        self.long_deadlines = long_deadlines.USUAL
+        """The groups of deadlines that are long in the programs started from now on. Remove those that the scenario examines."""
         self.stack = AsyncExitStack()
         self.processes: list[Process] = []
         self.directory = package.home / "runs" / name
@@ -159,10 +161,13 @@ class Lab:
             "DANUBE_HTTP_ADDR": self.broker.console_url,
             "QUEUE": self.queue,
             "RUN_DIRECTORY": str(self.directory),
+            "LONG_DEADLINES": " ".join(self.long_deadlines),
             **variables,
         }
+        relay = None
         if self._queues_for_deaths and not self.package.is_python:
-            arguments = ["--import=./receipts.js", *arguments]
+            relay = leases.ReceiptRelay(environment["DANUBE_HTTP_ADDR"])
+            environment["DANUBE_HTTP_ADDR"] = await relay.start(self.stack)
         log = self.directory / f"output-{next(self._numbers)}"
         with log.open("wb") as output:
             fcntl.flock(output, fcntl.LOCK_EX)
@@ -173,18 +178,18 @@ class Lab:
         self.processes.append(process)
         self.stack.push_async_callback(process.kill)
         if self._queues_for_deaths:
-            self.stack.push_async_callback(_stop, asyncio.create_task(self._expire_leases_after_death(process, self.package)))
+            self.stack.push_async_callback(_stop, asyncio.create_task(self._expire_leases_after_death(process, relay)))
         return process
 
-    async def _expire_leases_after_death(self, process: Process, package: Package) -> None:
+    async def _expire_leases_after_death(self, process: Process, relay: leases.ReceiptRelay | None) -> None:
         if await process.ended(limit_s=None) == 0:
             return
-        await asyncio.sleep(leases.NOTICE_S)
-        if package.is_python:
+        if relay:
+            await relay.expire(PATIENCE_S)
+        else:
+            await asyncio.sleep(leases.NOTICE_S)
             for queue in self._queues_for_deaths:
                 await leases.expire_disconnected(self.client, queue, PATIENCE_S)
-        else:
-            await leases.expire_pulled(self.broker.console_url, self.directory / f"receipts-{process.pid}", PATIENCE_S)
 
 
 async def _stop(task: asyncio.Task[None]) -> None:

@@ -12,7 +12,6 @@ from unittest import TestCase
 from danube_tasks import Client
 from danube_tasks.testing import local_broker
 from lab import PATIENCE_S, Lab, Package
-from stalls import Stalls
 
 HANDLERS = {"python": ("async", "def"), "typescript": ("async",)}
 DECORATORS = ("worker", "workflow")
@@ -58,7 +57,7 @@ async def main(home: Path, rounds: int) -> None:
     print("|" + 8 * "---|")
     async with local_broker() as broker, Client(broker.url, timeout=PATIENCE_S) as client:
         for name, handlers in HANDLERS.items():
-            lab = Lab(TestCase(), name, Package(name, home / name), broker, client, Stalls())
+            lab = Lab(TestCase(), name, Package(name, home / name), broker, client)
             async with lab.stack:
                 await lab.worker("step_cost")
                 for handler in handlers:

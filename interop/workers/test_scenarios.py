@@ -19,7 +19,6 @@ import scenarios
 from danube_tasks import Client
 from danube_tasks.testing import local_broker
 from lab import PATIENCE_S, ROUNDS, Lab, Package
-from stalls import Stalls
 
 AT_A_TIME = 3
 OUTPUT_SHOWN = 3_000
@@ -78,11 +77,9 @@ class Scenarios(unittest.IsolatedAsyncioTestCase):
         client = await self.enterAsyncContext(Client(broker.url, timeout=PATIENCE_S))
         turns = asyncio.Semaphore(AT_A_TIME)
         waiting_turns = asyncio.Semaphore(WAITING_AT_A_TIME)
-        stalls = Stalls()
-        watching = asyncio.create_task(stalls.watch(client))
         runs = {}
         for number, (name, scenario) in enumerate(selected.items()):
-            new_lab = partial(Lab, self, package=package, broker=broker, client=client, stalls=stalls)
+            new_lab = partial(Lab, self, package=package, broker=broker, client=client)
             if name in IDLE_SCENARIOS:
                 turn = nullcontext()
             else:
@@ -91,7 +88,6 @@ class Scenarios(unittest.IsolatedAsyncioTestCase):
         for name, run in runs.items():
             with self.subTest(name):
                 await run
-        self.assertTrue(watching.cancel(), watching)
 
 
 class LongScenarios(Scenarios):

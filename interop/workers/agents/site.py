@@ -14,7 +14,6 @@ from pathlib import Path
 
 from brokers import Broker, Process, wait_until
 from lab import PATIENCE_S, POLL_S, Package
-from stalls import SHORT_LEASE_S
 
 QUEUE = "/default/soak"
 AGENTS = f"{QUEUE}-agents"
@@ -25,6 +24,7 @@ PARTITIONS = {AGENTS: 2, WORKFLOWS: 2, CHILDREN: 3, SESSIONS: 2}
 WORKERS_PER_PACKAGE = 2
 # No number of faults may make a dead letter of a task.
 RETRIES = 1_000
+SHORT_LEASE_S = 4
 # Longer than a lease of a task or of a broker.
 FREEZE_S = SHORT_LEASE_S + 2
 

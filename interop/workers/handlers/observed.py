@@ -6,6 +6,10 @@ import time
 from pathlib import Path
 from typing import Any
 
+import deadlines
+
+deadlines.lengthen()
+
 QUEUE = os.environ["QUEUE"]
 DIRECTORY = Path(os.environ["RUN_DIRECTORY"])
 

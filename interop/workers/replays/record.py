@@ -18,7 +18,6 @@ from unittest import TestCase
 from danube_tasks import Client, Refused
 from danube_tasks.testing import local_broker
 from lab import PATIENCE_S, Lab, Package
-from stalls import Stalls
 
 from .programs import Block, Generator, Json, Scope, unroll
 
@@ -62,7 +61,7 @@ async def record_task(lab: Lab, number: int) -> Json:
 
 async def record(name: str, home: Path) -> list[Json]:
     async with local_broker() as broker, Client(broker.url, timeout=PATIENCE_S) as client:
-        lab = Lab(TestCase(), "recorded", Package(name, home), broker, client, Stalls())
+        lab = Lab(TestCase(), "recorded", Package(name, home), broker, client)
         async with lab.stack:
             await lab.worker("recorded")
             tasks = await asyncio.gather(*(record_task(lab, number) for number in range(TASKS)))

@@ -8,6 +8,7 @@ from urllib.request import urlopen
 from danube_tasks import Refused, worker, workflow
 from danube_tasks.testing import local_broker
 from lab import PATIENCE_S
+from long_deadlines import BLOCKED_LOOP
 
 from scenarios.steps import _entry
 
@@ -149,7 +150,9 @@ async def a_check_fails_if_it_cannot_replay_a_task(lab):
         "runs": "error: a module starts workers during the check",
     }
     timeouts = {"hangs": "3s", "blocks": "3s", "exits": "10min", "runs": "10min"}
-    reports = await asyncio.gather(*(_check(lab, 1, f"--timeout={timeouts[fault]}", FAULT=fault) for fault in complaints))
+    examined = {"blocks": {"LONG_DEADLINES": " ".join(lab.long_deadlines - {BLOCKED_LOOP})}}
+    checks = (_check(lab, 1, f"--timeout={timeouts[fault]}", FAULT=fault, **examined.get(fault, {})) for fault in complaints)
+    reports = await asyncio.gather(*checks)
     for complaint, lines in zip(complaints.values(), reports, strict=True):
         lab.test.assertIn(complaint, "\n".join(lines))
 

@@ -27,18 +27,8 @@ async def a_deploy_never_repeats_a_step_of_a_workflow(lab):
     for version in "121":
         process = await lab.worker("deploys", VERSION=version, PYTHONHASHSEED=version)
         await asyncio.gather(*(anext(check, None) for check in checks))
-        await _stop(lab, process)
-
-
-async def _stop(lab, process):
-    """A stopping worker aborts a pull that stalls. A recheck in its response would cost a held task its only attempt."""
-    queues = [lab.queue, f"{lab.queue}-adopted"]
-    for queue in queues:
-        await lab.broker.ctl("topics", "pause", queue)
-    process.send(signal.SIGTERM)
-    await process.ended()
-    for queue in queues:
-        await lab.broker.ctl("topics", "resume", queue)
+        process.send(signal.SIGTERM)
+        await process.ended()
 
 
 def _reason(new, recorded):

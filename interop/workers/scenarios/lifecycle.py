@@ -4,11 +4,11 @@ import os
 import signal
 
 from danube_tasks import TaskFailed
-from lab import PATIENCE_S, until
+from lab import PATIENCE_S
+from long_deadlines import DEFAULT_GRACE, LONG_S
 
 # Longer than any process has for its exit without a grace period.
 SLOW_FLUSH_S = 5.5
-ALMOST_DEFAULT_GRACE_S = 9.5
 FOREVER_S = 600
 
 
@@ -38,12 +38,21 @@ async def the_exit_hook_of_a_child_may_use_the_grace_period(lab):
     lab.test.assertRegex(supervisor.output, "killing child process .* raise --grace")
 
 
-async def the_default_grace_period_does_not_delay_the_replacement_of_a_child(lab):
-    # A supervisor that stalls kills the child too late.
-    supervisor = await lab.worker("lifecycle", "--processes", "1", "--max-tasks-per-child", "1")
-    await _process_id(lab, flush_s=ALMOST_DEFAULT_GRACE_S)
-    await until(lambda: "raise --grace above 10s" in supervisor.output or lab.records("flushed"))
+async def _replaced_child_is_killed(lab, grace, *flags):
+    supervisor = await lab.worker("lifecycle", "--processes", "1", "--max-tasks-per-child", "1", *flags)
+    await _process_id(lab, flush_s=FOREVER_S)
+    await supervisor.prints(f"raise --grace above {grace}")
     lab.test.assertEqual(lab.records("flushed"), [])
+
+
+async def a_replaced_child_that_does_not_exit_is_killed(lab):
+    await _replaced_child_is_killed(lab, "10s")
+
+
+async def the_default_grace_period_does_not_delay_the_replacement_of_a_child(lab):
+    """The default is made longer than the scenario waits. Python reads its flags before that, so it is also given."""
+    lab.long_deadlines |= {DEFAULT_GRACE}
+    await _replaced_child_is_killed(lab, f"{LONG_S}s", f"--grace={LONG_S}s")
 
 
 async def an_exit_hook_neither_hides_an_error_nor_changes_the_exit_code(lab):
@@ -57,7 +66,6 @@ async def an_exit_hook_neither_hides_an_error_nor_changes_the_exit_code(lab):
 
 
 async def an_exit_hook_that_is_cut_off_is_reported(lab):
-    # A process that is cut off has only a second for its report.
     worker = await lab.worker("lifecycle", "--grace", "0s")
     await _process_id(lab, flush_s=FOREVER_S)
     worker.send(signal.SIGTERM)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from danube_tasks import TaskFailed
 from lab import PATIENCE_S, Package
+from long_deadlines import EXIT
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/clients/observability.md"
 TRACE, SPAN = "a" * 32, "b" * 16
@@ -22,6 +23,7 @@ async def middleware_logs_and_the_trace_context_need_no_sdk(lab):
 
 
 async def sentry_gets_each_final_failure_once(lab):
+    lab.long_deadlines |= {EXIT}
     worker = await lab.worker("instrumented", "--grace", "0s", TRACES="1", SENTRY="1")
     expected = {await _fails(lab, "-slow", None): ("TimeoutError", "2")}
     expected |= await _check_handler_middleware(lab, worker)
@@ -42,6 +44,7 @@ async def sentry_gets_each_final_failure_once(lab):
 
 
 async def child_processes_have_middleware_logs_traces_and_sentry(lab):
+    lab.long_deadlines |= {EXIT}
     worker = await lab.worker("instrumented", "--processes", "1", TRACES="1", SENTRY="1")
     # This comes first, because a child that is killed loses what it has not sent.
     expected = {await _fails(lab, "-crash", None): ("WorkerCrashed", "1")}
@@ -57,6 +60,7 @@ async def child_processes_have_middleware_logs_traces_and_sentry(lab):
 
 
 async def one_trace_passes_through_attempts_parks_retries_subtasks_and_languages(lab):
+    lab.long_deadlines |= {EXIT}
     test, client, queue = lab.test, lab.client, lab.queue
     python = copy.copy(lab)
     python.package = Package("python", lab.directory / "python")
@@ -105,10 +109,13 @@ async def one_trace_passes_through_attempts_parks_retries_subtasks_and_languages
 
 
 async def the_code_of_the_observability_page_runs(lab):
+    lab.long_deadlines |= {EXIT}
     language = "python" if lab.package.is_python else "js"
     code = "\n".join(re.findall(rf"(?ms)^```{language}\n(.*?)^```", PAGE.read_text()))
     # Sentry would import every framework that other tests have installed, which takes many seconds of CPU time.
     code = code.replace("sentry_sdk.init()", "sentry_sdk.init(auto_enabling_integrations=False)")
+    if lab.package.is_python:
+        code += "\nimport deadlines\ndeadlines.lengthen()\n"
     (lab.package.home / f"observability_page{lab.package.extension}").write_text(code.replace('"reports"', f'"{lab.queue}"'))
     worker = await lab.worker("observability_page", SENTRY_DSN="")
     task = await lab.client.submit(lab.queue, ["north"], attributes={"tenant": "acme", **CONTEXT})
@@ -186,7 +193,6 @@ async def _messages(lab, suffix, count):
 
 
 async def _stop(lab, worker):
-    # A process that exits has only a few seconds to flush its spans and events.
     worker.send(signal.SIGTERM)
     lab.test.assertEqual(await worker.ended(), 0)
 

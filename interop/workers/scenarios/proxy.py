@@ -3,7 +3,7 @@
 import asyncio
 
 from danube_tasks import TaskFailed
-from lab import until
+from lab import PATIENCE_S, until
 from nginx import Nginx
 
 GRPC = "default_type application/grpc; add_header grpc-status"
@@ -51,7 +51,6 @@ async def batches_adapt_and_what_the_proxy_refuses_has_a_clear_error(lab):
 
 
 async def an_answer_that_is_not_the_brokers_is_waited_out(lab):
-    # A worker that has never reached a broker gives up after 15 s.
     nginx = await Nginx(lab).start("return 404;", forwards=False)
     worker = await lab.worker("proxy", **nginx.variables)
     await worker.prints("answered in its place with HTTP status 404")
@@ -88,8 +87,8 @@ async def a_worker_answers_requests_while_it_sends_more_than_the_proxy_takes_at_
 
     async def ask():
         for _ in range(14):
-            # A request that was held for Python's placeholder would take 15 s.
-            reply = await lab.client.request(lab.queue, {"do": "answer", "size": 200_000}, timeout=14)
+            # A request that was held for Python's placeholder would time out, because `deadlines.py` lengthens its stay.
+            reply = await lab.client.request(lab.queue, {"do": "answer", "size": 200_000}, timeout=PATIENCE_S)
             lab.test.assertEqual(len(reply), 200_000)
 
     # A request skips this check for a moment after a reply, which would hide a gap.

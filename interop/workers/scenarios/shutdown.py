@@ -8,13 +8,15 @@ from contextlib import suppress
 from danube_tasks import Client, worker
 from danube_tasks.testing import local_broker
 from lab import PATIENCE_S
+from long_deadlines import BLOCKED_LOOP, BROKER, NATIVE_CODE
 
 # The second needs no privileges.
 _CONTAINERS = (["unshare", "--pid", "--kill-child"], ["unshare", "--map-root-user", "--pid", "--kill-child"])
 
 
 async def _survives(lab, habits, *flags, is_program=False, codes=(0,)):
-    # A worker that exits gives the broker only a few seconds to take its tasks back.
+    if "blocks the event loop" in habits:
+        lab.long_deadlines -= {BLOCKED_LOOP}
     process = await (lab.program("shutdown_program") if is_program else lab.worker("shutdown", "--grace", "100ms", *flags))
     tasks = []
     for habit in habits:
@@ -57,7 +59,7 @@ async def _container():
 
 async def the_first_process_of_a_container_ends_although_native_code_blocks_it(lab):
     """Without a container, this checks an ordinary process. The tests of each package check how it ends a first one."""
-    # TypeScript's watchdog has only a few seconds for its report.
+    lab.long_deadlines -= {BLOCKED_LOOP, NATIVE_CODE}
     lab.wrapper = await _container()
     os.mkfifo(lab.directory / "pipe")
     importing = await lab.worker("shutdown", HANGS_AT_IMPORT="1")
@@ -77,6 +79,7 @@ async def a_shutdown_ends_whatever_the_handlers_in_child_processes_do(lab):
 
 
 async def a_shutdown_ends_although_the_broker_does_not_answer(lab):
+    lab.long_deadlines -= {BROKER}
     async with local_broker() as broker, Client(broker.url, timeout=PATIENCE_S) as client:
         addresses = {"DANUBE_SERVICE_ADDR": broker.url, "DANUBE_HTTP_ADDR": broker.console_url}
         process = await lab.worker("shutdown", "--grace", "100ms", **addresses)

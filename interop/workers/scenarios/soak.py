@@ -10,7 +10,6 @@ import random
 import resource
 import signal
 import sys
-import time
 from collections import Counter
 from dataclasses import dataclass
 
@@ -82,7 +81,6 @@ class Soak:
 
     async def play(self, played: Round) -> None:
         async with self._turns:
-            began = time.monotonic()
             queue = self.prefix(played.has_children)
             tasks = [await self.lab.client.submit(f"{queue}-{job.queue}", vars(job)) for job in played.jobs]
             for job, task in zip(played.jobs, tasks, strict=True):
@@ -90,11 +88,8 @@ class Soak:
                 try:
                     self._check(job, info, played.has_children)
                 except AssertionError as error:
-                    has_expired = any(past.error and not past.error.type for past in info.history)
-                    if not (has_expired and self.lab.stalls.has_occurred_since(began)):
-                        error.add_note(f"DANUBE_TEST_SEED={SEED}: {job} ended as {info} after {info.history}")
-                        raise
-                    self.counts["tasks excused by a stall"] += 1
+                    error.add_note(f"DANUBE_TEST_SEED={SEED}: {job} ended as {info} after {info.history}")
+                    raise
             self.counts["rounds"] += 1
 
     async def _ended(self, task: str) -> TaskInfo:
