@@ -4,6 +4,7 @@ import base64
 import queue
 import ssl
 import subprocess
+import tempfile
 import threading
 import time
 import unittest
@@ -11,6 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -567,28 +569,26 @@ class Cluster(WebhookCase):
         return [partition["broker_id"] for partition in described["partitions"]]
 
     def test_a_webhook_follows_added_partitions_moves_and_a_failover(self) -> None:
-        brokers = self.enterContext(Broker.cluster(environment=self.environment))
+        fault_points = Path(self.enterContext(tempfile.TemporaryDirectory())) / "fault-points"
+        fault_points.write_text("webhook.release_grace=return(60000)\n")
+        brokers = self.enterContext(Broker.cluster(environment=self.environment | {"FAULT_POINTS_FILE": str(fault_points)}))
         self.use(brokers[0], "--partitions", "2")
         self.subscribe()
-        self.retry_quickly("--ack-timeout-ms", "45000")
+        self.retry_quickly("--ack-timeout-ms", "600000")
         self.broker.ctl("apply", "-f", self.file(f"topics: [{{name: {TOPIC}, intent: task_queue, partitions: 4}}]"))
         ids = self.publish(24)
         self.assertEqual(len({task_id.split("@")[0] for task_id in ids}), 4)
         self.endpoint.accept(ids)
 
-        def attempt_after_a_move() -> str:
-            self.until_drained()
-            self.api.publish(f"{TOPIC}-part-0")
-            interrupted = self.endpoint.next()
-            before = self.owners()
-            self.broker.ctl("topics", "unload", TOPIC)
-            wait_until(lambda: self.owners()[0] != before[0])
-            repeated = self.endpoint.next().respond().headers
-            self.assertEqual(repeated["webhook-id"], interrupted.headers["webhook-id"])
-            return repeated["danube-attempt"]
-
-        # A move gives up a request that takes too long. That costs no attempt, unless a busy broker needs over 0.5 s for it.
-        self.assertIn("1", (attempt_after_a_move() for _ in range(3)))
+        # A move gives up a request that takes too long, which costs no attempt.
+        self.until_drained()
+        self.api.publish(f"{TOPIC}-part-0")
+        interrupted = self.endpoint.next()
+        before = self.owners()
+        self.broker.ctl("topics", "unload", TOPIC)
+        wait_until(lambda: self.owners()[0] != before[0])
+        repeated = self.endpoint.next().respond().headers
+        self.assertEqual((repeated["webhook-id"], repeated["danube-attempt"]), (interrupted.headers["webhook-id"], "1"))
         self.retry_quickly("--ack-timeout-ms", "3000")
         self.endpoint.accept(self.publish(24))
 

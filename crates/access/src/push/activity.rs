@@ -1,6 +1,7 @@
 //! Tells the rest of the broker what its webhooks are doing: which endpoints are failing, and which
 //! partitions have requests that a stop or a move should wait for.
 
+use danube_broker_node::fault_points::injected;
 use danube_core::{SubscriptionName, TopicId, TopicName};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -92,7 +93,8 @@ impl PushActivity {
         }
         let interrupt = std::mem::take(&mut *gate.interrupt.lock());
         interrupt.cancel();
-        timeout(RELEASE_GRACE, drained).await.ok().map(|guard| DrainedGate { _guard: guard })
+        let released = timeout(release_grace().await, drained).await;
+        released.ok().map(|guard| DrainedGate { _guard: guard })
     }
 
     /// Drains all partitions at once.
@@ -114,6 +116,12 @@ impl PushActivity {
     pub(super) fn outage(&self, webhook: &WebhookName) -> Option<String> {
         self.outages.lock().get(webhook).cloned()
     }
+}
+
+/// Returns [`RELEASE_GRACE`], unless a test has injected another time in milliseconds.
+async fn release_grace() -> Duration {
+    let injected_ms = injected("webhook.release_grace").await.and_then(|text| text.parse().ok());
+    injected_ms.map_or(RELEASE_GRACE, Duration::from_millis)
 }
 
 impl RequestGate {
