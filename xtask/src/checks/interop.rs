@@ -5,13 +5,16 @@
 use super::{Finding, Repository};
 use std::path::Path;
 
+/// The one local crate that is allowed. It only ends tests that hang.
+const TEST_LIMIT: &str = "test-limit";
 const PUBLISHED: &str = "depend on the published crate and test the broker over the network";
 const LOCK: &str = "commit its Cargo.lock, so that the tested client versions are pinned";
 
 pub fn check(repo: &Repository) -> Vec<Finding> {
     let mut found = Vec::new();
     for package in &repo.interop_packages {
-        for dependency in package.dependencies.iter().filter(|dependency| dependency.is_path) {
+        let local = package.dependencies.iter().filter(|dependency| dependency.is_path);
+        for dependency in local.filter(|dependency| dependency.name != TEST_LIMIT) {
             let problem =
                 format!("`{}` has a path dependency on `{}`", package.name, dependency.name);
             found.push(Finding::new(&package.manifest, problem, PUBLISHED));

@@ -1,5 +1,5 @@
-//! Checks that every test binary of the crates links `test-limit`. Without it, a test that hangs
-//! would never fail.
+//! Checks that every test binary links `test-limit`. Without it, a test that hangs would never
+//! fail.
 
 use super::{Finding, Repository};
 
@@ -18,7 +18,8 @@ fn is_test_root(path: &str) -> bool {
         path.split('/').collect::<Vec<_>>()[..],
         ["crates", _, "src", "lib.rs" | "main.rs"]
             | ["crates", _, "tests", _]
-            | ["crates", _, "tests", _, "main.rs"]
+            | ["crates" | "interop", _, "tests", _, "main.rs"]
+            | ["lakehouse", "src", "main.rs"]
     )
 }
 

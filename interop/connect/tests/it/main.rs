@@ -3,6 +3,7 @@
 mod pipeline;
 
 use pipeline::{Pipeline, SINK, SOURCE, guide_block, pause_ms, wait_until};
+use test_limit as _;
 
 #[test]
 fn the_guide_copies_a_file() {

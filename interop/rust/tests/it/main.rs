@@ -20,3 +20,5 @@ mod restart;
 mod schemas;
 mod secured;
 mod wire;
+
+use test_limit as _;
