@@ -6,7 +6,7 @@ import unittest
 from itertools import chain
 
 from twins import REPOSITORY, coverage
-from twins.client import Refused, is_success
+from twins.client import Refused, is_all_busy, is_success
 from twins.differences import Allowed, Comparison
 from twins.shorten import shorten
 from twins.side import Offset, Side
@@ -80,6 +80,19 @@ class Comparing(unittest.TestCase):
             return {}
 
         self.assertRaises(Difference, story.write, "write", call)
+
+
+class Settling(unittest.TestCase):
+    def test_only_a_request_that_is_busy_as_a_whole_is_sent_again(self):
+        request = {"record": [{"receipt": "a"}], "ack": ["b"]}
+
+        def refused(**types):
+            return {"refused": [{"receipt": receipt, "type": kind} for receipt, kind in types.items()]}
+
+        self.assertTrue(is_all_busy(request, refused(a="Busy", b="Busy")))
+        self.assertFalse(is_all_busy(request, refused(a="Busy")))
+        self.assertFalse(is_all_busy(request, refused(a="Busy", b="IndexGap")))
+        self.assertFalse(is_all_busy({"ack": []}, {}))
 
 
 class Shortening(unittest.TestCase):

@@ -207,6 +207,8 @@ class Client:
         status, response = self.exchange(method, f"/v1{path}", body, dict(self.metadata) | (headers or {}))
         if status != 200:
             raise Refused(response["error"]["kind"], response["error"]["message"])
+        if path == "/settle" and is_all_busy(body, response):
+            raise Unavailable(str(response))
         self.note_success(route_name(method, path), response)
         return response
 
@@ -242,7 +244,11 @@ class Client:
             self.mcp = self.mcp or Mcp(self.broker, self.token)
         result = self.mcp.request("tools/call", name=name, arguments=arguments)
         if result.get("isError"):
-            raise Refused("failed", result["content"][0]["text"])
+            message = result["content"][0]["text"]
+            # The connection has timed out, so the request was not sent.
+            if message.startswith("no broker answers at") and "TLS handshake timeout" in message:
+                raise Unavailable(message)
+            raise Refused("failed", message)
         self.note_success(f"tool {name}", result["structuredContent"])
         return result["structuredContent"]
 
@@ -261,6 +267,14 @@ def is_success(response: Any) -> bool:
         return False
     lists = map(response.get, ["results", "entries", "outcomes"])
     return all(is_success(item) for items in lists if isinstance(items, list) for item in items)
+
+
+def is_all_busy(request: dict[str, Any], response: Any) -> bool:
+    """Returns whether the broker asks for the whole of a `/settle` again. It does so with `Busy`, and not with the status 503."""
+    actions = [action for actions in request.values() if isinstance(actions, list) for action in actions]
+    receipts = {action if isinstance(action, str) else action.get("receipt") for action in actions}
+    busy = {refusal["receipt"] for refusal in response.get("refused", []) if refusal.get("type") == "Busy"}
+    return bool(busy) and busy == receipts
 
 
 def route_name(method: str, path: str) -> str:
