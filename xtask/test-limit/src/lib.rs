@@ -45,9 +45,10 @@ fn supervise_and_exit() {
 }
 
 fn read_limit() -> Result<Duration, String> {
-    let Some(text) = std::env::var_os(LIMIT_VARIABLE) else { return Ok(DEFAULT_LIMIT) };
+    let text = std::env::var_os(LIMIT_VARIABLE).filter(|text| !text.is_empty());
+    let Some(text) = text else { return Ok(DEFAULT_LIMIT) };
     let seconds = text.to_str().and_then(|text| text.parse().ok());
     seconds
-        .map(Duration::from_secs)
+        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
         .ok_or_else(|| format!("{LIMIT_VARIABLE} must be a number of seconds, but is {text:?}"))
 }

@@ -12,6 +12,8 @@ const LINE_BYTES_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Progress {
+    /// Whether the harness prints a dot for each test, and not its name.
+    is_quiet: bool,
     slow: BTreeSet<String>,
     /// The test whose result comes next. With one thread, its own output may come first.
     current: Option<String>,
@@ -20,6 +22,10 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
+    pub(crate) fn new(is_quiet: bool) -> Progress {
+        Progress { is_quiet, ..Progress::default() }
+    }
+
     /// Takes the next piece of the output, which may end within a line. Returns whether a test has
     /// begun or ended, as opposed to output of the tests themselves.
     pub(crate) fn read(&mut self, output: &[u8]) -> bool {
@@ -29,6 +35,7 @@ impl Progress {
                 self.end_line();
             } else if self.line.len() < LINE_BYTES_MAX {
                 self.line.push(byte);
+                has_advanced |= self.is_quiet && byte == b'.' && has_only_marks(&self.line);
                 if self.line.ends_with(BEFORE_RESULT.as_bytes())
                     && let Some(name) = name_before(BEFORE_RESULT, &self.line)
                 {
@@ -51,7 +58,8 @@ impl Progress {
         } else {
             rest
         };
-        if RESULTS.iter().any(|result| rest.starts_with(result)) {
+        let result = rest.split('\x1b').next().unwrap_or_default();
+        if RESULTS.contains(&result) || result.starts_with("ignored, ") {
             self.current = None;
         }
         self.line.clear();
@@ -66,9 +74,16 @@ impl Progress {
 fn name_before(marker: &str, line: &[u8]) -> Option<String> {
     let line = String::from_utf8_lossy(line);
     // Output of another test may come first.
-    let (_, rest) = line.split_once("test ")?;
-    let (name, _) = rest.split_once(marker)?;
-    Some(name.trim_end_matches(" - should panic").to_owned())
+    let (before, _) = line.split_once(marker)?;
+    let (before, name) = before.trim_end_matches(" - should panic").rsplit_once(' ')?;
+    let is_own_word = !before.strip_suffix("test")?.ends_with(char::is_alphabetic);
+    // A colour's escape sequence ends in a letter.
+    (is_own_word || before.contains('\x1b')).then(|| name.to_owned())
+}
+
+/// Returns whether a line has only the quiet harness's marks for results, and their colours.
+fn has_only_marks(line: &[u8]) -> bool {
+    line.iter().all(|byte| b".Fi\x1b[(Bm".contains(byte) || byte.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -98,8 +113,16 @@ mod tests {
     fn with_one_thread_a_test_is_unfinished_from_its_name_to_its_result() {
         let output = "running 2 tests\ntest a ... ok\ntest b ... ";
         assert_eq!(unfinished(output), ["b"]);
-        assert_eq!(unfinished(&format!("{output}its own output\n")), ["b"]);
+        assert_eq!(unfinished(&format!("{output}ok, its own output\n")), ["b"]);
         assert_eq!(unfinished(&format!("{output}its own output\nok\n")), [""; 0]);
+    }
+
+    #[test]
+    fn a_quiet_harness_advances_only_by_its_dots() {
+        let mut progress = Progress::new(true);
+        assert!(!progress.read(b"waiting...\n"));
+        assert!(progress.read(b"i."));
+        assert!(progress.read(b"\x1b[32m.\x1b(B\x1b[m"));
     }
 
     #[test]
@@ -107,6 +130,7 @@ mod tests {
         let mut progress = Progress::default();
         assert!(progress.read(b"test a ... ok\n"));
         assert!(!progress.read(b"still waiting ... \n"));
+        assert!(!progress.read(b"waiting for the latest offset ... \n"));
         assert!(!progress.read(b"test b has been running for over 60 seconds\n"));
     }
 }

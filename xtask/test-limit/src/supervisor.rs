@@ -65,7 +65,7 @@ fn prints_names() -> bool {
 fn watch(child: &mut Child, limit: Duration) -> Result<i32, String> {
     let output = read_in_background(child.stdout.take().expect("the output is piped"));
     let prints_names = prints_names();
-    let mut progress = Progress::default();
+    let mut progress = Progress::new(!prints_names);
     let mut waited = Duration::ZERO;
     loop {
         let has_exited = matches!(child.try_wait(), Ok(Some(_)));
@@ -78,7 +78,7 @@ fn watch(child: &mut Child, limit: Duration) -> Result<i32, String> {
         waited += began.elapsed().min(POLL_INTERVAL);
         match received {
             Ok(piece) => {
-                if progress.read(&piece) || !prints_names {
+                if progress.read(&piece) {
                     waited = Duration::ZERO;
                 }
                 let passed_on = io::stdout().write_all(&piece).and_then(|()| io::stdout().flush());
@@ -103,7 +103,7 @@ fn describe_hang(progress: &Progress, limit: Duration, prints_names: bool) -> St
     };
     format!(
         "no test has ended for {} s, the limit that {LIMIT_VARIABLE} sets; hanging tests: {names}",
-        limit.as_secs()
+        limit.as_secs_f64()
     )
 }
 
