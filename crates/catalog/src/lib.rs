@@ -46,6 +46,7 @@ mod namespace;
 mod object_fields;
 mod overrides;
 mod owner_index;
+mod pattern_start;
 mod pause;
 mod placement;
 mod recent_deletions;

@@ -42,6 +42,9 @@ pub struct TopicOverrides {
     /// The dead-letter topic to use instead of the intent's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_topic: Option<TopicName>,
+    /// Whether all subscriptions of the topic are ordered. Needs format level 22.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ordered: Option<bool>,
     #[serde(default, skip_serializing_if = "Limits::is_empty")]
     pub limits: Limits,
     /// For each entry of `limits` that a namespace or topic administrator has set: the value set by

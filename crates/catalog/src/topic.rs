@@ -7,6 +7,7 @@
 use super::subject::push_history;
 use super::{Catalog, IssuedToken, Map, Tombstones, TopicOverrides, Webhook};
 use danube_core::fault::{Fault, FaultKind};
+use danube_core::filter::AttributeFilter;
 use danube_core::ids::{Epoch, NodeId, Offset, SubscriptionId, TopicId, WallMs};
 use danube_core::intent::{Delivery, Persistence, StreamSettings, WalSyncMode};
 use danube_core::lazy_box::LazyBox;
@@ -171,6 +172,13 @@ impl Topic {
     /// keeps its messages for its first worker.
     pub fn is_subscribed(&self) -> bool {
         self.subscriptions.keys().any(|name| !self.is_for_export(name))
+    }
+
+    /// Returns whether the subscription `name` is ordered, by its own setting or by the topic's. It
+    /// need not exist yet.
+    pub fn is_ordered(&self, name: &SubscriptionName) -> bool {
+        self.overrides.ordered == Some(true)
+            || self.subscriptions.get(name).is_some_and(|record| record.is_ordered)
     }
 
     /// Returns the subscriptions that run the topic's tasks, which are all but those of exporters.
@@ -392,6 +400,8 @@ impl Topic {
             policy_set_manually: level >= 5 && self.pending_policies.contains_key(name),
             max_unacked_messages: None,
             webhook: None,
+            is_ordered: false,
+            filter: None,
             consumers: Map::new_sync(),
         };
         self.pending_policies.remove_mut(name);
@@ -421,6 +431,22 @@ impl Catalog {
         let added = self.topic(partition).filter(|topic| topic.delivery == Delivery::Reliable)?;
         let is_later = first.subscriptions.get(subscription)?.created_at < added.created_at;
         is_later.then_some(added.first_offset.max(added.unsubscribed_from))
+    }
+
+    /// Fails if the subscription is ordered, and so cannot run workflows.
+    pub fn check_runs_workflows(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Result<(), Fault> {
+        if self.topic(name).is_some_and(|topic| topic.is_ordered(subscription)) {
+            return Err(Fault::precondition(format!(
+                "subscription `{subscription}` of `{name}` is ordered, so it cannot run a workflow: \
+                 each of its waits would stop all later messages. Use a plain handler, which can \
+                 submit a workflow's task to another queue"
+            )));
+        }
+        Ok(())
     }
 
     /// Resolves `name` to the topic that holds its dead letters. Returns `name` itself if it is a
@@ -533,6 +559,13 @@ pub struct Subscription {
     /// Where the topic's owner posts the messages. Needs format level 19.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub webhook: Option<Arc<Webhook>>,
+    /// Whether the subscription itself is declared as ordered; see [`Topic::is_ordered`]. Needs
+    /// format level 22.
+    #[serde(rename = "ordered", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_ordered: bool,
+    /// The messages that the subscription delivers; `None` means all. Needs format level 22.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<Arc<AttributeFilter>>,
     /// The [`CONSUMERS_MAX`] consumers that attached most recently.
     pub consumers: Map<ConsumerName, Consumer>,
 }

@@ -13,6 +13,7 @@ pub mod delivery;
 pub mod edge;
 pub mod failure_cause;
 pub mod fault;
+pub mod filter;
 pub mod idle;
 pub mod ids;
 pub mod input;
@@ -42,6 +43,7 @@ pub mod text;
 pub mod upload;
 
 pub use fault::{Fault, FaultKind};
+pub use filter::AttributeFilter;
 pub use ids::{
     ConsumerId, Epoch, Incarnation, NodeId, Offset, ProducerId, SchemaId, SubscriptionId, Tick,
     TopicId, WallMs,

@@ -30,6 +30,7 @@ mod topics;
 pub use topics::{
     ArchiveBacklog, DormantRegistration, IfMissing, LeaseIssuer, PartitionDepth, SubscriptionDepth,
     Suspended, Topics, TopicsConfig, key_filters, owner_down, retry_if_not_found,
+    type_change_warning,
 };
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ use crate::topic::{
     TopicIdentity, TopicRouter, VolatileOffsets, last_firings,
 };
 pub use archive_backlog::ArchiveBacklog;
-pub use attach::key_filters;
+pub use attach::{key_filters, type_change_warning};
 use danube_broker_access::AccessControl;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_node::storage::RemoteStorage;
@@ -257,6 +257,7 @@ impl Topics {
                 completions: CompletionTasks::start(),
                 spawn_board: SpawnBoard::default(),
                 sweeps: Default::default(),
+                last_retries: Arc::default(),
             }),
             table: Table::new(),
             volatile: Mutex::default(),

@@ -404,6 +404,7 @@ mod tests {
             dropped: 0,
             why: "reason from the subscription".into(),
             why_code,
+            holdup: None,
             failing: failing.collect(),
         }
     }

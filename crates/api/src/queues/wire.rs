@@ -208,6 +208,7 @@ pub(super) fn decode_pulled(response: Response<Bytes>) -> Result<Pulled, Fault> 
             terms: AttemptTerms {
                 is_last_attempt: leased.is_last_attempt,
                 runs_alone: leased.runs_alone,
+                awaits_start: false,
             },
             message: leased.message.unwrap_or_default(),
             key_seed: KeySeed::parse(&leased.key_seed),
@@ -519,7 +520,7 @@ mod tests {
         }
         let receipt = RECEIPT.parse().unwrap();
         let key_seed = KeySeed::parse(&[7; 12]);
-        let terms = AttemptTerms { is_last_attempt: true, runs_alone: true };
+        let terms = AttemptTerms { is_last_attempt: true, runs_alone: true, awaits_start: false };
         let lease =
             Lease { topic: topic(), receipt, lease_ms: 30, terms, message: message(), key_seed };
         let pulled =

@@ -9,7 +9,7 @@ use danube_broker_topics::scan;
 use danube_broker_topics::topic::{
     ClientHandle, ConsumerProtocol, OpenedStream, QueueReader, Subscribe, TopicClientKind,
 };
-use danube_broker_topics::{DormantRegistration, Topics};
+use danube_broker_topics::{DormantRegistration, Topics, type_change_warning};
 use danube_catalog::access::Permission;
 use danube_catalog::change::{CreateSubscription, RetryPolicy};
 use danube_core::name::ConsumerName;
@@ -32,6 +32,9 @@ pub(super) struct ConsumerOptions {
     start: Option<Position>,
     wire: ConsumerProtocol,
     retry: Option<RetryPolicy>,
+    /// The types that an existing subscription keeps.
+    kept_types: Vec<SubscriptionType>,
+    runs_workflows: bool,
 }
 
 impl ConsumerOptions {
@@ -58,9 +61,18 @@ impl ConsumerOptions {
             in_flight_max: NonZeroU32::new(request.in_flight_max),
             concurrency: NonZeroU32::new(request.concurrency),
             isolates_suspects: request.isolates_suspects,
+            reports_starts: request.reports_starts,
         };
         let retry = request.retry.map(retry_policy::parse).transpose()?;
-        Ok(ConsumerOptions { subscribe, start, wire, retry })
+        let mut kept_types = Vec::new();
+        for number in request.kept_types {
+            let kind = convert::stream_subscription_type(number)?;
+            if !kept_types.contains(&kind) {
+                kept_types.push(kind);
+            }
+        }
+        let runs_workflows = request.runs_workflows;
+        Ok(ConsumerOptions { subscribe, start, wire, retry, kept_types, runs_workflows })
     }
 
     /// Returns the consumer's weight under the limit on session members: one, plus one per KiB of
@@ -117,8 +129,8 @@ pub(super) struct JoinedTopic {
     pub(super) knows_workflows: bool,
 }
 
-/// Attaches a consumer to a topic. A new subscription begins at `start` if given, otherwise at the
-/// position in the consumer's options.
+/// Attaches a consumer to a topic. A new subscription begins with the topic's own messages if it
+/// `is_new` to the consumer's pattern, and otherwise at the position in the consumer's options.
 ///
 /// # Errors
 /// The options are invalid, the client is not authorized, or the topic rejects the consumer.
@@ -128,9 +140,9 @@ pub(super) async fn join(
     topic: &str,
     pattern: Option<TopicPattern>,
     options: &Result<ConsumerOptions, Fault>,
-    start: Option<Position>,
+    is_new: bool,
 ) -> Result<JoinedTopic, Fault> {
-    let ConsumerOptions { subscribe, start: default_start, wire, retry } =
+    let ConsumerOptions { subscribe, start, wire, retry, kept_types, runs_workflows } =
         options.as_ref().map_err(Fault::clone)?;
     let name = TopicName::parse(topic)?;
     auth.allow(&deps.access, Permission::Consume, &name)?;
@@ -138,29 +150,39 @@ pub(super) async fn join(
         deps.catalog.check_tasks()?;
     }
     let view = deps.catalog.view();
-    let is_durable = view.topic(&name).is_none_or(|topic| topic.delivery == Delivery::Reliable);
-    let is_remote = view.topic(&name).is_some_and(|topic| topic.owner != deps.catalog.node());
-    if is_durable && is_remote && start == Some(Position::Earliest) {
+    if *runs_workflows {
+        view.check_runs_workflows(&name, &subscribe.subscription)?;
+    }
+    let record = view.topic(&name);
+    let is_durable = record.is_none_or(|topic| topic.delivery == Delivery::Reliable);
+    let is_remote = record.is_some_and(|topic| topic.owner != deps.catalog.node());
+    let stored = record.and_then(|topic| topic.subscriptions.get(&subscribe.subscription));
+    let kept = stored.map(|stored| stored.kind).filter(|kind| kept_types.contains(kind));
+    let kind = kept.unwrap_or(subscribe.kind);
+    let new_start = record.filter(|_| is_new && stored.is_none()).map(|topic| match start {
+        Some(Position::Earliest) => Offset(0),
+        _ => topic.start_as_new(),
+    });
+    if let Some(start) = new_start.filter(|_| is_durable && is_remote) {
         // Create the subscription now. The client will join by name at the owning broker, which
         // cannot know that the topic is newer than the pattern.
         let subscription = subscribe.subscription.clone();
-        let kind = subscribe.kind;
         view.check_subscription_count(&name, &subscription, deps.catalog.defaults())?;
-        let create =
-            CreateSubscription { topic: name.clone(), subscription, kind, starts: BTreeMap::new() };
+        let starts = BTreeMap::from([(name.clone(), start)]);
+        let create = CreateSubscription { topic: name.clone(), subscription, kind, starts };
         // Ignore failure: another consumer may have created the subscription first.
         let _ = deps.catalog.commit(create).await;
     }
-    let start = match start.or(*default_start) {
+    let start = match new_start.map(Position::Offset).or(*start) {
         None => None,
         Some(Position::Latest) if !is_durable => None,
         // A pattern's start position does not apply to matching topics that store no messages.
         Some(_) if !is_durable && pattern.is_some() => None,
         Some(start) => locate(deps, &name, start).await?,
     };
-    let subscribe = Subscribe { pattern: pattern.clone(), ..subscribe.clone() };
+    let subscribe = Subscribe { kind, pattern: pattern.clone(), ..subscribe.clone() };
+    let type_warning = type_change_warning(&view, &name, &subscribe);
     let subscription = subscribe.subscription.clone();
-    let kind = subscribe.kind;
     let token = subscribe.token.clone();
     let (topic, id) = deps.topics.attach(&name, subscribe, start).await?;
     let warning = match retry {
@@ -170,6 +192,7 @@ pub(super) async fn join(
         }
         None => None,
     };
+    let warning = [type_warning, warning].into_iter().flatten().reduce(|a, b| format!("{a}; {b}"));
     let OpenedStream { reader, cursor, .. } = topic.open(id, *wire, token).await?;
     let is_reliable = topic.identity().delivery == Delivery::Reliable;
     let client_kind = match kind {

@@ -7,7 +7,7 @@
 //! If the consumer later leaves the topic, the client must rejoin it by name.
 
 use danube_catalog::Catalog;
-use danube_core::{Fault, TopicId, TopicName, TopicPattern};
+use danube_core::{Fault, TopicId, TopicName, TopicPattern, WallMs};
 use std::ops::Range;
 
 /// Maximum number of topic patterns in one session.
@@ -33,6 +33,8 @@ struct PatternSubscription {
     /// Topics with this ID or a higher one were created after the consumer subscribed to the
     /// pattern.
     first_new_topic: TopicId,
+    /// When the consumer's subscription was first created on a matching topic.
+    followed_since: Option<WallMs>,
     /// Number of unfinished joins of topics that existed when the consumer subscribed.
     joining: usize,
     /// Whether the client was notified that all initially matching topics are joined.
@@ -47,6 +49,8 @@ pub(super) struct PatternMatch {
     /// The pattern, if the topic existed at subscription time. The pattern's confirmation then
     /// waits for this join.
     pub(super) initial_match_of: Option<TopicPattern>,
+    /// Whether the topic is newer than the pattern, so that all its messages must be read.
+    pub(super) is_new: bool,
 }
 
 impl Patterns {
@@ -59,6 +63,7 @@ impl Patterns {
         view: &Catalog,
         consumer: u32,
         pattern: TopicPattern,
+        followed_since: Option<WallMs>,
     ) -> Result<(), Fault> {
         if self.subscriptions.len() >= PATTERNS_MAX {
             return Err(Fault::exhausted(format!(
@@ -78,6 +83,7 @@ impl Patterns {
             reserved: view.reserved_topic_ids(),
             restored: Vec::new(),
             first_new_topic,
+            followed_since,
             joining: 0,
             is_confirmed: false,
         };
@@ -121,6 +127,8 @@ impl Patterns {
                 let is_older = id < entry.first_new_topic;
                 entry.joining += usize::from(is_older);
                 let initial_match_of = is_older.then(|| entry.pattern.clone());
+                let is_new = !is_older
+                    || view.topic(topic).is_some_and(|own| own.is_new_since(entry.followed_since));
                 let topic = topic.clone();
                 let pattern = entry.pattern.clone();
                 return Some(PatternMatch {
@@ -128,6 +136,7 @@ impl Patterns {
                     topic,
                     pattern,
                     initial_match_of,
+                    is_new,
                 });
             }
             entry.next = view.next_topic();
@@ -194,7 +203,7 @@ mod tests {
 
     fn follow(patterns: &mut Patterns, catalog: &Catalog, consumer: u32, text: &str) {
         let pattern = TopicPattern::parse(text).expect("well formed");
-        patterns.follow(catalog, consumer, pattern).expect("below the pattern limit");
+        patterns.follow(catalog, consumer, pattern, None).expect("below the pattern limit");
     }
 
     #[test]

@@ -21,7 +21,7 @@ use danube_broker_access::workers::Client;
 use danube_broker_cluster::gateway::relay::STREAM_WEIGHT;
 use danube_broker_node::STALLED;
 use danube_catalog::access::Permission;
-use danube_core::{Fault, Position, TopicId, TopicName, TopicPattern};
+use danube_core::{Fault, TopicId, TopicName, TopicPattern};
 use danube_wire::proto::stream as proto;
 use danube_wire::status::to_status;
 use danube_wire::stream::{ClientFrame, ClientFrames};
@@ -300,7 +300,7 @@ impl SessionReader {
         let auth = Arc::clone(&self.auth);
         // Not subject to the task limit: the number of queues in the session bounds these tasks.
         self.background.spawn(async move {
-            let joined = consumers::join(&deps, &auth, &topic, pattern, &options, None).await;
+            let joined = consumers::join(&deps, &auth, &topic, pattern, &options, false).await;
             BackgroundResult::Reattached { queue, joined: joined.map_err(Refused::from) }
         });
     }
@@ -362,7 +362,13 @@ impl SessionReader {
                 let weight = ConsumerOptions::weight(options);
                 permit.shrink_to(weight + self.patterns.count_of(consumer));
                 permit.try_grow(1)?;
-                self.patterns.follow(&self.deps.catalog.view(), consumer, pattern)
+                let view = self.deps.catalog.view();
+                let may_consume =
+                    |name: &TopicName| self.auth.may(&self.deps.access, Permission::Consume, name);
+                let since = Result::as_ref(options).ok().and_then(|options| {
+                    view.pattern_followed_since(&pattern, &options.subscription(), may_consume)
+                });
+                self.patterns.follow(&view, consumer, pattern, since)
             });
             if let Err(fault) = followed {
                 self.outbox.joined(consumer, topic, Err(fault.into()));
@@ -372,7 +378,7 @@ impl SessionReader {
         let may_wait = self.background.len() < WAITING_JOINS;
         let awaited = TopicName::parse(&topic).ok().filter(|_| may_wait);
         let topics = Arc::clone(&self.deps.topics);
-        let join = Join { consumer, topic, pattern: None, initial_match_of: None, start: None };
+        let join = Join { consumer, topic, pattern: None, initial_match_of: None, is_new: false };
         let joining = join_task(&self.deps, &self.auth, &self.members, options, join);
         self.spawn_background(async move {
             // Wait for a moving topic instead of refusing the join. Each refusal doubles the
@@ -393,7 +399,7 @@ impl SessionReader {
         }
         let view = self.deps.catalog.view();
         while self.background.len() < PATTERN_JOINS_MAX
-            && let Some(PatternMatch { consumer, topic, pattern, initial_match_of }) =
+            && let Some(PatternMatch { consumer, topic, pattern, initial_match_of, is_new }) =
                 self.patterns.next(&view)
         {
             let Some(OpenConsumer { options, .. }) = self.consumers.get(&consumer) else {
@@ -406,11 +412,8 @@ impl SessionReader {
                     .for_each(|pattern| self.patterns.joined(consumer, &pattern));
                 continue;
             }
-            // Read a topic that is newer than the pattern from its start, so that no message is
-            // missed.
-            let start = initial_match_of.is_none().then_some(Position::Earliest);
             let topic = topic.to_string();
-            let join = Join { consumer, topic, pattern: Some(pattern), initial_match_of, start };
+            let join = Join { consumer, topic, pattern: Some(pattern), initial_match_of, is_new };
             let joining = join_task(&self.deps, &self.auth, &self.members, options, join);
             self.background.spawn(joining);
         }
@@ -429,7 +432,7 @@ struct Join {
     /// The pattern that has selected the topic, but only if the topic existed when the consumer
     /// began to follow that pattern.
     initial_match_of: Option<TopicPattern>,
-    start: Option<Position>,
+    is_new: bool,
 }
 
 fn join_task(
@@ -437,7 +440,7 @@ fn join_task(
     auth: &Arc<StreamAuthorization>,
     members: &Account,
     options: &Arc<Result<ConsumerOptions, Fault>>,
-    Join { consumer, topic, pattern, initial_match_of, start }: Join,
+    Join { consumer, topic, pattern, initial_match_of, is_new }: Join,
 ) -> impl Future<Output = BackgroundResult> + Send + 'static {
     let deps = Arc::clone(deps);
     let auth = Arc::clone(auth);
@@ -446,7 +449,7 @@ fn join_task(
     async move {
         let joined = match permit {
             Ok(permit) => {
-                let joined = consumers::join(&deps, &auth, &topic, pattern, &options, start).await;
+                let joined = consumers::join(&deps, &auth, &topic, pattern, &options, is_new).await;
                 joined.map(|joined| (joined, permit))
             }
             Err(refusal) => Err(refusal),

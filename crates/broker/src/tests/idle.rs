@@ -70,6 +70,7 @@ impl Fixture {
                     in_flight_max: None,
                     concurrency: None,
                     isolates_suspects: false,
+                    reports_starts: false,
                 },
                 None,
             )

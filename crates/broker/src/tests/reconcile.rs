@@ -210,6 +210,7 @@ async fn a_recreated_topic_inherits_no_messages_or_cursors() {
                 in_flight_max: None,
                 concurrency: None,
                 isolates_suspects: false,
+                reports_starts: false,
             },
             None,
         )

@@ -323,6 +323,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
                 in_flight_max: None,
                 concurrency: None,
                 isolates_suspects: false,
+                reports_starts: false,
             },
             None,
         )
@@ -382,6 +383,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
                 in_flight_max: None,
                 concurrency: None,
                 isolates_suspects: false,
+                reports_starts: false,
             },
             None,
         )
@@ -399,6 +401,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
                 in_flight_max: None,
                 concurrency: None,
                 isolates_suspects: false,
+                reports_starts: false,
             },
             None,
         )

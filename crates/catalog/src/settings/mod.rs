@@ -125,6 +125,8 @@ pub struct TopicSettings {
     pub queue: Arc<QueuePolicy>,
     /// What an operator has paused, if anything.
     pub pause: Option<Box<Pause>>,
+    /// Whether all subscriptions are ordered.
+    pub is_ordered: bool,
     /// Whether retention limits are suspended while the topic has no subscription.
     waits_for_subscription: bool,
     /// Whether the topic is a broker's audit log, in which missing messages would look like
@@ -199,6 +201,7 @@ impl TopicSettings {
             is_audit_log,
             queue: Arc::new(queue),
             pause: catalog.pause(name).cloned().map(Box::new),
+            is_ordered: topic.overrides.ordered == Some(true),
             limits: LIMITS.map(limit),
         }
     }

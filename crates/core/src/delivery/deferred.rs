@@ -114,6 +114,11 @@ impl DeferredMessages {
         overdue.or(recheck).or(self.by_time.peek().map(|first| first.0))
     }
 
+    /// Returns when the deferred message at `offset` is due, if it has a timer. Takes linear time.
+    pub fn due_at(&self, offset: Offset) -> Option<WallMs> {
+        self.by_time.iter().filter(|entry| entry.0.1 == offset).map(|entry| entry.0.0).max()
+    }
+
     /// Removes the delivery timers of messages that were cancelled, replaced or purged. It always
     /// cleans the front of the heap, and rebuilds the whole heap once most of its entries are
     /// stale.
@@ -150,7 +155,7 @@ impl DeferredMessages {
 
     /// Removes and returns the offset of a deferred message whose delivery time has come. If there
     /// is none, returns `Err` with the time at which to check again, if any.
-    fn pop(
+    pub fn pop(
         &mut self,
         now: Tick,
         clock: &EngineClock,
@@ -180,11 +185,14 @@ impl DeliveryEngine {
     pub(super) fn recall(&mut self, now: Tick) {
         let Some(deferred) = self.deferred.allocated_mut() else { return };
         deferred.timer = None;
-        if deferred.len() == 0 {
+        if deferred.len() == 0 && !self.config.is_ordered {
             return;
         }
         deferred.drop_finished(&self.progress, self.tail);
         deferred.overdue_limit.set(self.config.queue.overdue_per_second);
+        if self.config.is_ordered {
+            return self.recall_in_order(now);
+        }
         // The other dispatchers evict the bodies of ready messages, so a full cache does not stop
         // them.
         let is_full =
@@ -250,6 +258,9 @@ impl DeliveryEngine {
     /// Lets an overdue message keep its place in an ordered subscription, if the rate limit for
     /// such messages allows it now. Returns whether it does.
     pub(super) fn admit_overdue_in_order(&mut self, now: Tick, at: WallMs, offset: Offset) -> bool {
+        if self.config.is_ordered {
+            return true;
+        }
         if self.config.kind == SubscriptionType::Shared || !self.is_overdue(at, offset) {
             return false;
         }

@@ -81,6 +81,13 @@ pub enum EngineEvent {
     /// application has received. A delivery then counts as an attempt, and its ack timeout starts,
     /// only once the application could have seen it.
     ReadsAhead { consumer: ConsumerId },
+    /// The consumer's client library buffers deliveries, and identifies them when it settles them.
+    /// With `reports_starts`, it reports those that reach the application, as `StandbyChanged`. The
+    /// broker must send this in the same batch of events as `Opened`.
+    Buffers { consumer: ConsumerId, reports_starts: bool },
+    /// The message of [`lead_on_last_retry`](super::DeliveryEngine::lead_on_last_retry) reached the
+    /// consumer's buffer behind such a message of another topic, which is still unsettled.
+    LeadWasBehind { consumer: ConsumerId },
     /// The consumer is a task worker: it receives no more messages than it can run at once, and
     /// each delivery is a lease that survives reconnects and broker restarts. The broker must send
     /// this in the same batch of events as `Opened`.
@@ -281,6 +288,9 @@ pub enum EngineEvent {
     RateChanged(u32),
     /// An operator has paused or resumed delivery. A pause must come with `Withdrawn`.
     PauseChanged { is_paused: bool },
+    /// The subscription has become ordered, or has stopped being so. This must follow `Withdrawn`.
+    /// It undoes `Reorders`, which an ordered subscription ignores.
+    OrderChanged { is_ordered: bool },
     /// The broker has cancelled every entry of the send queues, so those messages are ready again.
     /// It must first report all that it has sent with `Drained`, in the same batch of events.
     Withdrawn,

@@ -106,9 +106,11 @@ impl DeliveryEngine {
     }
 
     /// Returns whether the broker must empty the send queues and report
-    /// [`Withdrawn`](super::EngineEvent::Withdrawn), because a task has expired in one of them.
+    /// [`Withdrawn`](super::EngineEvent::Withdrawn), because a task has expired in one of them, or a
+    /// message has blocked the subscription.
     pub fn needs_withdrawal(&self) -> bool {
-        self.expiries.as_ref().is_some_and(|expiries| expiries.needs_withdrawal)
+        self.needs_recall()
+            || self.expiries.as_ref().is_some_and(|expiries| expiries.needs_withdrawal)
     }
 
     /// Returns the current time if the task has neither started nor been read from the log. The

@@ -14,6 +14,7 @@ use super::slot::SlotId;
 use super::{DeliveryEngine, DeliveryNotice, EngineEffect, FetchedMessage, ProgressStep};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::policy::SubscriptionType;
+use crate::task::DiscardReason;
 
 /// Maximum number of messages per fetch from the log.
 const FETCH_LEN_MAX: u32 = 1_024;
@@ -270,7 +271,7 @@ impl DeliveryEngine {
 
     /// Returns whether a message that was just read from the log must be queued for delivery. It
     /// must not if it is already queued, is settled, or has to wait. As a side effect, drops the
-    /// message if it is cancelled or a duplicate.
+    /// message if it is cancelled, excluded or a duplicate.
     fn needs_slot(
         &mut self,
         now: Tick,
@@ -284,6 +285,11 @@ impl DeliveryEngine {
             self.finish_unacked(offset, EndReason::Cancelled, out);
         }
         if self.progress.is_finished(offset) {
+            return false;
+        }
+        if task.is_some_and(|task| task.is_excluded) && self.slots.find(offset).is_none() {
+            self.record_discarded(offset, offset.next(), DiscardReason::Unmatched, out);
+            self.finish_range(offset, offset.next(), out);
             return false;
         }
         if let Some(at) = task.and_then(|task| task.expires_at)

@@ -155,7 +155,7 @@ impl DeliveryEngine {
     /// Returns whether a message can be delivered, or is being read.
     fn has_other_work(&self) -> bool {
         let has_unread = self.progress.first_unfinished(self.reader.next()) < self.tail;
-        self.dispatcher.has_sendable(&self.slots)
+        self.has_sendable()
             || !self.deferred.recalled.is_empty()
             || (has_unread && self.would_fetch())
     }

@@ -158,8 +158,9 @@ impl DeliveryEngine {
             return None;
         }
         if let Some(id) = self.slots.find(offset) {
-            let keeps_order =
-                self.dispatcher.may_revive(&self.slots, id) && !self.may_overtake_unread(id);
+            let keeps_order = self.dispatcher.may_revive(&self.slots, id)
+                && !self.may_overtake_unread(id)
+                && self.order_allows(id);
             return keeps_order.then_some(id);
         }
         if offset < self.reader.next() || matches!(self.dispatcher, Dispatcher::PerKey(_)) {

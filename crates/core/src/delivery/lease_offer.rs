@@ -119,6 +119,7 @@ impl DeliveryEngine {
             && counts.blocked == 0
             && self.config.kind == SubscriptionType::Shared
             && !self.config.is_paused
+            && !self.config.is_ordered
             && !self.rate.is_limited()
             && self.has_window()
             && self.would_fetch()

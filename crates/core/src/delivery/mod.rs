@@ -17,19 +17,21 @@
 //! - Message states and timeouts: [`slot`], [`timers`], [`clock`], [`poison`].
 //! - Reading the log: [`fetch`], [`bodies`], [`state_limit`], [`unattended`], [`known_waits`].
 //! - Event handlers: the `on_*` modules.
-//! - Journaled state: [`progress`], [`records`], [`finished_ranges`], [`notes`].
+//! - Journaled state: [`progress`], [`records`], [`finished_ranges`], [`notes`], [`ack_records`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
 //!   [`lease_epochs`], [`lease_token`], [`lease_offer`], [`lineages`], [`fifo_groups`].
 //! - Durable steps and output: [`task_log`].
-//! - Tasks that kill their workers: [`suspects`].
+//! - Order, and who is blamed for a lost consumer: [`order`], [`blame`], [`suspects`].
 //! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`], [`true_status`],
-//!   [`depth`], [`survey`].
+//!   [`depth`], [`survey`], [`holdup`].
 //!
 //! Invariant: every finished message and every counted failure is journaled. A step takes time
 //! logarithmic in the number of tracked messages, except for cancellations and changes of consumers
 //! or policy.
 
+mod ack_records;
 mod attempt_notice;
+mod blame;
 mod bodies;
 mod clock;
 mod dedup;
@@ -48,6 +50,7 @@ mod finished_ranges;
 pub mod glob;
 pub mod history;
 mod hold;
+mod holdup;
 mod index;
 mod known_waits;
 mod late_receipt;
@@ -71,6 +74,7 @@ mod on_log;
 mod on_nack;
 mod on_stream;
 mod on_task;
+mod order;
 mod per_key;
 mod poison;
 pub mod progress;
@@ -93,7 +97,9 @@ mod true_status;
 mod unattended;
 mod wait_reason;
 
+pub use ack_records::AckRecording;
 pub use attempt_notice::AttemptNotice;
+pub use blame::ISOLATION_MS_MAX;
 pub use bodies::SHORT_MEMORY_BYTES;
 pub use dedup::DEDUP_KEYS_MAX;
 pub use depth::{Depth, DepthCount};
@@ -102,6 +108,7 @@ pub use event::{AttemptId, EngineEvent, EventOutcome, FetchedMessage, ParkOption
 pub use failing::{FAILING_LEN_MAX, FailingMessage};
 pub use fair::KeyLimit;
 pub use fetch::LOOKAHEAD_MAX;
+pub use holdup::{Holdup, HoldupCause, HoldupScope};
 pub use known_waits::MANY_WAITS;
 pub use lease::RECONNECT_GRACE_MS_MAX;
 pub use lease_offer::{LeaseOffer, TakenOffer, WaitingPull};
@@ -112,6 +119,7 @@ pub use on_deadline::PAUSE_MS_MIN;
 pub use on_discard::OutcomeRecords;
 pub use on_log::NoDraft;
 pub use on_nack::REASON_LEN_MAX;
+pub use order::Overtaking;
 pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
 pub use pull::{PULLED_LEASES_MAX, PullDemand, REQUESTED_LEASES_MAX};
 pub use stall::OVERDUE_MS;
@@ -129,6 +137,7 @@ use crate::lazy_box::LazyBox;
 use crate::policy::{FailurePolicy, SubscriptionType};
 use crate::rate::RateLimit;
 use crate::task::{DiscardReason, QueuePolicy};
+use blame::Blame;
 use bodies::BodyCache;
 use clock::EngineClock;
 use dedup::DedupExpiries;
@@ -141,6 +150,7 @@ use late_receipt::LateReceipts;
 use lease_epochs::LeaseEpochs;
 use lineages::Lineages;
 use on_nack::RetryDelay;
+use order::Order;
 use poison::DeadLetterFailure;
 use records::TaskStep;
 use slot::{SlotId, SlotState, Slots, StreamId};
@@ -191,6 +201,8 @@ pub struct EngineConfig {
     /// Whether this is the subscription of an SQS queue. It uses SQS's redelivery order once a pull
     /// request has [asked for batches](PullDemand::batches_keys), as every SQS receive does.
     pub is_sqs: bool,
+    /// Whether only one message is in flight at a time, in offset order, also across retries.
+    pub is_ordered: bool,
 }
 
 impl EngineConfig {
@@ -210,17 +222,18 @@ impl EngineConfig {
             state_limit: StateLimit::None,
             many_waits: None,
             is_sqs: false,
+            is_ordered: false,
         };
         config.set_window(window_max);
         config
     }
 
     /// Returns whether a failed message holds up all later ones until it is finished. This is the
-    /// case with one active consumer and a window of 1, which users choose for strict ordering.
+    /// case in an ordered subscription, and with one active consumer and a window of 1.
     pub fn keeps_order(&self) -> bool {
         let has_one_consumer =
             matches!(self.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
-        has_one_consumer && self.window_max <= 1
+        self.is_ordered || (has_one_consumer && self.window_max <= 1)
     }
 
     fn are_many_waits(&self, count: usize) -> bool {
@@ -302,6 +315,8 @@ pub struct DeliveryEngine {
     expiries: Option<Box<Expiries>>,
     lineages: LazyBox<Lineages>,
     dedup_expiries: DedupExpiries,
+    order: LazyBox<Order>,
+    blame: LazyBox<Blame>,
 }
 
 // Every loaded subscription pays for this size. Rarely used state belongs in a `LazyBox`.
@@ -347,6 +362,8 @@ impl DeliveryEngine {
             deferred: LazyBox::default(),
             expiries: None,
             lineages: LazyBox::default(),
+            order: LazyBox::default(),
+            blame: LazyBox::default(),
         }
     }
 
@@ -392,6 +409,7 @@ impl DeliveryEngine {
         // Journal the finished offsets before the deliveries that they make possible.
         self.finished.record(out);
         self.pass_known_waits();
+        self.end_isolations(now);
         self.dispatch(now, out);
         self.finished.record(out);
         self.evict_newest(out);
@@ -427,6 +445,10 @@ impl DeliveryEngine {
             }
             EngineEvent::Pulled(demand) => self.on_pulled(now, demand, out),
             EngineEvent::ReadsAhead { consumer } => self.on_reads_ahead(consumer),
+            EngineEvent::Buffers { consumer, reports_starts } => {
+                self.on_buffers(consumer, reports_starts)
+            }
+            EngineEvent::LeadWasBehind { consumer } => self.on_lead_was_behind(consumer),
             EngineEvent::WorkerOpened { consumer, concurrency } => {
                 self.on_worker_opened(consumer, concurrency)
             }
@@ -521,6 +543,7 @@ impl DeliveryEngine {
             EngineEvent::WindowChanged(window_max) => self.config.set_window(window_max),
             EngineEvent::RateChanged(per_second) => self.rate.set(per_second),
             EngineEvent::PauseChanged { is_paused } => self.config.is_paused = is_paused,
+            EngineEvent::OrderChanged { is_ordered } => self.on_order_changed(is_ordered, out),
             EngineEvent::Withdrawn => self.on_withdrawn(out),
             EngineEvent::Returned { offset, attempt } => {
                 return self.on_returned(offset, attempt, out);
@@ -547,6 +570,9 @@ impl DeliveryEngine {
         next = Tick::earlier(next, self.reader.retry());
         next = Tick::earlier(next, self.bodies.retry());
         next = Tick::earlier(next, self.deferred.timer);
+        if self.blame.is_allocated() {
+            next = Tick::earlier(next, self.blame.next_lapse());
+        }
         if let Dispatcher::Fair(dispatcher) = &self.dispatcher {
             next = Tick::earlier(next, dispatcher.next_timer());
         }
@@ -613,17 +639,18 @@ impl DeliveryEngine {
         if self.config.is_paused || self.is_discarding() {
             return;
         }
-        while self.has_window() {
+        while self.has_window() && self.order_allows_dispatch() {
             let wait_ms = self.rate.wait_ms(now);
             if wait_ms > 0 {
                 // Set a timer only if the rate limit is the sole obstacle.
-                let can_dispatch =
-                    self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams);
-                self.paused_until = can_dispatch.then(|| now.after_ms(wait_ms));
+                self.paused_until = self.can_dispatch().then(|| now.after_ms(wait_ms));
                 return;
             }
             let decision = self.dispatcher.next(&self.slots, &mut self.members, &self.streams);
             if let DispatchDecision::Send(id, _) = decision {
+                if !self.order_allows(id) {
+                    return;
+                }
                 self.resume_deferrals(id, out);
                 if let Some(deferred) = self.deferred.allocated_mut() {
                     deferred.rechecks.count_delivery();
@@ -660,6 +687,9 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         let number = self.streams.number(consumer).expect("the dispatcher picks only open streams");
+        if !self.admit_to_buffer(now, id, number) {
+            return;
+        }
         let is_durable = self.written_offer.is_some()
             && self.grant_offered_lease(now, id, consumer, out).is_some();
         self.tickets += 1;
@@ -702,6 +732,11 @@ impl DeliveryEngine {
             self.dispatcher.take(&mut self.slots, id);
         }
         self.end_in_flight(before);
+        if let Some(blame) = self.blame.allocated_mut()
+            && !matches!(next, SlotState::InFlight { .. })
+        {
+            blame.end_delivery(self.slots.get(id).offset);
+        }
         self.timers.stop(&mut self.slots, id);
         self.slots.set(id, next);
         self.timers.start(&mut self.slots, id);
@@ -765,6 +800,9 @@ impl DeliveryEngine {
         let slot = self.slots.remove(id);
         self.bodies.requested -= u32::from(slot.is_body_requested);
         self.end_in_flight(slot.state());
+        if let Some(blame) = self.blame.allocated_mut() {
+            blame.forget(slot.offset);
+        }
         if !self.failed_copies.is_empty() {
             self.failed_copies.remove(&slot.offset);
         }

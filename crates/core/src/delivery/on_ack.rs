@@ -47,6 +47,7 @@ impl DeliveryEngine {
                     self.report_ending(offset, Ending::Succeeded { attempt }, out);
                 }
                 self.note_attempt_end(now, id, |ran_ms| AttemptNotice::Succeeded { ran_ms }, out);
+                self.check_overtaking(offset);
                 self.finish(id, out);
                 EventOutcome::Applied
             }

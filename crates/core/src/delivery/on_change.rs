@@ -15,10 +15,15 @@ impl DeliveryEngine {
     /// send queues are cancelled, but count against the queues' capacity until the broker skips
     /// them.
     pub(super) fn on_seek(&mut self, to: Offset, out: &mut Vec<EngineEffect>) {
+        let had_deliveries = self.slots.counts().has_deliveries();
         for id in self.find_slots(|_| true) {
             self.untrack(id, out);
         }
+        if had_deliveries {
+            out.push(EngineEffect::RecallBuffers);
+        }
         self.epoch = self.epoch.wrapping_add(1);
+        self.restart_order();
         self.lease_epochs.advance_for_seek();
         self.maybe_delivered_end = Offset(0);
         self.catch_up_end = self.tail;
@@ -46,9 +51,14 @@ impl DeliveryEngine {
         reason: DiscardReason,
         out: &mut Vec<EngineEffect>,
     ) {
+        let had_deliveries = self.slots.counts().has_deliveries();
         let purged = self.slots.iter().take_while(|(_, slot)| slot.offset < to);
         for id in purged.map(|(id, _)| id).collect::<Vec<_>>() {
             self.untrack(id, out);
+        }
+        // A recall of deliveries that remain valid would change their order.
+        if had_deliveries && !self.slots.counts().has_deliveries() {
+            out.push(EngineEffect::RecallBuffers);
         }
         let first = self.progress.cursor();
         if first < to {

@@ -48,6 +48,11 @@ impl DeliveryEngine {
         match self.slots.get(id).state() {
             SlotState::InFlight { stream: DISCONNECTED, .. } => self.consumer_gone(now, id, out),
             SlotState::InFlight { stream, .. } => {
+                let buffer = self.buffer_of(id);
+                self.suspect(id, buffer);
+                if !self.is_blamable(id, buffer) {
+                    return self.requeue_uncounted(id, out);
+                }
                 let holder = self.lease(offset).and_then(|_| self.holder(id));
                 out.extend(holder.map(|attempt| EngineEffect::Revoke { offset, attempt }));
                 out.push(EngineEffect::Note(DeliveryNotice::AckTimeout(offset)));

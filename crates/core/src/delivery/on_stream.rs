@@ -3,8 +3,8 @@
 //! A delivery attempt starts when the connection takes the message from the send queue, so waiting
 //! in that queue never uses up attempts. For a prefetching client it starts later, when the
 //! application could have the message: when nothing else is in flight, or when the client responds
-//! to a later message. The messages of a disconnected consumer become ready immediately, except for
-//! those with a journaled lease.
+//! to a later message. [`blame`](super::blame) covers native clients. The messages of a
+//! disconnected consumer become ready immediately, except for those with a journaled lease.
 
 use super::on_extend::saturating_ms;
 use super::records::Lease;
@@ -155,6 +155,7 @@ impl DeliveryEngine {
                 self.release_delivery(entry.id, out);
             }
         }
+        self.recall_buffers(out);
     }
 
     pub(super) fn on_closed(
@@ -209,13 +210,17 @@ impl DeliveryEngine {
         }
         // A delivery that crashes both consumer and broker must still count. Redeliveries, and
         // messages that may have been in flight before the restart, are therefore journaled when
-        // they are sent.
-        if (attempt > 1 || offset < self.maybe_delivered_end) && self.lease(offset).is_none() {
+        // they are sent, or when they leave the consumer's buffer.
+        if self.must_journal_attempt(offset, attempt) && self.is_blamable(id, self.buffer_of(id)) {
             self.record(ProgressStep::Delivered { offset, attempt }, out);
         }
         if self.expiries.is_some() && self.lease(offset).is_none() {
             self.record_started(offset, out);
         }
+    }
+
+    pub(super) fn must_journal_attempt(&self, offset: Offset, attempt: u32) -> bool {
+        (attempt > 1 || offset < self.maybe_delivered_end) && self.lease(offset).is_none()
     }
 
     /// Closes a consumer's stream. Its unacknowledged messages are requeued, and count as failed
@@ -246,13 +251,19 @@ impl DeliveryEngine {
         // A prefetching client cannot close gracefully, so its lease is kept only if it has
         // extended it.
         let is_kept = |lease: &Lease| stream.prefetched.is_none() || lease.is_extended();
+        let presumed = self.presumed_started(&held, stream.buffer);
         for id in held {
             if clean {
                 self.release_delivery(id, out);
-            } else if self.lease(self.slots.get(id).offset).is_some_and(is_kept) {
+                continue;
+            }
+            self.suspect(id, stream.buffer);
+            if self.lease(self.slots.get(id).offset).is_some_and(is_kept) {
                 self.keep_for_holder(now, id);
-            } else {
+            } else if presumed == Some(id) || self.is_blamable(id, stream.buffer) {
                 self.consumer_gone(now, id, out);
+            } else {
+                self.requeue_uncounted(id, out);
             }
         }
         true

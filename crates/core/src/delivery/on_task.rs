@@ -216,7 +216,8 @@ impl DeliveryEngine {
             // With reordering, any existing message may have been in flight before the restart.
             self.maybe_delivered_end = self.first_tail;
         }
-        if self.config.kind != SubscriptionType::Shared || self.is_fair() {
+        if self.config.kind != SubscriptionType::Shared || self.config.is_ordered || self.is_fair()
+        {
             return;
         }
         for id in self.find_slots(Slot::is_ready) {

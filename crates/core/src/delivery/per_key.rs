@@ -112,6 +112,11 @@ impl PerKeyDispatcher {
         }
     }
 
+    /// Returns to offset order. No message may be ready.
+    pub fn end_sqs_order(&mut self) {
+        self.fifo_groups = None;
+    }
+
     fn set_out(&mut self, slots: &Slots, id: SlotId, is_out: bool) {
         if let Some(groups) = &mut self.fifo_groups {
             groups.set_out(slots.get(id), is_out);
@@ -288,6 +293,11 @@ impl PerKeyDispatcher {
         }
         self.set_head_state(slots, key, HeadState::Reading);
         DispatchDecision::Read(head)
+    }
+
+    /// Returns the message that is dispatched next, among those that are assigned to a consumer.
+    pub fn first_head(&self) -> Option<SlotId> {
+        self.first().map(|(key, _)| self.queues[key as usize].head)
     }
 
     /// Returns the key to dispatch next and the stream that owns it.

@@ -58,6 +58,7 @@ impl DeliveryEngine {
             self.set_recorded_block(offset, true, out);
             self.transition(id, SlotState::Blocked { since: now });
             out.push(EngineEffect::Note(DeliveryNotice::Blocked(offset)));
+            self.recall_behind_block();
         }
     }
 

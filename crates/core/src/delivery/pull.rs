@@ -54,7 +54,7 @@ impl DeliveryEngine {
         !self.config.is_paused
             && self.has_window()
             && self.may_lease_more(demand.leases_max)
-            && self.dispatcher.has_sendable(&self.slots)
+            && self.has_sendable()
     }
 
     /// Returns whether a log read is in progress, after which a pull may get more messages.
@@ -69,7 +69,13 @@ impl DeliveryEngine {
                 && tasks.lease_text_bytes < LEASE_TEXT_BYTES_MAX)
     }
 
-    pub(super) fn on_pulled(&mut self, now: Tick, demand: PullDemand, out: &mut Vec<EngineEffect>) {
+    pub(super) fn on_pulled(
+        &mut self,
+        now: Tick,
+        mut demand: PullDemand,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        demand.batches_keys &= !self.config.is_ordered;
         if self.streams.number(ConsumerId::PULL).is_none() {
             self.on_opened(now, ConsumerId::PULL, 0, out);
         }

@@ -190,6 +190,11 @@ impl SlotCounts {
         }
     }
 
+    /// Returns whether any message is in a send queue or in flight.
+    pub fn has_deliveries(&self) -> bool {
+        self.queued + self.in_flight > 0
+    }
+
     /// Returns the number of messages that are in a send queue, in flight, blocking as poison or
     /// being dead-lettered. These always count against the limit on unacknowledged messages.
     pub fn out(&self) -> u32 {

@@ -41,9 +41,7 @@ impl DeliveryEngine {
             && !is_reading
             && self.deferred_wait_reason(now).is_none()
             && !self.is_held_by_state_limit();
-        let is_stalled =
-            is_idle || self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams);
-        is_stalled.then_some(WaitReason::Stalled)
+        (is_idle || self.can_dispatch()).then_some(WaitReason::Stalled)
     }
 
     /// Returns when the oldest outstanding log read will count as overdue, so that the broker can

@@ -4,6 +4,7 @@
 //! Invariant: queue length plus free capacity equals the capacity that the stream was opened with.
 //! A cancelled entry occupies capacity until it is drained.
 
+use super::blame::Buffer;
 use super::lease_token::LeaseToken;
 use super::slot::{SlotId, StreamId};
 use crate::ids::{ConsumerId, Offset};
@@ -37,6 +38,7 @@ pub(super) struct ConsumerStream {
     /// Messages in a prefetching client's buffer that its application may not have seen, in
     /// delivery order. `None` if the client does not prefetch.
     pub prefetched: Option<VecDeque<(SlotId, u64)>>,
+    pub buffer: Buffer,
     /// For a task worker, the maximum number of messages that it may hold at once.
     pub concurrency: Option<u32>,
     /// Whether the worker has stopped reading this stream because tasks of other topics occupy it.
@@ -56,6 +58,7 @@ impl ConsumerStream {
     pub fn has_capacity(&self) -> bool {
         self.capacity > 0
             && !self.is_full_of_bytes()
+            && !self.buffer.is_isolated()
             && self.concurrency.is_none_or(|max| !self.is_busy && self.held() < u64::from(max))
     }
 
@@ -159,6 +162,7 @@ impl ConsumerStreams {
             queued_bytes_max,
             in_flight: 0,
             prefetched: None,
+            buffer: Buffer::None,
             concurrency: None,
             is_busy: false,
             isolates_suspects: false,

@@ -11,6 +11,7 @@
 //! Invariant: losing the worker while a lease is on standby costs the task no attempt, up to
 //! [`STANDBY_DEATHS_MAX`] times for one task.
 
+use super::blame::Buffer;
 use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
 use super::on_extend::saturating_ms;
 use super::records::{Isolation, Suspicion, TaskStep};
@@ -38,6 +39,9 @@ pub struct AttemptTerms {
     /// Whether the task is suspected of crashing workers, and must run alone. Until the worker
     /// reports its start, losing the worker costs no attempt.
     pub runs_alone: bool,
+    /// Whether a consumer that reports starts must wait for the confirmation of this one; see
+    /// [`DeliveryEngine::awaits_start`].
+    pub awaits_start: bool,
 }
 
 /// Why an attempt ended without an ack or a nack from its consumer.
@@ -70,11 +74,12 @@ impl DeliveryEngine {
         AttemptTerms {
             is_last_attempt: self.is_last_attempt(offset, attempt),
             runs_alone: attempt > 1 && self.suspicion(offset).isolation != Isolation::None,
+            awaits_start: false,
         }
     }
 
     #[inline]
-    fn is_last_attempt(&self, offset: Offset, attempt: u32) -> bool {
+    pub(super) fn is_last_attempt(&self, offset: Offset, attempt: u32) -> bool {
         self.config.policy.is_exhausted(self.counted_attempts(offset, attempt))
     }
 
@@ -179,6 +184,9 @@ impl DeliveryEngine {
     ) -> EventOutcome {
         let id = self.slots.find(offset).filter(|id| self.is_current(*id, attempt));
         let Some(id) = id else { return EventOutcome::Stale };
+        if !is_standby && self.buffer_of(id) == Buffer::Reporting {
+            return self.on_started(now, id, attempt, out);
+        }
         let mut suspicion = Suspicion { is_standby, ..self.suspicion(offset) };
         if !is_standby && suspicion.isolation == Isolation::Unstarted {
             suspicion.isolation = Isolation::Started;

@@ -408,10 +408,10 @@ impl DeliveryEngine {
             return WaitReason::RateLimited { in_ms: millis_between(now, until) };
         }
         let counts = self.slots.counts();
-        let has_sendable = self.dispatcher.has_sendable(&self.slots);
+        let has_sendable = self.has_sendable();
         let max = self.config.window_max.max(1);
         if has_sendable && self.has_window() && !self.bodies.is_reading() {
-            return if self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams) {
+            return if self.can_dispatch() {
                 WaitReason::Stalled
             } else {
                 self.bodies.retry().map_or(WaitReason::ConsumersFull, |retry| {
@@ -429,7 +429,43 @@ impl DeliveryEngine {
                 return WaitReason::WindowFull { max };
             }
         }
+        if self.config.is_ordered {
+            return self.ordered_wait_reason(now);
+        }
         self.first_message_wait_reason(now, has_sendable)
+    }
+
+    /// Returns what an ordered subscription waits for, which is the message in flight or the one at
+    /// its cursor.
+    fn ordered_wait_reason(&self, now: Tick) -> WaitReason {
+        let offset = self.progress.cursor();
+        let first = self.slots.find(offset).map(|id| self.slots.get(id));
+        let out = self.slots.iter().map(|(_, slot)| slot).find(|slot| slot.state().is_out());
+        if let Some(slot) = first.filter(|slot| !slot.is_ready()).or(out) {
+            return self.slot_wait_reason(now, slot);
+        }
+        if first.is_none() && self.progress.tasks().parked(offset).is_some() {
+            return self.park_reason(offset);
+        }
+        if let Some(reason) = self.read_wait_reason(now) {
+            return reason;
+        }
+        match (first, self.deferred.due_at(offset)) {
+            (Some(slot), _) => self.slot_wait_reason(now, slot),
+            (None, Some(at)) => {
+                WaitReason::NotDue { offset, in_ms: at.0.saturating_sub(self.clock.wall_at(now).0) }
+            }
+            (None, None) if self.is_held_by_state_limit() => WaitReason::StateLimited,
+            (None, None) => WaitReason::Stalled,
+        }
+    }
+
+    fn read_wait_reason(&self, now: Tick) -> Option<WaitReason> {
+        match [self.reader.retry(), self.bodies.retry()].into_iter().flatten().min() {
+            Some(retry) => Some(WaitReason::ReadFailing { in_ms: millis_between(now, retry) }),
+            None if self.is_reading() => Some(WaitReason::Fetching),
+            None => None,
+        }
     }
 
     fn first_message_wait_reason(&self, now: Tick, has_sendable: bool) -> WaitReason {
@@ -466,11 +502,8 @@ impl DeliveryEngine {
         if let Some(slot) = blocked.or(failing).or_else(holding) {
             return self.slot_wait_reason(now, slot);
         }
-        match [self.reader.retry(), self.bodies.retry()].into_iter().flatten().min() {
-            Some(retry) => WaitReason::ReadFailing { in_ms: millis_between(now, retry) },
-            None if self.reader.is_fetching() || self.bodies.is_reading() => WaitReason::Fetching,
-            None => self.deferred_wait_reason(now).unwrap_or(WaitReason::Stalled),
-        }
+        let reason = self.read_wait_reason(now).or_else(|| self.deferred_wait_reason(now));
+        reason.unwrap_or(WaitReason::Stalled)
     }
 
     /// Returns what the scheduled or parked messages are waiting for, or `None` if there are none.

@@ -167,6 +167,8 @@ pub struct TaskOptions {
     pub ancestors: Option<Arc<str>>,
     /// Whether this task was cancelled as part of its task tree (a root task and its descendants).
     pub is_cancelled: bool,
+    /// Whether the message is not for this subscription, which finishes it undelivered.
+    pub is_excluded: bool,
     /// The earliest time at which the message may be delivered.
     pub deliver_at: Option<WallMs>,
     /// The time at which the task is discarded, unless it has started.

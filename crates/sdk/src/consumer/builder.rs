@@ -283,6 +283,7 @@ impl ConsumerBuilder {
             concurrency: if self.leases.is_some() { self.credit.messages } else { 0 },
             retry: self.retry,
             isolates_suspects: self.leases.is_some(),
+            ..OpenConsumer::default()
         };
         let spec = ConsumerSpec {
             open,

@@ -126,6 +126,7 @@ impl Environment {
     pub(super) fn perform(&mut self, effect: &EngineEffect) {
         let requested_at = self.wall;
         match *effect {
+            EngineEffect::RecallBuffers => {}
             EngineEffect::Fetch { from, max } => {
                 self.fetch = Some(Read { from, max, requested_at })
             }

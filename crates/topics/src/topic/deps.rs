@@ -104,6 +104,7 @@ pub(crate) struct TopicDeps {
     pub(crate) completions: CompletionTasks,
     pub(crate) spawn_board: SpawnBoard,
     pub(crate) sweeps: Agendas,
+    pub(crate) last_retries: Arc<super::last_retries::LastRetries>,
 }
 
 impl TopicDeps {

@@ -1,7 +1,7 @@
 //! Snapshots of a topic's state for `describe` and metrics, built by the topic's actor on request.
 
 use danube_catalog::{Catalog, Companion};
-use danube_core::delivery::FailingMessage;
+use danube_core::delivery::{FailingMessage, Holdup};
 use danube_core::name::ConsumerName;
 use danube_core::{ConsumerId, Offset, SubscriptionName, SubscriptionType, TopicId, TopicPattern};
 
@@ -41,6 +41,8 @@ pub struct SubscriptionDescription {
     /// Machine-readable code for why the subscription is not making progress; empty for a
     /// non-reliable topic.
     pub why_code: &'static str,
+    /// The message that holds later ones back, if there is one.
+    pub holdup: Option<Holdup>,
     /// A sample of messages that failed and are still unfinished. Those that block the subscription
     /// come first.
     pub failing: Vec<FailingMessage>,

@@ -21,6 +21,7 @@ mod gauges;
 mod handle;
 mod inheritance;
 mod kept_memory;
+mod last_retries;
 mod log_entries;
 mod mailbox;
 mod message;

@@ -117,7 +117,8 @@ impl OfferSlot {
     fn take_for(&self, record: &Record) -> Option<(ConditionalProgress, OfferWrite)> {
         let task = record.task();
         let accepts = |posted: &mut Arc<PostedOffer>| {
-            posted.offer.accepts(task.as_deref(), record.fairness_key())
+            record.only_for().is_none()
+                && posted.offer.accepts(task.as_deref(), record.fairness_key())
         };
         let mut slot = self.posted.lock();
         let posted = slot.take_if(accepts)?;

@@ -8,6 +8,7 @@
 //! [`ConsumerProtocol::queue_len_max`], and the fan-out drops the oldest messages.
 
 use super::FeatureMark;
+use super::last_retries::LastRetry;
 use super::ownership::OwnershipCheck;
 use super::posted_offer::OfferSlot;
 use super::ready_queue::ReadyQueueSlot;
@@ -26,7 +27,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Waker};
 use tokio::sync::Notify;
 use tonic::Status;
@@ -47,6 +48,8 @@ pub enum ConsumerProtocol {
         /// Whether the worker runs a task that is suspected of killing workers alone in its
         /// process.
         isolates_suspects: bool,
+        /// Whether a client that is no worker reports which deliveries reach its application.
+        reports_starts: bool,
     },
 }
 
@@ -312,6 +315,8 @@ struct QueueShared {
 pub enum QueueNotice {
     /// A delivery was revoked.
     Revoked(Offset, AttemptId),
+    /// The client must give back the deliveries that its application has not received.
+    Recalled,
     /// The stream has ended, and [`QueueReader::take_end`] has the reason.
     Ended,
 }
@@ -380,6 +385,10 @@ struct Queue {
     charged: u64,
     terms: DeliveryTerms,
     grants: Option<Box<Grants>>,
+    /// Whether the subscription is ordered.
+    is_ordered: bool,
+    /// A queued last retry and its ticket, until the connection takes it.
+    last_retry: Option<(u64, Weak<LastRetry>)>,
     waker: Option<Waker>,
     end: StreamEndState,
 }
@@ -432,6 +441,7 @@ pub(super) struct ConsumerQueue {
     staged: VecDeque<(u64, Option<Delivered>)>,
     /// The consumer's connection, if it uses the compatible API.
     pub(super) connection: Option<Connection>,
+    pub(super) reports_starts: bool,
 }
 
 /// The receiving half of a consumer's delivery queue, owned by its connection.
@@ -471,7 +481,7 @@ impl ConsumerQueue {
             is_clean,
             listener: OnceLock::new(),
         });
-        ConsumerQueue { shared, staged: VecDeque::new(), connection: None }
+        ConsumerQueue { shared, staged: VecDeque::new(), connection: None, reports_starts: false }
     }
 
     /// Returns the cache lines, apart from `self`, to prefetch before pushing a delivery.
@@ -495,6 +505,15 @@ impl ConsumerQueue {
         self.shared.queue.lock().terms = terms;
     }
 
+    pub(super) fn set_ordered(&self, is_ordered: bool) {
+        self.shared.queue.lock().is_ordered = is_ordered;
+    }
+
+    /// Tells `retry` when the connection takes the delivery `ticket`.
+    pub(super) fn watch_last_retry(&self, ticket: u64, retry: &Arc<LastRetry>) {
+        self.shared.queue.lock().last_retry = Some((ticket, Arc::downgrade(retry)));
+    }
+
     /// Returns whether the client closed the stream gracefully.
     pub(super) fn is_clean(&self) -> bool {
         self.shared.is_clean.load(Ordering::Acquire)
@@ -513,8 +532,8 @@ impl ConsumerQueue {
         self.staged.len() == 1
     }
 
-    /// Holds the staged deliveries back until their leases are journaled. Returns `None`, holding
-    /// nothing back, if `epoch_of` finds no lease for the last one.
+    /// Holds the staged deliveries back until their leases, or the acks before them, are journaled.
+    /// Returns `None`, holding nothing back, if `epoch_of` returns no epoch for the last one.
     pub(super) fn hold_back(
         &self,
         epoch_of: impl FnOnce(Offset) -> Option<u32>,
@@ -568,6 +587,13 @@ impl ConsumerQueue {
         queue.items.iter_mut().for_each(|entry| entry.1 = None);
         queue.bytes = 0;
         self.take_drained()
+    }
+
+    /// Asks the client to give back what it has buffered, if it is able to.
+    pub(super) fn recall(&self) {
+        if self.reports_starts {
+            self.notify(QueueNotice::Recalled);
+        }
     }
 
     /// Notifies the client that a delivery was revoked, if its protocol supports that.
@@ -721,13 +747,19 @@ impl QueueReader {
         let mut drained = queue.skip_cancelled();
         let mut took = false;
         let (last, terms) = queue.next_terms();
+        let unconfirmed = unconfirmed.map(|is_strict| is_strict || queue.is_ordered);
         while let Some((ticket, Some(next))) = queue.items.front()
             && *ticket <= last
             && !unconfirmed
                 .is_some_and(|is_strict| is_strict || next.record.attribute(ROOT).is_some())
             && fits(next)
-            && let Some((_, Some(delivery))) = queue.items.pop_front()
+            && let Some((ticket, Some(delivery))) = queue.items.pop_front()
         {
+            if let Some((_, retry)) = queue.last_retry.take_if(|(watched, _)| *watched == ticket)
+                && let Some(retry) = retry.upgrade()
+            {
+                retry.on_sent();
+            }
             queue.bytes -= queued_len(&delivery);
             drained += 1 + queue.skip_cancelled();
             took = true;

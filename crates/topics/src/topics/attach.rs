@@ -62,6 +62,25 @@ fn is_recorded(
     has_consumer && has_token
 }
 
+/// Returns a warning if attaching the consumer changes the type of an existing subscription.
+pub fn type_change_warning(
+    view: &Catalog,
+    topic: &TopicName,
+    request: &Subscribe,
+) -> Option<String> {
+    let Subscribe { subscription, kind, consumer, .. } = request;
+    let stored = view.topic(topic)?.subscriptions.get(subscription)?.kind;
+    (stored != *kind).then(|| {
+        format!(
+            "consumer `{consumer}` has changed the type of subscription `{subscription}` of \
+             `{topic}` from {} to {}, which changes the order that it keeps; to leave the type as \
+             it is, subscribe with the type `keep`",
+            stored.as_str(),
+            kind.as_str()
+        )
+    })
+}
+
 impl Topics {
     /// Attaches a consumer, creating the topic if a template matches its name. A new subscription
     /// starts at `start`, or else at the topic's default start position.
@@ -99,6 +118,9 @@ impl Topics {
                 token: token.cloned(),
             });
             self.deps.catalog.commit(change).await?;
+            if let Some(warning) = type_change_warning(&view, topic, &request) {
+                tracing::warn!(%topic, subscription = %request.subscription, "{warning}");
+            }
         }
         let view = self.deps.catalog.view();
         let record = view

@@ -53,6 +53,8 @@ pub const REPLAYED_FROM: &str = "x-replayed-from";
 pub const REPLAYED_FROM_DLQ: &str = "x-danube-replayed-from-dlq";
 /// Attribute with the subscription in which a replayed message had failed.
 pub const REPLAYED_SUBSCRIPTION: &str = "x-danube-replayed-subscription";
+/// On a replayed message, the only subscription that receives it. The others finish it undelivered.
+pub const REPLAYED_ONLY_FOR: &str = "x-danube-replayed-only-for";
 /// Attribute with the number of times that the message has been replayed.
 pub const REPLAY_COUNT: &str = "x-replay-count";
 /// Attribute with the task id under which a replayed message failed again.

@@ -243,6 +243,13 @@ impl Record {
         self.is_replayed && self.attribute(POISON_POLICY).is_none()
     }
 
+    /// Returns the name of the only subscription that may receive this message, if it was replayed
+    /// for one.
+    #[inline]
+    pub fn only_for(&self) -> Option<&str> {
+        self.is_retry().then(|| self.attribute(super::header::REPLAYED_ONLY_FOR)).flatten()
+    }
+
     /// Returns the size of the checkpoint with which a retry begins.
     pub fn inherited_checkpoint_len(&self) -> usize {
         let checkpoint = self.is_retry().then(|| self.saved(ORIGINAL_CHECKPOINT)).flatten();

@@ -22,6 +22,7 @@ const ATTEMPT: u32 = 2;
 const MESSAGE: u32 = 3;
 const IS_LAST_ATTEMPT: u32 = 4;
 const RUNS_ALONE: u32 = 5;
+const AWAITS_START: u32 = 6;
 
 /// A frame that the broker sends to a client (`danube.stream.v1.BrokerFrame`). The delivered
 /// messages in it are kept as encoded bytes.
@@ -78,6 +79,7 @@ impl Delivered {
             + protobuf::delimited_len(MESSAGE, self.record.body().len())
             + usize::from(self.terms.is_last_attempt) * protobuf::number_len(IS_LAST_ATTEMPT, 1)
             + usize::from(self.terms.runs_alone) * protobuf::number_len(RUNS_ALONE, 1)
+            + usize::from(self.terms.awaits_start) * protobuf::number_len(AWAITS_START, 1)
     }
 
     /// Encodes the delivered message as the protobuf field `number`, which must be below 16 so that
@@ -92,6 +94,9 @@ impl Delivered {
         }
         if self.terms.runs_alone {
             protobuf::put_number(out, RUNS_ALONE, 1);
+        }
+        if self.terms.awaits_start {
+            protobuf::put_number(out, AWAITS_START, 1);
         }
     }
 
@@ -108,6 +113,7 @@ impl Delivered {
                 (MESSAGE, Value::Delimited(range)) => message = range,
                 (IS_LAST_ATTEMPT, Value::Number(number)) => terms.is_last_attempt = number != 0,
                 (RUNS_ALONE, Value::Number(number)) => terms.runs_alone = number != 0,
+                (AWAITS_START, Value::Number(number)) => terms.awaits_start = number != 0,
                 _ => {}
             }
         }

@@ -133,6 +133,7 @@ proptest! {
                 terms: danube_core::delivery::AttemptTerms {
                     is_last_attempt: offset & 1 != 0,
                     runs_alone: offset & 2 != 0,
+                    awaits_start: offset & 4 != 0,
                 },
                 record: record(&message.encode_to_vec()).expect("well formed"),
             })

@@ -201,6 +201,11 @@ fn listen(reader: &QueueReader, outbox: Weak<Outbox>, queue: u32, is_worker: boo
                 };
                 outbox.settled(proto::Settled { queue, stale: vec![range], ..Default::default() });
             }
+            QueueNotice::Recalled => outbox.update_and_wake(|state| {
+                if !state.ready.recalls.iter().any(|recall| recall.queue == queue) {
+                    state.ready.recalls.push(proto::Recall { queue });
+                }
+            }),
             QueueNotice::Ended if is_worker => {
                 outbox.update_and_wake(|state| state.ended_queues.push(queue));
             }
@@ -244,6 +249,7 @@ impl OutboxState {
             knows_withdraw: true,
             knows_steps: true,
             knows_workflows,
+            knows_starts: true,
             key_seed: key_seed.map(|seed| seed.to_vec()).unwrap_or_default(),
         };
         self.ready.joined.push(response);

@@ -189,7 +189,7 @@ fn a_seek_releases_a_blocked_message() {
             seek 1                 | moved:1 a<-1#1
             ack 0                  |
             ack 1                  | done:1 a<-2#1
-            seek 0                 | moved:0 a<-0#1
+            seek 0                 | recall moved:0 a<-0#1
         "#]],
     );
 }

@@ -3,6 +3,7 @@
 
 mod ahead;
 mod batches;
+mod blame;
 mod cases;
 mod delays;
 mod discards;
@@ -11,6 +12,7 @@ mod failures;
 mod leases;
 mod logs;
 mod modes;
+mod order;
 mod pulls;
 mod robust;
 mod script;

@@ -2,23 +2,25 @@
 //!
 //! The first line of a script has the subscription type, the policy
 //! `max,timeout,base,max_delay,poison`, and the options `window=N`, `lookahead=N`, `delayed=N`,
-//! `lease=MS`, `total=MS`, `bytes=N` (each message has 100) and `all` (also trace `Delivered` and
-//! `Delayed` records). The other lines are commands:
+//! `lease=MS`, `total=MS`, `bytes=N` (each message has 100), `ordered`, and `all` (also trace
+//! `Delivered` and `Delayed` records). The other lines are commands:
 //! - `join a [room=N] [filters=x*,y]`: subscribe and open a stream with a send queue of N messages;
-//!   without `room`, the queue drains automatically
+//!   without `room`, the queue drains automatically. With `silent` or `reports`, the consumer has a
+//!   buffer
 //! - `attach`, `open`, `drain a N`, `kill a`, `close a` (graceful), `detach a`
-//! - `publish k1 k2*3`: publish one message per key
+//! - `publish k1 k2*3`: publish one message per key; `@MS` is due then, and `excluded` is filtered
 //! - `gap N`: add offsets that are missing from the log; `promised N`: also report them to the
 //!   engine
 //! - `ack 0 3..5`, `nack 0 [delay=ms] [reason]`, `extend 0 MS`
-//! - `claim a 0#1 ack|nack|extend=MS [epoch=N]`: respond with an attempt id, as the native protocol
-//!   does
+//! - `claim a 0#1 ack|nack|start|extend=MS [epoch=N]`: respond with an attempt id, as the native
+//!   protocol does
 //! - `dead ok 0`, `dead fail 0 reason`: complete a dead-letter copy
 //! - `+30s`, `+500ms`: advance the clock and fire timers; `sleep MS`: advance it without firing
 //!   them
-//! - `seek N`, `purge N`, `policy ...`, `window N`, `park 0`, `resume 0`
+//! - `seek N`, `purge N`, `policy ...`, `window N`, `park 0`, `resume 0`, `unblock 0`,
+//!   `order on|off`, `reorders`, `withdraw`, `behind a`
 //! - `limit`, `limit-far`, `unlimit`: the namespace exceeds its share of memory, by far, or not
-//! - `why`, `failing`, `stats`, `progress`: print diagnostics
+//! - `why`, `holdup`, `overtaking`, `failing`, `stats`, `progress`: print diagnostics
 //! - `hold`, `answer`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
 //!   `lost`: fail the first suspended refetch
 //! - `forget N`: remove an offset from the log
@@ -30,8 +32,9 @@
 use super::super::*;
 use crate::intent::PoisonPolicy;
 use crate::lazy_box::SharedDefault;
-use crate::name::TopicName;
+use crate::name::{SubscriptionName, TopicName};
 use crate::policy::Backoff;
+use crate::task::TaskOptions;
 use expect_test::Expect;
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -71,6 +74,7 @@ fn plain_deliveries_allocate_no_optional_state() {
     assert!(!engine.late_receipts.ended_pulls().is_allocated());
     assert!(engine.failed_copies.allocated_mut().is_none());
     assert!(!engine.dedup_expiries.is_allocated());
+    assert!(!engine.order.is_allocated() && !engine.blame.is_allocated());
 }
 
 #[test]
@@ -138,7 +142,12 @@ impl ScriptRunner {
             "join" => {
                 self.attach(rest);
                 let capacity = option(rest, "room=").map(|n| n.parse().expect("room"));
-                self.open(consumer(rest[0]), capacity);
+                let reports_starts = rest.contains(&"reports");
+                if reports_starts || rest.contains(&"silent") {
+                    self.open_buffered(consumer(rest[0]), reports_starts);
+                } else {
+                    self.open(consumer(rest[0]), capacity);
+                }
             }
             "attach" => self.attach(rest),
             "open" => self.open(consumer(rest[0]), rest.get(1).map(|n| n.parse().expect("room"))),
@@ -176,6 +185,11 @@ impl ScriptRunner {
                 let attempt = Some(AttemptId { number, consumer, epoch });
                 let outcome = self.step_with_outcome(match rest[2] {
                     "ack" => EngineEvent::Acked { offset, attempt },
+                    "start" => EngineEvent::StandbyChanged {
+                        offset,
+                        attempt: AttemptId { number, consumer, epoch },
+                        is_standby: false,
+                    },
                     "reject" => EngineEvent::Rejected {
                         offset,
                         attempt: AttemptId { number, consumer, epoch },
@@ -223,6 +237,24 @@ impl ScriptRunner {
             "resume" => {
                 let offset = Offset(num(rest[0]));
                 self.step(EngineEvent::Resumed { offset, answer: Arc::default() });
+            }
+            "unblock" => self.step(EngineEvent::Unblocked { offset: Offset(num(rest[0])) }),
+            "order" => self.step(EngineEvent::OrderChanged { is_ordered: rest[0] == "on" }),
+            "reorders" => self.step(EngineEvent::Reorders),
+            "withdraw" => {
+                assert!(self.subscription.needs_withdrawal());
+                self.step(EngineEvent::Withdrawn);
+            }
+            "behind" => self.step(EngineEvent::LeadWasBehind { consumer: consumer(rest[0]) }),
+            "holdup" => {
+                let topic = TopicName::parse("/default/t").expect("a good name");
+                let name = SubscriptionName::parse("s").expect("a good name");
+                let holdup = self.subscription.holdup();
+                self.shown.extend(holdup.map(|holdup| holdup.explain(&topic, &name)));
+            }
+            "overtaking" => {
+                let overtaking = self.subscription.take_overtaking();
+                self.shown.extend(overtaking.map(|own| format!("{} by {}", own.failed, own.by)));
             }
             "admits" => {
                 let outcome = self.subscription.admits(self.now, consumer(rest[0]));
@@ -276,6 +308,18 @@ impl ScriptRunner {
         self.step(EngineEvent::Opened { consumer, capacity: capacity.unwrap_or(1_000) });
     }
 
+    fn open_buffered(&mut self, consumer: ConsumerId, reports_starts: bool) {
+        self.eager.insert(consumer, true);
+        let opened = EngineEvent::Opened { consumer, capacity: 1_000 };
+        let buffers = EngineEvent::Buffers { consumer, reports_starts };
+        let mut effects = Vec::new();
+        self.subscription.step_all(self.now, [opened, buffers], drop, &mut effects);
+        let mut events = VecDeque::new();
+        effects.into_iter().for_each(|effect| self.perform(effect, &mut events));
+        events.into_iter().for_each(|event| self.step(event));
+        self.complete_reads();
+    }
+
     fn publish(&mut self, keys: &[&str]) {
         for word in keys {
             let (key, times) = word.split_once('*').unwrap_or((word, "1"));
@@ -321,6 +365,7 @@ impl ScriptRunner {
         self.shows_time = true;
         while let Some(at) = self.subscription.next_deadline().filter(|at| *at <= end) {
             self.now = self.now.max(at);
+            self.subscription.set_clock(self.now, WallMs(self.now.0));
             self.step(EngineEvent::Deadline);
         }
         self.shows_time = false;
@@ -363,6 +408,7 @@ impl ScriptRunner {
                 self.suspended_refetches.push_back((from, max));
                 format!("read:{from}..{}", from.plus(max.into()))
             }
+            EngineEffect::RecallBuffers => "recall".to_owned(),
             EngineEffect::Evict { offset } => format!("evict:{offset}"),
             EngineEffect::CancelQueued { consumer, ticket } => {
                 let queue = self.queues.entry(consumer).or_default();
@@ -440,7 +486,11 @@ impl ScriptRunner {
         let end = Offset(from.0.saturating_add(u64::from(max)).min(self.log.len() as u64));
         let items = (from.0..end.0).filter_map(|offset| {
             let key = self.log[offset as usize].clone()?;
-            Some(FetchedMessage { offset: Offset(offset), key, len: 100, task: None })
+            let deliver_at = key.strip_prefix('@').map(|ms| WallMs(num(ms)));
+            let task =
+                TaskOptions { deliver_at, is_excluded: &*key == "excluded", ..Default::default() };
+            let task = (task != TaskOptions::default()).then(|| Box::new(task));
+            Some(FetchedMessage { offset: Offset(offset), key, len: 100, task })
         });
         (items.collect(), end)
     }
@@ -483,6 +533,7 @@ pub(super) fn config(setup: &str) -> EngineConfig {
         delayed_max: option(&words, "delayed=").map_or(DELAYED_MAX, |n| num(n) as u32),
         body_bytes_max: option(&words, "bytes=").map_or(BODY_BYTES_MAX, num),
         queue: Arc::new(queue),
+        is_ordered: words.contains(&"ordered"),
         ..EngineConfig::new(kind, policy, limit("window="))
     }
 }

@@ -20,7 +20,11 @@ impl Ledger {
         } else {
             self.clients.get(&consumer).is_some_and(|client| client.isolates_suspects)
         };
-        AttemptTerms { is_last_attempt, runs_alone: is_suspect && isolates_suspects }
+        AttemptTerms {
+            is_last_attempt,
+            runs_alone: is_suspect && isolates_suspects,
+            awaits_start: false,
+        }
     }
 
     /// Puts a delivery on standby, where a worker crash costs it no attempt, or starts it. Both

@@ -27,6 +27,8 @@ pub(crate) fn ephemeral(topic: &TopicIdentity, request: &Subscribe) -> Option<Su
         policy_set_manually: false,
         max_unacked_messages: None,
         webhook: None,
+        is_ordered: false,
+        filter: None,
         consumers: Default::default(),
     })
 }

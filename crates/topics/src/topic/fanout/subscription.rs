@@ -325,6 +325,7 @@ impl FanoutSubscription {
             unmatched: self.metrics.unmatched_total(),
             dropped: self.metrics.dropped_total(),
             why_code: "",
+            holdup: None,
             failing: Vec::new(),
             why: "the topic is NonReliable: messages go to connected consumers and are not stored"
                 .to_owned(),

@@ -321,7 +321,7 @@ impl Dispatch for ReliableTopic {
             let may_offer = self.may_offer_lease();
             self.with_each(now, |sub, turn| {
                 has_more |= sub.take_cached(turn)
-                    || sub.withdraw_expired(turn)
+                    || sub.withdraw_if_needed(turn)
                     || sub.serve_pulls(turn)
                     || sub.resolve_offer(turn, may_offer)
             });

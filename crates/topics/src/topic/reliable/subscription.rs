@@ -8,9 +8,11 @@ mod consumers;
 mod effects;
 mod events;
 mod expiry;
+mod last_retries;
 mod memory;
 mod notes;
 mod offers;
+mod order;
 mod outcomes;
 mod pulls;
 mod reads;
@@ -52,8 +54,8 @@ use danube_core::prefetch::CacheLines;
 use danube_core::receipts;
 use danube_core::small_map::SmallMap;
 use danube_core::{
-    ConsumerId, FailurePolicy, Fault, Offset, SubscriptionId, SubscriptionName, SubscriptionType,
-    Tick, WallMs,
+    AttributeFilter, ConsumerId, FailurePolicy, Fault, Offset, SubscriptionId, SubscriptionName,
+    SubscriptionType, Tick, WallMs,
 };
 use danube_store::{ReadBatch, TopicLog};
 use danube_wire::delivery::Envelope;
@@ -140,6 +142,9 @@ pub(super) struct ReliableSubscription {
     lease_workers: Option<Box<workers::LeaseWorkers>>,
     /// Measures the wait and run times of tasks. Set once a task queue has a consumer.
     timer: Option<Box<TaskTimer>>,
+    order: order::OrderSettings,
+    filter: Option<Arc<AttributeFilter>>,
+    last_retries: last_retries::LeadRetries,
 }
 
 impl ReliableSubscription {
@@ -157,12 +162,14 @@ impl ReliableSubscription {
             .unwrap_or(deps.catalog.defaults().max_unacked_messages)
             .max(1);
         let progress = log.subscription(record.id, record.start);
+        let order = order::OrderSettings::new(topic, record);
         let config = EngineConfig {
             queue: Arc::clone(&topic.settings.load().queue),
             records_end_reasons: deps.catalog.check_tasks().is_ok(),
             outcome_records: outcome_records(deps, topic),
             many_waits: super::saved_limit::many_waits(deps),
             is_sqs: name.as_str() == SubscriptionName::SQS,
+            is_ordered: order.is_ordered(topic),
             ..EngineConfig::new(record.kind, policy, window_max)
         };
         let mut engine = DeliveryEngine::new(config, progress, log.bounds().next);
@@ -205,6 +212,9 @@ impl ReliableSubscription {
             expiry: None,
             lease_workers: None,
             timer: None,
+            order,
+            filter: record.filter.clone(),
+            last_retries: last_retries::LeadRetries::new(&deps.last_retries),
         }
     }
 
@@ -249,26 +259,10 @@ impl ReliableSubscription {
             outcome.add(offset, event_outcome);
             offset = offset.next();
         };
-        // Once there are results, a worker's ack without an event would look expired, or like the
-        // outcome of the task's run before a seek.
-        let keeps_finished = self.engine.config().queue.keep_finished_ms.is_some_and(|ms| ms > 0);
-        let records_acks = (turn.history.records_acks() || keeps_finished)
-            && self.engine.lease(settlement.first).is_some();
-        let is_leased_attempt = records_acks
-            && self.engine.lease(settlement.first).map(|lease| lease.attempt)
-                == settlement.attempt.map(|attempt| attempt.number);
-        let events = settlement.events().map(|event| match event {
-            EngineEvent::AckedAny { offset, attempt } if is_leased_attempt => {
-                EngineEvent::Completed { offset, attempt }
-            }
-            EngineEvent::Acked { offset, attempt: Some(attempt) }
-            | EngineEvent::AckedLatest { offset, attempt }
-                if records_acks =>
-            {
-                EngineEvent::Completed { offset, attempt }
-            }
-            event => event,
-        });
+        let has_results = turn.history.records_acks();
+        let recording =
+            self.engine.ack_recording(settlement.first, settlement.attempt, has_results);
+        let events = settlement.events().map(|event| recording.apply(event));
         self.engine.step_all(turn.now, events, on_result, &mut effects);
         self.metrics.settled(acked, extended);
         if settlement.history_bytes().is_some() {
@@ -287,6 +281,7 @@ impl ReliableSubscription {
             self.add_retry_to_history(turn, settlement.first, *retry, by);
         }
         self.perform_all(turn, effects);
+        outcome.warning = self.warn_of_overtaking(turn);
         outcome
     }
 
@@ -326,7 +321,7 @@ impl ReliableSubscription {
         }
     }
 
-    /// Applies the type, the failure policy and the in-flight limit from the catalog record.
+    /// Applies the settings in the catalog record.
     pub(super) fn apply_catalog(
         &mut self,
         turn: &mut Turn<'_>,
@@ -346,6 +341,8 @@ impl ReliableSubscription {
         {
             self.set_window(turn, window_max);
         }
+        self.filter.clone_from(&record.filter);
+        self.set_declared_order(turn, record.is_ordered);
     }
 
     fn set_policy(&mut self, turn: &mut Turn<'_>, policy: FailurePolicy) {

@@ -61,6 +61,7 @@ impl ReliableSubscription {
             state_limit,
             many_waits,
             is_sqs,
+            is_ordered,
             ..
         } = self.engine.config().clone();
         let config = EngineConfig {
@@ -70,6 +71,7 @@ impl ReliableSubscription {
             state_limit,
             many_waits,
             is_sqs,
+            is_ordered,
             ..EngineConfig::new(kind, policy, self.window_max)
         };
         let progress = self.engine.progress().clone();
@@ -107,11 +109,13 @@ impl ReliableSubscription {
                 is_worker
                     .then(|| EngineEvent::Drained { consumer, count: replaced.take_drained() }),
             );
+            events.extend(self.excuse_last_retry(consumer));
         }
         self.generation += 1;
         let key = StreamKey { subscription: self.id, consumer, generation: self.generation };
         let mut queue = ConsumerQueue::new(key, Arc::clone(turn.signals), wire.drained_max());
         queue.set_terms(self.terms(&self.engine.config().policy));
+        queue.set_ordered(self.engine.config().is_ordered);
         let reader = queue.reader();
         self.absent.remove(&consumer);
         events.push(EngineEvent::Opened { consumer, capacity: wire.queue_len_max() });
@@ -120,14 +124,15 @@ impl ReliableSubscription {
                 queue.connection = connection;
                 events.push(EngineEvent::ReadsAhead { consumer });
             }
-            ConsumerProtocol::Native { concurrency, isolates_suspects, .. } => {
-                events.extend(
-                    concurrency
-                        .map(|max| EngineEvent::WorkerOpened { consumer, concurrency: max.get() }),
-                );
-                if isolates_suspects && concurrency.is_some() {
+            ConsumerProtocol::Native { concurrency: Some(max), isolates_suspects, .. } => {
+                events.push(EngineEvent::WorkerOpened { consumer, concurrency: max.get() });
+                if isolates_suspects {
                     events.push(EngineEvent::IsolatesSuspects { consumer });
                 }
+            }
+            ConsumerProtocol::Native { concurrency: None, reports_starts, .. } => {
+                queue.reports_starts = reports_starts;
+                events.push(EngineEvent::Buffers { consumer, reports_starts });
             }
         }
         self.streams.insert(consumer, queue);
@@ -167,7 +172,9 @@ impl ReliableSubscription {
         if let Some(clean) = self.stream(key).map(ConsumerQueue::is_clean) {
             self.streams.remove(&key.consumer);
             self.absent.insert(key.consumer, turn.now.after_ms(ABSENCE_MAX_MS));
-            self.step(turn, EngineEvent::Closed { consumer: key.consumer, clean });
+            let excuse = if clean { None } else { self.excuse_last_retry(key.consumer) };
+            let closed = EngineEvent::Closed { consumer: key.consumer, clean };
+            self.step_all(turn, excuse.into_iter().chain([closed]));
         }
     }
 

@@ -5,7 +5,7 @@ use crate::step_retry::inherited_log;
 use crate::topic::reliable::Completion;
 use crate::topic::reliable::dead_letter::PendingDeadLetter;
 use crate::topic::settlement::JournalWaiter;
-use crate::topic::stream::PendingGrant;
+use crate::topic::stream::{ConsumerQueue, PendingGrant};
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::records::{EndReason, TaskStep};
 use danube_core::delivery::task_log::{ParentEnd, TaskLog};
@@ -37,6 +37,7 @@ impl ReliableSubscription {
         if !self.filled.is_empty() {
             self.push_filled(turn);
         }
+        self.prune_last_retries();
     }
 
     /// Pushes each consumer's staged deliveries to its stream as one batch.
@@ -50,7 +51,10 @@ impl ReliableSubscription {
     /// the returned `PendingGrant` is released.
     fn push_staged(&mut self, consumer: ConsumerId) -> Option<PendingGrant> {
         let queue = self.streams.get_mut(&consumer)?;
-        let granted = queue.hold_back(|offset| Some(self.engine.lease(offset)?.epoch));
+        let granted = queue.hold_back(|offset| match self.engine.lease(offset) {
+            Some(lease) => Some(lease.epoch),
+            None => self.order.awaits_acks.then(|| self.engine.epoch()),
+        });
         let (count, bytes) = queue.push_staged(self.engine.is_send_queue_full_of_bytes(consumer));
         self.metrics.delivered(count, bytes);
         granted
@@ -87,6 +91,7 @@ impl ReliableSubscription {
                     queue.revoke(offset, attempt);
                 }
             }
+            EngineEffect::RecallBuffers => self.streams.values().for_each(ConsumerQueue::recall),
             EngineEffect::Release { offset } => self.release(turn, offset),
             EngineEffect::Evict { offset } => self.evict(turn, offset),
             EngineEffect::Record(step) => self.record(turn, step),
@@ -147,9 +152,13 @@ impl ReliableSubscription {
             record = record.with_steps(steps.len);
         }
         let Some(queue) = queue else { return self.stage_pulled(turn, offset, record) };
-        let terms = self.engine.attempt_terms(offset, attempt);
+        let mut terms = self.engine.attempt_terms(offset, attempt);
+        terms.awaits_start = queue.reports_starts && self.engine.awaits_start(offset, attempt);
         if queue.stage(ticket, Delivered { offset, attempt, terms, record }) {
             self.filled.push(consumer);
+        }
+        if terms.is_last_attempt && attempt > 1 {
+            self.register_last_retry(turn, consumer, offset, ticket);
         }
     }
 

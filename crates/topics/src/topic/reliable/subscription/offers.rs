@@ -47,7 +47,8 @@ impl ReliableSubscription {
     /// If a worker is waiting, lets the next publish journal that worker's lease with the message
     /// at offset `tail`. All earlier subscription progress must have been submitted to the log.
     pub(in crate::topic::reliable) fn post_offer(&mut self, turn: &Turn<'_>, tail: Offset) {
-        if self.offer.is_some() {
+        // A restart would restore the offered lease without applying the filter.
+        if self.offer.is_some() || self.filter.is_some() {
             return;
         }
         let Some(offer) = self.lease_offer(turn).filter(|offer| offer.offset == tail) else {

@@ -104,6 +104,7 @@ impl ReliableSubscription {
             dropped: self.metrics.dropped_total(),
             why,
             why_code,
+            holdup: self.engine.holdup(),
             failing: self.engine.failing(now, FAILING_LEN_MAX),
         }
     }

@@ -24,9 +24,10 @@ pub(super) struct Stranded {
 }
 
 impl ReliableSubscription {
-    /// Applies the topic's pause, task queue policy and feature flags to the engine.
+    /// Applies the topic's pause, order, task queue policy and feature flags to the engine.
     pub(in crate::topic::reliable) fn apply_queue_policy(&mut self, turn: &mut Turn<'_>) {
         self.apply_pause(turn);
+        self.apply_order(turn);
         let policy = Arc::clone(&turn.topic.settings.load().queue);
         self.set_expiry(turn, policy.expire_after_ms.get(self.name.as_str()).copied());
         let starts_reordering =
@@ -102,6 +103,9 @@ impl ReliableSubscription {
         turn: &Turn<'_>,
         view: &mut Option<Arc<Catalog>>,
     ) -> Option<Box<TaskOptions>> {
+        if self.excludes(record) {
+            return Some(Box::new(TaskOptions { is_excluded: true, ..TaskOptions::default() }));
+        }
         let mut task = record.task().filter(|_| record.attribute(POISON_POLICY).is_none())?;
         if task.lineage().next().is_some() {
             let view = view.get_or_insert_with(|| turn.catalog.view());
@@ -119,6 +123,16 @@ impl ReliableSubscription {
             task.dedup_key = task.dedup_key.filter(|_| record.attribute(REPLAY_COUNT).is_none());
         }
         Some(task)
+    }
+
+    /// Returns whether the message was replayed for another subscription, or fails the filter.
+    #[inline]
+    fn excludes(&self, record: &Record) -> bool {
+        match (record.only_for(), &self.filter) {
+            (Some(only), _) => only != self.name.as_str(),
+            (None, Some(filter)) => !filter.accepts(|name| record.attribute(name)),
+            (None, None) => false,
+        }
     }
 
     /// Starts the timer for reassigning tasks that are queued for a busy worker while another is

@@ -1,5 +1,5 @@
-//! Withdraws unsent deliveries from the consumers' send queues, when delivery is paused, the topic
-//! stops, or a task expires while it is queued.
+//! Withdraws unsent deliveries from the consumers' send queues, when delivery is paused or
+//! blocked, the topic stops, or a task expires while it is queued.
 
 use super::{ReliableSubscription, Turn};
 use danube_core::delivery::EngineEvent;
@@ -15,7 +15,7 @@ impl ReliableSubscription {
         }
     }
 
-    pub(in crate::topic::reliable) fn withdraw_expired(&mut self, turn: &mut Turn<'_>) -> bool {
+    pub(in crate::topic::reliable) fn withdraw_if_needed(&mut self, turn: &mut Turn<'_>) -> bool {
         let is_needed = self.engine.needs_withdrawal();
         if is_needed {
             let events = self.withdraw_all();
@@ -36,7 +36,7 @@ impl ReliableSubscription {
 
     /// Empties the consumers' send queues, and returns the events for the engine. They tell it
     /// exactly which deliveries the connections, which run concurrently, had already taken.
-    fn withdraw_all(&self) -> Vec<EngineEvent> {
+    pub(super) fn withdraw_all(&self) -> Vec<EngineEvent> {
         let mut events = Vec::new();
         for (consumer, queue) in self.streams.iter() {
             events.push(EngineEvent::Drained { consumer: *consumer, count: queue.withdraw_all() });

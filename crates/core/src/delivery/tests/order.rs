@@ -1,0 +1,214 @@
+//! Tests of ordered subscriptions, of blocks, and of the explanation of what holds others back.
+
+use super::script::check;
+use expect_test::expect;
+
+#[test]
+fn a_failed_message_is_not_overtaken_in_an_ordered_subscription() {
+    check(
+        "
+        shared 2,30000,1000,60000,block ordered
+        join a; join b; publish k*3
+        nack 0 no account; why; holdup
+        +1s; ack 0; kill a; restart; join b; ack 1; why
+        ",
+        expect![[r#"
+            join a                 |
+            join b                 |
+            publish k*3            | a<-0#1
+            nack 0 no account      | failed:0#1(no account)
+            why                    | offset 0 will be redelivered in 1.0 s
+            holdup                 | offset 0 holds back 2 later messages: it failed (no account), and is retried after attempt 1. To end its retries, lower `--max-redelivery-count` with `danube ctl topics set-failure-policy /default/t -s s`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            +1s                    | 1.000s:b<-0#2
+            ack 0                  | done:0 a<-1#1
+            kill a                 | failed:1#1(consumer gone) b<-1#2
+            restart                |
+            join b                 | b<-1#3
+            ack 1                  | done:1 b<-2#1
+            why                    | offset 2 is in flight to consumer `2`; its ack timeout expires in 30.0 s
+        "#]],
+    );
+}
+
+#[test]
+fn an_ordered_key_shared_subscription_waits_for_the_owner_of_the_oldest_key() {
+    check(
+        "
+        keyshared 2,30000,1000,60000,block ordered
+        join a filters=x; join b filters=y; close a; publish x y x; why
+        open a; ack 0; ack 1
+        ",
+        expect![[r#"
+            join a filters=x       |
+            join b filters=y       |
+            close a                |
+            publish x y x          |
+            why                    | consumers have no capacity: each holds as many messages as it accepts
+            open a                 | a<-0#1
+            ack 0                  | done:0 b<-1#1
+            ack 1                  | done:1 a<-2#1
+        "#]],
+    );
+}
+
+#[test]
+fn an_ordered_subscription_stays_blocked_across_a_restart() {
+    check(
+        "
+        shared 0,30000,1000,60000,block ordered
+        join a; publish k*3; nack 0 bad; restart; holdup
+        join a; unblock 0; ack 0
+        ",
+        expect![[r#"
+            join a                 |
+            publish k*3            | a<-0#1
+            nack 0 bad             | blocked:0#1(bad)
+            restart                |
+            holdup                 | offset 0 holds back 2 later messages: it failed at attempt 1 (bad), and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl topics set-failure-policy /default/t -s s --poison-policy dead_letter`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            join a                 |
+            unblock 0              | a<-0#1
+            ack 0                  | done:0 a<-1#1
+        "#]],
+    );
+}
+
+#[test]
+fn an_ordered_subscription_waits_for_a_delayed_message_although_its_lookahead_is_full() {
+    check(
+        "
+        shared 2,30000,1000,60000,block ordered lookahead=2
+        join a; publish @5000 @1000 k*4; why; holdup
+        +5s; ack 0; ack 1; ack 2
+        ",
+        expect![[r#"
+            join a                 |
+            publish @5000 @1000 k*4 | read:0..1
+            why                    | nothing is due: offset 0 is next, in 5.0 s
+            holdup                 | offset 0 holds back 5 later messages: it is not due yet. The others follow it when it is due. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            +5s                    | 5.000s:read:0..1 5.000s:a<-0#1
+            ack 0                  | done:0 read:1..2 a<-1#1
+            ack 1                  | done:1 a<-2#1
+            ack 2                  | done:2 a<-3#1
+        "#]],
+    );
+}
+
+#[test]
+fn an_ordered_subscription_waits_for_a_parked_message() {
+    check(
+        "
+        exclusive 2,30000,1000,60000,block ordered lookahead=2
+        join a; publish k*4; park 0; why; holdup; resume 0
+        ",
+        expect![[r#"
+            join a                 |
+            publish k*4            | a<-0#1
+            park 0                 | Saved(Offset(0), SavedTaskState { reported: WallMs(0), status: "", checkpoint: [], answer: Some([]), parked: Some(ParkState { since: WallMs(0), until: None, reason: "" }), is_yes_or_no: false, hold: None })
+            why                    | offset 0 is parked until it is resumed
+            holdup                 | offset 0 holds back 3 later messages: it is parked. Answer it with `danube ctl tasks resume /default/t@0`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            resume 0               | Saved(Offset(0), SavedTaskState { reported: WallMs(0), status: "", checkpoint: [], answer: Some([]), parked: None, is_yes_or_no: false, hold: None }) read:0..1 a<-0#1
+        "#]],
+    );
+}
+
+#[test]
+fn the_order_can_be_switched_on_while_fair_scheduling_has_deliveries() {
+    check(
+        "
+        shared 2,30000,1000,60000,block window=2
+        reorders; join a; publish x x y y; order on
+        ack 0; ack 2; reorders; ack 1; order off
+        ",
+        expect![[r#"
+            reorders               |
+            join a                 |
+            publish x x y y        | a<-0#1 a<-2#1
+            order on               |
+            ack 0                  | done:0
+            ack 2                  | done:2 a<-1#1
+            reorders               |
+            ack 1                  | done:1 a<-3#1
+            order off              |
+        "#]],
+    );
+}
+
+#[test]
+fn a_block_takes_back_the_send_queue_and_the_buffers() {
+    check(
+        "
+        exclusive 0,30000,1000,60000,block
+        join a room=4; publish k*5; drain a 2; nack 0; withdraw
+        claim a 1#1 extend=0; drain a 3; why; unblock 0
+        ",
+        expect![[r#"
+            join a room=4          |
+            publish k*5            | a<-0#1 a<-1#1 a<-2#1 a<-3#1
+            drain a 2              | a<-4#1
+            nack 0                 | blocked:0#1
+            withdraw               | void:a<-4 void:a<-3 void:a<-2 recall
+            claim a 1#1 extend=0   | Applied
+            drain a 3              |
+            why                    | blocked by offset 0 for 0.0 s at attempt 1
+            unblock 0              | a<-0#1 a<-1#1 a<-2#1 a<-3#1
+        "#]],
+    );
+}
+
+#[test]
+fn only_the_first_overtaking_under_block_is_reported() {
+    check(
+        "
+        shared 5,30000,1000,60000,block
+        join a; publish k*5; ack 1; overtaking
+        nack 0; ack 2; overtaking; ack 3; overtaking
+        ",
+        expect![[r#"
+            join a                 |
+            publish k*5            | a<-0#1 a<-1#1 a<-2#1 a<-3#1 a<-4#1
+            ack 1                  | done:1
+            overtaking             |
+            nack 0                 | failed:0#1
+            ack 2                  | done:2
+            overtaking             | 0 by 2
+            ack 3                  | done:3
+            overtaking             |
+        "#]],
+    );
+}
+
+#[test]
+fn a_key_that_holds_others_back_is_named_with_or_without_consumers() {
+    check(
+        "
+        keyshared 1,30000,1000,60000,block
+        join a; publish c17*3 other; nack 0 declined; holdup
+        +1s; nack 0 declined; close a; holdup
+        ",
+        expect![[r#"
+            join a                 |
+            publish c17*3 other    | a<-0#1 a<-3#1
+            nack 0 declined        | failed:0#1(declined)
+            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed (declined), and is retried after attempt 1. To end its retries, lower `--max-redelivery-count` with `danube ctl topics set-failure-policy /default/t -s s`
+            +1s                    | 1.000s:a<-0#2
+            nack 0 declined        | blocked:0#2(declined)
+            close a                |
+            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed at attempt 2 (declined), and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl topics set-failure-policy /default/t -s s --poison-policy dead_letter`
+        "#]],
+    );
+}
+
+#[test]
+fn excluded_messages_are_finished_undelivered() {
+    check(
+        "
+        shared 2,30000,1000,60000,block ordered
+        join a; publish excluded k excluded excluded k; ack 1
+        ",
+        expect![[r#"
+            join a                 |
+            publish excluded k excluded excluded k | done:0 done:2..4 a<-1#1
+            ack 1                  | done:1 a<-4#1
+        "#]],
+    );
+}
