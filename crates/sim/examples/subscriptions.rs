@@ -4,7 +4,7 @@
 //! without HISTORIES it runs until it is stopped. A failure prints its seed. To reproduce it, pass
 //! that seed, 1 for HISTORIES and the same OPERATIONS.
 
-use danube_sim::engine::{run, run_logs, run_sessions};
+use danube_sim::engine::{run, run_buffers, run_logs, run_sessions};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -22,7 +22,8 @@ fn main() -> ExitCode {
     for seed in first..first.saturating_add(histories) {
         let of_tasks =
             run_logs(seed, operations, None).and_then(|_| run_sessions(seed, operations, None));
-        match of_tasks.and_then(|_| run(seed, operations, None)) {
+        let of_buffers = of_tasks.and_then(|_| run_buffers(seed, operations, None));
+        match of_buffers.and_then(|_| run(seed, operations, None)) {
             Ok(report) => {
                 steps += report.steps;
                 deliveries += report.deliveries;

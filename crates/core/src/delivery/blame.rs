@@ -1,8 +1,8 @@
 //! Decides which messages use an attempt when a consumer with a buffer is lost or times out.
 //!
 //! Such a consumer has received more messages than its application has seen. A *reporting* consumer
-//! names each message that it passes on. A *silent* one does not, so the only message that its
-//! application must have reached is the *lead*: the one that was sent while it held no other.
+//! names each message that it passes on. A *silent* one does not, so the only message that can be
+//! blamed is its *lead*: one that it holds alone, or has held alone for [`ISOLATION_MS_MAX`].
 //!
 //! A report can be lost in the crash that it should explain. So once a message has been lost with a
 //! consumer, it is a *suspect*: a reporting consumer waits for the confirmation of its report, and
@@ -161,8 +161,6 @@ impl DeliveryEngine {
         if is_empty {
             lead = Some(slot.offset);
             isolation = Isolation::Off;
-        } else {
-            lead.take_if(|earlier| *earlier == slot.offset);
         }
         let isolates = isolation == Isolation::Off
             && self.blame.suspects.contains(&slot.offset)
@@ -170,6 +168,9 @@ impl DeliveryEngine {
         if isolates {
             isolation = Isolation::On;
             self.blame.isolations.insert(number, now.after_ms(ISOLATION_MS_MAX));
+        } else if !is_empty && (isolation == Isolation::Off || lead == Some(slot.offset)) {
+            // The lead's ack may be on its way when this message crashes the application.
+            lead = None;
         }
         if let Some(stream) = self.streams.get_mut(number) {
             stream.buffer = Buffer::Silent { lead, isolation };

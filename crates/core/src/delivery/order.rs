@@ -115,7 +115,12 @@ impl DeliveryEngine {
     /// Returns whether any message may be dispatched, disregarding the window and whether consumers
     /// have capacity.
     pub(super) fn has_sendable(&self) -> bool {
-        self.order_allows_dispatch() && self.dispatcher.has_sendable(&self.slots)
+        let has_owner = |id: SlotId| match &self.dispatcher {
+            Dispatcher::PerKey(dispatcher) => dispatcher.is_sendable(self.slots.get(id).key),
+            Dispatcher::InOrder(_) | Dispatcher::Fair(_) => true,
+        };
+        (!self.config.is_ordered || self.next_in_order().is_some_and(has_owner))
+            && self.dispatcher.has_sendable(&self.slots)
     }
 
     /// Returns whether a message may be dispatched and a consumer can take it, disregarding the

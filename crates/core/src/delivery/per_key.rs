@@ -312,6 +312,11 @@ impl PerKeyDispatcher {
         self.owned_len + self.unassigned_len
     }
 
+    /// Returns whether `key` is among those that [`sendable`](Self::sendable) counts.
+    pub fn is_sendable(&self, key: KeyId) -> bool {
+        matches!(self.queues[key as usize].head_state, HeadState::Owned(_) | HeadState::Unassigned)
+    }
+
     /// Returns the number of messages that no connected consumer can receive, among the keys that
     /// `selects` accepts.
     pub fn count_unowned(&self, slots: &Slots, selects: impl Fn(&str) -> bool) -> usize {

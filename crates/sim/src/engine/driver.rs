@@ -23,8 +23,8 @@ pub(super) enum Mode {
     /// A random run of a task queue, with streaming workers and pull requests. Sends and reads
     /// complete at once.
     Tasks,
-    /// A random run with the step logs of tasks, which has its own reference model in place of
-    /// `Ledger`. Sends and reads complete at once.
+    /// A random run that has its own reference model in place of `Ledger`, such as that of step
+    /// logs. Sends and reads complete at once.
     Logs,
     /// A scripted test, which may be too large for the reference model (`Ledger`). Sends and reads
     /// complete at once, only the invariants that need no model are checked, and a violation

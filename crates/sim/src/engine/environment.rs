@@ -126,7 +126,6 @@ impl Environment {
     pub(super) fn perform(&mut self, effect: &EngineEffect) {
         let requested_at = self.wall;
         match *effect {
-            EngineEffect::RecallBuffers => {}
             EngineEffect::Fetch { from, max } => {
                 self.fetch = Some(Read { from, max, requested_at })
             }
@@ -167,7 +166,10 @@ impl Environment {
                 self.journal.push(step.clone());
             }
             EngineEffect::LeaseIsDurable { .. } => self.offered = None,
-            EngineEffect::Note(_) | EngineEffect::History(_) | EngineEffect::Revoke { .. } => {}
+            EngineEffect::Note(_)
+            | EngineEffect::History(_)
+            | EngineEffect::Revoke { .. }
+            | EngineEffect::RecallBuffers => {}
         }
     }
 

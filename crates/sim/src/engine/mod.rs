@@ -4,6 +4,7 @@
 //! [`Environment`]. A ledger predicts what the engine must do, and the invariants compare the two
 //! at every effect and every step. A [`Mutant`] injects a bug to show that they detect it.
 
+mod buffers;
 mod driver;
 mod environment;
 mod invariants;
@@ -16,6 +17,7 @@ mod sessions;
 mod tasks;
 mod workload;
 
+pub use buffers::{BufferBug, run_buffers};
 pub use driver::Driver;
 pub use environment::{BODY_LEN, Environment, Receipt, Record};
 pub use logs::{LogBug, run_logs};

@@ -3,6 +3,7 @@
 //!
 //! A failing history prints its seed, which `examples/subscriptions.rs` can replay.
 
+mod buffers;
 mod delays;
 mod expiry;
 mod holds;

@@ -43,7 +43,7 @@ fn an_ordered_key_shared_subscription_waits_for_the_owner_of_the_oldest_key() {
             join b filters=y       |
             close a                |
             publish x y x          |
-            why                    | consumers have no capacity: each holds as many messages as it accepts
+            why                    | offset 0 has key `x`, which matches only disconnected consumers
             open a                 | a<-0#1
             ack 0                  | done:0 b<-1#1
             ack 1                  | done:1 a<-2#1

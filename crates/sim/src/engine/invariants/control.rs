@@ -25,7 +25,8 @@ pub fn pause(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>
 }
 
 /// A task that has not started by its expiry time is never delivered, and no other is discarded. A
-/// Shared subscription discards it on time, with or without a consumer.
+/// Shared subscription discards it on time, with or without a consumer, unless it is ordered and so
+/// reads only a little ahead.
 pub fn expiry(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     match observation {
         Observation::Effect(Deliver { offset, .. }) => {
@@ -37,7 +38,9 @@ pub fn expiry(State { ledger, .. }: &State<'_>, observation: Observation<'_>) ->
                 ensure!(ledger.has_expired(offset), "offset {offset} is discarded: {message:?}");
             }
         }
-        Observation::Settled if ledger.config.kind == SubscriptionType::Shared => {
+        Observation::Settled
+            if ledger.config.kind == SubscriptionType::Shared && !ledger.config.is_ordered =>
+        {
             let left = ledger.unfinished.iter().find(|offset| {
                 ledger.has_expired(**offset) && ledger.message(**offset).phase != Phase::Cancelled
             });

@@ -32,12 +32,19 @@ pub fn one_holder(State { ledger, env, .. }: &State<'_>, observation: Observatio
 
 /// In KeyShared, a message is delivered only after all earlier ones with its key are finished. In
 /// the other types, first deliveries are in offset order and stop at a blocking poison message.
-/// Tasks are exempt, because scheduling, parking and deduplication reorder them.
+/// Tasks are exempt, because scheduling, parking and deduplication reorder them. An ordered
+/// subscription delivers only its first unfinished message, whatever that is.
 pub fn order(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Effect(Deliver { offset, .. }) = observation else { return Ok(()) };
     let message = ledger.message(*offset);
     ensure!(message.record.is_some(), "offset {offset} is not in the log");
-    let overtaken = if ledger.has_tasks {
+    ensure!(!message.is_excluded(), "offset {offset} is not for this subscription");
+    let overtaken = if ledger.config.is_ordered {
+        ensure!(ledger.out.is_empty(), "offset {offset} is delivered beside {:?}", ledger.out);
+        // A message that is skipped during the dispatch is journaled at the end of the step.
+        let mut earlier = ledger.unfinished.range(..offset).copied();
+        earlier.find(|earlier| !ledger.step.may_finish.contains(earlier))
+    } else if ledger.has_tasks {
         None
     } else if ledger.config.kind == SubscriptionType::KeyShared {
         let mut earlier = ledger.unfinished.range(..offset).copied();

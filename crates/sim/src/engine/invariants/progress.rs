@@ -10,8 +10,8 @@ use danube_core::{Offset, PoisonPolicy, SubscriptionType};
 use std::borrow::Cow;
 
 /// A message is finished at most once, and only because it was acknowledged, dead-lettered,
-/// cancelled, dropped as poison or as a duplicate, matched by no key filter, or missing from the
-/// log. An ack of a message that a consumer may have always finishes it.
+/// cancelled, dropped as poison or as a duplicate, excluded, matched by no key filter, or missing
+/// from the log. An ack of a message that a consumer may have always finishes it.
 pub fn no_loss(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     let step = &ledger.step;
     match observation {
@@ -19,6 +19,7 @@ pub fn no_loss(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -
             for offset in (first.0..end.0).map(Offset) {
                 ensure!(ledger.unfinished.contains(&offset), "offset {offset} is finished twice");
                 let has_reason = step.may_finish.contains(&offset)
+                    || ledger.message(offset).is_excluded()
                     || ledger.message(offset).phase == Phase::Cancelled;
                 ensure!(has_reason, "offset {offset} is finished without a reason");
             }

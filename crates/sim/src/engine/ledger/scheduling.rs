@@ -7,6 +7,10 @@ use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, Offset, PoisonPolicy, SubscriptionType};
 
 impl Message {
+    pub fn is_excluded(&self) -> bool {
+        self.task().is_some_and(|task| task.is_excluded)
+    }
+
     pub fn key(&self) -> Option<&str> {
         self.record.as_ref().map(|record| &*record.key)
     }
@@ -118,7 +122,8 @@ impl Ledger {
         let is_stopped =
             self.config.is_paused || self.unfinished.iter().any(|offset| self.is_blocked(*offset));
         let unfinished = self.unfinished.iter().take_while(move |_| is_shared && !is_stopped);
-        let waiting = unfinished.filter(|offset| !self.out.contains_key(offset));
+        let next_len = if self.config.is_ordered { 1 } else { usize::MAX };
+        let waiting = unfinished.take(next_len).filter(|offset| !self.out.contains_key(offset));
         waiting
             .filter(|offset| !self.is_exhausted(**offset) && !self.has_expired(**offset))
             .map(|offset| self.message(*offset))

@@ -17,6 +17,11 @@ use tasks::TaskWorkload;
 /// steps per operation.
 const TASKS_ONE_IN: u64 = 6;
 
+/// Returns whether the subscription of a history is ordered.
+fn is_ordered(seed: u64) -> bool {
+    seed % 5 == 4
+}
+
 /// A pair of a relative frequency and an operation of the workload `W`.
 type Weighted<W> = (u64, fn(&mut W));
 

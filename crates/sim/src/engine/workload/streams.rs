@@ -1,7 +1,7 @@
 //! Random runs with plain consumers, which may prefetch. Sends and reads complete late, partly or
 //! not at all. Faults range from none to every fourth operation.
 
-use super::{Weighted, Workload, choose};
+use super::{Weighted, Workload, choose, is_ordered};
 use crate::engine::driver::Mode;
 use crate::engine::operations::ReadResult;
 use crate::engine::{Driver, Mutant, Receipt, Record};
@@ -65,6 +65,8 @@ pub(super) struct StreamWorkload {
     ack_one_in: u64,
     /// Whether consumers set key filters whenever they open a stream.
     has_filters: bool,
+    /// Whether the subscription has a filter that excludes some messages.
+    excludes: bool,
 }
 
 impl StreamWorkload {
@@ -80,6 +82,7 @@ impl StreamWorkload {
             delayed_max: *rng.pick(&[0, 2, 2, 100, 1_000]),
             body_bytes_max: *rng.pick(&[100, 400, 1_000, 100_000, 100_000]),
             queue: queue.into(),
+            is_ordered: is_ordered(seed),
             ..EngineConfig::new(kind, policy(&mut rng), window_max)
         };
         StreamWorkload {
@@ -90,6 +93,7 @@ impl StreamWorkload {
             fault_one_in: *rng.pick(&[0, 200, 40, 4, 4]),
             ack_one_in: *rng.pick(&[1, 2, 8]),
             has_filters: rng.one_in(3),
+            excludes: seed % 7 == 3,
             rng,
         }
     }
@@ -122,7 +126,9 @@ impl StreamWorkload {
             let key = self.rng.below(self.keys) as u8;
             let key = format!("{}{}", char::from(b'a' + key % 3), key / 3).into();
             let is_gap = self.rng.one_in(20);
-            self.driver.append([(!is_gap).then(|| Record { key, task: TaskOptions::default() })]);
+            let is_excluded = self.excludes && self.rng.one_in(3);
+            let task = TaskOptions { is_excluded, ..TaskOptions::default() };
+            self.driver.append([(!is_gap).then(|| Record { key, task })]);
         }
     }
 
