@@ -13,16 +13,20 @@ from contextlib import suppress
 from typing import Any
 
 from ._cluster import Cluster, cancel, log
-from ._errors import Away
+from ._consuming.options import has_one_active_consumer, keeps_any_type
+from ._errors import Away, Refused
 from ._transport.reasons import refusal_of
 from ._transport.io import spawn
 from ._session import Account, Queue, Receiver, Session
-from ._wire import PASSING, PRECONDITION
+from ._wire import NOT_FOUND, PASSING, PRECONDITION
 
 # How long the answer to a goodbye is waited for, in seconds.
 GOODBYE_S = 3.0
 # How long a placeholder stays after a session of its worker was full, in seconds.
 PLACEHOLDER_S = 15.0
+# The first and the longest pause before another try to join a topic that a pattern has left out, in seconds.
+REJOIN_S = 0.5
+REJOIN_S_MAX = 8.0
 
 
 def unique_name() -> str:
@@ -38,6 +42,11 @@ class Consumer:
         # By topic or pattern: who keeps it joined; and the session that was asked, with what that answers.
         self._keepers: dict[str, asyncio.Task[None]] = {}
         self._asked: dict[str, tuple[Session, asyncio.Queue[Any]]] = {}
+        # The topics and patterns that the caller has named. Any other topic is a match of a pattern.
+        self._named: set[str] = set()
+        self._left_out: set[str] = set()
+        # Whether to warn of a broker that would change the type anyway.
+        self.must_keep_type = keeps_any_type(fields)
         self._followers: list[asyncio.Task[None]] = []
         self._is_closed = False
         self._placeholder = _Placeholder(cluster, fields)
@@ -49,6 +58,7 @@ class Consumer:
             if self._is_closed:
                 return
             joined: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+            self._named.add(topic)
             self._keepers[topic] = asyncio.create_task(self._keep(topic, joined))
             await asyncio.wait([joined, self.ended], return_when=asyncio.FIRST_COMPLETED)
             if self.ended.done():
@@ -63,6 +73,7 @@ class Consumer:
         async for added in self._cluster.added_partitions(topic, partitions):
             if self.ended.done():
                 return
+            self._named.update(added)
             for partition in added:
                 self._keepers[partition] = asyncio.create_task(self._keep(partition, asyncio.Future()))
 
@@ -85,23 +96,58 @@ class Consumer:
                 await answers.get()
         del session.listeners[number], session.receivers[number]
 
-    async def _keep(self, topic: str, joined: asyncio.Future[Any] | None) -> None:
-        """Without `joined`, a pattern has named the topic, and its end is no loss."""
+    async def _keep(self, topic: str, joined: asyncio.Future[Any]) -> None:
         try:
             while True:
                 answers = await self._cluster.persistently(lambda: self._join(topic))
-                if joined and not joined.done():
+                if not joined.done():
                     joined.set_result(None)
                 with suppress(Away):
                     while True:
                         _check(await answers.get())
         except Exception as error:
             log.debug("%s is over: %s", topic, error)
-            if joined and not self.ended.done():
+            if not self.ended.done():
                 self.ended.set_result(error)
         finally:
             self._asked.pop(topic, None)
             del self._keepers[topic]
+
+    async def _keep_match(self, topic: str) -> None:
+        """Joins a topic by name that a pattern could not join. Its end is no loss."""
+        pause_s = REJOIN_S
+        try:
+            while True:
+                if topic in self._left_out:
+                    await asyncio.sleep(pause_s)
+                    pause_s = min(2 * pause_s, REJOIN_S_MAX)
+                try:
+                    if not await self._follow_match(topic):
+                        return
+                except Refused:
+                    if topic not in self._left_out:
+                        raise
+        except Exception as error:
+            log.debug("%s is over: %s", topic, error)
+        finally:
+            self._asked.pop(topic, None)
+            del self._keepers[topic]
+
+    async def _follow_match(self, topic: str) -> bool:
+        """Stays on a pattern's topic until that is interrupted. Returns False once the pattern is responsible for it again."""
+
+        async def join() -> asyncio.Queue[Any] | None:
+            is_joined = any(session.has_queue(number, topic) for session, number in self._numbers.items())
+            return None if is_joined else await self._join(topic)
+
+        if (answers := await self._cluster.persistently(join)) is None:
+            return False
+        session = self._asked[topic][0]
+        has_pattern = any("*" in pattern and asked is session for pattern, (asked, _) in self._asked.items())
+        with suppress(Away):
+            while True:
+                _check(await answers.get())
+        return not (has_pattern and session.error)
 
     async def _join(self, topic: str) -> asyncio.Queue[Any]:
         session, answers = await self._cluster.session(topic, type(self._receiver)), asyncio.Queue[Any]()
@@ -120,7 +166,8 @@ class Consumer:
         return answers
 
     async def _hold_place(self, session: Session) -> None:
-        if not self._is_closed:
+        # A placeholder would be refused on an exclusive subscription, and would become the active consumer of a failover one.
+        if not (self._is_closed or has_one_active_consumer(self._fields) or keeps_any_type(self._fields)):
             await self._placeholder.join([topic for topic, (asked, _) in self._asked.items() if asked is session])
 
     def _hear(self, session: Session, answer: Any) -> None:
@@ -128,16 +175,38 @@ class Consumer:
             del self._numbers[session]
             concerned = list(self._asked.values())
         else:
-            if warning := getattr(answer, "warning", ""):
-                log.warning("%s", warning)
             concerned = [self._asked[answer.topic]] if answer.topic in self._asked else []
-            if getattr(answer, "why", None) in PASSING and answer.topic not in self._keepers and not self._is_closed:
-                self._keepers[answer.topic] = asyncio.create_task(self._keep(answer.topic, None))
-            if getattr(answer, "why", None) == PRECONDITION and not concerned:
-                log.warning("%s matches the pattern, but is left out: %s", answer.topic, answer.reason)
+            if not hasattr(answer, "why"):
+                self._joined(answer)
+            elif answer.topic not in self._named:
+                self._match_left(answer)
         for asked, answers in concerned:
             if asked is session:
                 answers.put_nowait(answer)
+
+    def _joined(self, joined: Any) -> None:
+        if joined.warning:
+            log.warning("%s", joined.warning)
+        if joined.topic in self._left_out:
+            self._left_out.remove(joined.topic)
+            log.info("%s was left out of the pattern, and is now joined", joined.topic)
+        if joined.queue and not joined.knows_starts and self.must_keep_type:
+            self.must_keep_type = False
+            log.warning("the broker is too old for the type `keep`, so the subscription of %s is shared now; upgrade it", joined.topic)
+
+    def _match_left(self, left: Any) -> None:
+        """Handles a topic that matches a pattern, and that the broker has refused or ended."""
+        if left.why == PRECONDITION:
+            if left.topic not in self._left_out:
+                self._left_out.add(left.topic)
+                log.warning("%s matches the pattern, but is left out until it can be joined: %s", left.topic, left.reason)
+        elif left.why not in PASSING:
+            self._left_out.discard(left.topic)
+            if not left.queue and left.why != NOT_FOUND:
+                log.warning("%s matches the pattern, but is left out: %s", left.topic, left.reason)
+            return
+        if left.topic not in self._keepers and not self._is_closed:
+            self._keepers[left.topic] = asyncio.create_task(self._keep_match(left.topic))
 
 
 class _Placeholder:
@@ -154,7 +223,9 @@ class _Placeholder:
         self._timer = asyncio.get_running_loop().call_later(PLACEHOLDER_S, lambda: spawn(self.close()))
         if not self._consumer:
             # The broker may set a message aside for a plain consumer without credit, but not for a worker.
-            fields = {**self._fields, "consumer_name": f"placeholder-{unique_name()}", "concurrency": 1}
+            name = f"placeholder-{unique_name()}"
+            # On a key_shared subscription, a filter that matches no key leaves all keys to the real workers.
+            fields = {**self._fields, "consumer_name": name, "concurrency": 1, "key_filters": [name]}
             self._consumer = Consumer(self._cluster, self, 0, **fields)
         await self._consumer.join([topic for topic in topics if topic not in self._consumer._keepers])
 

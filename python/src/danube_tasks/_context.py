@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Unpack, cast, overload
 
+from ._consuming.fields import MessageFields
 from ._current import CurrentTask
 from ._errors import LeaseLost, Refused
 from ._lease import Lease
@@ -116,7 +117,7 @@ class _GuardedClient:
         del vars(context)["client"]
 
 
-class Context(Generic[T]):
+class Context(MessageFields, Generic[T]):
     """A task in a worker's hands. With the annotation `Context[T]`, `data` is a `T`."""
 
     _schema: Schema | None = None
@@ -137,7 +138,7 @@ class Context(Generic[T]):
     client = _GuardedClient()
 
     def __init__(self, client: "Client", lease: Lease) -> None:
-        self.client, self._lease = client, lease
+        self.client, self._lease, self._message = client, lease, lease.message
         self.id = f"{lease.topic}@{lease.offset}"
         """Its name everywhere, such as `/default/jobs@17`."""
         self.attempt = lease.range["attempt"]

@@ -57,7 +57,6 @@ class Lease:
         self.is_settling = False
         self.on_lost: Callable[[], None] | None = None
         self._leases, self._length_ms = leases, deliveries.lease_ms
-        self._credit: Queue | None = queue
         self._timer: asyncio.TimerHandle | None = None
         self._renew_within(self._length_ms)
 
@@ -73,22 +72,6 @@ class Lease:
             settle, answer = queue.settle()
             settle.extensions.add(range=self.range, by_ms=self._length_ms)
             answer.add_done_callback(lambda _: self._granted(answer.result()))
-
-    def make_room(self) -> None:
-        """Lets the broker send the next task."""
-        if self._credit:
-            self._credit.make_room(1)
-            self._credit = None
-
-    def hand_over(self) -> None:
-        """Stops renewing the lease of a prefetched message, and leaves the application one full lease to settle it."""
-        self.make_room()
-        if not self._length_ms:
-            return self.end()
-        if queue := self._queue():
-            queue.settle()[0].extensions.add(range=self.range, by_ms=self._length_ms)
-        self._renew_within(0)
-        self._timer = asyncio.get_running_loop().call_later(self._length_ms / 1000, self.lose)
 
     def release(self) -> None:
         """Gives the task back without using an attempt."""

@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from ._errors import Away, DanubeError
 from ._transport.grpc import SESSION_BROKER
+from ._transport.io import log
 from ._transport.session_stream import SessionStream
 from ._wire import BrokerFrame, ClientFrame
 
@@ -46,6 +47,8 @@ class Session:
         self.receivers: dict[int, Receiver] = {}
         self.accounts: dict[int, Account] = {}
         self.settling: dict[int, asyncio.Future[Any]] = {}
+        # By the id of a `Queue.request`: the function that gets its answer.
+        self.requests: dict[int, Callable[[Any], None]] = {}
         # By the answer of a settlement: why its steps or output were not stored.
         self.refusals: WeakKeyDictionary[asyncio.Future[Any], Any] = WeakKeyDictionary()
         # By the answer of a settlement: the reason code of its failure.
@@ -101,6 +104,17 @@ class Session:
         for answer in self.settling.values():
             if not answer.cancelled():
                 answer.set_result(None)
+        while self.requests:
+            self.requests.popitem()[1](None)
+        for number in list(self._queues):
+            self._end_queue(number)
+
+    def _end_queue(self, number: int) -> None:
+        if (queue := self._queues.pop(number, None)) and queue.on_end:
+            queue.on_end()
+
+    def has_queue(self, consumer: int, topic: str) -> bool:
+        return any(queue.consumer == consumer and queue.topic == topic for queue in self._queues.values())
 
     def _write(self) -> None:
         self._stream.send(self._frames.popleft().SerializeToString())
@@ -120,6 +134,11 @@ class Session:
                 self._queues[joined.queue] = Queue(self, joined, receiver)
                 receiver.joined(self._queues[joined.queue])
             self._tell(joined.consumer, joined)
+        for recall in frame.recalls:
+            if (queue := self._queues.get(recall.queue)) and queue.on_recall:
+                queue.on_recall()
+        for warning in frame.warnings:
+            log.warning("%s", warning.text)
         for deliveries in frame.deliveries:
             if queue := self._queues.get(deliveries.queue):
                 queue.receiver.delivered(queue, deliveries)
@@ -138,15 +157,19 @@ class Session:
                 if answer := self.settling.get(settled.id):
                     self.failure_codes[answer] = code
         for settled in frame.settled:
+            if on_answer := self.requests.pop(settled.id, None):
+                on_answer(None if settled.has_left else settled)
+                continue
             if settled.stale and not settled.has_left and (queue := self._queues.get(settled.queue)):
                 queue.receiver.revoked(queue, settled.stale)
             if (answer := self.settling.pop(settled.id, None)) and not answer.cancelled():
                 answer.set_result(None if settled.has_left else settled)
         for left in frame.left:
-            self._queues.pop(left.queue, None)
+            self._end_queue(left.queue)
             self._tell(left.consumer, left)
         for closed in frame.consumers_closed:
-            self._queues = {number: it for number, it in self._queues.items() if it.consumer != closed.consumer}
+            for number in [number for number, queue in self._queues.items() if queue.consumer == closed.consumer]:
+                self._end_queue(number)
             if not self._stream.is_full:
                 self._tell(closed.consumer, closed)
 
@@ -168,6 +191,10 @@ class Queue:
         self.knows_yes_or_no: bool = joined.knows_yes_or_no
         self.knows_steps: bool = joined.knows_steps
         self.knows_workflows: bool = joined.knows_workflows
+        self.knows_starts: bool = joined.knows_starts
+        # For a receiver with a buffer: called when the broker takes that back, and when the queue has ended.
+        self.on_recall: Callable[[], None] | None = None
+        self.on_end: Callable[[], None] | None = None
         self._shared: tuple[Any, Any, asyncio.Future[Any]] | None = None
 
     def settle(self, size: int = 0, shared_size: int = 0) -> tuple[Any, asyncio.Future[Any]]:
@@ -183,6 +210,15 @@ class Queue:
         if not size:
             self._shared = frame, settle, answer
         return settle, answer
+
+    def request(self, size: int, on_answer: Callable[[Any], None]) -> Any:
+        """Returns a settlement of its own to fill in. Only `on_answer` gets its answer, or None if the queue has ended."""
+        settle = self.session.frame(size).settles.add(queue=self.number, id=next(self.session.numbers))
+        if self.session.error:
+            asyncio.get_running_loop().call_soon(on_answer, None)
+        else:
+            self.session.requests[settle.id] = on_answer
+        return settle
 
     def make_room(self, messages: int) -> None:
         self.session.grant(self.consumer, messages)

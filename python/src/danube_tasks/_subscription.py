@@ -1,117 +1,116 @@
-"""Plain consumption of a topic, with explicit acks."""
+"""Consumption of a topic in a loop, with explicit or automatic acks."""
 
+import asyncio
+import threading
 import time
-from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping, Sequence
 from datetime import date
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self, TypedDict
 
 from ._consumer import Consumer, unique_name
-from ._errors import DanubeError, LeaseLost
-from ._lease import Lease, Leases
-from ._message import unix_ms, whole
+from ._consuming.delivery import Delivery, State
+from ._consuming.fields import MessageFields
+from ._consuming.inbox import Inbox
+from ._consuming.options import SubscriptionType, consumer_fields
+from ._errors import DanubeError
+from ._message import whole
 from ._producer import Purpose, create_topic
-from ._session import Queue
-from ._transport.io import Promise, on_io, spawn
+from ._transport.io import Promise, log, on_io
 from ._values.codec import decode_labelled
 from ._values.duration import Duration, millis, seconds
-from ._values.schema import Schema
-from ._workers.outcome import encodable
+from ._workers.outcome import encodable, of_exception
 
 if TYPE_CHECKING:
     from ._client import Client
 
-_TYPES = {"shared": "SHARED", "exclusive": "EXCLUSIVE", "failover": "FAILOVER", "keyshared": "KEY_SHARED"}
 PREFETCH_MAX = 10_000
 
 
 class SubscribeOptions(TypedDict, total=False):
-    type: Literal["shared", "exclusive", "failover", "key_shared"]
+    type: SubscriptionType
+    """The subscription changes to this type, by default to shared. With "keep", only a new one becomes shared."""
     start: str | int | date
     """Where a new subscription starts: "earliest", "latest", an offset or a time."""
     data_type: Any
     prefetch: int
+    key_filters: Sequence[str]
+    """With the type key_shared, the routing keys that this consumer accepts, such as "eu-*"."""
+    auto_ack: bool
+    """Whether asking for the next message acknowledges the last one, without waiting for the broker."""
 
 
 class _Closed(DanubeError):
     """Ends the iteration over a subscription."""
 
 
-class Message:
+class Message(MessageFields):
     """A delivered message. It is delivered again unless it is acknowledged within the subscription's ack timeout."""
 
-    def __init__(self, client: "Client", lease: Lease, data_type: Any, schema: Schema | None) -> None:
-        self._client, self._lease, self._data_type, self._schema = client, lease, data_type, schema
-        self.topic, self.offset = lease.topic, lease.offset
-        self.id = f"{lease.topic}@{lease.offset}"
-        self.attempt = lease.range["attempt"]
-        self.payload: bytes = lease.message.payload
-        self.key: str | None = lease.message.routing_key or None
-        self.attributes: Mapping[str, str] = dict(lease.message.attributes)
+    def __init__(self, subscription: "Subscription", delivery: Delivery) -> None:
+        self._subscription, self._delivery = subscription, delivery
+        self._message = message = delivery.message
+        self.topic, self.offset = delivery.queue.topic, delivery.offset
+        self.id = f"{self.topic}@{self.offset}"
+        self.attempt = delivery.attempt
+        self.payload: bytes = message.payload
+        self.key = message.routing_key or None
+        self.attributes: Mapping[str, str] = dict(message.attributes)
 
     @cached_property
     def data(self) -> Any:
         """The decoded payload. Raises `InvalidPayload`."""
-        return decode_labelled(self.payload, self.attributes, self._data_type, self._schema)
+        return decode_labelled(self.payload, self.attributes, self._subscription._data_type, self._delivery.schema)
 
     async def ack(self) -> bool:
         """Finishes the message durably. Returns False if the delivery had ended, so that the message may come again."""
-        return await self._settle(lambda settle: settle.acks.add(**self._lease.range))
+        return await self._settle(None)
 
     async def nack(self, reason: str = "", *, delay: Duration = 0) -> bool:
         """Fails this delivery. The subscription's failure policy decides what follows."""
-        nack = {"range": self._lease.range, "reason": encodable(reason)[:1024], "delay_ms": millis(delay)}
-        return await self._settle(lambda settle: settle.nacks.add(**nack))
+        return await self._settle({"reason": encodable(reason)[:1024], "delay_ms": millis(delay)})
 
-    async def _settle(self, add: Callable[[Any], object]) -> bool:
-        async def settle() -> bool:
-            try:
-                await self._lease.say(add)
-            except LeaseLost:
-                return False
-            self._lease.end()
-            return True
-
-        return await self._client._within(f"the settlement of {self.id}", on_io(settle(), self._client._timeout_s))
-
-
-class _Deliveries(Leases):
-    def joined(self, queue: Queue) -> None:
-        """Drops the topic's earlier deliveries. Unlike a worker's leases, they end with their session."""
-        self.queues[queue.topic] = queue
-        for lease in [lease for lease in self.held.values() if lease.topic == queue.topic]:
-            lease.lose()
+    async def _settle(self, nack: dict[str, Any] | None) -> bool:
+        client, promise = self._subscription._client, Promise()
+        self._subscription._inbox.reporter.settle(self._delivery, nack, promise)
+        is_accepted: bool = await client._within(f"the settlement of {self.id}", promise.wait(client._timeout_s))
+        return is_accepted
 
 
 class Subscription:
-    """Receives messages within an `async with` block. Unacknowledged messages are released when the block ends."""
+    """Receives messages within an `async with` block.
+
+    An `Exception` that leaves the block fails the messages that were received and not settled. Any other end releases them.
+    """
 
     def __init__(self, client: "Client", topic: str, name: str, options: SubscribeOptions) -> None:
         if unknown := options.keys() - SubscribeOptions.__optional_keys__:
             raise TypeError(f"`{unknown.pop()}` is no option; there are {', '.join(SubscribeOptions.__annotations__)}")
-        kind = _TYPES.get(options.get("type", "shared").lower().replace("_", "").replace("-", ""))
-        if kind is None:
-            raise ValueError(f"{options['type']!r} is not shared, exclusive, failover or key_shared")
+        self._fields = consumer_fields(options.get("type") or "shared", options.get("start"), options.get("key_filters"))
+        self._fields.update(subscription=name, reports_starts=True)
         self._data_type, self._prefetch = options.get("data_type", Any), whole(options.get("prefetch", 100))
         if not 1 <= self._prefetch <= PREFETCH_MAX:
             raise ValueError(f"prefetch is {self._prefetch}; it must be from 1 to {PREFETCH_MAX}")
+        self._acks_automatically = options.get("auto_ack", False)
+        if self._acks_automatically not in (True, False):
+            raise TypeError(f"auto_ack is {self._acks_automatically!r}; it must be True or False")
         self._client, self._backend, self._topic = client, client._backend(), topic
-        self._fields = {"subscription": name, "type": kind, "start": _position(whole(options.get("start")))}
-        self._leases = _Deliveries(self._delivered)
+        self._inbox = Inbox(self._backend, self._prefetch)
         self._consumer: Consumer | None = None
-        # Credit bounds both: deliveries that wait for their schema, and messages that `receive` can take from any thread.
-        self._arrived: deque[Lease] = deque()
-        self._ready: deque[Message] = deque()
-        self._receivers: list[Promise] = []
-        self._error: Exception | None = DanubeError("the subscription is not open; use it in a `with` block")
+        # With `auto_ack`: the message that the next `receive` acknowledges, and a lock that a `receive` holds.
+        self._last: Delivery | None = None
+        self._receiving = threading.Lock()
 
     async def __aenter__(self) -> Self:
         await self._client._within(f"the subscription to {self._topic}", on_io(self._open(), self._client._timeout_s))
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await on_io(self._close())
+    async def __aexit__(
+        self, kind: type[BaseException] | None = None, error: BaseException | None = None, trace: TracebackType | None = None
+    ) -> None:
+        is_failure = isinstance(error, Exception) and error is not self._inbox.error
+        await on_io(self._close(of_exception(error).reason if error is not None and is_failure else None))
 
     def __aiter__(self) -> Self:
         return self
@@ -125,70 +124,67 @@ class Subscription:
     async def receive(self, *, timeout: Duration | None = None) -> Message:
         """Returns the next message. No message is lost if the call times out or is cancelled."""
         deadline = None if timeout is None else time.monotonic() + seconds(timeout)
-        while not self._error:
-            try:
-                message = self._ready.popleft()
-            except IndexError:
-                message = None
-            if message is None:
-                promise = Promise()
-                self._backend.io.post(self._notify, promise)
-                await promise.wait(None if deadline is None else max(0, deadline - time.monotonic()))
-            else:
-                self._backend.io.post(message._lease.hand_over)
-                if not message._lease.is_lost:
-                    return message
-        raise self._error
+        if not self._acks_automatically:
+            return Message(self, await self._next(deadline))
+        if self._receiving.locked():
+            raise DanubeError("with auto_ack, a subscription has one reader; give each its own, or call `ack`")
+        with self._receiving:
+            if self._last and not isinstance(self._inbox.error, _Closed):
+                self._inbox.reporter.ack_lazily(self._last)
+            self._last = None
+            message = Message(self, await self._next(deadline))
+            self._last = message._delivery
+            return message
+
+    async def _next(self, deadline: float | None) -> Delivery:
+        inbox = self._inbox
+        while not inbox.error:
+            if delivery := inbox.take():
+                return delivery
+            promise = Promise()
+            self._backend.io.post(inbox.wait, promise)
+            await promise.wait(None if deadline is None else max(0, deadline - time.monotonic()))
+        raise inbox.error
 
     async def _open(self) -> None:
         cluster, topic = self._backend.cluster, self._topic
-        self._error = None
-        self._consumer = Consumer(cluster, self._leases, self._prefetch, consumer_name=unique_name(), **self._fields)
-        self._consumer.ended.add_done_callback(lambda ended: self._fail(ended.result()))
+        self._inbox.error = self._last = None
+        self._consumer = Consumer(cluster, self._inbox, self._prefetch, consumer_name=unique_name(), **self._fields)
+        self._consumer.ended.add_done_callback(lambda ended: self._inbox.fail(ended.result()))
         try:
             await self._consumer.follow(topic, [topic] if "*" in topic else await create_topic(cluster, topic, Purpose.MESSAGE))
         except BaseException:
-            await self._close()
+            await self._close(None)
             raise
 
-    async def _close(self) -> None:
-        self._fail(_Closed("the subscription is closed"))
-        if self._consumer:
-            await self._consumer.close()
-        self._leases.lose_all()
-        self._ready.clear()
-
-    def _fail(self, error: Exception) -> None:
-        self._error = error
-        self._notify()
-
-    def _delivered(self, lease: Lease) -> None:
-        self._arrived.append(lease)
-        if len(self._arrived) == 1:
-            spawn(self._prepare())
-
-    async def _prepare(self) -> None:
+    async def _close(self, failure: str | None) -> None:
+        inbox = self._inbox
+        inbox.fail(_Closed("the subscription is closed"))
+        inbox.reporter.flush()
+        if failure is not None:
+            for delivery in inbox.in_state(State.IN_HAND):
+                inbox.reporter.settle(delivery, {"reason": failure}, None)
+            inbox.reporter.flush()
         try:
-            while self._arrived:
-                message = self._arrived[0].message
-                schema = await self._backend.registry.of_message(message) if message.HasField("schema_id") else None
-                self._ready.append(Message(self._client, self._arrived.popleft(), self._data_type, schema))
-                self._notify()
-        except Exception as error:
-            self._fail(error)
+            if self._acks_automatically:
+                await self._wait_for_outcomes()
+        finally:
+            try:
+                # The broker handles the outcomes that were sent before it releases the rest.
+                if self._consumer:
+                    await self._consumer.close()
+            finally:
+                inbox.close()
 
-    def _notify(self, *new: Promise) -> None:
-        self._receivers = [promise for promise in (*self._receivers, *new) if not promise.done()]
-        if self._ready or self._error:
-            for promise in self._receivers:
-                promise.set_result(None)
-
-
-def _position(start: str | int | date | None) -> dict[str, int] | None:
-    if start is None:
-        return None
-    if isinstance(start, int):
-        return {"offset": start}
-    if isinstance(start, str) and start.lower() in ("earliest", "latest"):
-        return {start.lower(): True}
-    return {"time": unix_ms(start)}
+    async def _wait_for_outcomes(self) -> None:
+        settling = self._inbox.in_state(State.SETTLING)
+        promises = [Promise() for _ in settling]
+        for delivery, promise in zip(settling, promises, strict=True):
+            delivery.waiters += (promise,)
+        try:
+            async with asyncio.timeout(self._client._timeout_s):
+                is_confirmed = all([await promise.wait() for promise in promises])
+        except TimeoutError:
+            is_confirmed = False
+        if not is_confirmed:
+            log.warning("the broker has not accepted the last acks on %s, so those messages may come again", self._topic)

@@ -4,9 +4,11 @@ import asyncio
 import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
+from types import TracebackType
 from typing import Any, Self, Unpack
 
 from ._client import Client
+from ._consuming.fields import MessageFields
 from ._messaging.blocking import blocking, blocking_overloaded, in_background
 from ._messaging.signatures import Request, Result, Schedule, SendSignal, Submit, TaskRef
 from ._step_types import OutputEvent
@@ -16,11 +18,11 @@ from ._values.duration import Duration
 from ._worker import Worker
 
 
-class SyncMessage:
+class SyncMessage(MessageFields):
     """A `Message` whose `ack` and `nack` block."""
 
     def __init__(self, inner: Message) -> None:
-        self._inner = inner
+        self._inner, self._message = inner, inner._message
         self.id, self.topic, self.offset, self.attempt = inner.id, inner.topic, inner.offset, inner.attempt
         self.payload, self.key, self.attributes = inner.payload, inner.key, inner.attributes
 
@@ -42,8 +44,10 @@ class SyncSubscription:
         block(self._inner.__aenter__())
         return self
 
-    def __exit__(self, *_: object) -> None:
-        block(self._inner.__aexit__())
+    def __exit__(
+        self, kind: type[BaseException] | None = None, error: BaseException | None = None, trace: TracebackType | None = None
+    ) -> None:
+        block(self._inner.__aexit__(kind, error, trace))
 
     def __iter__(self) -> Self:
         return self

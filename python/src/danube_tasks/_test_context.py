@@ -7,13 +7,14 @@ import hashlib
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import date
 from typing import Any, TypeVar, Unpack
 
 from ._check.saved_log import SavedTask, read_log
 from ._context import Context
 from ._current import CurrentTask
 from ._errors import NoResponder
-from ._message import PREFIX, Options, attributes_of, topic_name
+from ._message import PREFIX, Options, attributes_of, topic_name, unix_ms
 from ._queue import name_of, resolve
 from ._step_errors import StepRefused
 from ._step_types import StepEntry, entry_of
@@ -85,7 +86,13 @@ class TestContext(Context[Any]):
         workers: Iterable[Worker] = (),
         log: str | os.PathLike[str] | None = None,
         task_name: str | None = None,
+        key: str | None = None,
+        publish_time: date | str | None = None,
+        producer_name: str | None = None,
+        schema_version: int | None = None,
     ) -> None:
+        given = Message(routing_key=key, producer_name=producer_name, schema_version=schema_version)
+        self._message = Message(producer_name="test", publish_time=unix_ms("now"))
         labelled = dict(attributes or {})
         if task_name is not None:
             labelled[NAME_ATTRIBUTE] = check_task_name(task_name)
@@ -117,6 +124,9 @@ class TestContext(Context[Any]):
             self._store.load(saved.entries, saved.now)
             if saved.task:
                 self._continue_task(saved.task, data, idempotency_key)
+        self._message.MergeFrom(given)
+        if publish_time is not None:
+            self._message.publish_time = unix_ms(publish_time)
         for name, value in (signals or {}).items():
             self.signal(name, value)
 
@@ -249,6 +259,7 @@ class TestContext(Context[Any]):
             replies=self._replies,
             client=self.client,
             workers=self._workers.values(),
+            key=self.key,
         )
         inherited = {name: value for name, value in self.attributes.items() if name not in _NOT_INHERITED}
         successor.attributes = {
@@ -269,8 +280,9 @@ class TestContext(Context[Any]):
             self.statuses.append(status)
 
     def _continue_task(self, task: SavedTask, data: Any, idempotency_key: str | None) -> None:
-        """Fills in the id, key, data and attributes from an exported task, where the test has not given them."""
+        """Fills in the id, keys, data and attributes from an exported task, where the test has not given them."""
         self.id = task.id
+        self._message.MergeFrom(task.message)
         self.idempotency_key = task.idempotency_key if idempotency_key is None else idempotency_key
         saved = dict(task.attributes)
         given = dict(self.attributes)
@@ -370,6 +382,7 @@ class TestContext(Context[Any]):
             raise LookupError(f"a loaded log lacks the data of its child on {topic}; add the child's result to `replies`")
         message = spawned.message or Message()
         child.payload, child.attributes = message.payload, dict(message.attributes)
+        child._message.MergeFrom(message)
         child._store.now = spawned.entry.at + int(child.attributes.pop(_DELAY, 0))
         if spawned.entry.is_workflow:
             child.attributes[ALLOW_LARGE_RESULT] = "true"

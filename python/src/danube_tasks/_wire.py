@@ -33,6 +33,7 @@ Settle, Step, StepEntry, ReadStepsResponse = (
 _refusals = _pool.FindEnumTypeByName("danube.stream.v1.Refusal").values_by_name
 INVALID = _refusals["INVALID"].number
 PRECONDITION = _refusals["PRECONDITION"].number
+NOT_FOUND = _refusals["NOT_FOUND"].number
 MOVED = _refusals["MOVED"].number
 # Those after which another try may go well.
 PASSING = {_refusals[name].number for name in ("RETRY", "OVERLOADED", "OUT_OF_ORDER", "MOVED")}

@@ -2,8 +2,9 @@
 
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import date
 from functools import cache, cached_property, partial
 from typing import (
     TYPE_CHECKING,
@@ -18,6 +19,7 @@ from typing import (
     overload,
 )
 
+from ._consuming.options import SubscriptionType, checked_filters, consumer_fields
 from ._context import Context, SyncContext
 from ._errors import InvalidPayload
 from ._message import topic_name, whole
@@ -59,6 +61,9 @@ class Worker(Declaration[T_co, R_co]):
     _review: Review | None = field(default=None, repr=False, compare=False)
     is_workflow: bool = False
     _step_names: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    type: SubscriptionType | None = None
+    start: str | int | date | None = None
+    key_filters: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "concurrency", whole(self.concurrency))
@@ -66,6 +71,8 @@ class Worker(Declaration[T_co, R_co]):
         object.__setattr__(self, "_declares_concurrency", self._declares_concurrency or self.concurrency != 1)
         object.__setattr__(self, "retries", whole(self.retries))
         _check_options(self.concurrency, self.retries, self.backoff, self.timeout)
+        object.__setattr__(self, "key_filters", checked_filters(self.key_filters))
+        consumer_fields(self.type, self.start, self.key_filters)
         if self.is_workflow and not self._step_names:
             object.__setattr__(self, "_step_names", step_names_of(self.function))
 
@@ -108,6 +115,9 @@ class _WorkerOptions(TypedDict, total=False):
     backoff: Duration | None
     timeout: Duration | None
     store_result: bool
+    type: SubscriptionType | None
+    start: str | int | date | None
+    key_filters: Sequence[str]
 
 
 if TYPE_CHECKING:
@@ -142,6 +152,9 @@ def worker(
     backoff: Duration | None = None,
     timeout: Duration | None = None,
     store_result: bool = True,
+    type: SubscriptionType | None = None,
+    start: str | int | date | None = None,
+    key_filters: Sequence[str] = (),
 ) -> Callable[[Function], Worker[Any, Any]]:
     """Makes a function the worker of a `Queue`, of a topic, or of all that a pattern such as `/tenants/*/jobs` names.
 
@@ -150,8 +163,12 @@ def worker(
 
     `retries` is the number of redeliveries, and `backoff` the delay before the first, which then doubles. An operator's failure
     policy overrides both. An attempt fails when it has run for `timeout`.
+
+    The subscription changes to `type`, unless that is "keep". Without one it becomes shared, unless it is key_shared. `start` is
+    where a new subscription starts. With the type key_shared, `key_filters` selects the routing keys, such as "eu-*".
     """
-    return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, is_workflow=False)
+    joining = {"type": type, "start": start, "key_filters": checked_filters(key_filters)}
+    return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, joining, is_workflow=False)
 
 
 @overload
@@ -167,6 +184,9 @@ def workflow(
     backoff: Duration | None = None,
     timeout: Duration | None = None,
     store_result: bool = True,
+    type: SubscriptionType | None = None,
+    start: str | int | date | None = None,
+    key_filters: Sequence[str] = (),
 ) -> Callable[[Function], Worker[Any, Any]]:
     """Makes a function a `worker` whose replay does what the first run did, or holds the task and says why.
 
@@ -177,7 +197,8 @@ def workflow(
         backoff: The delay before the first of either, which then doubles.
         timeout: The limit for each try of a step. A delivery fails when it has run this long beyond the limit of its last try.
     """
-    return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, is_workflow=True)
+    joining = {"type": type, "start": start, "key_filters": checked_filters(key_filters)}
+    return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, joining, is_workflow=True)
 
 
 def _decorator(
@@ -188,6 +209,7 @@ def _decorator(
     backoff: Duration | None,
     timeout: Duration | None,
     store_result: bool,
+    joining: dict[str, Any],
     is_workflow: bool,
 ) -> Callable[[Function], Worker[Any, Any]]:
     kind = "workflow" if is_workflow else "worker"
@@ -201,6 +223,7 @@ def _decorator(
         subscription = queue.subscription
     slots = whole(concurrency)
     _check_options(slots, whole(retries), backoff, timeout)
+    consumer_fields(joining["type"], joining["start"], joining["key_filters"])
 
     def make(function: Function) -> Worker[Any, Any]:
         inner = inspect.unwrap(function)
@@ -216,7 +239,8 @@ def _decorator(
         result_type = queue._result_type if queue else cache(partial(_result_type, function, local_names))
         options = (slots, subscription, retries, backoff, timeout, store_result)
         is_declared = not isinstance(concurrency, _Default)
-        return Worker(function, name, *options, is_blocking, data_type, result_type, is_declared, queue, is_workflow=is_workflow)
+        types = (data_type, result_type)
+        return Worker(function, name, *options, is_blocking, *types, is_declared, queue, is_workflow=is_workflow, **joining)
 
     return make
 

@@ -60,6 +60,7 @@ class DryContext(Context[Any]):
         self.attempt = task.exported.attempt
         self.is_last_attempt = False
         self.idempotency_key = task.exported.idempotency_key
+        self._message = task.exported.message
         self.payload = task.exported.message.payload
         self.attributes = task.exported.message.attributes
         self._schema = task.schema

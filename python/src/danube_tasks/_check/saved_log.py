@@ -14,7 +14,7 @@ from typing import Any
 from google.protobuf.json_format import ParseDict, ParseError
 
 from .._message import PREFIX, task_id
-from .._wire import StepEntry
+from .._wire import Message, StepEntry
 
 _TASKS_NAMED = 3
 _KINDS = ("step", "spawn", "signal", "spawned", "outcome")
@@ -27,6 +27,8 @@ class SavedTask:
     payload: bytes
     attributes: dict[str, str]
     has_schema: bool
+    message: Any
+    """A `Message` with the key, publish time, producer name and schema version."""
 
 
 @dataclass(frozen=True)
@@ -80,7 +82,10 @@ def _task_of(fields: Any) -> SavedTask:
     for name in ("checkpoint", "answer"):
         if name in fields:
             attributes[f"{PREFIX}{name}-b64"] = _field(fields, name, str)
-    return SavedTask(fields["id"], _field(fields, "idempotency_key", str), _bytes_of(fields), attributes, "schema_id" in fields)
+    described = {name: fields.get(name) for name in ("publish_time", "producer_name", "schema_version")}
+    message = ParseDict({**described, "routing_key": fields.get("key")}, Message())
+    key = _field(fields, "idempotency_key", str)
+    return SavedTask(fields["id"], key, _bytes_of(fields), attributes, "schema_id" in fields, message)
 
 
 def _entries_of(pages: list[Any]) -> list[Any]:

@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from .._consumer import Consumer, unique_name
+from .._consuming.options import consumer_fields, has_one_active_consumer
 from .._context import Context
 from .._current import CurrentTask
 from .._errors import DanubeError, LeaseLost, Refused
@@ -56,8 +57,11 @@ class Runner:
         # An annotation that cannot be resolved stops the worker from starting, instead of failing every task.
         worker.data_type()
         self._concurrency = worker.concurrency
+        self._fields = consumer_fields(worker.type, worker.start, worker.key_filters)
         if pool:
-            self._concurrency = min(worker.concurrency, pool.size) if worker._declares_concurrency else pool.size
+            # A subscription with one active consumer is chosen for its order, which the pool's size must not undo.
+            is_limited = worker._declares_concurrency or has_one_active_consumer(self._fields)
+            self._concurrency = min(worker.concurrency, pool.size) if is_limited else pool.size
         self._member = Member(pool.slots if pool else Slots(self._concurrency), self._concurrency)
         self._executor = Executor(worker, self._start_timer, self.returned)
         self._leases = Leases(self._delivered, self._concurrency)
@@ -82,8 +86,9 @@ class Runner:
     async def start(self) -> asyncio.Future[Exception]:
         """Joins the topic. Returns a future for the error that ends the worker permanently."""
         worker, cluster = self._worker, self._backend.cluster
-        fields: dict[str, Any] = {"subscription": worker.subscription, "concurrency": self._concurrency}
+        fields: dict[str, Any] = {**self._fields, "subscription": worker.subscription, "concurrency": self._concurrency}
         fields["isolates_suspects"] = True
+        fields["runs_workflows"] = worker.is_workflow
         if worker.retries is not None or worker.backoff is not None:
             fields["retry"] = {
                 "retries": worker.retries,

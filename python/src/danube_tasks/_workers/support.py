@@ -7,6 +7,7 @@ from typing import Any
 
 from .._cluster import Cluster
 from .._consumer import Consumer, unique_name
+from .._consuming.options import consumer_fields
 from .._session import Queue
 
 NO_WORKFLOWS = "the broker is too old for workflows and deferred tasks; upgrade it, and finalize the upgrade of a cluster"
@@ -29,7 +30,11 @@ class _Probe:
 
 async def probe_workflows(cluster: Cluster, partition: str, subscription: str) -> bool:
     probe = _Probe()
-    consumer = Consumer(cluster, probe, 0, consumer_name=f"probe-{unique_name()}", subscription=subscription, concurrency=1)
+    name = f"probe-{unique_name()}"
+    # It must neither change the subscription's type nor be assigned any key.
+    fields = consumer_fields("keep", None, None) | {"key_filters": [name], "subscription": subscription, "concurrency": 1}
+    consumer = Consumer(cluster, probe, 0, consumer_name=name, **fields)
+    consumer.must_keep_type = False
     try:
         await consumer.join([partition])
     finally:

@@ -1,0 +1,1 @@
+"""The parts of `subscribe`, and the options and message fields that it shares with workers."""

@@ -1,0 +1,65 @@
+"""One delivery to a `subscribe` loop, from its arrival to its end."""
+
+from collections.abc import Iterable, Iterator
+from enum import Enum, auto
+from typing import Any
+
+from .._session import Queue
+from .._transport.io import Promise
+from .._values.schema import Schema
+
+
+class State(Enum):
+    BUFFERED = auto()
+    STARTING = auto()
+    """It is still buffered, and the broker has yet to confirm its start."""
+    IN_HAND = auto()
+    SETTLING = auto()
+    SETTLED = auto()
+    LOST = auto()
+
+
+class Delivery:
+    state = State.BUFFERED
+    schema: Schema | None = None
+    # The fields of its `Nack`, if the application has failed it.
+    nack: dict[str, Any] | None = None
+    # The calls of `ack` and `nack` that wait for its end.
+    waiters: tuple[Promise, ...] = ()
+    # A repeat of it that the broker has sent with the same attempt and epoch, after this one had left the buffer.
+    repeat: "Delivery | None" = None
+
+    def __init__(self, queue: Queue, delivered: Any, epoch: int, lease_ms: int, expires_at: float) -> None:
+        self.queue = queue
+        self.message = delivered.message
+        self.offset: int = delivered.offset
+        self.attempt: int = delivered.attempt
+        self.awaits_start: bool = delivered.awaits_start
+        self.epoch = epoch
+        # 0 on a topic that stores nothing, and has no acks.
+        self.lease_ms = lease_ms
+        self.expires_at = expires_at
+
+    @property
+    def is_buffered(self) -> bool:
+        return self.state is State.BUFFERED or self.state is State.STARTING
+
+    def is_in(self, ranges: Iterable[Any]) -> bool:
+        return any(
+            0 <= self.offset - each.first < each.count and each.attempt == self.attempt and each.epoch == self.epoch
+            for each in ranges
+        )
+
+
+def ranges_of(deliveries: Iterable[Delivery]) -> Iterator[dict[str, int]]:
+    """Yields the fields of a `Range` for each run of consecutive deliveries."""
+    first, count, attempt, epoch = 0, 0, 0, 0
+    for delivery in deliveries:
+        if count and delivery.offset == first + count and delivery.attempt == attempt and delivery.epoch == epoch:
+            count += 1
+            continue
+        if count:
+            yield {"first": first, "count": count, "attempt": attempt, "epoch": epoch}
+        first, count, attempt, epoch = delivery.offset, 1, delivery.attempt, delivery.epoch
+    if count:
+        yield {"first": first, "count": count, "attempt": attempt, "epoch": epoch}

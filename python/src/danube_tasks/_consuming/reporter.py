@@ -1,0 +1,167 @@
+"""Tells the broker, in batches, which messages a loop has taken and settled, and returns their credit.
+
+`taken`, `settle` and `ack_lazily` may be called from any thread. Everything else runs on the I/O thread.
+
+Invariant: an ack is sent no later than the start of any message that was taken after it.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+from .._lease import AGAIN_S
+from .._session import ENTRY_LEN, Queue
+from .._transport.io import Mailbox, Promise, log
+from .delivery import Delivery, State, ranges_of
+
+# The longest delay of a start or an automatic ack, in seconds.
+REPORT_S = 0.05
+# The deliveries in one request. With their reasons, this many nacks still fit into a frame.
+_REQUEST_LEN_MAX = 200
+
+
+class Reporter:
+    def __init__(self, io: Mailbox, prefetch: int, end: Callable[[Delivery, State], None]) -> None:
+        self._io = io
+        self._end = end
+        self.delay_s = REPORT_S
+        self._taken: deque[Delivery] = deque()
+        self._outcomes: deque[tuple[Delivery, dict[str, Any] | None, Promise | None]] = deque()
+        # The credit of taken messages is returned once it is half of the buffer, so that deliveries come in batches too.
+        self._owed: dict[Queue, int] = {}
+        self._owed_count = 0
+        self._owed_max = max(1, prefetch // 2)
+        self._is_posted = False
+        self._is_timed = False
+        self._has_warned = False
+
+    def taken(self, delivery: Delivery) -> None:
+        self._taken.append(delivery)
+        if len(self._taken) + self._owed_count >= self._owed_max:
+            self._flush_soon()
+        elif not self._is_timed:
+            self._flush_later()
+
+    def settle(self, delivery: Delivery, nack: dict[str, Any] | None, promise: Promise | None) -> None:
+        """Sends an ack, or else `nack`. The promise gets whether the broker has accepted the delivery's first outcome."""
+        self._outcomes.append((delivery, nack, promise))
+        self._flush_soon()
+
+    def ack_lazily(self, delivery: Delivery) -> None:
+        self._outcomes.append((delivery, None, None))
+        if not self._is_timed:
+            self._flush_later()
+
+    def flush(self) -> None:
+        self._is_posted = False
+        # The starts are collected first, so that every earlier ack is among the outcomes.
+        taken = [self._taken.popleft() for _ in range(len(self._taken))]
+        if self._outcomes:
+            self._send_outcomes(self._collect_outcomes())
+        for delivery in taken:
+            self._owed[delivery.queue] = self._owed.get(delivery.queue, 0) + 1
+        self._owed_count += len(taken)
+        if started := [delivery for delivery in taken if delivery.state is State.IN_HAND]:
+            self.start(started, self._started)
+        if self._owed_count >= self._owed_max:
+            for queue, count in self._owed.items():
+                queue.make_room(count)
+            self._owed, self._owed_count = {}, 0
+
+    def start(self, deliveries: list[Delivery], on_answer: Callable[[list[Delivery], Any], None]) -> None:
+        """Reports that the application has these messages, which gives it a whole ack timeout for each."""
+        for queue, part in _requests(deliveries):
+            if queue.knows_starts:
+                settle = queue.request(ENTRY_LEN * len(part), partial(on_answer, part))
+                for each in ranges_of(part):
+                    settle.starts.add(**each)
+            else:
+                self.extend(part, part[0].lease_ms, on_answer)
+
+    def extend(self, deliveries: list[Delivery], by_ms: int, on_answer: Callable[[list[Delivery], Any], None]) -> None:
+        for queue, part in _requests(deliveries):
+            settle = queue.request(ENTRY_LEN * len(part), partial(on_answer, part))
+            for each in ranges_of(part):
+                settle.extensions.add(range=each, by_ms=by_ms)
+
+    def _flush_soon(self) -> None:
+        if not self._is_posted:
+            self._is_posted = True
+            try:
+                self._io.post(self.flush)
+            except BaseException:
+                # A signal handler has raised.
+                self._is_posted = False
+                raise
+
+    def _flush_later(self) -> None:
+        self._is_timed = True
+        self._io.post(self._io.loop.call_later, self.delay_s, self._time_is_up)
+
+    def _time_is_up(self) -> None:
+        self._is_timed = False
+        self.flush()
+
+    def _started(self, deliveries: list[Delivery], settled: Any) -> None:
+        if settled and settled.stale:
+            for delivery in deliveries:
+                if delivery.state is State.IN_HAND and delivery.is_in(settled.stale):
+                    self._end(delivery, State.LOST)
+
+    def _collect_outcomes(self) -> list[Delivery]:
+        settling = []
+        for _ in range(len(self._outcomes)):
+            delivery, nack, promise = self._outcomes.popleft()
+            if delivery.state is State.IN_HAND:
+                delivery.state, delivery.nack = State.SETTLING, nack
+                settling.append(delivery)
+            if promise and delivery.state is State.SETTLING:
+                delivery.waiters += (promise,)
+            elif promise:
+                promise.set_result(delivery.state is State.SETTLED)
+            elif delivery.state is State.LOST:
+                self._warn_of_repeat(delivery)
+        return settling
+
+    def _send_outcomes(self, deliveries: list[Delivery]) -> None:
+        for queue, part in _requests(deliveries):
+            nacked = [delivery for delivery in part if delivery.nack]
+            size = ENTRY_LEN * len(part) + sum(len(each.nack["reason"].encode()) for each in nacked if each.nack)
+            settle = queue.request(size, partial(self._settled, part))
+            for each in ranges_of([delivery for delivery in part if not delivery.nack] if nacked else part):
+                settle.acks.add(**each)
+            for delivery in nacked:
+                settle.nacks.add(range=next(ranges_of([delivery])), **(delivery.nack or {}))
+
+    def _settled(self, deliveries: list[Delivery], settled: Any) -> None:
+        if settled and settled.failure:
+            self._io.loop.call_later(AGAIN_S, self._send_again, deliveries)
+            return
+        stale = settled and settled.stale
+        for delivery in deliveries:
+            if settled and not (stale and delivery.is_in(stale)):
+                self._end(delivery, State.SETTLED)
+                continue
+            if not delivery.waiters:
+                self._warn_of_repeat(delivery)
+            self._end(delivery, State.LOST)
+
+    def _send_again(self, deliveries: list[Delivery]) -> None:
+        self._send_outcomes([delivery for delivery in deliveries if delivery.state is State.SETTLING])
+
+    def _warn_of_repeat(self, delivery: Delivery) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            cause = "its delivery had ended by an ack timeout, a seek or a lost connection"
+            log.warning("message %s@%d may come again, because %s", delivery.queue.topic, delivery.offset, cause)
+
+
+def _requests(deliveries: list[Delivery]) -> Iterator[tuple[Queue, list[Delivery]]]:
+    """Groups deliveries by queue, into parts that each fit into a request."""
+    by_queue: dict[Queue, list[Delivery]] = {}
+    for delivery in deliveries:
+        by_queue.setdefault(delivery.queue, []).append(delivery)
+    for queue, own in by_queue.items():
+        for first in range(0, len(own), _REQUEST_LEN_MAX):
+            yield queue, own[first : first + _REQUEST_LEN_MAX]

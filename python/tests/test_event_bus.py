@@ -1,0 +1,383 @@
+"""Handlers and loops on event topics: types, fields, blame, recalls, automatic acks and patterns."""
+
+import asyncio
+import json
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+import unittest
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any
+
+from danube_tasks import Client, Context, DanubeError, Refused, SyncClient, worker, workflow
+from danube_tasks._processes.pool import Pool
+from danube_tasks._workers.runner import Runner
+from danube_tasks._workers.slots import Slots
+from danube_tasks.testing import TestContext
+from support import PATIENCE_S, Case, soon
+
+CRASHING_LOOP = """
+import os, signal, sys
+from danube_tasks import SyncClient
+
+url, death, acks = sys.argv[1:]
+with SyncClient(url) as client, client.subscribe("orders", "billing", type="keep", auto_ack=acks == "auto") as events:
+    for event in events:
+        if event.data == 5 and death == "kill":
+            os.kill(os.getpid(), signal.SIGKILL)
+        assert event.data != 5, "a bad order"
+        print(event.data, flush=True)
+        if acks != "auto":
+            event.ack()
+        if event.data == 29:
+            print("end", flush=True)
+"""
+
+
+class Recorder(logging.Handler):
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.lines: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.lines.append(record.getMessage())
+
+
+class EventCase(Case):
+    async def stream(self, count: int, kind: str = "shared", policy: str = "", topic: str = "orders") -> None:
+        """Creates a topic with the subscription `billing`, and publishes the numbers below `count`."""
+        await self.broker.ctl("topics", "create", topic, "--intent", "event_stream")
+        await self.broker.ctl("topics", "create-subscription", topic, "-s", "billing", "--type", kind)
+        settings = ("--base-redelivery-delay-ms", "1", *policy.split())
+        await self.broker.ctl("topics", "set-failure-policy", topic, "--subscription", "billing", *settings)
+        await asyncio.gather(*(self.client.publish(topic, number, key=f"k{number}") for number in range(count)))
+
+    def warnings(self) -> list[str]:
+        logger, recorder = logging.getLogger("danube_tasks"), Recorder()
+        self.addCleanup(logger.setLevel, logger.level)
+        self.addCleanup(logger.removeHandler, recorder)
+        logger.setLevel(logging.WARNING)
+        logger.addHandler(recorder)
+        return recorder.lines
+
+    async def eventually(self, condition: Any) -> None:
+        async with asyncio.timeout(PATIENCE_S):
+            while not condition():
+                await asyncio.sleep(0.01)
+
+    async def dead_letters(self) -> list[Any]:
+        """Returns the dead letters of `orders`, after at least one has arrived."""
+        async with self.client.subscribe("orders-dlq", "reader", start="earliest") as letters:
+            found = [await soon(letters.receive())]
+            await self.client.publish("orders-dlq", "end")
+            while (letter := await soon(letters.receive())).data != "end":
+                found.append(letter)
+        return found
+
+    async def handled(self, topic: str = "orders", **options: Any) -> asyncio.Queue[Context[Any]]:
+        seen = asyncio.Queue[Context[Any]]()
+
+        async def handle(ctx: Context[Any]) -> None:
+            seen.put_nowait(ctx)
+
+        await soon(self.enterAsyncContext(self.client.working(worker(topic, **{"subscription": "billing", **options})(handle))))
+        return seen
+
+
+class Options(unittest.TestCase):
+    def test_bad_options_are_refused_at_once(self) -> None:
+        for options, error, text in (
+            ({"type": "ordered"}, ValueError, "key_shared or keep"),
+            ({"key_filters": ["eu-*"]}, ValueError, 'needs type="key_shared"'),
+            ({"type": "keep", "key_filters": ["eu-*"]}, ValueError, 'needs type="key_shared"'),
+            ({"type": "key_shared", "key_filters": "eu-*"}, TypeError, "a list of patterns"),
+            ({"type": "key_shared", "key_filters": [1]}, TypeError, "a list of patterns"),
+            ({"start": "first"}, ValueError, "not a time"),
+            ({"start": -1}, ValueError, "an offset from 0"),
+        ):
+            for declare in (worker, workflow, lambda topic, **given: Client().subscribe(topic, "s", **given)):
+                with self.subTest(options), self.assertRaisesRegex(error, text):
+                    declare("orders", **options)
+        with self.assertRaisesRegex(TypeError, "True or False"):
+            Client().subscribe("orders", "s", auto_ack="no")
+
+    def test_a_loop_needs_a_with_block(self) -> None:
+        with self.assertRaisesRegex(DanubeError, "in a `with` block"):
+            next(iter(SyncClient().subscribe("orders", "s")))
+
+    def test_a_test_context_has_the_fields_of_a_message(self) -> None:
+        fields = worker("orders")(lambda ctx: (ctx.key, ctx.publish_time, ctx.producer_name, ctx.schema_version))
+        ctx = TestContext(key="k", publish_time="2027-03-01", producer_name="shop", schema_version=2)
+        self.assertEqual(ctx.run_sync(fields), ("k", datetime(2027, 3, 1, tzinfo=UTC), "shop", 2))
+        self.assertEqual((TestContext().key, TestContext().schema_version), (None, None))
+
+
+class Types(EventCase):
+    async def test_keep_and_a_worker_without_a_type_leave_the_type(self) -> None:
+        warnings = self.warnings()
+        await self.stream(0, "key_shared")
+        async with self.client.subscribe("orders", "billing", type="key_shared"):
+            await self.enterAsyncContext(self.client.subscribe("orders", "billing", type="keep"))
+            await self.handled()
+            await self.handled(type="keep")
+        await self.stream(1, "exclusive", topic="ledger")
+        self.assertEqual((await soon((await self.handled("ledger", type="keep")).get())).data, 0)
+        with self.assertRaisesRegex(Refused, "is Exclusive"):
+            await self.handled("ledger", type="keep")
+        self.assertEqual(warnings, [])
+
+    async def test_a_change_of_type_is_logged(self) -> None:
+        warnings = self.warnings()
+        await self.stream(0, "key_shared")
+        async with self.client.subscribe("orders", "billing"):
+            pass
+        await self.handled(type="failover")
+        self.assertRegex("\n".join(warnings), "from key_shared to shared.*\n.*from shared to failover")
+
+    async def test_a_key_keeps_its_order_across_a_retry(self) -> None:
+        await self.stream(0)
+        applied = []
+
+        @worker("orders", subscription="billing", type="key_shared", concurrency=4)
+        def bill(ctx: Context[int]) -> None:
+            assert (ctx.data, ctx.attempt) != (1, 1)
+            applied.append(ctx.data)
+
+        async with self.client.working(bill):
+            await asyncio.gather(*(self.client.publish("orders", number, key="a") for number in range(4)))
+            await self.eventually(lambda: len(applied) == 4)
+        self.assertEqual(applied, [0, 1, 2, 3])
+
+    async def test_key_filters_select_the_keys_of_a_worker_and_a_loop(self) -> None:
+        await self.stream(0, "key_shared")
+        european = await self.handled(type="key_shared", key_filters=["eu-*"])
+        async with self.client.subscribe("orders", "billing", type="key_shared", key_filters=["us-*"]) as american:
+            for number in range(8):
+                for region in ("eu", "us"):
+                    await self.client.publish("orders", key=f"{region}-{number}")
+                keys = ((await soon(european.get())).key, (await soon(american.receive())).key)
+                self.assertEqual(keys, (f"eu-{number}", f"us-{number}"))
+
+    async def test_a_pool_keeps_one_task_at_a_time_for_one_active_consumer(self) -> None:
+        pool = Pool.__new__(Pool)
+        pool.size, pool.slots = 4, Slots(0, is_pooled=True)
+        for options, concurrency in (
+            ({"type": "exclusive"}, 1),
+            ({"type": "failover"}, 1),
+            ({"type": "failover", "concurrency": 2}, 2),
+            ({"type": "key_shared"}, 4),
+        ):
+            runner = Runner(self.client, worker("orders", **options)(lambda ctx: None), pool)
+            self.assertEqual(runner._concurrency, concurrency)
+
+    async def test_an_ordered_subscription_refuses_a_workflow(self) -> None:
+        await self.broker.ctl("topics", "create", "ledger", "--intent", "audit_log", "--ordered")
+        with self.assertRaisesRegex(Refused, "ordered"):
+            await self.enterAsyncContext(self.client.working(workflow("ledger")(lambda ctx: None)))
+
+    async def test_handlers_and_messages_have_the_fields_of_the_event(self) -> None:
+        file = self.broker.data_dir.parent / "order.json"
+        file.write_text('{"type": "object"}')
+        await self.broker.ctl("schemas", "register", "order", "--schema-type", "json_schema", "--file", str(file))
+        await self.broker.ctl("topics", "create", "orders", "--intent", "event_stream", "--schema-subject", "order")
+        before = datetime.now(UTC).replace(microsecond=0)
+        produce = f"produce --service-addr {self.broker.url} -t /default/orders --producer-name shop --key customer-17"
+        command = [os.environ["DANUBE_BIN"], *produce.split(), "--schema-subject", "order", "-m", "{}"]
+        subprocess.run(command, check=True, capture_output=True)
+        events = [await soon((await self.handled(start="earliest")).get())]
+        async with self.client.subscribe("orders", "async", start="earliest") as messages:
+            events.append(await soon(messages.receive()))
+        with SyncClient(self.broker.url) as client, client.subscribe("orders", "sync", start="earliest") as messages:
+            events.append(messages.receive(timeout=PATIENCE_S))
+        for event in events:
+            self.assertEqual((event.key, event.producer_name, event.schema_version), ("customer-17", "shop", 1))
+            self.assertTrue(before <= event.publish_time <= datetime.now(UTC))
+
+
+class Blame(EventCase):
+    async def survive(self, death: str, acks: str) -> Any:
+        """Restarts a loop that dies at event 5 until that is a dead letter, and returns it."""
+        await self.stream(30, "exclusive", "--max-redelivery-count 2")
+        seen: set[str] = set()
+        deaths = 0
+        while True:
+            command = [sys.executable, "-c", CRASHING_LOOP, self.broker.url, death, acks]
+            with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as loop:
+                watchdog = threading.Timer(PATIENCE_S, loop.kill)
+                watchdog.start()
+                for line in loop.stdout:
+                    seen.add(line.strip())
+                    if len(seen) == 30:
+                        break
+                watchdog.cancel()
+                if len(seen) == 30 and await self.has_dead_letter(loop):
+                    loop.send_signal(signal.SIGINT)
+                    break
+            deaths += 1
+            self.assertLess(deaths, 12)
+        [letter] = await self.dead_letters()
+        self.assertEqual(letter.data, 5)
+        return letter
+
+    async def has_dead_letter(self, loop: subprocess.Popen[str]) -> bool:
+        """Waits until there is a dead letter, or the loop has died."""
+        async with self.client.subscribe("orders-dlq", "watcher", start="earliest") as letters, asyncio.timeout(PATIENCE_S):
+            while loop.poll() is None:
+                with suppress(TimeoutError):
+                    return bool(await letters.receive(timeout=0.05))
+        return False
+
+    async def test_only_the_event_that_kills_a_loop_is_dead_lettered(self) -> None:
+        await self.survive("kill", "explicit")
+
+    async def test_the_same_with_automatic_acks(self) -> None:
+        await self.survive("kill", "auto")
+
+    async def test_an_exception_that_ends_the_program_uses_an_attempt(self) -> None:
+        letter = await self.survive("raise", "explicit")
+        self.assertIn("AssertionError: a bad order", json.dumps(letter.attributes))
+
+    async def test_an_exception_fails_what_is_in_hand_and_other_exits_release_it(self) -> None:
+        await self.stream(4)
+
+        async def leave(error: BaseException | None, count: int) -> dict[int, int]:
+            attempts = {}
+            with suppress(type(error) if error else ()):
+                async with self.client.subscribe("orders", "billing") as messages:
+                    for _ in range(count):
+                        message = await soon(messages.receive())
+                        attempts[message.data] = message.attempt
+                    if error:
+                        raise error
+            return attempts
+
+        for error in (None, KeyboardInterrupt(), asyncio.CancelledError(), SystemExit(), ValueError()):
+            self.assertEqual(await leave(error, 2), {0: 1, 1: 1})
+        self.assertEqual(await leave(None, 4), {0: 2, 1: 2, 2: 1, 3: 1})
+
+    async def test_a_buffered_message_outlasts_its_ack_timeout(self) -> None:
+        await self.stream(5, "exclusive", "--ack-timeout-ms 300 --max-redelivery-count 0")
+        async with self.client.subscribe("orders", "billing", type="keep") as messages:
+            await asyncio.sleep(1)
+            await self.broker.ctl("topics", "set-failure-policy", "orders", "-s", "billing", "--ack-timeout-ms", "600000")
+            for number in range(5):
+                message = await soon(messages.receive())
+                self.assertEqual((message.data, message.attempt, await message.ack()), (number, 1, True))
+
+
+class Recalls(EventCase):
+    async def test_nothing_is_delivered_after_a_block(self) -> None:
+        await self.stream(300, "exclusive", "--max-redelivery-count 0 --poison-policy block")
+        async with self.client.subscribe("orders", "billing", type="keep") as entries:
+            self.assertTrue(await (await soon(entries.receive())).nack("unbalanced"))
+            with self.assertRaises(TimeoutError):
+                await entries.receive(timeout=0.3)
+            await self.broker.ctl("tasks", "retry", "orders@0")
+            for number in range(150):
+                entry = await soon(entries.receive())
+                self.assertEqual((entry.data, await entry.ack()), (number, True))
+
+    async def test_a_worker_starts_nothing_after_a_block(self) -> None:
+        await self.stream(50, "exclusive", "--max-redelivery-count 0 --poison-policy block")
+        seen = []
+
+        @worker("orders", subscription="billing", type="keep")
+        async def apply(ctx: Context[int]) -> None:
+            seen.append(ctx.data)
+            assert ctx.data != 2
+
+        async with self.client.working(apply):
+            await self.until("orders@2", "blocked")
+            await asyncio.sleep(0.2)
+        self.assertEqual(seen, [0, 1, 2])
+
+    async def test_a_seek_empties_the_buffer(self) -> None:
+        await self.stream(300, "exclusive")
+        async with self.client.subscribe("orders", "billing", type="keep") as events:
+            first = await soon(events.receive())
+            await self.broker.ctl("topics", "seek", "orders", "-s", "billing", "--to", "latest", "--yes")
+            self.assertFalse(await first.ack())
+            await self.client.publish("orders", "new")
+            self.assertEqual((await soon(events.receive())).data, "new")
+
+    async def test_an_overtaken_entry_is_logged(self) -> None:
+        warnings = self.warnings()
+        await self.stream(2, "exclusive", "--poison-policy block")
+        async with self.client.subscribe("orders", "billing", type="keep") as entries:
+            first, second = await soon(entries.receive()), await soon(entries.receive())
+            await first.nack(delay="1h")
+            await second.ack()
+        self.assertRegex("".join(warnings), "processed offset 1 before offset 0")
+
+
+class AutomaticAcks(EventCase):
+    async def first(self) -> tuple[int, int]:
+        async with self.client.subscribe("orders", "billing", type="keep") as events:
+            event = await soon(events.receive())
+            return event.data, event.attempt
+
+    async def test_the_next_request_acks_and_closing_waits(self) -> None:
+        await self.stream(500)
+        with SyncClient(self.broker.url) as client, client.subscribe("orders", "billing", auto_ack=True) as events:
+            self.assertEqual([event.data for _, event in zip(range(450), events, strict=False)], list(range(450)))
+        self.assertEqual(await self.first(), (449, 1))
+
+    async def test_an_exception_fails_only_the_message_in_hand(self) -> None:
+        await self.stream(10, "exclusive", "--max-redelivery-count 0")
+        with self.assertRaises(ZeroDivisionError):
+            async with self.client.subscribe("orders", "billing", type="keep", auto_ack=True) as events:
+                async for event in events:
+                    _ = 1 / (event.data - 5)
+        self.assertEqual([letter.data for letter in await self.dead_letters()], [5])
+        self.assertEqual(await self.first(), (6, 1))
+
+    async def test_a_nack_stands_and_a_key_does_not_stall(self) -> None:
+        await self.stream(0, "key_shared")
+        await asyncio.gather(*(self.client.publish("orders", number, key="a") for number in range(3)))
+        seen = []
+        async with self.client.subscribe("orders", "billing", type="keep", auto_ack=True) as events:
+            for _ in range(4):
+                event = await soon(events.receive())
+                seen.append((event.data, event.attempt))
+                if seen[-1] == (1, 1):
+                    await event.nack()
+            waiting = asyncio.create_task(events.receive())
+            await asyncio.sleep(0)
+            with self.assertRaisesRegex(DanubeError, "one reader"):
+                await events.receive()
+            waiting.cancel()
+        self.assertEqual(seen, [(0, 1), (1, 1), (1, 2), (2, 1)])
+
+
+class Patterns(EventCase):
+    async def test_a_topic_that_is_left_out_is_reported_once_and_joined_later(self) -> None:
+        warnings = self.warnings()
+        await self.stream(0, "exclusive", topic="/default/ann/orders")
+        await self.stream(0, "exclusive", topic="/default/ann/refunds")
+        async with (
+            self.client.subscribe("/default/ann/orders", "billing", type="keep"),
+            self.client.subscribe("/default/ann/refunds", "billing", type="keep"),
+        ):
+            handled = await self.handled("/default/*/orders", type="keep")
+            loop = await self.enterAsyncContext(self.client.subscribe("/default/*/refunds", "billing", type="keep"))
+            await asyncio.sleep(1)
+        for number in range(2):
+            for topic in ("orders", "refunds"):
+                await self.client.publish(f"/default/ann/{topic}", number)
+            while (await soon(handled.get())).data != number:
+                pass
+            refund = await soon(loop.receive())
+            self.assertEqual((refund.data, await refund.ack()), (number, True))
+            await self.crash()
+        self.assertEqual(len([line for line in warnings if "left out" in line]), 2)
+
+    async def test_a_worker_starts_at_the_end_unless_it_has_a_start(self) -> None:
+        await self.stream(2, topic="/default/ann/orders")
+        late = await self.handled("/default/*/orders", subscription="late")
+        early = await self.handled("/default/*/orders", subscription="early", start="earliest")
+        await self.client.publish("/default/ann/orders", 2)
+        self.assertEqual(((await soon(late.get())).data, (await soon(early.get())).data), (2, 0))
