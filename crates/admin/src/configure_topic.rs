@@ -31,6 +31,7 @@ pub(super) async fn call(
             .as_deref()
             .map(TopicName::parse)
             .transpose()?,
+        ordered: request.ordered.then_some(true),
         limits: request.limits.into_iter().map(named).collect::<Result<Limits, Fault>>()?,
         labels: request.labels.into_iter().collect(),
         queue: request.queue.into_iter().collect(),

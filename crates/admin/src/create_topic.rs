@@ -3,8 +3,9 @@
 use super::topic_replication;
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_telemetry::Clock;
 use danube_catalog::TopicOverrides;
-use danube_catalog::change::{Change, ConfigureTopic, CreateTopic, Outcome};
+use danube_catalog::change::{Change, Command, ConfigureTopic, CreateTopic, Outcome};
 use danube_core::intent::Persistence;
 use danube_core::{Delivery, Fault, Intent, TopicName};
 use danube_wire::convert;
@@ -109,11 +110,21 @@ pub(super) async fn with_intent(
         dead_letter_topic: None,
         implicit: false,
     };
+    let ordered = request.ordered.then_some(true);
+    let set = TopicOverrides { persistence: level, ordered, ..TopicOverrides::default() };
+    let configure = ConfigureTopic { topic: name.clone(), set, clear: Vec::new() };
+    if request.ordered {
+        if delivery == Delivery::NonReliable {
+            return Err(Fault::precondition(
+                "a topic that stores no messages cannot be ordered; give it an intent such as \
+                 audit_log or event_stream",
+            ));
+        }
+        deps.catalog.view().check_level(&Command::new(configure.clone().into(), Clock::wall()))?;
+    }
     let topics = create(deps, &caller, change).await?;
-    if level.is_some() {
-        let set = TopicOverrides { persistence: level, ..TopicOverrides::default() };
-        let change = ConfigureTopic { topic: name.clone(), set, clear: Vec::new() };
-        deps.access.commit_and_wait_as(change, &caller).await?;
+    if !configure.set.is_empty() {
+        deps.access.commit_and_wait_as(configure, &caller).await?;
     }
     let replication_warning = topic_replication::warning(&deps.catalog.view(), &name);
     Ok(control::CreateTopicResponse { topics, replication_warning })

@@ -82,6 +82,7 @@ pub(super) async fn native(
             format!("{} {last}", branch.source)
         }),
         pause: view.pause(&name).map(crate::pause::to_proto),
+        is_ordered: first.overrides.ordered == Some(true),
         unheard: UnsubscribedOutcome::of(&view, &name, first)
             .map(|outcome| outcome.describe(&name)),
     };

@@ -67,6 +67,7 @@ pub(super) async fn call(
         }
         _ => suggest(worst.why_code.as_str(), &topic, &subscription).into_iter().collect(),
     };
+    response.suggestions.extend(worst.holdup.clone());
     response.status = status.to_owned();
     response.diagnosis = diagnosis;
     Ok(response)

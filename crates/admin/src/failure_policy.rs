@@ -6,7 +6,7 @@
 
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
-use danube_catalog::change::{Change, SetFailurePolicy};
+use danube_catalog::change::{CreateDeadLetterTopic, SetFailurePolicy};
 use danube_core::{
     Fault, PolicySource, PolicySources, SubscriptionName, SubscriptionType, TopicName,
 };
@@ -23,12 +23,19 @@ pub(super) async fn set(
     let subscription = SubscriptionName::parse(&request.subscription)?;
     let wire = request.failure_policy.ok_or_else(|| Fault::invalid("failure_policy is missing"))?;
     let policy = convert::failure_policy(&wire)?;
-    let change = Change::SetFailurePolicy(SetFailurePolicy {
+    let change = SetFailurePolicy {
         topic: topic.clone(),
         subscription: subscription.clone(),
         policy: policy.clone(),
         by_hand: true,
-    });
+    };
+    let view = deps.catalog.view();
+    if let Some(create) = CreateDeadLetterTopic::needed_by(&change, &view) {
+        // A policy that will be refused must not leave a topic behind.
+        let both = vec![create.clone().into(), change.clone().into()];
+        deps.access.check_changes(&view, both, &caller)?;
+        deps.access.commit_and_wait_as(create, &caller).await?;
+    }
     deps.access.commit_and_wait_as(change, &caller).await?;
     tracing::info!(%topic, %subscription, ?policy, "failure policy set");
     Ok(proto::SubscriptionResponse { success: true })

@@ -12,6 +12,7 @@
 //! topic's configured durability. After an interruption, at most the current batch is published
 //! twice.
 
+mod audience;
 mod candidate;
 mod guard;
 mod renamed;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use candidate::ReplayCandidate;
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::scan;
+use danube_catalog::ORDER_LEVEL;
 use danube_catalog::access::Permission;
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::{
@@ -33,7 +35,7 @@ use danube_wire::retry_options::RetryOptions;
 use futures::future::join_all;
 use guard::ReplayGuard;
 use renamed::RenamedQueue;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -44,6 +46,8 @@ const BATCH_LEN_MAX: u32 = 100;
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of dead letters that one replay call scans.
 const SCAN_LEN_MAX: u64 = 10_000;
+/// Maximum number of other subscriptions that a response names.
+const OTHER_SUBSCRIPTIONS_MAX: usize = 50;
 /// Longest wait for the caller's publish quota, in milliseconds.
 const QUOTA_WAIT_MS_MAX: u64 = 2_000;
 /// Limits of one log read while scanning dead letters.
@@ -153,6 +157,8 @@ struct ReplayPlan {
     only: Option<SingleDeadLetter>,
     /// Whether to mark the dead letters as replayed without publishing them.
     discard: bool,
+    /// Whether each copy is only for the subscription in which it failed.
+    only_failed_subscription: bool,
     retry: RetryOptions,
 }
 
@@ -223,6 +229,12 @@ impl ReplayPlan {
         if retry.names_steps() {
             deps.catalog.check_workflows()?;
         }
+        if request.only_failed_subscription && !view.accepts_level(ORDER_LEVEL) {
+            return Err(Fault::precondition(
+                "a replay to one subscription works only once the cluster's upgrade is complete: \
+                 danube ctl cluster finalize-upgrade",
+            ));
+        }
         let payload = request.payload.map(Bytes::from);
         let quota = deps
             .access
@@ -233,6 +245,7 @@ impl ReplayPlan {
         Ok(ReplayPlan {
             caller,
             discard: request.discard,
+            only_failed_subscription: request.only_failed_subscription,
             retry,
             only: request.offset.map(|offset| SingleDeadLetter {
                 offset: Offset(offset),
@@ -295,10 +308,16 @@ impl ReplayPlan {
             self.publish(&deps, &mut batch.letters).await;
             self.record_replayed(&deps, &batch).await?;
         }
+        let published = batch.letters.iter().filter(|letter| letter.report.error.is_none());
+        let others: BTreeSet<_> =
+            published.flat_map(|letter| &letter.other_subscriptions).collect();
+        let other_subscriptions =
+            others.into_iter().take(OTHER_SUBSCRIPTIONS_MAX).map(ToString::to_string).collect();
         let letters = batch.letters.into_iter().map(|candidate| candidate.report).collect();
         Ok(control::ReplayDeadLettersResponse {
             letters,
             knows_retry_options: true,
+            other_subscriptions,
             ..batch.response
         })
     }

@@ -212,14 +212,19 @@ pub(super) async fn who_am_i(
     caller: Caller,
     _: control::WhoAmIRequest,
 ) -> Result<control::WhoAmIResponse, Fault> {
-    let Some(claims) = caller.token() else { return Ok(control::WhoAmIResponse::default()) };
     let view = deps.catalog.view();
+    let newest = danube_catalog::change::LEVEL;
+    let format_level = if view.accepts_level(newest) { newest } else { view.level() };
+    let Some(claims) = caller.token() else {
+        return Ok(control::WhoAmIResponse { format_level, ..Default::default() });
+    };
     let own = view.bindings().filter(|binding| binding.principal == claims.principal);
     Ok(control::WhoAmIResponse {
         principal: Some(claims.principal.to_string()),
         expires_at_ms: Some(claims.expires_at.0),
         may_do_everything: deps.access.security().super_admins.contains(&claims.subject),
         grants: own.map(|binding| grant(&view, binding)).collect(),
+        format_level,
     })
 }
 

@@ -5,11 +5,14 @@ use crate::deletion::Deletion;
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::change::{
-    Change, CreateSubscription, DeleteSubscription, Outcome, SetDispatchConfig,
+    Change, ConfigureSubscription, CreateSubscription, DeleteSubscription, Outcome,
+    SetDispatchConfig, SubscriptionUpdate,
 };
-use danube_core::{Fault, Position, SubscriptionName, SubscriptionType, TopicName};
+use danube_core::{
+    AttributeFilter, Fault, Position, SubscriptionName, SubscriptionType, TopicName,
+};
 use danube_wire::proto::{control, danube_admin as proto};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) async fn list(
@@ -58,23 +61,24 @@ pub(super) async fn create(
     let subscription = SubscriptionName::parse(&request.subscription)?;
     let kind = request.r#type.as_deref().map(SubscriptionType::parse).transpose()?;
     let position = request.position.as_deref().map(Position::parse).transpose()?;
+    let set = parse_update(request.set)?;
     let view = deps.catalog.view();
-    let partitions = deps.catalog.partitions(&topic)?;
-    let has = |partition: &&TopicName| {
-        view.topic(partition).is_some_and(|topic| topic.subscriptions.contains_key(&subscription))
-    };
-    if let Some(partition) = partitions.iter().find(has) {
-        return Err(Fault::already_exists(format!(
-            "subscription `{subscription}` of topic `{partition}` exists"
-        )));
+    let has = |partition: &TopicName| view.subscription(partition, &subscription).is_some();
+    let (existing, missing): (Vec<_>, Vec<_>) =
+        deps.catalog.partitions(&topic)?.into_iter().partition(has);
+    if let Some(partition) = existing.first() {
+        if !request.update_existing || set.is_empty() {
+            return Err(Fault::already_exists(format!(
+                "subscription `{subscription}` of topic `{partition}` exists"
+            )));
+        }
+        check_type_change(deps, &topic, &subscription, kind).await?;
     }
-    let change = CreateSubscription {
-        topic: topic.clone(),
-        subscription: subscription.clone(),
-        kind: kind.unwrap_or(SubscriptionType::Shared),
-        starts: super::start_offsets(deps, &topic, position).await?,
-    };
-    for (partition, start) in change.starts.iter().filter(|_| position.is_some()) {
+    let mut starts = BTreeMap::new();
+    if !missing.is_empty() {
+        starts = super::start_offsets(deps, &topic, position).await?;
+    }
+    for (partition, start) in starts.iter().filter(|_| position.is_some()) {
         let lowest = view.topic(partition).map_or(*start, |one| one.lowest_start(&subscription));
         if *start < lowest {
             return Err(Fault::precondition(format!(
@@ -83,14 +87,75 @@ pub(super) async fn create(
             )));
         }
     }
-    let outcome = deps.access.commit_and_wait_as(change, &caller).await?;
-    let topics = match &outcome {
-        Outcome::SubscriptionCreated { topics } => topics.clone(),
-        _ => Vec::new(),
+    let change: Change = {
+        let topic = topic.clone();
+        let subscription = subscription.clone();
+        if set.is_empty() {
+            let kind = kind.unwrap_or(SubscriptionType::Shared);
+            CreateSubscription { topic, subscription, kind, starts }.into()
+        } else {
+            ConfigureSubscription { topic, subscription, kind, starts, set }.into()
+        }
     };
-    tracing::info!(%topic, %subscription, "subscription created");
-    let topics = topics.into_iter().map(|topic| topic.name.to_string()).collect();
-    Ok(control::CreateSubscriptionResponse { topics })
+    let created = match deps.access.commit_and_wait_as(change, &caller).await? {
+        Outcome::SubscriptionCreated { topics } => {
+            topics.into_iter().map(|topic| topic.name).collect()
+        }
+        _ => missing,
+    };
+    if existing.is_empty() {
+        tracing::info!(%topic, %subscription, "subscription created");
+    } else {
+        tracing::info!(%topic, %subscription, "subscription changed");
+    }
+    let view = deps.catalog.view();
+    let record = view.subscription(&topic, &subscription);
+    let filter = record.and_then(|record| record.filter.as_deref());
+    Ok(control::CreateSubscriptionResponse {
+        topics: created.iter().map(ToString::to_string).collect(),
+        r#type: record.map(|record| record.kind.as_str().to_owned()).unwrap_or_default(),
+        is_ordered: view.first_partition(&topic).is_some_and(|one| one.is_ordered(&subscription)),
+        filter: filter.iter().flat_map(|filter| filter.conditions()).collect(),
+    })
+}
+
+pub(super) fn parse_update(
+    update: Option<control::SubscriptionUpdate>,
+) -> Result<SubscriptionUpdate, Fault> {
+    let control::SubscriptionUpdate { ordered, filter, remove_filter } = update.unwrap_or_default();
+    let filter = match (filter.is_empty(), remove_filter) {
+        (true, false) => None,
+        (false, true) => return Err(Fault::invalid("either give a filter, or remove it")),
+        _ => Some(Arc::new(AttributeFilter::parse(&filter)?)),
+    };
+    Ok(SubscriptionUpdate { ordered, filter })
+}
+
+/// Fails if the subscription would get the type `kind` while it has connected consumers.
+async fn check_type_change(
+    deps: &Arc<AdminDeps>,
+    topic: &TopicName,
+    subscription: &SubscriptionName,
+    kind: Option<SubscriptionType>,
+) -> Result<(), Fault> {
+    let stored = deps.catalog.view().subscription(topic, subscription).map(|record| record.kind);
+    let Some(stored) = stored.filter(|stored| kind.is_some_and(|kind| kind != *stored)) else {
+        return Ok(());
+    };
+    let described = deps.partitions.describe(topic).await?;
+    let is_in_use = described
+        .iter()
+        .flat_map(|(_, partition)| &partition.subscriptions)
+        .filter(|found| found.name == subscription.as_str())
+        .any(|found| found.consumers.iter().any(|consumer| consumer.connected));
+    if is_in_use {
+        return Err(Fault::precondition(format!(
+            "subscription `{subscription}` is {} and has consumers, so its type cannot change; \
+             stop them, or omit the type",
+            stored.as_str()
+        )));
+    }
+    Ok(())
 }
 
 pub(super) async fn set_dispatch(

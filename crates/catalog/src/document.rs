@@ -197,14 +197,21 @@ fn subject_documents(name: &SubjectName, record: &Subject, found: &mut Vec<(Stri
 }
 
 fn subscription_document(name: &str, record: &Subscription) -> Value {
-    json!({
+    let mut document = json!({
         "subscription_name": name,
         "subscription_id": record.id,
         "subscription_type": record.kind,
         "start": record.start,
         "created_at": record.created_at,
         "consumers": render(&record.consumers),
-    })
+    });
+    if record.is_ordered {
+        document["ordered"] = true.into();
+    }
+    if let Some(filter) = &record.filter {
+        document["filter"] = render(filter);
+    }
+    document
 }
 
 fn membership_key(namespace: &NamespaceName, topic: &TopicName) -> String {

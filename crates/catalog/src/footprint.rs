@@ -3,6 +3,7 @@
 
 use crate::topic_table::TopicTable;
 use crate::{Map, SchemaVersion, Subject, Subscription, Topic, TopicOverrides, is_companion_topic};
+use danube_core::AttributeFilter;
 use danube_core::name::{ConsumerName, NamespaceName, SubscriptionName, TopicName};
 use danube_core::schema::SubjectName;
 
@@ -65,7 +66,19 @@ pub fn consumer_bytes(key_filters: &[String]) -> u64 {
 /// Returns the bytes that a subscription and its consumers count against the catalog's limits.
 pub(crate) fn subscription_bytes(subscription: &Subscription) -> u64 {
     let consumers = subscription.consumers.values();
-    SUBSCRIPTION_BYTES + consumers.map(|record| consumer_bytes(&record.key_filters)).sum::<u64>()
+    bare_subscription_bytes(subscription)
+        + consumers.map(|record| consumer_bytes(&record.key_filters)).sum::<u64>()
+}
+
+/// Returns the part of [`subscription_bytes`] that a copy without consumers has.
+pub(crate) fn bare_subscription_bytes(subscription: &Subscription) -> u64 {
+    SUBSCRIPTION_BYTES + filter_bytes(subscription.filter.as_deref())
+}
+
+/// Returns the bytes that a subscription's filter counts against the catalog's limits.
+pub(crate) fn filter_bytes(filter: Option<&AttributeFilter>) -> u64 {
+    let conditions = filter.into_iter().flat_map(|filter| &filter.0);
+    conditions.flat_map(|(name, values)| values.iter().map(|value| pair_bytes(name, value))).sum()
 }
 
 /// Returns how much a topic counts against the topic limit: 1, or 0 for a queue's internal

@@ -4,7 +4,9 @@
 use danube_core::fault::{Fault, FaultKind};
 
 /// The highest catalog format level that this version of the broker supports.
-pub const LEVEL: u32 = 21;
+pub const LEVEL: u32 = 22;
+/// The format level of ordered and filtered subscriptions, and of replays to one subscription.
+pub const ORDER_LEVEL: u32 = 22;
 
 /// Returns the error for a command or snapshot whose format `level` is newer than this version
 /// supports.

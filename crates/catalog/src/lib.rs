@@ -94,6 +94,7 @@ pub use deleted_queues::QUEUE_ENDS_LEVEL;
 pub use diagnosis::{Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus};
 pub use footprint::{Footprint, consumer_bytes};
 pub use issued_token::IssuedToken;
+pub use level::ORDER_LEVEL;
 pub use load_manager::{LoadManager, LoadManagerRules, PROFILES, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{EXPIRY_LEVEL, LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};

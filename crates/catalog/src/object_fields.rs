@@ -108,6 +108,17 @@ pub fn revision(catalog: &Catalog, key: &ObjectKey) -> Option<u64> {
     Some(fnv1a_64(FNV_OFFSET_BASIS, &text))
 }
 
+/// Returns whether an object whose fields are `live` has the `declared` value of `field`. An object
+/// lacks `ordered` and `filter` while they are off, which keeps its revision in older Raft logs.
+pub(crate) fn has_value(live: &Fields, field: &str, declared: &Value) -> bool {
+    match (live.get(field), field) {
+        (Some(value), _) => value == declared,
+        (None, "ordered") => *declared == json!(false),
+        (None, "filter") => *declared == json!({}),
+        (None, _) => false,
+    }
+}
+
 /// Returns the manifest field name of a limit.
 pub(crate) fn policy(limit: &str) -> String {
     format!("policies.{limit}")
@@ -186,6 +197,9 @@ fn override_fields(own: &TopicOverrides) -> Fields {
     if let Some(target) = &own.dead_letter_topic {
         put("dlq.topic", json!(target));
     }
+    if let Some(is_ordered) = own.ordered {
+        put("ordered", json!(is_ordered));
+    }
     for (limit, value) in own.limits.iter() {
         put(&policy(limit.as_str()), json!(value));
     }
@@ -228,6 +242,12 @@ fn subscription_fields(
     }
     if let Some(max) = record.max_unacked_messages {
         fields.insert("dispatch.max_unacked_messages".to_owned(), json!(max));
+    }
+    if record.is_ordered {
+        fields.insert("ordered".to_owned(), json!(true));
+    }
+    if let Some(filter) = &record.filter {
+        fields.insert("filter".to_owned(), json!(filter));
     }
     Some(fields)
 }

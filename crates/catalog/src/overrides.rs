@@ -87,6 +87,7 @@ impl TopicOverrides {
             || self.persistence.is_some()
             || self.retention_time_ms.is_some()
             || self.retention_bytes.is_some()
+            || self.ordered.is_some()
             || self.has_tasks()
     }
 
@@ -114,6 +115,7 @@ impl TopicOverrides {
         self.persistence = set.persistence.or(self.persistence);
         self.retention_time_ms = set.retention_time_ms.or(self.retention_time_ms);
         self.retention_bytes = set.retention_bytes.or(self.retention_bytes);
+        self.ordered = set.ordered.or(self.ordered);
         if set.dead_letter_topic.is_some() {
             self.dead_letter_topic.clone_from(&set.dead_letter_topic);
         }
@@ -128,9 +130,9 @@ impl TopicOverrides {
     }
 
     /// Removes one override, so that the setting is inherited again. `name` is `wal_sync_mode`,
-    /// `persistence`, `retention_time_ms`, `retention_bytes`, `dead_letter_topic`, a limit,
-    /// `labels.<key>`, `queue.<setting>` or `schedules.<name>`. A limit keeps any value that was
-    /// set with a wider scope than `authority`.
+    /// `persistence`, `retention_time_ms`, `retention_bytes`, `dead_letter_topic`, `ordered`, a
+    /// limit, `labels.<key>`, `queue.<setting>` or `schedules.<name>`. A limit keeps any value that
+    /// was set with a wider scope than `authority`.
     ///
     /// # Errors
     /// [`Invalid`](crate::FaultKind::Invalid), listing the valid names.
@@ -156,13 +158,14 @@ impl TopicOverrides {
             "retention_time_ms" => self.retention_time_ms = None,
             "retention_bytes" => self.retention_bytes = None,
             "dead_letter_topic" => self.dead_letter_topic = None,
+            "ordered" => self.ordered = None,
             other => match Limit::parse(other) {
                 Ok(limit) => self.update_limit(limit, |scoped| scoped.above(authority)),
                 Err(_) => {
                     return Err(Fault::invalid(format!(
                         "unknown setting `{}`; expected one of wal_sync_mode, persistence, \
-                         retention_time_ms, retention_bytes, dead_letter_topic, labels.<key>, \
-                         queue.<setting>, schedules.<name>, {}",
+                         retention_time_ms, retention_bytes, dead_letter_topic, ordered, \
+                         labels.<key>, queue.<setting>, schedules.<name>, {}",
                         name.escape_debug(),
                         LIMITS.map(Limit::as_str).join(", ")
                     )));

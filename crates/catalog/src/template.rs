@@ -69,7 +69,7 @@ impl Template {
         if needs_log && self.delivery() == Delivery::NonReliable {
             return Err(Fault::precondition(format!(
                 "{named} creates NonReliable topics, which store no messages, so it cannot \
-                 set a wal_sync_mode, retention or a dead-letter topic"
+                 set a wal_sync_mode, retention, ordered or a dead-letter topic"
             )));
         }
         if let Some(target) = &self.overrides.dead_letter_topic

@@ -181,6 +181,12 @@ impl Topic {
             || self.subscriptions.get(name).is_some_and(|record| record.is_ordered)
     }
 
+    /// Returns whether the record needs format level 22.
+    pub(crate) fn has_order_or_filter(&self) -> bool {
+        self.overrides.ordered.is_some()
+            || self.subscriptions.values().any(Subscription::has_order_or_filter)
+    }
+
     /// Returns the subscriptions that run the topic's tasks, which are all but those of exporters.
     pub(crate) fn runners(&self) -> impl Iterator<Item = (&SubscriptionName, &Subscription)> {
         self.subscriptions.iter().filter(|(name, _)| !name.is_export())
@@ -420,6 +426,16 @@ impl Topic {
 }
 
 impl Catalog {
+    /// Returns the subscription `name` from the first partition of `topic` that has it.
+    pub fn subscription(
+        &self,
+        topic: &TopicName,
+        name: &SubscriptionName,
+    ) -> Option<&Subscription> {
+        let partitions = self.partitions(topic);
+        partitions.iter().find_map(|partition| self.topic(partition)?.subscriptions.get(name))
+    }
+
     /// Returns where `subscription` starts on a partition that a producer created after the
     /// subscription was made on partition 0: at the first message. Returns `None` otherwise.
     pub fn start_on_added_partition(
@@ -571,6 +587,16 @@ pub struct Subscription {
 }
 
 impl Subscription {
+    fn has_order_or_filter(&self) -> bool {
+        self.is_ordered || self.filter.is_some()
+    }
+
+    /// Returns whether a partition that a producer creates gets a copy of this subscription. The
+    /// others are created there by their consumers, which bring no webhook, order or filter.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.webhook.is_some() || self.has_order_or_filter()
+    }
+
     /// Records a consumer, evicting the one that attached longest ago if the subscription has
     /// reached [`CONSUMERS_MAX`].
     pub(crate) fn record_consumer(&mut self, name: ConsumerName, consumer: Consumer) {

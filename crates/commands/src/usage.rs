@@ -1,5 +1,7 @@
 //! Sanitizes the user input that clap quotes in its errors, which may be long, contain control
-//! characters, or be a secret.
+//! characters, or be a secret, and adds a tip for commands in the upstream project's syntax.
+
+mod upstream;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
@@ -9,7 +11,17 @@ use std::error::Error as _;
 use std::ffi::OsString;
 
 /// Returns a safe-to-print form of `error`, which came from parsing `words` with `command`.
-pub fn clean(mut error: Error, command: &Command, words: &[OsString]) -> Error {
+pub fn clean(error: Error, command: &Command, words: &[OsString]) -> Error {
+    let tip = upstream::tip(&error, command, words);
+    let mut error = sanitize(error, command, words);
+    if let Some(tip) = tip {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
+}
+
+fn sanitize(mut error: Error, command: &Command, words: &[OsString]) -> Error {
     let mut secret_flags = Vec::new();
     collect_secret_flags(command, &mut secret_flags);
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();

@@ -80,6 +80,7 @@ fn copy(
     let record = Record::parse(stored)
         .map_err(|error| Fault::internal(format!("cannot read offset {offset}: {error}")))?;
     let mut message = record.to_message(&source.name, "", offset, None);
+    message.attributes.remove(header::REPLAYED_ONLY_FOR);
     // A message that was replayed from a dead-letter topic keeps the original topic, offset and
     // producer id of its first failure.
     for (name, value) in [

@@ -21,6 +21,7 @@ mod describe_cluster;
 pub mod edge;
 mod error;
 pub mod flags;
+mod format_level;
 mod holds;
 pub mod lakehouse;
 mod list;

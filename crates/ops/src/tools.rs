@@ -384,7 +384,7 @@ impl Tool {
             if level < ToolAccess::Destructive && removes {
                 properties.retain(|name, _| !DESTRUCTIVE_ARGUMENTS.contains(&name.as_str()));
             }
-            if (level == ToolAccess::Destructive && removes) || self.sets_retention() {
+            if (level == ToolAccess::Destructive && removes) || self.sets_retention_or_filter() {
                 let help = if self.op.cancels_tasks() {
                     "Not needed"
                 } else {

@@ -94,6 +94,8 @@ pub struct Record {
     is_task: bool,
     /// Whether the message is a replayed dead letter, or the dead letter of one.
     is_replayed: bool,
+    /// Whether the record has the attribute [`header::REPLAYED_ONLY_FOR`].
+    is_for_one_subscription: bool,
     producer_id: ProducerId,
     publish_time: WallMs,
     producer_name: Span,
@@ -163,6 +165,7 @@ impl Record {
             body: body as u32,
             is_task: false,
             is_replayed: false,
+            is_for_one_subscription: false,
             producer_id,
             publish_time: WallMs(0),
             producer_name: Span::default(),
@@ -201,6 +204,7 @@ impl Record {
                 if key.starts_with(PREFIX.as_bytes()) {
                     self.is_task = true;
                     self.is_replayed |= key == header::REPLAYED_SUBSCRIPTION.as_bytes();
+                    self.is_for_one_subscription |= key == header::REPLAYED_ONLY_FOR.as_bytes();
                 }
             }
             (MSG_ID | SUBSCRIPTION_NAME, _) => return Err(RecordError::DeliveryField(number)),

@@ -1,6 +1,6 @@
 //! Turns one dead letter into its retry, or finds the reason why it cannot be replayed.
 
-use super::{ReplayPlan, repeats};
+use super::{ReplayPlan, audience, repeats};
 use crate::deps::AdminDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::Caller;
@@ -10,7 +10,9 @@ use danube_core::failure_cause;
 use danube_core::ids::partition_of;
 use danube_core::task::attribute::{ANCESTORS, ROOT};
 use danube_core::task::{TaskId, lineage};
-use danube_core::{Delivery, Fault, Offset, ProducerId, TopicId, TopicName, WallMs};
+use danube_core::{
+    Delivery, Fault, Offset, ProducerId, SubscriptionName, TopicId, TopicName, WallMs,
+};
 use danube_wire::peer::{Copies, CopiesStored};
 use danube_wire::proto::control;
 use danube_wire::record::{self, Record, header, retry};
@@ -117,9 +119,15 @@ pub(super) struct ReplayCandidate {
     /// The target topic and the message to publish, or `None` if the dead letter is discarded or
     /// cannot be replayed.
     pub(super) publish: Option<(TopicName, ReplayMessage)>,
+    /// The subscriptions that get the copy although the message has not failed in them.
+    pub(super) other_subscriptions: Vec<SubscriptionName>,
 }
 
 impl ReplayCandidate {
+    fn unpublished(report: control::ReplayedLetter) -> ReplayCandidate {
+        ReplayCandidate { report, publish: None, other_subscriptions: Vec::new() }
+    }
+
     /// Prepares a stored dead letter for replay. Returns `None` if it does not match the filters.
     pub(super) fn read(
         plan: &ReplayPlan,
@@ -133,7 +141,7 @@ impl ReplayCandidate {
             Ok(record) => record,
             Err(error) => {
                 report.error = Some(format!("cannot read the dead letter: {error}"));
-                return Some(ReplayCandidate { report, publish: None });
+                return Some(ReplayCandidate::unpublished(report));
             }
         };
         let view = deps.catalog.view();
@@ -162,12 +170,21 @@ impl ReplayCandidate {
         report.reason = owned(header::FAILURE_REASON);
         report.replay_count = replayed.count;
         if plan.discard {
-            return Some(ReplayCandidate { report, publish: None });
+            return Some(ReplayCandidate::unpublished(report));
         }
         let target = plan
             .check_not_undone(&view, &record, offset)
             .and_then(|()| plan.target(deps, &record, offset));
-        match target.and_then(|to| replayed.check_not_cancelled(&view, &to).map(|()| to)) {
+        let target = target.and_then(|to| {
+            replayed.check_not_cancelled(&view, &to)?;
+            if plan.only_failed_subscription {
+                let only = audience::failed_subscription(&view, &record, &to)?;
+                let attributes = &mut replayed.message.attributes;
+                attributes.insert(header::REPLAYED_ONLY_FOR.to_owned(), only.to_string());
+            }
+            Ok(to)
+        });
+        match target {
             Ok(to) => {
                 let origin =
                     owned(header::ORIGINAL_TOPIC).and_then(|name| TopicName::parse(&name).ok());
@@ -178,11 +195,15 @@ impl ReplayCandidate {
                 report.has_expired_steps =
                     !plan.retry.from_start && has_steps_elsewhere(&view, &record, &to);
                 report.to = to.to_string();
-                Some(ReplayCandidate { report, publish: Some((to, replayed)) })
+                let mut other_subscriptions = Vec::new();
+                if !plan.only_failed_subscription {
+                    other_subscriptions = audience::other_subscriptions(&view, &record, &to);
+                }
+                Some(ReplayCandidate { report, publish: Some((to, replayed)), other_subscriptions })
             }
             Err(fault) => {
                 report.error = Some(fault.message);
-                Some(ReplayCandidate { report, publish: None })
+                Some(ReplayCandidate::unpublished(report))
             }
         }
     }
@@ -280,7 +301,12 @@ impl ReplayMessage {
     ) -> ReplayMessage {
         let mut message = record.to_message(dlq, "", offset, None);
         let attributes = &mut message.attributes;
-        for name in [header::POISON_POLICY, header::DELIVERY_ATTEMPT, header::FAILURE_REASON] {
+        for name in [
+            header::POISON_POLICY,
+            header::DELIVERY_ATTEMPT,
+            header::FAILURE_REASON,
+            header::REPLAYED_ONLY_FOR,
+        ] {
             attributes.remove(name);
         }
         let before = attributes.get(header::REPLAY_COUNT).and_then(|count| count.parse().ok());
@@ -341,6 +367,7 @@ mod tests {
             ("x-poison-policy", "dead_letter"),
             ("x-delivery-attempt", "6"),
             ("x-failure-reason", "broken"),
+            ("x-danube-replayed-only-for", "stale"),
         ]);
         let view = Catalog::default();
         let replayed = ReplayMessage::from_dead_letter(&view, &first, &dlq, Offset(0), WallMs(0));

@@ -68,6 +68,9 @@ impl Catalog {
             Change::CreateSubscription(change) => {
                 self.check_subscription_count(&change.topic, &change.subscription, broker)
             }
+            Change::ConfigureSubscription(change) => {
+                self.check_subscription_count(&change.topic, &change.subscription, broker)
+            }
             _ => Ok(()),
         }
     }

@@ -86,6 +86,8 @@ impl Catalog {
             Change::BranchTopic(change) => (ManageTopic, change.target.namespace()),
             Change::ConfigureTopic(change) => (ManageTopic, change.topic.namespace()),
             Change::CreateSubscription(change) => (ManageTopic, change.topic.namespace()),
+            Change::ConfigureSubscription(change) => (ManageTopic, change.topic.namespace()),
+            Change::CreateDeadLetterTopic(change) => (ManageTopic, change.topic.namespace()),
             Change::SetWebhook(change) => (ManageTopic, change.topic.namespace()),
             Change::DeleteTopic(change) => (ManageTopic, change.name.namespace()),
             _ => return Authority::default(),

@@ -80,7 +80,7 @@ impl ConfigureTopic {
             if self.set.needs_log() && topic.delivery == Delivery::NonReliable {
                 return Err(Fault::precondition(format!(
                     "topic `{name}` is NonReliable: it stores no messages, so wal_sync_mode, \
-                     persistence, retention, queue settings and schedules do not apply"
+                     persistence, retention, ordered, queue settings and schedules do not apply"
                 )));
             }
             let before = topic.overrides.bytes();

@@ -295,12 +295,15 @@ pub(super) struct InitialTopicSettings {
 }
 
 impl InitialTopicSettings {
-    /// Inherits settings from a sibling partition. Delivery and overrides are copied only if a
-    /// template created it, so that older Raft logs replay to the same state.
+    /// Inherits settings from a sibling partition. Delivery and overrides other than `ordered` are
+    /// copied only if a template created it, so that older Raft logs replay to the same state.
     fn of_sibling(first: &Topic, requested: InitialTopicSettings) -> InitialTopicSettings {
         let (delivery, overrides) = match &first.template {
             Some(_) => (first.delivery, (*first.overrides).clone()),
-            None => (requested.delivery, requested.overrides),
+            None => (
+                requested.delivery,
+                TopicOverrides { ordered: first.overrides.ordered, ..requested.overrides },
+            ),
         };
         // Schema history is always empty below format level 3.
         let has_schema = !first.schema.history.is_empty();

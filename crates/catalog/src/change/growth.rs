@@ -2,9 +2,13 @@
 //! before it proposes the change.
 
 use super::{
-    AddPartitions, AttachConsumer, CancelTree, Change, ConfigureTopic, CreateTopic, UpdateQueue,
+    AddPartitions, AttachConsumer, CancelTree, Change, ConfigureTopic, CreateTopic,
+    SubscriptionUpdate, UpdateQueue,
 };
-use crate::footprint::{SUBSCRIPTION_BYTES, consumer_bytes, namespace_of_subject, schema_bytes};
+use crate::footprint::{
+    SUBSCRIPTION_BYTES, bare_subscription_bytes, consumer_bytes, filter_bytes,
+    namespace_of_subject, schema_bytes,
+};
 use crate::{Catalog, Footprint, SYSTEM_NAMESPACE, Topic};
 use danube_core::WallMs;
 use danube_core::name::{NamespaceName, SubscriptionName, TopicName};
@@ -43,7 +47,11 @@ impl Catalog {
                 self.growth_of_subscription(&create.topic, &create.subscription)
             }
             Change::SetWebhook(set) if set.set.is_some() => {
-                self.growth_of_subscription(&set.topic, &set.subscription)
+                let update = set.create.as_ref().map(|create| create.set.clone());
+                self.growth_of_update(&set.topic, &set.subscription, &update.unwrap_or_default())
+            }
+            Change::ConfigureSubscription(configure) => {
+                self.growth_of_update(&configure.topic, &configure.subscription, &configure.set)
             }
             Change::UpdateQueue(UpdateQueue::Subscribe { topic, subscription, .. }) => {
                 self.growth_of_subscription(self.topic_by_id(*topic)?.0, subscription)
@@ -74,6 +82,7 @@ impl Catalog {
                 self.first_partition(&branch.source)?.dead_letter_topic(&branch.target)
             }
             Change::ConfigureTopic(configure) => configure.set.dead_letter_topic.clone(),
+            Change::CreateDeadLetterTopic(create) => create.topic.dead_letter().ok(),
             Change::SetIntent(set) => {
                 let named = self.first_partition(&set.topic)?.overrides.dead_letter_topic.clone();
                 named.or_else(|| set.intent.expand(&set.topic).dead_letter_topic(&set.topic))
@@ -91,6 +100,7 @@ impl Catalog {
         let (topics, name): (Vec<&Topic>, _) = match change {
             Change::AttachConsumer(attach) => (by_id(attach.topic), &attach.subscription),
             Change::CreateSubscription(create) => (by_name(&create.topic), &create.subscription),
+            Change::ConfigureSubscription(set) => (by_name(&set.topic), &set.subscription),
             Change::SetWebhook(set) if set.set.is_some() => {
                 (by_name(&set.topic), &set.subscription)
             }
@@ -105,15 +115,15 @@ impl Catalog {
     }
 
     /// Returns the catalog usage that a new topic adds. A partition that a producer creates also
-    /// gets the webhook subscriptions of the first partition.
+    /// gets the inherited subscriptions of the first partition.
     fn growth_of_topic(&self, create: &CreateTopic) -> Growth {
         let mut growth = of_topics(&create.name, create.partitions.unwrap_or(1) as usize);
         growth.added.state_bytes = growth.added.topics * create.origin(self).overrides.bytes();
         if let Some((base, _)) = create.name.partition()
             && let Some(first) = self.first_partition(&base)
         {
-            let webhooks = first.subscriptions.values().filter(|record| record.webhook.is_some());
-            growth.added.subscription_bytes = webhooks.count() as u64 * SUBSCRIPTION_BYTES;
+            let inherited = first.subscriptions.values().filter(|record| record.is_inherited());
+            growth.added.subscription_bytes = inherited.map(bare_subscription_bytes).sum();
         }
         growth
     }
@@ -146,6 +156,24 @@ impl Catalog {
         of_subscriptions(base, missing as u64 * SUBSCRIPTION_BYTES)
     }
 
+    /// Like [`growth_of_subscription`](Self::growth_of_subscription), with the growth of its filter.
+    fn growth_of_update(
+        &self,
+        base: &TopicName,
+        name: &SubscriptionName,
+        update: &SubscriptionUpdate,
+    ) -> Growth {
+        let mut growth = self.growth_of_subscription(base, name);
+        let kept = || self.subscription(base, name)?.filter.as_deref();
+        let after = filter_bytes(update.filter.as_deref().or_else(kept));
+        for partition in self.partitions(base) {
+            let record = self.topic(&partition).and_then(|topic| topic.subscriptions.get(name));
+            let before = filter_bytes(record.and_then(|record| record.filter.as_deref()));
+            growth.added.subscription_bytes += after.saturating_sub(before);
+        }
+        growth
+    }
+
     /// Returns the catalog usage that an attaching consumer adds. The record that it replaces is
     /// deducted, so a known consumer can always reconnect.
     fn growth_of_consumer(&self, attach: &AttachConsumer) -> Option<Growth> {
@@ -169,8 +197,9 @@ impl Catalog {
             growth.added.topics * first.map_or(0, |topic| topic.cancelled.bytes());
         growth.added.state_bytes =
             growth.added.topics * first.map_or(0, |topic| topic.overrides.bytes());
-        let subscriptions = first.map_or(0, |topic| topic.subscriptions.size() as u64);
-        growth.added.subscription_bytes = growth.added.topics * subscriptions * SUBSCRIPTION_BYTES;
+        let subscriptions = first.into_iter().flat_map(|topic| topic.subscriptions.values());
+        growth.added.subscription_bytes =
+            growth.added.topics * subscriptions.map(bare_subscription_bytes).sum::<u64>();
         growth
     }
 

@@ -18,12 +18,14 @@ mod branch_topic;
 mod cancel_tree;
 mod configure_load_manager;
 mod configure_storage;
+mod configure_subscription;
 mod configure_topic;
 mod configure_topic_schema;
 mod configure_wal;
 mod configure_write_buffer;
 mod cost;
 mod create_binding;
+mod create_dead_letter_topic;
 mod create_namespace;
 mod create_role;
 mod create_subscription;
@@ -84,11 +86,13 @@ pub use branch_topic::BranchTopic;
 pub use cancel_tree::CancelTree;
 pub use configure_load_manager::ConfigureLoadManager;
 pub use configure_storage::ConfigureStorage;
+pub use configure_subscription::{ConfigureSubscription, SubscriptionUpdate};
 pub use configure_topic::ConfigureTopic;
 pub use configure_topic_schema::ConfigureTopicSchema;
 pub use configure_wal::ConfigureWal;
 pub use configure_write_buffer::ConfigureWriteBuffer;
 pub use create_binding::CreateBinding;
+pub use create_dead_letter_topic::CreateDeadLetterTopic;
 pub use create_namespace::CreateNamespace;
 pub use create_role::CreateRole;
 pub use create_subscription::CreateSubscription;
@@ -319,12 +323,33 @@ pub enum Change {
     UpdateBackups(UpdateBackups),
     SetPaused(SetPaused),
     RestoreTopics(RestoreTopics),
+    ConfigureSubscription(ConfigureSubscription),
+    CreateDeadLetterTopic(CreateDeadLetterTopic),
 }
 
 impl Change {
     /// Returns the catalog format level that a broker must support to apply this change.
     pub fn level(&self) -> u32 {
+        if self.involves_order_or_filter() {
+            return crate::ORDER_LEVEL;
+        }
         if self.introduces_extended_name() { self.own_level().max(6) } else { self.own_level() }
+    }
+
+    /// Returns whether a change of an earlier level carries the setting `ordered` or a filter.
+    fn involves_order_or_filter(&self) -> bool {
+        match self {
+            Change::ConfigureTopic(ConfigureTopic { set, clear, .. }) => {
+                set.ordered.is_some()
+                    || clear.iter().any(|name| name.eq_ignore_ascii_case("ordered"))
+            }
+            Change::SetTemplate(change) => change.template.overrides.ordered.is_some(),
+            Change::SetWebhook(SetWebhook { create: Some(create), .. }) => !create.set.is_empty(),
+            Change::RestoreTopics(RestoreTopics::Finish { content, .. }) => {
+                content.topics.values().any(crate::Topic::has_order_or_filter)
+            }
+            _ => false,
+        }
     }
 
     /// Records `creator` for each schedule or webhook that this change sets.
@@ -478,6 +503,9 @@ impl Change {
             Change::CancelTree(change) if !change.by.is_empty() => crate::TASK_EVENTS_LEVEL,
             Change::SetPaused(_) => crate::PAUSE_LEVEL,
             Change::RestoreTopics(_) => crate::TOPIC_RESTORE_LEVEL,
+            Change::ConfigureSubscription(_) | Change::CreateDeadLetterTopic(_) => {
+                crate::ORDER_LEVEL
+            }
             Change::CancelTree(change) if change.keeps_expired => 14,
             Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
@@ -518,6 +546,8 @@ impl Change {
             Change::UpdateBackups(_) => update_backups::OUTCOMES,
             Change::SetPaused(_) => set_paused::OUTCOMES,
             Change::RestoreTopics(_) => restore_topics::OUTCOMES,
+            Change::ConfigureSubscription(_) => configure_subscription::OUTCOMES,
+            Change::CreateDeadLetterTopic(_) => create_dead_letter_topic::OUTCOMES,
             Change::AssignTopic(_) => assign_topic::OUTCOMES,
             Change::AssignTopics(_) => assign_topics::OUTCOMES,
             Change::ReleaseTopic(_) => release_topic::OUTCOMES,
@@ -583,6 +613,10 @@ impl Change {
             Change::SetDispatchConfig(change) => subscription(&change.topic, &change.subscription),
             Change::CreateSubscription(change) => subscription(&change.topic, &change.subscription),
             Change::SetWebhook(change) => subscription(&change.topic, &change.subscription),
+            Change::ConfigureSubscription(change) => {
+                subscription(&change.topic, &change.subscription)
+            }
+            Change::CreateDeadLetterTopic(change) => topic(&change.topic),
             Change::SetPaused(change) => match &change.subscription {
                 Some(name) => subscription(&change.topic, name),
                 None => topic(&change.topic),
@@ -675,6 +709,8 @@ impl Change {
             Change::UpdateBackups(change) => change.apply(catalog, stamp),
             Change::SetPaused(change) => change.apply(catalog, stamp),
             Change::RestoreTopics(change) => change.apply(catalog, stamp),
+            Change::ConfigureSubscription(change) => change.apply(catalog, stamp),
+            Change::CreateDeadLetterTopic(change) => change.apply(catalog, stamp),
             Change::AssignTopic(change) => change.apply(catalog, stamp),
             Change::AssignTopics(change) => change.apply(catalog, stamp),
             Change::ReleaseTopic(change) => change.apply(catalog, stamp),
@@ -781,6 +817,8 @@ change_from!(
     PauseWebhook,
     SetPaused,
     RestoreTopics,
+    ConfigureSubscription,
+    CreateDeadLetterTopic,
     ConfigureWal,
     RemoveBroker
 );
@@ -880,8 +918,8 @@ pub enum Outcome {
         /// The affected topic, or its partitions in order.
         topics: Vec<TopicRef>,
     },
-    /// A subscription's in-flight limit or webhook was set on a topic, or on each partition that
-    /// has the subscription.
+    /// A subscription's in-flight limit, order, filter or webhook was set on a topic, or on each
+    /// partition that has the subscription.
     DispatchConfigSet {
         /// The affected topic, or the affected partitions in order.
         topics: Vec<TopicRef>,

@@ -1,6 +1,6 @@
 //! Sets, changes or removes the webhook of a subscription.
 
-use super::{CreateSubscription, Outcome, Stamp, TopicRef};
+use super::{CreateSubscription, Outcome, Stamp, SubscriptionUpdate, TopicRef};
 use crate::security::Creator;
 use crate::{Catalog, ReplacedSecret, Webhook, WebhookOrigin};
 use danube_core::policy::Backoff;
@@ -57,6 +57,9 @@ pub struct SetWebhook {
 pub struct NewSubscription {
     pub kind: SubscriptionType,
     pub starts: BTreeMap<TopicName, Offset>,
+    /// Needs format level 22.
+    #[serde(default, skip_serializing_if = "SubscriptionUpdate::is_empty")]
+    pub set: SubscriptionUpdate,
 }
 
 /// New values for a [`Webhook`]. An absent URL or secret stays as it is.
@@ -125,11 +128,14 @@ impl SetWebhook {
         let webhook = self.set.as_ref().map(|set| set.merge(current, stamp.at)).transpose()?;
         let gets_policy =
             current.is_none() && self.set.as_ref().is_some_and(|set| set.seed.is_some());
-        let NewSubscription { kind, starts } = self.subscription_settings(catalog)?;
+        let NewSubscription { kind, starts, set } = self.subscription_settings(catalog)?;
         let topic = self.topic.clone();
         let subscription = self.subscription.clone();
         if webhook.is_some() {
             CreateSubscription { topic, subscription, kind, starts }.apply(catalog, stamp)?;
+            for name in catalog.partitions(&self.topic) {
+                set.apply(catalog, &name, &self.subscription)?;
+            }
         }
         let mut topics = Vec::new();
         for name in catalog.partitions(&self.topic) {
@@ -149,14 +155,13 @@ impl SetWebhook {
     /// Returns the settings for the partitions that lack the subscription.
     fn subscription_settings(&self, catalog: &Catalog) -> Result<NewSubscription, Fault> {
         let SetWebhook { topic, subscription, .. } = self;
-        let partitions = catalog.partitions(topic);
-        let existing =
-            partitions.iter().find_map(|name| catalog.topic(name)?.subscriptions.get(subscription));
-        match (existing, &self.create) {
+        match (catalog.subscription(topic, subscription), &self.create) {
             (None, Some(create)) => Ok(create.clone()),
-            (Some(existing), None) => {
-                Ok(NewSubscription { kind: existing.kind, starts: BTreeMap::new() })
-            }
+            (Some(existing), None) => Ok(NewSubscription {
+                kind: existing.kind,
+                starts: BTreeMap::new(),
+                set: SubscriptionUpdate::of(existing),
+            }),
             (Some(_), Some(_)) => Err(Fault::already_exists(format!(
                 "subscription `{subscription}` of topic `{topic}` exists; change it with `danube \
                  ctl topics set-webhook`"
@@ -168,14 +173,14 @@ impl SetWebhook {
     }
 }
 
-/// Copies a topic's webhook subscriptions to a partition that a producer has just created. Other
-/// subscriptions are created there by their consumers, which a webhook does not have.
+/// Copies the [inherited](crate::Subscription::is_inherited) subscriptions of a topic to a
+/// partition that a producer has just created.
 pub(super) fn inherit(catalog: &mut Catalog, added: &TopicName, stamp: Stamp) -> Result<(), Fault> {
     let Some((base, _)) = added.partition() else { return Ok(()) };
     let sibling = catalog.partitions(&base).into_iter().find(|name| name != added);
     let Some(sibling) = sibling.and_then(|name| catalog.topic(&name)) else { return Ok(()) };
     let subscriptions = sibling.subscriptions.clone();
-    for (name, source) in subscriptions.iter().filter(|(_, record)| record.webhook.is_some()) {
+    for (name, source) in subscriptions.iter().filter(|(_, record)| record.is_inherited()) {
         if catalog.topic(added).is_none_or(|topic| topic.delivery != Delivery::Reliable) {
             break;
         }
@@ -184,6 +189,7 @@ pub(super) fn inherit(catalog: &mut Catalog, added: &TopicName, stamp: Stamp) ->
         copy.failure_policy.clone_from(&source.failure_policy);
         copy.policy_set_manually = source.policy_set_manually;
         copy.max_unacked_messages = source.max_unacked_messages;
+        SubscriptionUpdate::of(source).apply(catalog, added, name)?;
     }
     Ok(())
 }

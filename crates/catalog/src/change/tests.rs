@@ -10,6 +10,7 @@ mod histories;
 mod log_end;
 mod names;
 mod operations;
+mod order;
 mod pauses;
 mod redundancy;
 mod replication;
@@ -752,6 +753,7 @@ fn rows() -> Vec<Row> {
         log_end::rows(),
         replication::rows(),
         units::rows(),
+        order::rows(),
     ]
     .concat()
 }
@@ -876,6 +878,7 @@ fn samples() -> Vec<Change> {
     .chain(restores::samples())
     .chain([names::sample()])
     .chain(units::samples())
+    .chain(order::samples())
     .collect()
 }
 

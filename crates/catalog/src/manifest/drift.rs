@@ -1,7 +1,7 @@
 //! Detects drift: differences between the catalog and the last applied manifests.
 
 use super::plan::FieldChange;
-use crate::object_fields::{dead_letter_topics, fields};
+use crate::object_fields::{dead_letter_topics, fields, has_value};
 use crate::{AppliedRecord, Catalog, ObjectKey, TrailEntry};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
@@ -54,7 +54,7 @@ pub fn drift(catalog: &Catalog, owner: Option<&str>) -> Vec<Drift> {
 
 fn compare(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> Option<DriftKind> {
     let Some(live) = fields(catalog, key) else { return Some(DriftKind::Missing) };
-    let differing = record.fields.iter().filter(|(field, value)| live.get(*field) != Some(*value));
+    let differing = record.fields.iter().filter(|(field, value)| !has_value(&live, field, value));
     let changes: Vec<FieldChange> = differing
         .map(|(field, value)| FieldChange {
             field: field.clone(),

@@ -157,7 +157,7 @@ fn security(catalog: &Catalog, text: &mut String) {
 /// Writes the settings shared by topics and templates.
 fn settings(text: &mut String, found: &Fields) {
     let has_intent = found.contains_key("intent");
-    for field in ["intent", "delivery", "partitions", "wal_sync", "persistence"] {
+    for field in ["intent", "delivery", "partitions", "wal_sync", "persistence", "ordered"] {
         let value = found.get(field).filter(|value| **value != 0);
         if let Some(value) = value.filter(|_| field != "delivery" || !has_intent) {
             write_line(text, 2, field, Some(value));
@@ -211,8 +211,10 @@ fn subscriptions(catalog: &Catalog, text: &mut String, name: &TopicName) {
                 "        # Not exported: the webhook {url} (danube ctl topics set-webhook)"
             );
         }
-        if let Some(kind) = fields.get("type") {
-            write_line(text, 4, "type", Some(kind));
+        for field in ["type", "ordered", "filter"] {
+            if let Some(value) = fields.get(field) {
+                write_line(text, 4, field, Some(value));
+            }
         }
         nested(text, 4, "failure_policy", &fields, &[]);
         nested(text, 4, "dispatch", &fields, &[]);

@@ -270,6 +270,8 @@ fn topic(policies: &Value) -> Value {
                             it must already exist"},
                 }), &["topic"]),
             ]},
+            "ordered": {"type": "boolean", "default": false,
+                "description": "Make every subscription of the topic ordered"},
             "policies": policies,
             "labels": {
                 "type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}
@@ -376,6 +378,13 @@ fn subscription() -> Value {
             "start": {"type": "string", "default": "latest",
                 "description": "earliest, latest, offset:N, an RFC 3339 time or a date; used only \
                     when the subscription is created"},
+            "ordered": {"type": "boolean", "default": false,
+                "description": "Deliver one message of a partition at a time, also across retries"},
+            "filter": {"type": "object",
+                "additionalProperties": {"type": ["array", "string", "number", "boolean"],
+                    "items": {"type": ["string", "number", "boolean"]}, "minItems": 1},
+                "description": "Deliver only messages in which each of these attributes has one \
+                    of its listed values"},
             "failure_policy": object("The retry and dead-letter policy; omitted values are \
                 inherited from the topic", json!({
                 "max_redelivery_count": count("Re-deliveries after the first delivery"),

@@ -46,6 +46,7 @@ pub fn explain(
     let mut lines = topic_lines(catalog, &settings, name, topic);
     let mut failures = Vec::new();
     for (subscription, record) in topic.subscriptions.iter() {
+        lines.extend(order_and_filter_lines(subscription, record, topic));
         lines.extend(window_lines(subscription, record, broker));
         if let Some(policy) = &record.failure_policy {
             lines.extend(policy_lines(subscription, policy, name, topic));
@@ -106,6 +107,9 @@ fn topic_lines(
             let origin = if is_set { Origin::Override } else { Origin::Intent };
             lines.push(line("dead_letter_topic", target.to_string(), "", origin));
         }
+        if settings.is_ordered {
+            lines.push(line("ordered", true.to_string(), "", Origin::Override));
+        }
         let Setting { value, origin } = settings.drop_finished;
         lines.push(line("drop_finished", value.to_string(), "", origin));
     }
@@ -128,6 +132,23 @@ fn topic_lines(
     let origin = if checks { Origin::Override } else { Origin::BrokerDefault };
     lines.push(line("payload_validation", checks.to_string(), "", origin));
     lines
+}
+
+fn order_and_filter_lines(
+    subscription: &SubscriptionName,
+    record: &Subscription,
+    topic: &Topic,
+) -> impl Iterator<Item = SettingExplanation> {
+    let line = |name, value| SettingExplanation {
+        subscription: Some(subscription.clone()),
+        name,
+        value,
+        unit: "",
+        origin: Origin::Override,
+    };
+    let ordered = topic.is_ordered(subscription).then(|| line("ordered", true.to_string()));
+    let filter = record.filter.as_ref().map(|filter| line("filter", filter.to_string()));
+    ordered.into_iter().chain(filter)
 }
 
 fn window_lines(

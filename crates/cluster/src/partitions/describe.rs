@@ -2,21 +2,28 @@
 
 use danube_broker_access::push::{PushPolicy, explain_wait};
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::Topics;
 use danube_broker_topics::topic::SubscriptionDescription;
+use danube_broker_topics::{Topics, scan};
 use danube_catalog as catalog;
-use danube_core::delivery::FailingMessage;
+use danube_core::delivery::{FailingMessage, Holdup, HoldupScope};
 use danube_core::{Fault, SubscriptionName, SubscriptionType, TopicName};
+use danube_store::{ReadLimit, TopicLog};
 use danube_wire::convert;
 use danube_wire::proto::control;
+use danube_wire::record::Record;
 
 pub(super) async fn partition(
     topics: &Topics,
     name: &TopicName,
     topic: &catalog::Topic,
 ) -> Result<control::DescribeTopicResponse, Fault> {
-    let state = topics.describe(name).await?;
+    let mut state = topics.describe(name).await?;
     let log = topics.log_of(name, topic).ok();
+    for subscription in &mut state.subscriptions {
+        if let (Some(log), Some(holdup)) = (&log, &mut subscription.holdup) {
+            read_missing_key(log, holdup).await;
+        }
+    }
     let gaps = log.iter().flat_map(|log| log.gaps()).filter(|gap| gap.end > state.start);
     let partition = control::Partition {
         name: name.to_string(),
@@ -35,11 +42,24 @@ pub(super) async fn partition(
     })
 }
 
+/// Reads the key of a holdup whose message the subscription has not read since its topic was
+/// loaded. The key stays unknown if the read fails.
+async fn read_missing_key(log: &TopicLog, holdup: &mut Holdup) {
+    let HoldupScope::Key { key: key @ None, .. } = &mut holdup.scope else { return };
+    let one = ReadLimit { records_max: 1, bytes_max: 1 };
+    let Ok(read) = scan::read(log, holdup.offset, one).await else { return };
+    let stored = read.records.into_iter().find(|(offset, _)| *offset == holdup.offset);
+    let record = stored.and_then(|(_, bytes)| Record::parse(bytes).ok());
+    *key = record.and_then(|record| record.routing_key().map(Into::into));
+}
+
 fn subscription(
     partition: &TopicName,
     topic: &catalog::Topic,
     described: SubscriptionDescription,
 ) -> control::Subscription {
+    let record = topic.subscriptions.get(&described.name);
+    let filter = record.and_then(|record| record.filter.as_deref());
     control::Subscription {
         topic: partition.to_string(),
         r#type: match described.kind {
@@ -76,6 +96,9 @@ fn subscription(
         dropped: described.dropped,
         max_unacked_messages: described.window_max,
         name: described.name.to_string(),
+        is_ordered: topic.is_ordered(&described.name),
+        filter: filter.iter().flat_map(|filter| filter.conditions()).collect(),
+        holdup: described.holdup.map(|holdup| holdup.explain(partition, &described.name)),
         push_url: None,
     }
 }

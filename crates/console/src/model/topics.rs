@@ -72,6 +72,10 @@ pub(crate) struct Subscription {
     pub(crate) name: String,
     pub(crate) topic: String,
     pub(crate) r#type: String,
+    #[serde(default)]
+    pub(crate) ordered: bool,
+    #[serde(default)]
+    pub(crate) filter: Vec<String>,
     pub(crate) cursor: u64,
     pub(crate) backlog: u64,
     pub(crate) in_flight: u64,
@@ -83,6 +87,7 @@ pub(crate) struct Subscription {
     pub(crate) push_url: Option<String>,
     pub(crate) why: String,
     pub(crate) why_code: String,
+    pub(crate) holdup: Option<String>,
     pub(crate) failing: Vec<FailingMessage>,
     pub(crate) failure_policy: Option<FailurePolicy>,
     pub(crate) consumers: Vec<Consumer>,

@@ -54,7 +54,7 @@ const INTENT_CHOICES: [IntentChoice; 4] = [
         about: "No message may be lost or reordered, as with payments or an audit trail.",
         guarantees: &[
             "No message is skipped: one that keeps failing blocks until you resolve it",
-            "Only messages with the same key are blocked behind it",
+            "If you also choose Ordered, no message overtakes one that is retried",
             "Survives a power loss",
         ],
     },
@@ -99,6 +99,14 @@ pub(super) async fn show(
             fieldset.choices {
                 legend { "Intent" }
                 @for offered in &INTENT_CHOICES { (choice(offered, intent.as_deref())) }
+            }
+            div.field.check {
+                input #ordered type="checkbox" name="arg.ordered" value="true"
+                checked[given("ordered").as_deref() == Some("true")]
+                aria-describedby="ordered-help";
+                label for="ordered" { "Ordered" }
+                p.hint #ordered-help { "Each subscription gets one message of a partition at a \
+                    time, also across retries." }
             }
             (advanced_options(given, &subjects.unwrap_or_default()))
             div.actions {

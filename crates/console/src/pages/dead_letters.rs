@@ -23,6 +23,24 @@ const DEAD_LETTERS_MAX: u64 = 200;
 /// Maximum number of characters of a failure reason shown in the list.
 const REASON_LEN_MAX: usize = 200;
 
+/// The form field that limits a replay to the subscription in which each message failed.
+const ONLY_FAILED: (&str, &str) = ("only_failed_subscription", "true");
+
+/// The dead-letter topic that a page lists.
+struct DeadLetterTopic<'a> {
+    name: &'a str,
+    /// Whether a plain replay would also reach subscriptions in which the messages have not failed.
+    has_other_subscriptions: bool,
+}
+
+impl DeadLetterTopic<'_> {
+    /// Returns the form fields that every replay of the page has.
+    fn replay_fields(&self) -> Vec<(&str, &str)> {
+        let only_failed = self.has_other_subscriptions.then_some(ONLY_FAILED);
+        [("topic", self.name)].into_iter().chain(only_failed).collect()
+    }
+}
+
 /// Dead letters grouped by subscription and the cause of their failure.
 type Groups<'a> = BTreeMap<(Option<&'a str>, Option<String>), Vec<&'a DeadLetterEntry>>;
 
@@ -31,6 +49,8 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
     let OpResult { data, command: line } =
         shared.admin.read::<ReplayPreview>(("topics", "replay-dlq"), arguments).await?;
     let bodies = fetch_messages(shared, name, &data.letters).await?;
+    let dlq =
+        DeadLetterTopic { name, has_other_subscriptions: !data.other_subscriptions.is_empty() };
     let mut groups: Groups<'_> = BTreeMap::new();
     for dead_letter in &data.letters {
         let group_key = (
@@ -66,8 +86,12 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
                 (if data.replayed_before == 1 { "is" } else { "are" }) " not shown. "
                 a href=(topic_path(name, &["messages"])) { "All messages of this topic" } }
         }
+        @if dlq.has_other_subscriptions {
+            p.quiet { "A replay from this page goes only to the subscription in which each \
+                message failed." }
+        }
         @for (number, ((subscription, cause), dead_letters)) in groups.iter().enumerate() {
-            (group(shared, name, number, *subscription, cause.as_deref(), dead_letters, &bodies))
+            (group(shared, &dlq, number, *subscription, cause.as_deref(), dead_letters, &bodies))
         }
         @if waiting > 0 {
             section aria-labelledby="all" {
@@ -76,13 +100,13 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
                     (button(
                         shared,
                         expect_op(("topics", "replay-dlq")),
-                        &[("topic", name)],
+                        &dlq.replay_fields(),
                         &topic_path(name, &["dead-letters"]),
                         "Replay all …"
                     ))
                     (form::link(
                         expect_op(("topics", "replay-dlq")),
-                        &[("topic", name)],
+                        &dlq.replay_fields(),
                         &topic_path(name, &["dead-letters"]),
                         "Replay with options: target topic, rate, attribute filter"
                     ))
@@ -133,19 +157,19 @@ async fn fetch_messages(
 
 fn group(
     shared: &ConsoleState,
-    name: &str,
+    dlq: &DeadLetterTopic<'_>,
     number: usize,
     subscription: Option<&str>,
     cause: Option<&str>,
     dead_letters: &[&DeadLetterEntry],
     bodies: &HashMap<u64, Message>,
 ) -> Markup {
-    let here = topic_path(name, &["dead-letters"]);
+    let here = topic_path(dlq.name, &["dead-letters"]);
     let reason_filter = cause.map(|cause| format!("{}={cause}", failure_cause::FILTER_KEY));
     let first_reason = dead_letters.first().and_then(|first| first.reason.as_deref());
     let reasons_differ = dead_letters.iter().any(|other| other.reason.as_deref() != first_reason);
     let reason = if reasons_differ { cause } else { first_reason };
-    let mut fields = vec![("topic", name)];
+    let mut fields = dlq.replay_fields();
     fields.extend(subscription.map(|subscription| ("subscription", subscription)));
     fields.extend(reason_filter.as_deref().map(|reason_filter| ("one.filter", reason_filter)));
     let id = format!("group-{number}");
@@ -184,7 +208,7 @@ fn group(
                 // Newest first, like the other message lists.
                 tbody { @for dead_letter in dead_letters.iter().rev() {
                     (row(
-                        shared, name, dead_letter, bodies.get(&dead_letter.offset), reasons_differ
+                        shared, dlq, dead_letter, bodies.get(&dead_letter.offset), reasons_differ
                     ))
                 } }
             }
@@ -194,15 +218,18 @@ fn group(
 
 fn row(
     shared: &ConsoleState,
-    name: &str,
+    dlq: &DeadLetterTopic<'_>,
     dead_letter: &DeadLetterEntry,
     message: Option<&Message>,
     shows_reason: bool,
 ) -> Markup {
+    let name = dlq.name;
     let offset = dead_letter.offset.to_string();
     let path = topic_path(name, &["dead-letters", &offset]);
     let here = topic_path(name, &["dead-letters"]);
     let fields = [("topic", name), ("offset", offset.as_str())];
+    let mut replay = dlq.replay_fields();
+    replay.push(("offset", &offset));
     html! {
         tr {
             th scope="row" {
@@ -233,7 +260,7 @@ fn row(
             }
             td.doing data-label="Actions" {
                 a.action href=(path) { "Edit" }
-                (button(shared, expect_op(("topics", "replay-dlq")), &fields, &here, "Replay …"))
+                (button(shared, expect_op(("topics", "replay-dlq")), &replay, &here, "Replay …"))
                 (button(shared, expect_op(("topics", "discard")), &fields, &here, "Discard …"))
             }
         }
@@ -262,7 +289,14 @@ pub(super) async fn detail(
     let op = expect_op(("topics", "replay-dlq"));
     let here = topic_path(name, &["dead-letters"]);
     let offset = data.offset.to_string();
-    let fields = [("topic", name), ("offset", offset.as_str())];
+    let arguments = json!({"topic": name, "dry_run": true, "offset": data.offset});
+    // A user who may only read the dead letter still gets its page.
+    let preview = shared.admin.read::<ReplayPreview>(op.spec.path, arguments).await;
+    let has_other_subscriptions =
+        preview.is_ok_and(|preview| !preview.data.other_subscriptions.is_empty());
+    let dlq = DeadLetterTopic { name, has_other_subscriptions };
+    let mut fields = dlq.replay_fields();
+    fields.push(("offset", &offset));
     let is_allowed = shared.access == crate::Access::On || op.spec.effect == Effect::Read;
     let reason = data.attributes.get("x-failure-reason").map(String::as_str);
     let body = html! {
@@ -276,7 +310,7 @@ pub(super) async fn detail(
             form.fields method="post" action=(form::path(op)) {
                 (form::csrf_field(shared))
                 input type="hidden" name="then" value=(here);
-                @for (name, value) in fields {
+                @for (name, value) in &fields {
                     input type="hidden" name={ "arg." (name) } value=(value);
                 }
                 div.field {
@@ -303,7 +337,12 @@ pub(super) async fn detail(
         (metadata(&data))
     };
     let payload = editable(&data).map(|_| "…");
-    let replay = json!({"topic": name, "offset": data.offset, "payload": payload});
+    let replay = json!({
+        "topic": name,
+        "offset": data.offset,
+        "payload": payload,
+        "only_failed_subscription": has_other_subscriptions,
+    });
     let replay = op.command_line(&crate::admin::arguments(replay));
     let mut breadcrumbs = breadcrumbs_above(name);
     breadcrumbs.push(("Dead letters".to_owned(), here.clone()));

@@ -16,7 +16,6 @@ use crate::model::{
 use crate::problem::ConsoleError;
 use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
-use axum::http::StatusCode;
 use danube_ops::tasks::FAILING_LEN_MAX;
 use maud::{Markup, html};
 use serde_json::json;
@@ -41,19 +40,17 @@ pub(super) async fn show(
         .with_remedy("the topic's page lists its subscriptions"));
     };
     let now = now_ms();
-    let dead_letter_topic = dead_letter_topic_name(first);
-    let target_exists = if per_partition.iter().any(|subscription| is_blocked(subscription)) {
-        // The dead-letter topic matters only when the page offers to dead-letter a blocked message.
-        has_topic(shared, &dead_letter_topic).await?
-    } else {
-        true
-    };
-    let to = DeadLetterTarget { name: &dead_letter_topic, exists: target_exists };
     let live = html! {
         @for subscription in partitions_to_report(&per_partition) {
-            (status_panel(shared, topic, subscription, &to, now))
+            (status_panel(shared, topic, subscription, now))
         }
         @if let Some(url) = &first.push_url { p { "Messages are posted to " code { (url) } "." } }
+        @if first.ordered {
+            p { "Ordered: one message of a partition is in flight at a time, also across retries." }
+        }
+        @if !first.filter.is_empty() {
+            p { "Only messages with " code { (first.filter.join(" and ")) } " are delivered." }
+        }
         (stat_tiles(&per_partition))
         @if per_partition.len() > 1 { (partitions(&per_partition)) }
         @if per_partition.iter().any(|subscription| !subscription.failing.is_empty()) {
@@ -107,13 +104,7 @@ fn partitions_to_report<'a>(per_partition: &[&'a Subscription]) -> Vec<&'a Subsc
     selected
 }
 
-/// The name of a subscription's dead-letter topic (the configured one, or else the default name),
-/// and whether that topic exists.
-struct DeadLetterTarget<'a> {
-    name: &'a str,
-    exists: bool,
-}
-
+/// Returns the subscription's dead-letter topic: the configured one, or else the default name.
 fn dead_letter_topic_name(subscription: &Subscription) -> String {
     let named =
         subscription.failure_policy.as_ref().and_then(|policy| policy.dead_letter_topic.clone());
@@ -138,15 +129,6 @@ fn is_blocked(subscription: &Subscription) -> bool {
     subscription.failing.iter().any(|failing| failing.blocked)
 }
 
-async fn has_topic(shared: &ConsoleState, name: &str) -> Result<bool, ConsoleError> {
-    let arguments = json!({"topic": name});
-    match shared.admin.read::<Topic>(("topics", "describe"), arguments).await {
-        Ok(_) => Ok(true),
-        Err(problem) if problem.status == StatusCode::NOT_FOUND => Ok(false),
-        Err(problem) => Err(problem),
-    }
-}
-
 /// Returns the wall-clock time in milliseconds since the Unix epoch. Used only to display relative
 /// times.
 fn now_ms() -> u64 {
@@ -160,7 +142,6 @@ fn status_panel(
     shared: &ConsoleState,
     topic: &str,
     subscription: &Subscription,
-    to: &DeadLetterTarget<'_>,
     now: u64,
 ) -> Markup {
     let blocking = subscription.failing.iter().find(|failing| failing.blocked);
@@ -198,8 +179,18 @@ fn status_panel(
             @if let (None, Some(failing)) = (blocking, subscription.failing.first()) {
                 p { (retry_summary(failing, now)) }
             }
+            @if let Some(holdup) = &subscription.holdup { p { (holdup_text(holdup)) } }
             p.quiet { (description.advice) }
-            @if let Some(failing) = blocking { (remedies(shared, subscription, failing, to)) }
+            @if let Some(failing) = blocking { (remedies(shared, subscription, failing)) }
+        }
+    }
+}
+
+/// Renders the broker's explanation of a holdup, with its quoted commands as code.
+fn holdup_text(holdup: &str) -> Markup {
+    html! {
+        @for (index, part) in sentence(holdup).split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
         }
     }
 }
@@ -308,7 +299,6 @@ fn remedies(
     shared: &ConsoleState,
     subscription: &Subscription,
     failing: &FailingMessage,
-    to: &DeadLetterTarget<'_>,
 ) -> Markup {
     let here = topic_path(&subscription.topic, &["subscriptions", &subscription.name]);
     let offset = failing.offset.to_string();
@@ -327,23 +317,13 @@ fn remedies(
             a.action href=(topic_path(
                 &subscription.topic, &["messages", &offset]
             )) { "Read the message" }
-            @if to.exists {
-                (button(
-                    shared,
-                    expect_op(("topics", "set-failure-policy")),
-                    &dead_letter,
-                    &here,
-                    "Move to the dead-letter topic"
-                ))
-            } @else {
-                (button(
-                    shared,
-                    expect_op(("topics", "create")),
-                    &[("topic", to.name), ("intent", "event_stream")],
-                    &here,
-                    "Create the dead-letter topic first"
-                ))
-            }
+            (button(
+                shared,
+                expect_op(("topics", "set-failure-policy")),
+                &dead_letter,
+                &here,
+                "Move to the dead-letter topic"
+            ))
             @if subscription.cursor == failing.offset {
                 a.action href=(skip) { "Move the cursor past it …" }
             }
@@ -351,7 +331,7 @@ fn remedies(
         p.quiet {
             "Dead-lettering the message sets the failure policy of this subscription to "
             code { "dead_letter" } ". Blocked messages and future permanent failures are copied to "
-            (to.name) ", where they can be edited and replayed."
+            (dead_letter_topic_name(subscription)) ", where they can be edited and replayed."
         }
     }
 }
@@ -484,6 +464,14 @@ fn actions(shared: &ConsoleState, data: &Topic, subscription: &Subscription) -> 
                 &here,
                 "Change the in-flight limit"
             ))
+            @if data.is_reliable() {
+                (form::link(
+                    expect_op(("topics", "create-subscription")),
+                    &names,
+                    &here,
+                    "Change the order or filter"
+                ))
+            }
             @if subscription.push_url.is_some() {
                 (form::link(
                     expect_op(("topics", "set-webhook")), &names, &here, "Change the webhook"

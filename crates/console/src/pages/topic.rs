@@ -162,7 +162,11 @@ fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
         tr {
             th scope="row" {
                 (links::subscription(&data.topic, name))
-                span.under title=(describe_subscription_type(&urgent.r#type)) { (urgent.r#type) }
+                span.under title=(describe_subscription_type(&urgent.r#type)) {
+                    (urgent.r#type)
+                    @if urgent.ordered { ", ordered" }
+                    @if !urgent.filter.is_empty() { ", filtered" }
+                }
             }
             (number_cell("Backlog", &sum(|part| part.backlog)))
             (number_cell("In flight", &sum(|part| part.in_flight)))

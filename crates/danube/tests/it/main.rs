@@ -36,13 +36,17 @@ mod official;
 mod platform;
 mod publish_read;
 mod pull;
+mod remedies;
+mod replay_audience;
 mod retention;
 mod schemas;
 mod sdk;
+mod sdk_events;
 mod secured;
 mod secured_clients;
 mod security;
 mod stop;
+mod subscription_settings;
 #[path = "../support/mod.rs"]
 mod support;
 mod tasks;
@@ -52,6 +56,7 @@ mod topic_roles;
 mod traces;
 mod trust_store;
 mod typed_input;
+mod upstream_commands;
 
 use support::{harness, load, observe, puller, queues, random, results, wire, workers};
 use test_limit as _;

@@ -3,15 +3,19 @@
 use super::{TaskArg, find_one_with_gaps};
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::retry_steps::{RetriedSteps, RetryStepsArgs, needs_upgrade};
 use crate::session::Session;
+use crate::topics::other_subscriptions_note;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{ReplayDeadLettersRequest, ReplayDeadLettersResponse};
 use danube_wire::proto::task::{Changed, RetryTaskRequest, UnblockTaskRequest};
 use danube_wire::task_retry::{self, RetryCalls, RetryRefusal};
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 /// Run a failed task again: a blocked one under its ID, a dead-lettered one as a new task that
 /// continues it
@@ -25,6 +29,10 @@ pub struct Retry {
     /// Retry even if the dead letter was already retried or discarded
     #[arg(long)]
     again: bool,
+    /// Deliver the copy of a dead letter only to the subscription in which it failed, instead of to
+    /// all
+    #[arg(long)]
+    only_failed_subscription: bool,
     #[command(flatten)]
     steps: RetryStepsArgs,
 }
@@ -44,6 +52,9 @@ pub struct Retried {
     has_expired_steps: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     steps: Option<RetriedSteps>,
+    /// The other subscriptions that get the copy.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    other_subscriptions: BTreeSet<String>,
 }
 
 impl Operation for Retry {
@@ -57,6 +68,9 @@ impl Operation for Retry {
 
     async fn run(self, session: &Session) -> Result<Retried, OpError> {
         let id = self.task.id(session).await?;
+        if self.only_failed_subscription {
+            require_order_level(session, "--only-failed-subscription").await?;
+        }
         let found = find_one_with_gaps(session, &id).await?;
         let request = RetryTaskRequest {
             task: id.to_string(),
@@ -66,7 +80,12 @@ impl Operation for Retry {
             new_keys: self.steps.new_key,
             again: self.again,
         };
-        let calls = SessionRpcs { session, failure: format!("task `{id}` cannot be retried") };
+        let calls = SessionRpcs {
+            session,
+            failure: format!("task `{id}` cannot be retried"),
+            only_failed_subscription: self.only_failed_subscription,
+            other_subscriptions: OnceLock::new(),
+        };
         let retried = task_retry::retry(&calls, &id, found, request).await?;
         Ok(Retried {
             task: id.to_string(),
@@ -75,6 +94,7 @@ impl Operation for Retry {
             new_task: retried.new_task,
             has_expired_steps: retried.has_expired_steps,
             steps: retried.plan.map(RetriedSteps::from),
+            other_subscriptions: calls.other_subscriptions.into_inner().unwrap_or_default(),
         })
     }
 }
@@ -83,6 +103,9 @@ struct SessionRpcs<'a> {
     session: &'a Session,
     /// The beginning of each error message.
     failure: String,
+    only_failed_subscription: bool,
+    /// The other subscriptions that get the copy, once it is published.
+    other_subscriptions: OnceLock<BTreeSet<String>>,
 }
 
 impl RetryCalls for SessionRpcs<'_> {
@@ -99,8 +122,17 @@ impl RetryCalls for SessionRpcs<'_> {
         request: ReplayDeadLettersRequest,
     ) -> Result<ReplayDeadLettersResponse, OpError> {
         let mut control = self.session.control().await?;
+        // The dry runs only search for the dead letter.
+        let publishes = !request.dry_run;
+        let only_failed_subscription = publishes && self.only_failed_subscription;
+        let request = ReplayDeadLettersRequest { only_failed_subscription, ..request };
         let response = call(control.replay_dead_letters(self.session.request(request))).await;
-        response.map_err(|status| channel::error(&self.failure, &status))
+        let response = response.map_err(|status| channel::error(&self.failure, &status))?;
+        if publishes {
+            self.other_subscriptions
+                .get_or_init(|| response.other_subscriptions.iter().cloned().collect());
+        }
+        Ok(response)
     }
 
     fn is_not_found(error: &OpError) -> bool {
@@ -135,6 +167,7 @@ impl Output for Retried {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.steps.iter().flat_map(RetriedSteps::lines).collect()
+        let steps = self.steps.iter().flat_map(RetriedSteps::lines);
+        steps.chain(other_subscriptions_note(&self.other_subscriptions)).collect()
     }
 }

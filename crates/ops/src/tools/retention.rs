@@ -1,4 +1,5 @@
-//! Requires confirmation for a tool call that shortens the retention of stored messages or results.
+//! Requires confirmation for a tool call that shortens the retention of stored messages or results,
+//! or that may give an existing subscription a filter, which skips messages for good.
 //!
 //! Unlike the other guards, this one depends on the broker's state: the same arguments may lengthen
 //! the retention of another topic.
@@ -24,6 +25,7 @@ const FINISHED: &str = "keep_finished";
 const FINISHED_PATH: &str = "queue.keep_finished";
 const CONFIGURE: (&str, &str) = ("topics", "configure");
 const APPLY: (&str, &str) = ("", "apply");
+const SUBSCRIBE: (&str, &str) = ("topics", "create-subscription");
 
 /// A requested change of one retention limit.
 struct RetentionChange {
@@ -35,8 +37,8 @@ struct RetentionChange {
 }
 
 impl Tool {
-    pub(super) fn sets_retention(&self) -> bool {
-        [CONFIGURE, APPLY].contains(&self.op.spec.path)
+    pub(super) fn sets_retention_or_filter(&self) -> bool {
+        [CONFIGURE, APPLY, SUBSCRIBE].contains(&self.op.spec.path)
     }
 
     /// Checks arguments that [`Tool::call`] has accepted against the topics' present retention.
@@ -53,6 +55,9 @@ impl Tool {
         let changes = match self.op.spec.path {
             CONFIGURE if !is_confirmed => self.configured_retention(arguments)?,
             APPLY if !is_confirmed => self.planned_retention(arguments, session).await?,
+            SUBSCRIBE if !is_confirmed && self.may_replace_filter(arguments) => {
+                return Err(self.unconfirmed_filter());
+            }
             _ => Vec::new(),
         };
         for change in changes {
@@ -67,6 +72,26 @@ impl Tool {
             }
         }
         Ok(())
+    }
+
+    fn may_replace_filter(&self, arguments: &Map<String, Value>) -> bool {
+        let command = self.op.command();
+        let line = cli_arguments(&command, arguments);
+        let is_given = |flag: &str| line.iter().any(|(long, _)| *long == Some(flag));
+        is_given("filter") && !is_given("if-not-exists")
+    }
+
+    fn unconfirmed_filter(&self) -> OpError {
+        OpError::usage(format!(
+            "`{}` may set the filter of an existing subscription, which then skips messages, and \
+             was not confirmed",
+            self.name()
+        ))
+        .help(format!(
+            "ask the user, then call it again with `{}: true`; `create_subscription` with \
+             `if_not_exists: true` needs no confirmation",
+            CONFIRM[0]
+        ))
     }
 
     fn configured_retention(
@@ -117,6 +142,14 @@ impl Tool {
         }
         let plan = self.op.read_as(&dry_run, self.renamed)?.run(session).await?.data;
         let steps = plan["items"].as_array().into_iter().flatten();
+        let sets_filter = |field: &Value| {
+            field["field"] == "filter"
+                && field["new"].as_object().is_some_and(|new| !new.is_empty())
+        };
+        let updates = steps.clone().filter(|step| step["action"] == "update");
+        if updates.filter_map(|step| step["fields"].as_array()).flatten().any(sets_filter) {
+            return Err(self.unconfirmed_filter());
+        }
         let mut changes = Vec::new();
         for step in steps.filter(|step| step["kind"] == "topic" && step["action"] == "update") {
             for field in step["fields"].as_array().into_iter().flatten() {

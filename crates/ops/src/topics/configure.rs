@@ -5,6 +5,7 @@ use crate::args::{KeyValueArg, TopicArg, limits, pairs, queue_settings, setting_
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
+use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -43,6 +44,10 @@ struct TopicSettingChanges {
     /// Dead-letter topic to use instead of the intent's default; created if it does not exist
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
+    /// Make every subscription ordered: one message of a partition at a time, also across retries.
+    /// `--unset ordered` undoes it
+    #[arg(long)]
+    ordered: bool,
     /// Number of partitions to grow a partitioned topic to; keys then map to other partitions
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
@@ -99,7 +104,11 @@ impl Operation for Configure {
             queue: queue_settings(&change.queue)?,
             clear: change.unset.iter().map(|name| setting_name(name)).collect(),
             partitions: change.partitions,
+            ordered: change.ordered,
         };
+        if change.ordered {
+            require_order_level(session, "--ordered").await?;
+        }
         let mut control = session.control().await?;
         let response = call(control.configure_topic(session.request(request))).await;
         let response = response.map_err(|status| {

@@ -5,10 +5,11 @@ use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::flags;
+use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
-use danube_core::Delivery;
+use danube_core::{Delivery, Intent};
 use danube_wire::proto::control::{CreateTopicRequest, DescribeTopicResponse};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -33,6 +34,9 @@ pub struct Create {
     /// spelled replicated)
     #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
+    /// Make every subscription ordered: one message of a partition at a time, also across retries
+    #[arg(long)]
+    ordered: bool,
     /// Schema subject that the topic's messages must match
     #[arg(long, value_name = "SUBJECT")]
     schema_subject: Option<String>,
@@ -70,6 +74,9 @@ pub struct Created {
     /// Why the topic is not replicated, or not fully, although it stores messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     replication_warning: Option<String>,
+    /// For an audit log that is not ordered, how to keep the order of its entries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    order_note: Option<String>,
     #[serde(skip)]
     topic: String,
 }
@@ -93,21 +100,26 @@ impl Operation for Create {
             delivery: delivery.map(|delivery| delivery.as_str().to_owned()),
             schema_subject: self.schema_subject,
             persistence: self.persistence,
+            ordered: self.ordered,
         };
+        if self.ordered {
+            require_order_level(session, "--ordered").await?;
+        }
         let mut control = session.control().await?;
         let response = call(control.create_topic(session.request(request))).await;
         let context = format!("topic `{topic}` cannot be created");
         let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
         // The broker's defaults decide what the flags leave open. The topic exists by now, so a
         // failure to describe it is not an error.
-        let summary = match outcome {
-            Some(_) => super::describe_topic(&topic, session).await.ok().as_ref().map(summary),
+        let described = match outcome {
+            Some(_) => super::describe_topic(&topic, session).await.ok(),
             None => None,
         };
         let response = outcome.unwrap_or_default();
         Ok(Created {
             created: response.topics,
-            summary,
+            summary: described.as_ref().map(summary),
+            order_note: described.as_ref().and_then(order_note),
             replication_warning: response.replication_warning,
             topic: topic.to_string(),
         })
@@ -130,6 +142,17 @@ fn summary(topic: &DescribeTopicResponse) -> String {
     format!("{name} is a reliable {kind}. A stored message survives {}", super::survives(topic))
 }
 
+fn order_note(topic: &DescribeTopicResponse) -> Option<String> {
+    let is_audit_log = topic.intent.as_ref()?.intent == Intent::AuditLog.as_str();
+    (is_audit_log && !topic.is_ordered).then(|| {
+        format!(
+            "it is not ordered, so later entries overtake one that is being retried. To prevent \
+             that: danube ctl topics configure {} --ordered",
+            topic.name
+        )
+    })
+}
+
 impl Output for Created {
     fn text(&self) -> String {
         if self.created.is_empty() {
@@ -142,6 +165,6 @@ impl Output for Created {
     fn notes(&self) -> Vec<String> {
         let warning =
             self.replication_warning.iter().map(|warning| format!("the topic is {warning}"));
-        self.summary.iter().cloned().chain(warning).collect()
+        self.summary.iter().chain(&self.order_note).cloned().chain(warning).collect()
     }
 }

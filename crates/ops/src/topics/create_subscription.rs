@@ -1,4 +1,5 @@
-//! `topics create-subscription`: creates a subscription ahead of its first consumer.
+//! `topics create-subscription`: creates a subscription ahead of its first consumer, or changes its
+//! order and filter.
 
 use super::set_webhook::{PushArgs, explain_unimplemented};
 use crate::args::SubscriptionArg;
@@ -6,15 +7,20 @@ use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::flags;
+use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
-use danube_core::Position;
-use danube_wire::proto::control::{CreateSubscriptionRequest, NewSubscription, SetWebhookRequest};
+use danube_core::text::message;
+use danube_core::{AttributeFilter, Position};
+use danube_wire::proto::control::{
+    CreateSubscriptionRequest, CreateSubscriptionResponse, NewSubscription, SetWebhookRequest,
+    SubscriptionUpdate,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Create a subscription before its first consumer connects
+/// Create a subscription before its first consumer connects, or change its order or filter
 #[derive(Debug, clap::Args)]
 pub struct CreateSubscription {
     #[command(flatten)]
@@ -32,11 +38,44 @@ pub struct CreateSubscription {
         allow_hyphen_values = true
     )]
     start: Option<Position>,
+    #[command(flatten)]
+    update: UpdateArgs,
     /// Succeed without changes if the subscription already exists, whatever its settings
     #[arg(long)]
     if_not_exists: bool,
     #[command(flatten)]
     push: PushArgs,
+}
+
+/// The options that also apply to an existing subscription.
+#[derive(Debug, clap::Args)]
+struct UpdateArgs {
+    /// Deliver one message of a partition at a time, so that none overtakes one that is retried
+    #[arg(long)]
+    ordered: bool,
+    /// Undo --ordered
+    #[arg(long, conflicts_with = "ordered")]
+    no_ordered: bool,
+    /// Deliver only messages whose attribute has one of these values, such as type=paid,refunded;
+    /// if repeated, all must match. Replaces the previous filter
+    #[arg(long, value_name = "NAME=VALUES")]
+    filter: Vec<String>,
+    /// Remove the filter
+    #[arg(long, conflicts_with = "filter")]
+    no_filter: bool,
+}
+
+impl UpdateArgs {
+    /// Returns `None` if no option is given.
+    fn parse(self) -> Result<Option<SubscriptionUpdate>, OpError> {
+        AttributeFilter::parse(&self.filter)?;
+        let update = SubscriptionUpdate {
+            ordered: (self.ordered || self.no_ordered).then_some(self.ordered),
+            filter: self.filter,
+            remove_filter: self.no_filter,
+        };
+        Ok((update != SubscriptionUpdate::default()).then_some(update))
+    }
 }
 
 /// The result of creating a subscription.
@@ -45,6 +84,20 @@ pub struct Created {
     subscription: String,
     /// The topic or partitions on which the subscription was created. Empty if it already existed.
     topics: Vec<String>,
+    /// The settings that an existing subscription has now; absent if none was changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changed: Option<ChangedSettings>,
+    /// Options that had no effect, and why.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct ChangedSettings {
+    r#type: String,
+    ordered: bool,
+    /// Conditions such as `type=paid,refunded`; empty if all messages are delivered.
+    filter: Vec<String>,
 }
 
 impl Operation for CreateSubscription {
@@ -60,29 +113,71 @@ impl Operation for CreateSubscription {
         let (topic, subscription) = self.subscription.names()?;
         let r#type = self.r#type;
         let position = self.start.map(String::from);
+        let ends_order = self.update.no_ordered;
+        let set = self.update.parse()?;
+        if set.is_some() {
+            require_order_level(session, "a subscription's order or filter").await?;
+        }
+        let update_existing = set.is_some() && !self.if_not_exists && self.push.is_empty();
         let mut control = session.control().await?;
         let response = if self.push.is_empty() {
-            let topic = topic.to_string();
-            let subscription = subscription.to_string();
-            let request = CreateSubscriptionRequest { topic, subscription, r#type, position };
-            let response = call(control.create_subscription(session.request(request))).await;
-            response.map(|created| created.topics)
+            let request = CreateSubscriptionRequest {
+                topic: topic.to_string(),
+                subscription: subscription.to_string(),
+                r#type,
+                position,
+                set,
+                update_existing,
+            };
+            call(control.create_subscription(session.request(request))).await
         } else {
             // An older broker refuses this RPC, whereas it would ignore new fields of the other.
-            let create = Some(NewSubscription { r#type, position });
+            let create = Some(NewSubscription { r#type, position, set });
             let request = SetWebhookRequest { create, ..self.push.request(&self.subscription)? };
             let response = call(control.set_webhook(session.request(request))).await;
-            response.map(|created| created.topics).map_err(explain_unimplemented)
+            let topics = response.map_err(explain_unimplemented).map(|created| created.topics);
+            topics.map(|topics| CreateSubscriptionResponse { topics, ..Default::default() })
         };
-        let context = format!("subscription `{subscription}` of `{topic}` cannot be created");
+        let verb = if update_existing { "created or changed" } else { "created" };
+        let context = format!("subscription `{subscription}` of `{topic}` cannot be {verb}");
         let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
-        let topics = outcome.unwrap_or_default();
-        Ok(Created { subscription: subscription.to_string(), topics })
+        let CreateSubscriptionResponse { topics, r#type, is_ordered, filter } =
+            outcome.unwrap_or_default();
+        let changed = (update_existing && topics.is_empty()).then_some(ChangedSettings {
+            r#type,
+            ordered: is_ordered,
+            filter,
+        });
+        let mut warnings = Vec::new();
+        if changed.is_some() && self.start.is_some() {
+            warnings.push(
+                "--start applies only to a new subscription; danube ctl topics seek moves this one"
+                    .to_owned(),
+            );
+        }
+        if ends_order && is_ordered {
+            warnings.push(format!(
+                "it stays ordered because its topic is; to undo that: danube ctl topics configure \
+                 {topic} --unset ordered"
+            ));
+        }
+        Ok(Created { subscription: subscription.to_string(), topics, changed, warnings })
     }
 }
 
 impl Output for Created {
     fn text(&self) -> String {
+        if let Some(ChangedSettings { r#type, ordered, filter }) = &self.changed {
+            let order = if *ordered { "ordered" } else { "not ordered" };
+            let filter = match filter.as_slice() {
+                [] => "no filter".to_owned(),
+                conditions => format!("filter {}", message(&conditions.join(" and "))),
+            };
+            return format!(
+                "changed subscription {}: {}, {order}, {filter}",
+                self.subscription, r#type
+            );
+        }
         if self.topics.is_empty() {
             return format!("subscription {} already exists", self.subscription);
         }
@@ -90,5 +185,9 @@ impl Output for Created {
         let lines = lines
             .map(|topic| format!("created subscription {} of topic {topic}", self.subscription));
         lines.collect::<Vec<_>>().join("\n")
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.warnings.clone()
     }
 }

@@ -50,6 +50,9 @@ pub struct DescribedTopic {
     /// Persistence level that a publish reaches before it is acknowledged: `none`, `wal`,
     /// `wal_shipped` or `tier`.
     persistence: String,
+    /// Present and true if the topic makes every subscription ordered.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    ordered: bool,
     schema_subject: Option<String>,
     schema_id: Option<u64>,
     schema_version: Option<u32>,
@@ -108,6 +111,12 @@ struct DescribedSubscription {
     name: String,
     topic: String,
     r#type: String,
+    /// Present and true if one message is in flight at a time, also across retries.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    ordered: bool,
+    /// The conditions that a message must meet to be delivered, such as `type=paid,refunded`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    filter: Vec<String>,
     cursor: u64,
     backlog: u64,
     in_flight: u64,
@@ -122,6 +131,9 @@ struct DescribedSubscription {
     why: String,
     /// Machine-readable reason why delivery is stalled, such as `key_blocked`.
     why_code: String,
+    /// The message that holds later ones back, and the commands that release it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    holdup: Option<String>,
     /// Up to 20 messages that have failed and are still unacknowledged, blocking ones first.
     failing: Vec<FailedDelivery>,
     failure_policy: Option<FailurePolicy>,
@@ -178,6 +190,7 @@ impl From<control::DescribeTopicResponse> for DescribedTopic {
             delivery: wire.delivery,
             wal_sync_mode: wire.wal_sync_mode,
             persistence: wire.persistence,
+            ordered: wire.is_ordered,
             schema_subject: wire.schema_subject,
             schema_id: wire.schema_id,
             schema_version: wire.schema_version,
@@ -232,6 +245,8 @@ impl From<control::Subscription> for DescribedSubscription {
             name: wire.name,
             topic: wire.topic,
             r#type: wire.r#type,
+            ordered: wire.is_ordered,
+            filter: wire.filter,
             cursor: wire.cursor,
             backlog: wire.backlog,
             in_flight: wire.in_flight,
@@ -243,6 +258,7 @@ impl From<control::Subscription> for DescribedSubscription {
             push_url: wire.push_url,
             why: wire.why,
             why_code: wire.why_code,
+            holdup: wire.holdup,
             failing: wire.failing.into_iter().map(Into::into).collect(),
         }
     }
@@ -310,6 +326,9 @@ fn text(topic: &DescribedTopic) -> String {
     {
         lines.push(format!("Persistence: {}", level.as_str()));
     }
+    if topic.ordered {
+        lines.push("Ordered: all subscriptions".into());
+    }
     lines.extend(topic.template.iter().map(|pattern| format!("Template: {pattern}")));
     lines.extend(topic.branch_of.iter().map(|source| format!("Branch of: {source}")));
     lines.extend(topic.pause.iter().flat_map(Pauses::lines));
@@ -372,10 +391,11 @@ fn subscriptions(subscriptions: &[DescribedSubscription]) -> Table {
     ]);
     for subscription in subscriptions {
         let connected = subscription.consumers.iter().filter(|c| c.connected).count();
+        let order = if subscription.ordered { ",ordered" } else { "" };
         table.row([
             subscription.name.clone(),
             subscription.topic.clone(),
-            subscription.r#type.clone(),
+            format!("{}{order}", subscription.r#type),
             subscription.cursor.to_string(),
             subscription.backlog.to_string(),
             subscription.in_flight.to_string(),
@@ -394,6 +414,10 @@ fn remarks(subscription: &DescribedSubscription) -> Vec<String> {
     let mut add_remark = |remark: String| {
         remarks.push(format!("  {} on {}: {remark}", subscription.name, subscription.topic));
     };
+    if !subscription.filter.is_empty() {
+        let filter = danube_core::text::message(&subscription.filter.join(" and "));
+        add_remark(format!("delivers only messages with {filter}"));
+    }
     if let Some(url) = &subscription.push_url {
         add_remark(format!("posts to {url}"));
         if let Some(FailedDelivery { offset, attempts, reason, .. }) = subscription.failing.first()
@@ -410,6 +434,9 @@ fn remarks(subscription: &DescribedSubscription) -> Vec<String> {
     }
     if !subscription.why.is_empty() {
         add_remark(subscription.why.clone());
+    }
+    if let Some(holdup) = &subscription.holdup {
+        add_remark(holdup.clone());
     }
     for consumer in subscription.consumers.iter().filter(|consumer| consumer.connected) {
         if let Some(pattern) = &consumer.pattern {

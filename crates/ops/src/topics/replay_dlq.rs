@@ -9,6 +9,7 @@ use crate::args::{KeyValueArg, TopicArg, pairs, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
+use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::retry_steps::{RetryStepsArgs, needs_upgrade};
 use crate::session::Session;
@@ -21,7 +22,7 @@ use danube_wire::proto::control::{
 };
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
@@ -53,6 +54,9 @@ pub struct ReplayDlq {
     /// Replay only messages that failed in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
+    /// Deliver each message only to the subscription in which it failed, instead of to all
+    #[arg(long)]
+    only_failed_subscription: bool,
     /// Replay only messages with this attribute, as KEY=VALUE; if repeated, all must match
     #[arg(long, value_name = "KEY=VALUE")]
     filter: Vec<KeyValueArg>,
@@ -118,6 +122,9 @@ pub struct ReplayReport {
     /// Up to 50 different warnings about the steps of the retries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// Subscriptions that also get a message that has failed in another one.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    other_subscriptions: BTreeSet<String>,
     /// The dead letters that failed to replay; in a dry run, also all that would be republished.
     letters: Vec<DeadLetterOutcome>,
     /// Whether `--limit` has ended the replay before its last dead letter.
@@ -150,7 +157,7 @@ impl Operation for ReplayDlq {
         path: ("topics", "replay-dlq"),
         access: access::of("/danube.control.v1.Control/ReplayDeadLetters"),
         effect: Effect::Destructive,
-        example: "/default/agent-jobs-dlq --subscription worker-pool --rate 100 --dry-run",
+        example: "/default/agent-jobs-dlq --only-failed-subscription --rate 100 --dry-run",
     };
 
     fn warning(&self) -> Option<String> {
@@ -172,6 +179,9 @@ impl Operation for ReplayDlq {
         };
         if self.steps.names_steps() {
             check_retry_options(session, &mut control, &request).await?;
+        }
+        if self.only_failed_subscription {
+            require_order_level(session, "--only-failed-subscription").await?;
         }
         let started = Instant::now();
         loop {
@@ -223,6 +233,7 @@ impl ReplayDlq {
             filters: pairs(&self.filter)?,
             dry_run: self.dry_run,
             again: self.again,
+            only_failed_subscription: self.only_failed_subscription,
             offset: self.offset,
             payload: self.payload.clone().map(String::into_bytes),
             from_start: self.steps.from_start,
@@ -286,6 +297,7 @@ impl ReplayReport {
         self.not_matching += response.not_matching;
         self.resumed |= response.resumed;
         self.later = response.later;
+        self.other_subscriptions.extend(response.other_subscriptions);
         let published = response.letters.iter().filter(|letter| letter.error.is_none());
         let plans = published.clone().filter_map(|letter| letter.plan.as_ref());
         for warning in plans.clone().flat_map(|plan| &plan.warnings) {
@@ -364,7 +376,7 @@ impl Output for ReplayReport {
     }
 
     fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
+        let mut notes = Vec::from_iter(other_subscriptions_note(&self.other_subscriptions));
         if self.resumed && self.later > 0 {
             notes.push(format!(
                 "resumed an interrupted replay and stopped at its end; {} dead letters \
@@ -407,6 +419,18 @@ impl Output for ReplayReport {
             first.error.as_deref().unwrap_or_default()
         ))
     }
+}
+
+/// Returns the note that names the subscriptions that get a copy without having failed.
+pub(crate) fn other_subscriptions_note(names: &BTreeSet<String>) -> Option<String> {
+    let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the replay also goes to {}, which may have processed the original; \
+             --only-failed-subscription prevents that",
+            names.join(", ")
+        )
+    })
 }
 
 fn table(letters: &[DeadLetterOutcome]) -> Table {

@@ -40,6 +40,9 @@ struct StallReason {
     subscription: Option<String>,
     /// Why the subscription is stalled; empty if it is making progress.
     why: String,
+    /// The message that holds later ones back, and the commands that release it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    holdup: Option<String>,
     /// Number of unacknowledged messages.
     backlog: u64,
     /// Number of messages that were delivered and are not yet acknowledged.
@@ -91,6 +94,7 @@ async fn reasons(
                 topic: found.topic,
                 subscription: only.is_none().then_some(found.name),
                 why: found.why,
+                holdup: found.holdup,
                 backlog: found.backlog,
                 in_flight: found.in_flight,
             });
@@ -167,7 +171,10 @@ async fn reasons_for_pattern(
         }
     };
     let topic = pattern.to_string();
-    found.insert(0, StallReason { topic, subscription: None, why, backlog, in_flight, consumers });
+    found.insert(
+        0,
+        StallReason { topic, why, backlog, in_flight, consumers, ..StallReason::default() },
+    );
     Ok(StallReasons(found))
 }
 
@@ -175,9 +182,11 @@ impl Output for StallReasons {
     fn text(&self) -> String {
         let line = |reason: &StallReason| {
             let why = if reason.why.is_empty() { "not stalled" } else { &reason.why };
+            let holdup = reason.holdup.as_ref().map(|holdup| format!("\n  {holdup}"));
+            let holdup = holdup.unwrap_or_default();
             match &reason.subscription {
-                Some(subscription) => format!("{} {subscription}: {why}", reason.topic),
-                None => format!("{}: {why}", reason.topic),
+                Some(subscription) => format!("{} {subscription}: {why}{holdup}", reason.topic),
+                None => format!("{}: {why}{holdup}", reason.topic),
             }
         };
         self.0.iter().map(line).collect::<Vec<_>>().join("\n")

@@ -56,7 +56,13 @@ pub(super) async fn create(call: Call) -> Result<Response, Fault> {
 
 pub(super) async fn subscribe(call: Call) -> Result<Response, Fault> {
     let SubscribeRequest { subscription, r#type, position } = call.body.json()?;
-    let create = CreateSubscriptionRequest { topic: call.name, subscription, r#type, position };
+    let create = CreateSubscriptionRequest {
+        topic: call.name,
+        subscription,
+        r#type,
+        position,
+        ..Default::default()
+    };
     match call
         .backend
         .admin

@@ -124,6 +124,7 @@ async fn create_missing(
         subscription: SUBSCRIPTION.to_string(),
         r#type: Some(kind.as_str().to_owned()),
         position: adoption::start_position(&view, topic),
+        ..Default::default()
     };
     created(
         control

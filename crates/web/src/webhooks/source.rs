@@ -90,9 +90,10 @@ impl Source {
     pub(super) fn destination(&self) -> Result<Destination, Fault> {
         let view = self.deps.catalog.view();
         let removed = || Fault::not_found("the webhook was removed");
-        let record = view
-            .topic_by_id(self.topic_id)
-            .and_then(|(_, topic)| topic.subscriptions.get(&self.subscription))
+        let (_, topic) = view.topic_by_id(self.topic_id).ok_or_else(removed)?;
+        let record = topic
+            .subscriptions
+            .get(&self.subscription)
             .filter(|record| record.id == self.subscription_id)
             .ok_or_else(removed)?;
         let webhook = record.webhook.clone().ok_or_else(removed)?;
@@ -102,7 +103,9 @@ impl Source {
             failure_policy: record.failure_policy.clone(),
             is_ordered: match record.kind {
                 SubscriptionType::Exclusive | SubscriptionType::Failover => true,
-                SubscriptionType::Shared | SubscriptionType::KeyShared => false,
+                SubscriptionType::Shared | SubscriptionType::KeyShared => {
+                    topic.is_ordered(&self.subscription)
+                }
             },
         })
     }

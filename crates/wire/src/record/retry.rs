@@ -1,17 +1,17 @@
 //! The attributes that carry a failed task's state to its dead letter, and from there to its
 //! *retry*: the message that a replay of the dead letter publishes.
 //!
-//! A retry goes to every subscription of its topic, but the task's checkpoint, the answer that
-//! resumed it and its step log belong to the subscription in which it failed. They are therefore
-//! stored in separate attributes. A delivery to that subscription gets the checkpoint and the
-//! answer in their usual attributes.
+//! By default a retry goes to every subscription of its topic, but the task's checkpoint, the
+//! answer that resumed it and its step log belong to the subscription in which it failed. They are
+//! therefore stored in separate attributes. A delivery to that subscription gets the checkpoint and
+//! the answer in their usual attributes.
 
 use super::encode::message_len;
 use super::header::{
     FIRST_TASK, NEEDS_STEPS, ORIGINAL_ANSWER, ORIGINAL_CHECKPOINT, ORIGINAL_DEFERRED,
     ORIGINAL_IDEMPOTENCY_KEY, ORIGINAL_STEPS, ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC,
-    ORIGINAL_TOPIC_OFFSET, POISON_POLICY, REPLAYED_AS, REPLAYED_SUBSCRIPTION, RETRY_OPTIONS,
-    TASK_NAME, is_reserved,
+    ORIGINAL_TOPIC_OFFSET, POISON_POLICY, REPLAYED_AS, REPLAYED_ONLY_FOR, REPLAYED_SUBSCRIPTION,
+    RETRY_OPTIONS, TASK_NAME, is_reserved,
 };
 use super::{Record, encode_trusted};
 use crate::proto::danube::StreamMessage;
@@ -247,7 +247,7 @@ impl Record {
     /// for one.
     #[inline]
     pub fn only_for(&self) -> Option<&str> {
-        self.is_retry().then(|| self.attribute(super::header::REPLAYED_ONLY_FOR)).flatten()
+        self.is_for_one_subscription.then(|| self.attribute(REPLAYED_ONLY_FOR)).flatten()
     }
 
     /// Returns the size of the checkpoint with which a retry begins.

@@ -274,6 +274,7 @@ fn a_webhook_grows_the_footprint_also_in_a_partition_that_a_producer_adds() {
         create: Some(NewSubscription {
             kind: SubscriptionType::Shared,
             starts: Default::default(),
+            set: SubscriptionUpdate::default(),
         }),
         set: Some(WebhookUpdate { url: secret(), secret: secret(), creator: None, seed: None }),
     };

@@ -246,6 +246,10 @@ where
             let kind = SubscriptionType::Shared;
             CreateSubscription { topic, subscription, kind, starts: Default::default() }.into()
         }),
+        (topics(), any::<bool>(), 0_usize..3).prop_map(|(topic, ordered, conditions)| {
+            let conditions = &["type=paid,refunded", "region=eu"][..conditions];
+            ConfigureSubscription { topic, ..order::update(Some(ordered), Some(conditions)) }.into()
+        }),
     ]
 }
 

@@ -12,7 +12,11 @@ fn update(url: Option<&str>, secret: Option<&str>) -> SetWebhook {
 }
 
 fn new_webhook() -> SetWebhook {
-    let create = NewSubscription { kind: SubscriptionType::Shared, starts: Default::default() };
+    let create = NewSubscription {
+        kind: SubscriptionType::Shared,
+        starts: Default::default(),
+        set: SubscriptionUpdate::default(),
+    };
     SetWebhook { create: Some(create), ..update(Some(URL), Some("hidden")) }
 }
 

@@ -12,10 +12,11 @@ use danube_core::policy::SubscriptionType;
 use danube_core::position::Position;
 use danube_core::quantity::{Unit, duration_ms, size};
 use danube_core::schema::{SubjectName, ValidationPolicy};
-use danube_core::{choice, input};
+use danube_core::{AttributeFilter, choice, input};
+use serde_json::json;
 
 /// Keys that topics and templates have in common.
-const SETTINGS: [&str; 10] = [
+const SETTINGS: [&str; 11] = [
     "intent",
     "delivery",
     "schema",
@@ -24,6 +25,7 @@ const SETTINGS: [&str; 10] = [
     "wal_sync",
     "persistence",
     "dlq",
+    "ordered",
     "labels",
     "queue",
 ];
@@ -94,6 +96,8 @@ impl<'a> Parser<'a> {
         self.put(&mut fields, "wal_sync", sync.map(WalSyncMode::as_str));
         let level = self.persistence(keys);
         self.put(&mut fields, "persistence", level.map(Persistence::as_str));
+        let is_ordered = self.optional(keys, "ordered", boolean);
+        self.put(&mut fields, "ordered", is_ordered);
         self.policies(keys, &mut fields);
         self.retention(keys, &mut fields);
         self.topic_schema(keys, &mut fields);
@@ -157,7 +161,8 @@ impl<'a> Parser<'a> {
     }
 
     fn subscription(&mut self, topic: &TopicName, node: &'a Node) {
-        const KEYS: [&str; 5] = ["name", "type", "start", "failure_policy", "dispatch"];
+        const KEYS: [&str; 7] =
+            ["name", "type", "start", "ordered", "filter", "failure_policy", "dispatch"];
         let entry = format!("topic `{topic}`, subscription");
         let Some(mut keys) = self.keys(node, &entry, &KEYS) else { return };
         let Some(name) = self.required(&keys, "name", SubscriptionName::parse) else { return };
@@ -167,6 +172,10 @@ impl<'a> Parser<'a> {
         let kind = kind.unwrap_or(SubscriptionType::Shared);
         self.put(&mut fields, "type", Some(kind.as_str()));
         let start = self.optional(&keys, "start", |text| input::position(text, None));
+        let is_ordered = self.optional(&keys, "ordered", boolean);
+        self.put(&mut fields, "ordered", is_ordered);
+        let filter = self.filter(&keys);
+        self.put(&mut fields, "filter", filter.map(|filter| json!(filter)));
         self.failure_policy(&keys, &mut fields);
         if let Some((_, node)) = keys.pairs.get("dispatch")
             && let Some(dispatch) = self.keys(node, &keys.entry, &["max_unacked_messages"])
@@ -176,6 +185,40 @@ impl<'a> Parser<'a> {
         }
         let key = ObjectKey::Subscription(topic.clone(), name);
         self.declare(key, &node.at, fields).start = Some(start.unwrap_or(Position::Latest));
+    }
+
+    /// Parses `filter`, a map from attribute names to their accepted values.
+    fn filter(&mut self, keys: &MapEntries<'a>) -> Option<AttributeFilter> {
+        let (_, node) = keys.pairs.get("filter")?;
+        if !matches!(node.value, NodeValue::Map(_) | NodeValue::Null) {
+            let kind = node.value.kind();
+            let why = format!("`filter` is {kind}; write it like `{{type: [paid, refunded]}}`");
+            self.report_at(&node.at, &keys.entry, why);
+        }
+        super::pairs(node)?;
+        let mut filter = AttributeFilter::default();
+        for (name, (_, values)) in self.keys(node, &keys.entry, &[])?.pairs {
+            let parsed = match &values.value {
+                NodeValue::List(nodes) => {
+                    nodes.iter().map(|node| super::scalar_text(node).map(str::to_owned)).collect()
+                }
+                // As on the command line, commas separate the values.
+                _ => super::scalar_text(values)
+                    .map(|text| text.split(',').map(|value| value.trim().to_owned()).collect()),
+            };
+            match parsed {
+                Some(parsed) => drop(filter.0.insert(name.to_owned(), parsed)),
+                None => {
+                    let name = name.escape_debug();
+                    let why = format!("the filter on `{name}` needs a value or a list of values");
+                    self.report_at(&values.at, &keys.entry, why);
+                }
+            }
+        }
+        if let Err(fault) = filter.check() {
+            self.report_at(&node.at, &keys.entry, fault.message);
+        }
+        Some(filter)
     }
 
     fn failure_policy(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) {

@@ -12,7 +12,7 @@ use crate::change::{
     RemoveBroker, RevokeSubject, Stamp,
 };
 use crate::manifest::DeclaredObject;
-use crate::object_fields::{fields, first, policy_fields, revision};
+use crate::object_fields::{fields, first, has_value, policy_fields, revision};
 use crate::security::BUILT_IN_ROLES;
 use crate::{BUILT_IN_NAMESPACES, Catalog, Fields, LoadManager, ObjectKey, is_audit_topic};
 use danube_core::fault::Fault;
@@ -374,7 +374,7 @@ fn differences<'a>(
         let old = now.get(field);
         // Do not report `partitions: 0` for a new plain topic.
         let is_default = live.is_none() && field == "partitions" && new == 0;
-        if old != Some(new) && !is_default {
+        if !has_value(now, field, new) && !is_default {
             let field = field.clone();
             changes.push(FieldChange { field, old: old.cloned(), new: Some(new.clone()) });
         }

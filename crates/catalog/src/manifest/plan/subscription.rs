@@ -4,7 +4,10 @@ use super::FieldChange;
 use super::planner::{ObjectDiff, PlannedChanges};
 use super::topic::as_u32;
 use crate::Catalog;
-use crate::change::{Change, CreateSubscription, SetDispatchConfig, SetFailurePolicy, Stamp};
+use crate::change::{
+    Change, ConfigureSubscription, CreateDeadLetterTopic, CreateSubscription, SetDispatchConfig,
+    SetFailurePolicy, Stamp, SubscriptionUpdate,
+};
 use crate::object_fields;
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
@@ -37,11 +40,23 @@ pub(super) fn plan(
         };
         planned.changes.push(create.into());
     }
+    let set = order_and_filter(difference)?;
+    if !set.is_empty() {
+        let configure = ConfigureSubscription {
+            topic: topic.clone(),
+            subscription: subscription.clone(),
+            kind: None,
+            starts: BTreeMap::new(),
+            set,
+        };
+        planned.changes.push(configure.into());
+    }
     if difference.has("failure_policy.") {
         let policy = policy(catalog, topic, subscription, difference, &planned)?;
         let topic = topic.clone();
         let subscription = subscription.clone();
         let set = SetFailurePolicy { topic, subscription, policy, by_hand: false };
+        planned.changes.extend(CreateDeadLetterTopic::needed_by(&set, catalog).map(Change::from));
         planned.changes.push(set.into());
     }
     if difference.has("dispatch.") {
@@ -60,6 +75,21 @@ pub(super) fn plan(
         }
     }
     Ok(planned)
+}
+
+/// Returns the changed order and filter. One that is no longer declared is switched off.
+fn order_and_filter(difference: &ObjectDiff<'_>) -> Result<SubscriptionUpdate, Fault> {
+    let mut set = SubscriptionUpdate::default();
+    if difference.has("ordered") {
+        set.ordered = Some(difference.new_value("ordered") == Some(&Value::Bool(true)));
+    }
+    if difference.has("filter") {
+        let filter = difference.new_value("filter").cloned().map(serde_json::from_value);
+        let filter =
+            filter.transpose().map_err(|error| Fault::invalid(format!("filter: {error}")))?;
+        set.filter = Some(filter.unwrap_or_default());
+    }
+    Ok(set)
 }
 
 /// Computes the failure policy of each of a topic's subscriptions after its intent changes. A value

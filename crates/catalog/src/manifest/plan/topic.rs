@@ -173,6 +173,7 @@ pub(super) fn overrides(fields: &Fields) -> Result<TopicOverrides, Fault> {
         retention_time_ms: number("retention.time_ms"),
         retention_bytes: number("retention.bytes"),
         dead_letter_topic: word("dlq.topic").map(TopicName::parse).transpose()?,
+        ordered: fields.get("ordered").and_then(Value::as_bool).filter(|is_ordered| *is_ordered),
         limits: LIMITS.into_iter().filter_map(limit).collect(),
         labels: group(fields, "labels."),
         queue: group(fields, "queue."),
@@ -215,6 +216,9 @@ fn configure(
         if difference.has(field) && difference.new_value(field).is_none() {
             clear.push(setting.to_owned());
         }
+    }
+    if difference.has("ordered") && set.ordered.is_none() {
+        clear.push("ordered".to_owned());
     }
     let is_member = |field: &str| {
         ["labels.", "queue.", "schedules."].iter().any(|prefix| field.starts_with(prefix))

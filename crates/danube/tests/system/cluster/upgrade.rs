@@ -25,6 +25,8 @@ const TOPICS: [(&str, &str, &str); 2] = [
 const EXPIRY_LEVEL: u64 = 20;
 /// The format level from which every broker knows workflows.
 const WORKFLOWS_LEVEL: u64 = 21;
+/// The format level from which every broker knows ordered and filtered subscriptions.
+const ORDER_LEVEL: u64 = 22;
 
 #[test]
 fn a_replicated_cluster_is_upgraded_and_rolled_back_under_traffic() {
@@ -96,6 +98,9 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
         if step == 0 && !is_secured && released_level < EXPIRY_LEVEL {
             refusals::assert_refuses_expiry(&cluster.nodes[at]);
         }
+        if step == 0 && released_level < ORDER_LEVEL {
+            refusals::assert_refuses_order(&mut cluster, at);
+        }
         if step == 0 && checks_workflows {
             refusals::assert_refuses_workflows(&mut cluster, at);
         }
@@ -114,6 +119,7 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
     cluster.until("the level is the newest", |cluster| {
         cluster.json("cluster upgrade-status")["level"] == before["newest_level"]
     });
+    cluster.ok(&format!("topics create-subscription {JOBS} -s workers --ordered"));
     cluster.move_jobs_away();
     runtime.block_on(round_trips(6));
     traffic.check(&cluster);

@@ -217,6 +217,7 @@ impl PendingDeadLetter {
             }
         }
         let attributes = &mut message.attributes;
+        attributes.remove(header::REPLAYED_ONLY_FOR);
         if let Some((_, record)) = deps.catalog.view().topic_by_id(topic.id) {
             let seed = KeySeed::new(topic.original_id, record.created_at);
             seed.pass_on(self.offset, &self.body, attributes);

@@ -36,7 +36,7 @@ use danube_wire::proto::control::ReplayDeadLettersRequest;
 use danube_wire::record::header::{ORIGINAL_TOPIC, SQS_FIFO};
 use danube_wire::record::retry;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -89,6 +89,7 @@ pub(super) struct Mover {
     destination: Option<TopicName>,
     /// The move task's current progress, which is ahead of what the topic's labels record.
     task: watch::Sender<MoveTask>,
+    other_subscriptions_warning: Once,
     _memory: Permit,
 }
 
@@ -102,7 +103,15 @@ impl Mover {
         memory: Permit,
     ) -> Mover {
         let task = watch::Sender::new(task);
-        Mover { backend, credentials, source, destination, task, _memory: memory }
+        Mover {
+            backend,
+            credentials,
+            source,
+            destination,
+            task,
+            other_subscriptions_warning: Once::new(),
+            _memory: memory,
+        }
     }
 
     /// Stores the move task's record with the credentials of `requester`, and then runs the task
@@ -353,6 +362,7 @@ impl Mover {
         })?;
         let source = self.queue(&self.source)?;
         self.queue(&destination.base())?;
+        self.warn_of_other_subscriptions(&source, &destination);
         let copies = leases.iter().map(|lease| copy_of(&source, lease)).collect();
         let request = Publish {
             if_missing: MissingTopic::Fail,
@@ -371,6 +381,23 @@ impl Mover {
             Err(fault) => Err(fault.into()),
         });
         Ok(outcomes.collect())
+    }
+
+    /// Logs once that the copies reach more than the SQS clients. The SQS API has no option for it.
+    fn warn_of_other_subscriptions(&self, source: &Queue, destination: &TopicName) {
+        let Some(topic) = source.view.first_partition(destination) else { return };
+        let mut names = topic.subscriptions.keys();
+        if let Some(other) =
+            names.find(|name| **name != *SUBSCRIPTION && !topic.is_for_export(name))
+        {
+            self.other_subscriptions_warning.call_once(|| {
+                tracing::warn!(
+                    queue = %self.source, %destination, subscription = %other,
+                    "an SQS move task delivers its messages to other subscriptions too; danube ctl \
+                     topics replay-dlq --only-failed-subscription does not"
+                );
+            });
+        }
     }
 
     /// Records the `len` dead letters from `offset` on as replayed. A failure is only logged,

@@ -95,3 +95,19 @@ pub(super) fn assert_refuses_workflows(cluster: &mut Cluster, upgraded: usize) {
         cluster.refused(&format!("topics replay-dlq {ORDERS} --new-key pay --yes"), REMEDY);
     }
 }
+
+/// Checks order, filters and replays to one subscription, while only the broker `upgraded` knows
+/// them.
+pub(super) fn assert_refuses_order(cluster: &mut Cluster, upgraded: usize) {
+    for (target, remedy) in [((upgraded + 1) % 3, "too old"), (upgraded, REMEDY)] {
+        cluster.ctl_target = target;
+        for line in [
+            "topics create /default/ledger --intent audit_log --ordered".to_owned(),
+            format!("topics configure {JOBS} --ordered"),
+            format!("topics create-subscription {JOBS} -s paid --filter type=paid"),
+            format!("topics replay-dlq {JOBS} --only-failed-subscription --yes"),
+        ] {
+            cluster.refused(&line, remedy);
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Test cases and samples for ordered and filtered subscriptions, and for late dead-letter topics.
+
+use super::*;
+use crate::ORDER_LEVEL;
+use danube_core::AttributeFilter;
+use std::sync::Arc;
+
+const T: &str = "/default/t";
+const PAID: &[&str] = &["type=paid,refunded"];
+
+pub(super) fn update(ordered: Option<bool>, filter: Option<&[&str]>) -> ConfigureSubscription {
+    let filter = filter.map(|filter| Arc::new(AttributeFilter::parse(filter).expect("valid")));
+    ConfigureSubscription {
+        topic: topic(T),
+        subscription: subscription("s"),
+        kind: None,
+        starts: Default::default(),
+        set: SubscriptionUpdate { ordered, filter },
+    }
+}
+
+fn both() -> ConfigureSubscription {
+    let kind = Some(SubscriptionType::Failover);
+    ConfigureSubscription { kind, ..update(Some(true), Some(PAID)) }
+}
+
+fn order_topic() -> Change {
+    let set = TopicOverrides { ordered: Some(true), ..TopicOverrides::default() };
+    ConfigureTopic { topic: topic(T), set, clear: vec![] }.into()
+}
+
+fn dead_letters() -> Change {
+    CreateDeadLetterTopic { topic: topic(T) }.into()
+}
+
+/// Describes the subscription `s` of `partition`, and checks that a snapshot keeps the catalog.
+fn state(changes: Vec<Change>, partition: &str) -> String {
+    let catalog = after(changes);
+    assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog.clone()));
+    let record = catalog.subscription(&topic(partition), &subscription("s")).expect("it exists");
+    let filter = record.filter.as_ref().map_or("-".to_owned(), ToString::to_string);
+    format!("{} {} {filter}", record.kind.as_str(), record.is_ordered)
+}
+
+pub(super) fn rows() -> Vec<Row> {
+    let plain = || vec![Change::from(create(T))];
+    let partition = ConfigureSubscription { topic: topic("/default/t-part-0"), ..both() };
+    let mut malformed = both();
+    let no_values = [("type".to_owned(), Default::default())];
+    malformed.set.filter = Some(Arc::new(AttributeFilter(no_values.into())));
+    vec![
+        ("created", plain(), both().into()),
+        ("changed", vec![create(T).into(), both().into()], update(Some(false), None).into()),
+        ("unknown topic: not_found", vec![], both().into()),
+        ("one partition: invalid", vec![], partition.into()),
+        ("filter: invalid", plain(), malformed.into()),
+        ("not reliable: precondition", vec![implicit(T).into()], both().into()),
+        ("created", plain(), dead_letters()),
+        ("unchanged", vec![create(T).into(), dead_letters()], dead_letters()),
+        ("unknown topic: not_found", vec![], dead_letters()),
+        ("not reliable: precondition", vec![implicit(T).into()], dead_letters()),
+    ]
+}
+
+pub(super) fn samples() -> Vec<Change> {
+    let unset = ConfigureTopic {
+        topic: topic(T),
+        set: TopicOverrides::default(),
+        clear: vec!["ordered".into()],
+    };
+    let secret = || Some(danube_core::Secret::from("text".to_owned()));
+    let create = NewSubscription {
+        kind: SubscriptionType::Shared,
+        starts: Default::default(),
+        set: both().set,
+    };
+    let webhook = SetWebhook {
+        topic: topic(T),
+        subscription: subscription("s"),
+        create: Some(create),
+        set: Some(WebhookUpdate { url: secret(), secret: secret(), creator: None, seed: Some(1) }),
+    };
+    vec![
+        both().into(),
+        update(Some(false), Some(&[])).into(),
+        order_topic(),
+        unset.into(),
+        with(template("/default/**", Intent::AuditLog), |new| new.overrides.ordered = Some(true)),
+        webhook.into(),
+        dead_letters(),
+    ]
+}
+
+#[test]
+fn order_and_filters_need_their_level() {
+    for change in samples() {
+        assert_eq!(change.level(), ORDER_LEVEL, "{change:?}");
+    }
+}
+
+#[test]
+fn a_restored_topic_needs_the_level_of_its_settings() {
+    for change in [order_topic(), update(None, Some(PAID)).into()] {
+        let record = after(vec![create(T).into(), change]).topic(&topic(T)).cloned();
+        let topics = [(topic(T), record.expect("it exists"))].into();
+        let content = Box::new(RestoredContent { topics, ..RestoredContent::default() });
+        let finish = RestoreTopics::Finish { number: 1, topic: topic(T), content };
+        assert_eq!(Change::from(finish).level(), ORDER_LEVEL);
+    }
+}
+
+#[test]
+fn an_update_keeps_what_it_does_not_name() {
+    let then = |change: ConfigureSubscription| {
+        state(vec![create(T).into(), both().into(), change.into()], T)
+    };
+    assert_eq!(then(update(Some(false), None)), "failover false type=paid,refunded");
+    assert_eq!(then(update(None, Some(&[]))), "failover true -");
+    assert_eq!(then(update(None, Some(&["a=b"]))), "failover true a=b");
+}
+
+#[test]
+fn later_partitions_get_the_order_and_the_filter() {
+    let added = "/default/t-part-1";
+    let by_producer = |name| Change::from(CreateTopic { implicit: true, ..create(name) });
+    let counted = CreateTopic { partitions: Some(1), ..create(T) };
+    for (first, second) in [
+        (counted.into(), AddPartitions { topic: topic(T), partitions: 2 }.into()),
+        (by_producer("/default/t-part-0"), by_producer(added)),
+    ] {
+        let changes = vec![first, both().into(), order_topic(), second];
+        assert_eq!(state(changes.clone(), added), "failover true type=paid,refunded");
+        let catalog = after(changes);
+        assert!(catalog.topic(&topic(added)).expect("added").is_ordered(&subscription("other")));
+    }
+}
+
+#[test]
+fn a_filter_counts_against_the_limits_of_its_namespace() {
+    let catalog = after(vec![CreateTopic { partitions: Some(2), ..create(T) }.into()]);
+    let growth = catalog.growth(&both().into(), WallMs(1)).expect("a tenant's change");
+    let mut changed = catalog.clone();
+    changed.apply(&Command::new(both().into(), WallMs(1))).expect("accepted");
+    assert_eq!(growth.added.subscription_bytes, changed.footprints.total().subscription_bytes);
+    assert!(growth.added.subscription_bytes > 2 * crate::footprint::SUBSCRIPTION_BYTES);
+}
