@@ -1,5 +1,7 @@
 //! Native protocol sessions through a real listener, using the plain generated gRPC client.
 
+mod events;
+
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
@@ -131,6 +133,8 @@ impl Session {
         received.settled.extend(frame.settled);
         received.left.extend(frame.left);
         received.consumers_closed.extend(frame.consumers_closed);
+        received.recalls.extend(frame.recalls);
+        received.warnings.extend(frame.warnings);
         true
     }
 
