@@ -1,5 +1,5 @@
 //! Attaches a consumer on the broker that owns its topic. If the request covers several topics,
-//! lists them instead.
+//! lists them instead, and subscribes to those that are new to a pattern.
 
 use super::deps::QueueDeps;
 use super::find_ready::PULLED_TOPICS_MAX;
@@ -7,8 +7,40 @@ use super::selection::Selection;
 use super::{Attach, Attached, PullSource};
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_access::workers::{Client, Protocol};
+use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
-use danube_core::{Fault, TopicName};
+use danube_catalog::change::CreateSubscription;
+use danube_core::{Delivery, Fault, FaultKind, SubscriptionType, TopicName, TopicPattern, WallMs};
+use futures::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of subscriptions that a listing creates concurrently.
+const CREATED_AT_ONCE: usize = 64;
+
+/// Validates the options. Call it before forwarding them to a broker that may ignore them.
+pub(super) fn check_options(deps: &QueueDeps, request: &Attach) -> Result<(), Fault> {
+    if !request.key_filters.is_empty() {
+        if request.kind != SubscriptionType::KeyShared || request.keeps_type {
+            return Err(Fault::invalid("`key_filters` needs the type `key_shared`"));
+        }
+        danube_broker_topics::key_filters(request.key_filters.clone())?;
+        deps.check_consumer_option("`key_filters`")?;
+    }
+    if request.keeps_type {
+        deps.check_consumer_option("the type `keep`")?;
+    }
+    if request.worker.is_some() {
+        if request.reports_starts {
+            return Err(Fault::invalid("give `concurrency` or `reports_starts`, not both"));
+        }
+        deps.check_consumer_option("`concurrency`")?;
+    }
+    if let Some(retry) = request.retry {
+        crate::retry_policy::check(retry)?;
+        deps.check_consumer_option("the retry policy of an attached consumer")?;
+    }
+    Ok(())
+}
 
 pub(super) async fn at_owner(
     deps: &QueueDeps,
@@ -17,12 +49,12 @@ pub(super) async fn at_owner(
     request: Attach,
 ) -> Result<Attached, Fault> {
     let PullSource::Topic(name) = request.source.clone() else {
-        return list(deps, &caller, &request.source);
+        return list(deps, &caller, &request).await;
     };
     deps.catalog.catch_up_if_missing(&name).await;
     let partitions = deps.catalog.view().partitions(&name);
     if partitions.iter().any(|partition| *partition != name) {
-        return list(deps, &caller, &request.source);
+        return list(deps, &caller, &request).await;
     }
     if partitions.is_empty()
         && let Some(delivery) = request.create_as
@@ -32,15 +64,18 @@ pub(super) async fn at_owner(
     }
     let client =
         Client::of(Protocol::Http, caller.holder(), &context.headers, context.peer.as_ref());
-    deps.attached.attach(caller, client, name, request).await.map(Attached::Handle)
+    deps.attached.attach(caller, client, name, request).await
 }
 
-fn list(deps: &QueueDeps, caller: &Caller, source: &PullSource) -> Result<Attached, Fault> {
+async fn list(deps: &QueueDeps, caller: &Caller, request: &Attach) -> Result<Attached, Fault> {
+    let source = &request.source;
     let selection = Selection::parse(&source.to_string())?;
     let view = deps.catalog.view();
-    let topics: Vec<TopicName> = selection
+    let may_consume =
+        |name: &TopicName| caller.check(&deps.access, Permission::Consume, name).is_ok();
+    let mut topics: Vec<TopicName> = selection
         .all(&view)
-        .filter(|name| caller.check(&deps.access, Permission::Consume, name).is_ok())
+        .filter(|name| may_consume(name))
         .take(PULLED_TOPICS_MAX + 1)
         .cloned()
         .collect();
@@ -49,5 +84,70 @@ fn list(deps: &QueueDeps, caller: &Caller, source: &PullSource) -> Result<Attach
             "`{source}` matches more than {PULLED_TOPICS_MAX} topics; use a narrower pattern"
         )));
     }
+    if let Some(pattern) = selection.pattern() {
+        let changes = new_subscriptions(deps, &view, pattern, &topics, request, may_consume);
+        let postponed = commit_all(deps, changes).await;
+        // A client that attached to such a topic by name would start at its end.
+        topics.retain(|name| !postponed.contains(name));
+    }
     Ok(Attached::Topics(topics))
+}
+
+/// Returns the changes that subscribe to those of `topics` that are new to `pattern`. The client
+/// attaches to each topic by name, and its owner then cannot know of the pattern.
+fn new_subscriptions(
+    deps: &QueueDeps,
+    view: &Catalog,
+    pattern: &TopicPattern,
+    topics: &[TopicName],
+    request: &Attach,
+    may_consume: impl Fn(&TopicName) -> bool,
+) -> Vec<CreateSubscription> {
+    let subscription = &request.subscription;
+    let mut unsubscribed = Vec::new();
+    for name in topics {
+        if let Some(topic) = view.topic(name)
+            && topic.delivery == Delivery::Reliable
+            && !topic.subscriptions.contains_key(subscription)
+            && view.check_subscription_count(name, subscription, deps.catalog.defaults()).is_ok()
+            && !(topic.has_names && topic.is_subscribed())
+        {
+            unsubscribed.push((name, topic));
+        }
+    }
+    if unsubscribed.is_empty() {
+        return Vec::new();
+    }
+    let since = if request.is_refresh {
+        Some(WallMs(0))
+    } else {
+        view.pattern_followed_since(pattern, subscription, may_consume)
+    };
+    let new = unsubscribed.into_iter().filter(|(_, topic)| topic.is_new_since(since));
+    new.map(|(name, topic)| CreateSubscription {
+        topic: name.clone(),
+        subscription: subscription.clone(),
+        kind: request.kind,
+        starts: BTreeMap::from([(name.clone(), topic.start_as_new())]),
+    })
+    .collect()
+}
+
+/// Returns the topics whose change may succeed later. Attaching to a topic reports other failures.
+async fn commit_all(deps: &QueueDeps, changes: Vec<CreateSubscription>) -> BTreeSet<TopicName> {
+    let mut postponed = BTreeSet::new();
+    for batch in changes.chunks(CREATED_AT_ONCE) {
+        let mut commits = Vec::new();
+        for change in batch {
+            commits.push(deps.catalog.commit(change.clone()));
+        }
+        for (change, outcome) in batch.iter().zip(join_all(commits).await) {
+            if let Err(fault) = outcome
+                && matches!(fault.kind, FaultKind::Retry | FaultKind::Exhausted)
+            {
+                postponed.insert(change.topic.clone());
+            }
+        }
+    }
+    postponed
 }

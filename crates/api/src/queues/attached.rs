@@ -4,7 +4,7 @@
 //! Invariant: a client sees its consumer's messages in order and without a gap. If a response may
 //! have been lost, the session ends, as it would with a broken stream.
 
-use super::{Attach, MessageId, Receive, Received};
+use super::{Attach, Attached, MessageId, Receive, ReceiveReply, Received, wire};
 use crate::stream::{LocalReplies, SessionDeps, open_local};
 use danube_broker_access::AccessControl;
 use danube_broker_access::guard::{Caller, StreamAuthorization};
@@ -13,8 +13,9 @@ use danube_broker_access::workers::Client;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_core::delivery::LeaseReceipt;
 use danube_core::{ConsumerId, Fault, SubscriptionId, TopicId, TopicName};
-use danube_wire::convert::{to_stream_position, to_stream_subscription_type};
+use danube_wire::convert::to_stream_position;
 use danube_wire::proto::stream::{self as proto, Refusal};
+use danube_wire::record::idempotency::KeySeed;
 use danube_wire::stream::{BrokerFrame, ClientFrame, Delivered, Deliveries};
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
@@ -40,7 +41,7 @@ pub struct AttachedConsumers {
 struct Call {
     request: Receive,
     deadline: Instant,
-    reply: oneshot::Sender<Result<Vec<Received>, Fault>>,
+    reply: oneshot::Sender<Result<ReceiveReply, Fault>>,
 }
 
 fn detached() -> Fault {
@@ -59,20 +60,14 @@ impl AttachedConsumers {
         client: Option<Client>,
         topic: TopicName,
         request: Attach,
-    ) -> Result<String, Fault> {
+    ) -> Result<Attached, Fault> {
         let access = Arc::clone(&self.deps.access);
         let slot = access.shares().try_take(Resource::AttachedConsumers, &caller.holder(), 1)?;
         let auth = caller.clone().into_stream_authorization();
         let (frames, replies) = open_local(&self.deps, caller, client)?;
         let mut session = Session { frames, replies };
-        let open = proto::OpenConsumer {
-            subscription: request.subscription.to_string(),
-            consumer_name: request.consumer.to_string(),
-            r#type: to_stream_subscription_type(request.kind).into(),
-            start: request.start.map(to_stream_position),
-            ..Default::default()
-        };
-        let id = session.join(&topic, open).await?;
+        let joined = session.join(&topic, open_request(&request)).await?;
+        let id = ConsumerId(joined.consumer_id);
         let view = self.deps.catalog.view();
         let entry = view.topic(&topic).ok_or_else(detached)?;
         let consumer = Consumer {
@@ -81,9 +76,11 @@ impl AttachedConsumers {
             topic: topic.clone(),
             topic_id: entry.id,
             subscription: entry.subscriptions.get(&request.subscription).map(|record| record.id),
+            key_seed: KeySeed::parse(&joined.key_seed),
             ready: VecDeque::new(),
             granted: 0,
             returned: 0,
+            recalled: 0,
         };
         // Random, so that no handle of an earlier attachment or another broker is valid.
         let handle = format!("{:016x}", RandomState::new().hash_one(id.0));
@@ -97,14 +94,14 @@ impl AttachedConsumers {
             mailboxes.lock().remove(&key);
             drop(slot);
         });
-        Ok(handle)
+        Ok(Attached::Consumer { handle, warning: joined.warning, knows_starts: true })
     }
 
     pub(super) async fn receive(
         &self,
         request: Receive,
         deadline: Instant,
-    ) -> Result<Vec<Received>, Fault> {
+    ) -> Result<ReceiveReply, Fault> {
         let key = (request.topic.clone(), request.handle.clone());
         let mailbox = self.mailboxes.lock().get(&key).cloned();
         let mailbox = mailbox.ok_or_else(|| {
@@ -113,6 +110,30 @@ impl AttachedConsumers {
         let (reply, response) = oneshot::channel();
         mailbox.send(Call { request, deadline, reply }).await.map_err(|_| detached())?;
         response.await.map_err(|_| detached())?
+    }
+}
+
+fn open_request(request: &Attach) -> proto::OpenConsumer {
+    use proto::SubscriptionType::{Exclusive, Failover, KeyShared, Shared};
+    let kept_types = if request.keeps_type {
+        [Shared, Exclusive, Failover, KeyShared].map(i32::from).to_vec()
+    } else {
+        Vec::new()
+    };
+    let worker = request.worker;
+    proto::OpenConsumer {
+        subscription: request.subscription.to_string(),
+        consumer_name: request.consumer.to_string(),
+        r#type: wire::encode_type(request.kind),
+        kept_types,
+        key_filters: request.key_filters.clone(),
+        start: request.start.map(to_stream_position),
+        reports_starts: request.reports_starts,
+        retry: request.retry.map(wire::encode_retry),
+        concurrency: worker.map_or(0, |worker| worker.concurrency.get()),
+        isolates_suspects: worker.is_some_and(|worker| worker.isolates_suspects),
+        runs_workflows: worker.is_some_and(|worker| worker.runs_workflows),
+        ..Default::default()
     }
 }
 
@@ -129,7 +150,16 @@ impl Session {
 
     /// Returns the next frame, or the reason for which the consumer has left its topic.
     async fn next_frame(&mut self) -> Result<BrokerFrame, Fault> {
-        let mut frame = self.replies.next_frame().await?.ok_or_else(detached)?;
+        Session::unless_left(self.replies.next_frame().await?)
+    }
+
+    /// Like [`next_frame`](Self::next_frame), but takes no deliveries.
+    async fn next_responses(&mut self) -> Result<BrokerFrame, Fault> {
+        Session::unless_left(self.replies.next_responses().await?)
+    }
+
+    fn unless_left(frame: Option<BrokerFrame>) -> Result<BrokerFrame, Fault> {
+        let mut frame = frame.ok_or_else(detached)?;
         let Some(left) = frame.rest.left.pop() else { return Ok(frame) };
         Err(match left.why() {
             Refusal::Retry | Refusal::Moved => Fault::retry(left.reason),
@@ -144,7 +174,7 @@ impl Session {
         &mut self,
         topic: &TopicName,
         open: proto::OpenConsumer,
-    ) -> Result<ConsumerId, Fault> {
+    ) -> Result<proto::Joined, Fault> {
         self.send(proto::ClientFrame {
             open_consumers: vec![proto::OpenConsumer { consumer: CONSUMER, ..open }],
             joins: vec![proto::Join { consumer: CONSUMER, topics: vec![topic.to_string()] }],
@@ -155,7 +185,7 @@ impl Session {
         .await;
         loop {
             if let Some(joined) = self.next_frame().await?.rest.joined.pop() {
-                return Ok(ConsumerId(joined.consumer_id));
+                return Ok(joined);
             }
         }
     }
@@ -175,12 +205,15 @@ struct Consumer {
     topic_id: TopicId,
     /// `None` for a reply subscription, which the catalog does not have.
     subscription: Option<SubscriptionId>,
+    key_seed: Option<KeySeed>,
     /// The rest of at most one frame.
     ready: VecDeque<Received>,
     /// The total credit given to the session.
     granted: u64,
     /// The total number of messages in responses.
     returned: u64,
+    /// The total number of messages that the session had delivered before its last recall.
+    recalled: u64,
 }
 
 impl Consumer {
@@ -203,7 +236,7 @@ impl Consumer {
             if request.close {
                 let closed = timeout(CALL_TIMEOUT, self.session.close()).await;
                 let closed = closed.unwrap_or_else(|_| Err(detached()));
-                return drop(reply.send(closed.map(|()| Vec::new())));
+                return drop(reply.send(closed.map(|()| ReceiveReply::default())));
             }
             let result = tokio::select! {
                 biased;
@@ -214,21 +247,25 @@ impl Consumer {
                     Ok(Vec::new())
                 }
                 () = sleep_until(deadline) => Ok(Vec::new()),
-                // Watch for lost authorization here too. The session reports it, but a keep-alive
-                // call for zero messages does not read from the session.
                 fault = auth.ended(access) => Err(fault),
             };
             let has_ended = result.is_err();
+            let result = result.map(|messages| ReceiveReply { messages, recalled: self.recalled });
             if reply.send(result).is_err() || has_ended {
                 return;
             }
         }
     }
 
-    /// Waits for at least one message. Cancelling it loses none.
+    /// Waits for at least one message, or a recall. Cancelling it loses neither.
     async fn take(&mut self, request: &Receive) -> Result<Vec<Received>, Fault> {
         if request.max == 0 {
-            return std::future::pending().await;
+            loop {
+                let frame = self.session.next_responses().await?;
+                if self.note_recall(&frame) {
+                    return Ok(Vec::new());
+                }
+            }
         }
         if request.received != self.returned {
             return Err(Fault::not_found(format!(
@@ -245,17 +282,30 @@ impl Consumer {
         }
         while self.ready.is_empty() {
             let frame = self.session.next_frame().await?;
+            let is_recall = self.note_recall(&frame);
             frame.deliveries.into_iter().for_each(|deliveries| self.buffer(deliveries));
+            if is_recall {
+                break;
+            }
         }
         let count = self.ready.len().min(request.max as usize);
         self.returned += count as u64;
         Ok(self.ready.drain(..count).collect())
     }
 
+    /// Returns whether `frame` has a recall, which applies to the deliveries of earlier frames.
+    fn note_recall(&mut self, frame: &BrokerFrame) -> bool {
+        let is_recall = !frame.rest.recalls.is_empty();
+        if is_recall {
+            self.recalled = self.returned + self.ready.len() as u64;
+        }
+        is_recall
+    }
+
     fn buffer(&mut self, Deliveries { epoch, lease_ms, messages, .. }: Deliveries) {
         let topic = self.topic_id;
         let consumer = self.id;
-        for Delivered { offset, attempt, record, .. } in messages {
+        for Delivered { offset, attempt, terms, record } in messages {
             let receipt = self.subscription.filter(|_| lease_ms > 0).map(|subscription| {
                 LeaseReceipt { topic, subscription, consumer, offset, attempt, epoch }
             });
@@ -264,7 +314,9 @@ impl Consumer {
                 receipt,
                 attempt,
                 lease_ms,
+                terms,
                 message: record.to_native(),
+                key_seed: self.key_seed,
             });
         }
     }

@@ -1,14 +1,17 @@
 //! `Queues/FindReady`: finds the topics of this broker that have messages for a subscription.
 //!
-//! A topic that fails is skipped, so that it cannot hold up the others of a pattern.
+//! A topic that fails is skipped, so that it cannot hold up the others of a pattern. The
+//! response names it, unless the failure is transient.
 
 use super::deps::{QueueDeps, deadline};
+use super::notices::Notices;
 use super::pull::check_leases_max;
 use super::shares::quantum;
+use super::{SubscriptionOptions, pull_subscription, wire};
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::IfMissing;
 use danube_catalog::access::Permission;
-use danube_core::{Fault, FaultKind, SubscriptionName, TopicName};
+use danube_core::{Fault, FaultKind, SubscriptionName, TopicName, WallMs};
 use danube_wire::proto::queue::{FindReadyRequest, FindReadyResponse};
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -38,19 +41,17 @@ pub(super) async fn call(
             request.topics.len()
         )));
     }
-    let search = Search { deps, caller: &caller, request: &request, subscription };
-    if request.wait_ms == 0 {
-        return search.ready_now().await;
-    }
-    let _permit = match deps.admit_waiting(&caller.holder(), request.topics.len()) {
-        Ok(permit) => permit,
-        Err(refusal) => {
-            let ready = search.ready_now().await?;
-            return if ready.topics.is_empty() { Err(refusal) } else { Ok(ready) };
-        }
-    };
-    let auth = caller.clone().into_stream_authorization();
-    deps.wait(&auth, deadline, search.first_ready()).await
+    let options = wire::parse_options(request.r#type, request.start, request.runs_workflows)?;
+    options.check(deps)?;
+    let notices = &Notices::default();
+    let search =
+        Search { deps, caller: &caller, request: &request, subscription, options, notices };
+    let found = search.run(deadline).await?;
+    Ok(FindReadyResponse {
+        warning: notices.take_warning(),
+        left_out: notices.take_left_out(),
+        ..found
+    })
 }
 
 struct Search<'a> {
@@ -58,9 +59,39 @@ struct Search<'a> {
     caller: &'a Caller,
     request: &'a FindReadyRequest,
     subscription: &'a SubscriptionName,
+    options: SubscriptionOptions,
+    notices: &'a Notices,
 }
 
 impl Search<'_> {
+    async fn run(&self, deadline: Instant) -> Result<FindReadyResponse, Fault> {
+        if self.request.wait_ms == 0 {
+            return self.ready_now().await;
+        }
+        let holder = self.caller.holder();
+        let _permit = match self.deps.admit_waiting(&holder, self.request.topics.len()) {
+            Ok(permit) => permit,
+            Err(refusal) => {
+                let ready = self.ready_now().await?;
+                return if ready.topics.is_empty() { Err(refusal) } else { Ok(ready) };
+            }
+        };
+        let auth = self.caller.clone().into_stream_authorization();
+        self.deps.wait(&auth, deadline, self.first_ready()).await
+    }
+
+    /// Reports a topic that refuses the pull. A pattern outlasts such a refusal, even if the topic
+    /// is its only one.
+    fn leave_out(&self, topic: &str, fault: Fault) -> Result<u32, Fault> {
+        if matches!(fault.kind, FaultKind::Precondition | FaultKind::Exhausted) {
+            self.notices.leave_out(topic, &fault);
+        }
+        if self.request.is_pattern && fault.kind == FaultKind::Precondition {
+            return Ok(0);
+        }
+        Err(fault)
+    }
+
     /// Fails only if all topics do.
     async fn ready_now(&self) -> Result<FindReadyResponse, Fault> {
         let mut ready = FindReadyResponse::default();
@@ -72,6 +103,7 @@ impl Search<'_> {
         for batch in std::iter::once(first).chain(rest.chunks(BATCH_LEN)) {
             let checks: Vec<_> = batch.iter().map(|topic| self.ready_count(topic)).collect();
             for (topic, checked) in batch.iter().zip(join_all(checks).await) {
+                let checked = checked.or_else(|fault| self.leave_out(topic, fault));
                 if let Ok(count @ 1..) = checked {
                     ready.topics.push(topic.clone());
                     ready.counts.push(count);
@@ -115,6 +147,7 @@ impl Search<'_> {
                 return outcome.map(|name| FindReadyResponse {
                     topics: vec![name.to_string()],
                     counts: vec![self.unleased(&name).max(1)],
+                    ..FindReadyResponse::default()
                 });
             }
         }
@@ -124,7 +157,11 @@ impl Search<'_> {
     /// Estimates the messages that a pull can get. Returns 0 only if the topic is not ready.
     async fn ready_count(&self, topic: &str) -> Result<u32, Fault> {
         let name = self.prepare(topic).await?;
-        let check = self.deps.topics.is_ready(&name, self.subscription, self.request.leases_max);
+        let topics = &self.deps.topics;
+        let check = async {
+            topics.check_not_held(&name, self.subscription).await?;
+            topics.is_ready(&name, self.subscription, self.request.leases_max).await
+        };
         let check = timeout(CHECK_TIMEOUT, check);
         let is_ready = check.await.unwrap_or(Ok(false))?;
         Ok(if is_ready { self.unleased(&name).max(1) } else { 0 })
@@ -151,13 +188,25 @@ impl Search<'_> {
     async fn prepare(&self, topic: &str) -> Result<TopicName, Fault> {
         let name = TopicName::parse(topic)?;
         self.caller.check(&self.deps.access, Permission::Consume, &name)?;
-        let if_missing = match (self.request.must_exist, self.request.is_pattern) {
-            (true, _) => IfMissing::Fail,
-            (false, true) => IfMissing::CreateAtEarliest,
-            (false, false) => IfMissing::Create,
-        };
         self.deps.catalog.catch_up_if_missing(&name).await;
-        self.deps.topics.prepare_pull(&name, self.subscription, if_missing).await?;
+        let if_missing = self.if_missing(&name);
+        let Search { deps, caller, subscription, options, .. } = *self;
+        let prepared =
+            pull_subscription::prepare(deps, caller, &name, subscription, if_missing, options);
+        self.notices.warn(prepared.await?);
         Ok(name)
+    }
+
+    fn if_missing(&self, name: &TopicName) -> IfMissing {
+        if self.request.must_exist {
+            return IfMissing::Fail;
+        }
+        if !self.request.is_pattern {
+            return self.options.if_missing();
+        }
+        let since = self.request.followed_since.map(WallMs);
+        let view = self.deps.catalog.view();
+        view.topic(name)
+            .map_or(IfMissing::Fail, |topic| self.options.if_missing_on_match(topic, since))
     }
 }

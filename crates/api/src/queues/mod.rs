@@ -14,11 +14,13 @@ mod grpc;
 mod internal;
 mod interrupt;
 mod malformed;
+mod notices;
 mod presence;
 mod publish;
 mod publish_many;
 mod pull;
 mod pull_many;
+mod pull_subscription;
 mod read;
 mod receive;
 mod selection;
@@ -35,9 +37,10 @@ pub use malformed::Malformed;
 pub(crate) use publish::Source;
 pub use pull::PULL_OPTIONS_LEVEL;
 pub use types::{
-    Ack, Action, Attach, Attached, Count, Extend, Lease, Message, MessageId, MissingTopic, Nack,
-    Page, Park, ProducerSequence, Publish, Published, Pull, PullCreates, PullSource, Pulled, Read,
-    Receive, Received, Settle, Settled, Settlement, Stored,
+    Ack, Action, Attach, Attached, AttachedWorker, Count, Extend, Lease, Message, MessageId,
+    MissingTopic, Nack, Page, Park, ProducerSequence, Publish, Published, Pull, PullCreates,
+    PullSource, Pulled, Read, Receive, ReceiveReply, Received, Settle, Settled, Settlement, Stored,
+    SubscriptionOptions,
 };
 
 use crate::dispatch::{CallFuture, Dispatcher, Method};
@@ -138,7 +141,12 @@ impl QueueService {
     ) -> CallFuture<'a, Attached> {
         let method = Operation::Attach.method();
         let handler = |caller, request| attach::at_owner(&self.deps, context, caller, request);
-        Box::pin(self.dispatcher.routed(method, context, request, wire::decode_attached, handler))
+        Box::pin(async move {
+            if let Err(fault) = attach::check_options(&self.deps, &request) {
+                return Err(self.dispatcher.refuse(method, context, &request, &fault).await.into());
+            }
+            self.dispatcher.routed(method, context, request, wire::decode_attached, handler).await
+        })
     }
 
     /// Returns the next messages of an attached consumer, and can wait for the first.
@@ -146,7 +154,7 @@ impl QueueService {
         &'a self,
         context: &'a CallContext,
         request: Receive,
-    ) -> CallFuture<'a, Vec<Received>> {
+    ) -> CallFuture<'a, ReceiveReply> {
         let method = Operation::Receive.method();
         let handler = |_, request| receive::at_owner(&self.deps, request);
         Box::pin(async move {

@@ -3,7 +3,8 @@
 use super::deps::{QueueDeps, deadline};
 use super::interrupt::{self, unless_interrupted};
 use super::{
-    Lease, Operation, Pull, PullCreates, PullSource, Pulled, QueueService, presence, wire,
+    Lease, Operation, Pull, PullCreates, PullSource, Pulled, QueueService, presence,
+    pull_subscription, wire,
 };
 use crate::dispatch::CallFuture;
 use crate::retry_policy;
@@ -28,9 +29,10 @@ const PULLED_BYTES_MAX: u32 = 2 << 20;
 /// The format level from which all brokers know `peek` and `interrupt`.
 pub const PULL_OPTIONS_LEVEL: u32 = 20;
 
-/// Validates a pull's `peek` and `interrupt` options. Call it before forwarding the pull, because
-/// an older broker would ignore them and lease messages.
+/// Validates a pull's newer options. Call it before forwarding the pull, because an older broker
+/// would ignore them and lease messages.
 pub(super) fn check_options(deps: &QueueDeps, request: &Pull) -> Result<(), Fault> {
+    request.options.check(deps)?;
     if !request.peek && !request.interrupt {
         return Ok(());
     }
@@ -137,7 +139,7 @@ pub(super) async fn at_owner(
     }
     let client = presence::of_pull(deps, context, &caller, &request);
     let is_part = presence::whole_source(&request).is_some();
-    let Pull { source, subscription, retry, worker, creates, .. } = request;
+    let Pull { source, subscription, retry, worker, creates, options, .. } = request;
     let PullSource::Topic(name) = source else {
         return Err(Fault::invalid("`leave` needs a topic, and not a pattern"));
     };
@@ -159,20 +161,19 @@ pub(super) async fn at_owner(
             Err(_) => drop(topics.get_or_create_from_template(&name).await?),
         }
     }
-    topics
-        .prepare_pull(
-            &name,
-            &subscription,
-            if may_create { IfMissing::Create } else { IfMissing::Fail },
-        )
-        .await?;
-    let warning = match retry {
+    let if_missing = if may_create { options.if_missing() } else { IfMissing::Fail };
+    let type_warning =
+        pull_subscription::prepare(deps, &caller, &name, &subscription, if_missing, options)
+            .await?;
+    let retry_warning = match retry {
         Some(retry) => {
             retry_policy::apply(&deps.catalog, topics.id_of(&name)?, &name, &subscription, retry)
                 .await?
         }
         None => None,
     };
+    let warning =
+        [type_warning, retry_warning].into_iter().flatten().reduce(|a, b| format!("{a}; {b}"));
     let mut in_progress = client.and_then(|client| deps.access.workers().begin_pull(client));
     if let Some(pull) = in_progress.as_mut().filter(|_| is_part) {
         pull.mark_as_part();
@@ -212,7 +213,8 @@ pub(super) async fn at_owner(
         message: record.to_native(),
         key_seed,
     };
-    Ok(Pulled { leases: messages.into_iter().map(lease).collect(), warning, is_ready })
+    let leases = messages.into_iter().map(lease).collect();
+    Ok(Pulled { leases, warning, is_ready, left_out: Vec::new() })
 }
 
 /// What a pull or a peek asks of its topic.

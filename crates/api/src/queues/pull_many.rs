@@ -10,15 +10,20 @@
 
 use super::find_ready::PULLED_TOPICS_MAX;
 use super::interrupt::{self, unless_interrupted};
+use super::notices::Notices;
 use super::pull::{self, PullLimits};
 use super::selection::Selection;
-use super::{Operation, Pull, PullCreates, PullSource, Pulled, QueueService, presence, shares};
+use super::{
+    Operation, Pull, PullCreates, PullSource, Pulled, QueueService, presence, shares, wire,
+};
 use crate::CallError;
 use danube_broker_access::guard::{CallContext, Caller, is_authenticated};
 use danube_broker_access::workers::PullInProgress;
+use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
-use danube_core::{Fault, FaultKind, NodeId, TopicName};
+use danube_core::{Fault, FaultKind, NodeId, TopicName, WallMs};
+use danube_wire::convert::to_stream_position;
 use danube_wire::proto::queue::{FindReadyRequest, FindReadyResponse};
 use futures::FutureExt;
 use futures::future::{join_all, select_all};
@@ -101,7 +106,17 @@ async fn run(
         request.peek,
     ));
     let client = presence::of_pull(deps, context, &caller, &request);
-    let pull = ManyPull { this, context, caller, request, limits, selection, series };
+    let pull = ManyPull {
+        this,
+        context,
+        caller,
+        request,
+        limits,
+        selection,
+        series,
+        begun: Clock::wall(),
+        notices: Notices::default(),
+    };
     if !is_known {
         for (owner, names) in pull.partitions(&deps.catalog.view())? {
             deps.pull_positions.set(series, owner, &names[deps.next_turn() as usize % names.len()]);
@@ -112,7 +127,8 @@ async fn run(
     if let Some(pull) = in_progress {
         pull.answered();
     }
-    Ok(response)
+    let warning = pull.notices.take_warning();
+    Ok(Pulled { warning, left_out: pull.notices.take_left_out(), ..response })
 }
 
 struct ManyPull<'a> {
@@ -124,6 +140,8 @@ struct ManyPull<'a> {
     selection: Selection,
     /// The key of this pull's positions.
     series: u64,
+    begun: WallMs,
+    notices: Notices,
 }
 
 /// Consecutive topics of one owner.
@@ -287,7 +305,11 @@ impl ManyPull<'_> {
         let is_local = owner == deps.catalog.node();
         let selected = self.selection.between(&view, after, last);
         for (name, topic) in selected.filter(|(_, topic)| topic.owner == owner) {
-            if is_local && deps.topics.is_drained(name, topic, &self.request.subscription) {
+            let Pull { subscription, options, .. } = &self.request;
+            if is_local
+                && deps.topics.is_drained(name, topic, subscription)
+                && !options.needs_visit(topic, subscription)
+            {
                 window.has_skipped = window.has_skipped || self.may_pull(name);
             } else if self.may_pull(name) {
                 window.names.push(name.clone());
@@ -352,6 +374,7 @@ impl ManyPull<'_> {
         names: &[TopicName],
         wait_ms: u64,
     ) -> Result<FindReadyResponse, Fault> {
+        let options = self.request.options;
         let find = FindReadyRequest {
             topics: names.iter().map(|name| name.as_str().to_owned()).collect(),
             subscription: self.request.subscription.to_string(),
@@ -360,8 +383,29 @@ impl ManyPull<'_> {
             is_pattern: self.selection.is_pattern(),
             max: self.limits.demand.messages,
             leases_max: self.limits.demand.leases_max,
+            r#type: options.kind.map(wire::encode_type),
+            start: options.start.map(to_stream_position),
+            runs_workflows: options.runs_workflows,
+            followed_since: self.followed_since(names).map(|since| since.0),
         };
-        Ok(self.this.find_ready(self.context, find).await?)
+        let mut found = self.this.find_ready(self.context, find).await?;
+        self.notices.warn(found.warning.take());
+        self.notices.add_left_out(std::mem::take(&mut found.left_out));
+        Ok(found)
+    }
+
+    /// Returns since when the client has followed its pattern, if that can decide where the
+    /// subscription starts on one of `names`.
+    fn followed_since(&self, names: &[TopicName]) -> Option<WallMs> {
+        let Pull { subscription, options, .. } = &self.request;
+        let pattern = options.start.and(self.selection.pattern())?;
+        let view = self.this.deps.catalog.view();
+        let mut topics = names.iter().filter_map(|name| view.topic(name));
+        if topics.all(|topic| topic.subscriptions.contains_key(subscription)) {
+            return None;
+        }
+        let since = view.pattern_followed_since(pattern, subscription, |name| self.may_pull(name));
+        Some(since.map_or(self.begun, |since| since.min(self.begun)))
     }
 
     /// Divides the pull among the `ready` partitions. An error counts only if nothing was leased.
@@ -382,18 +426,24 @@ impl ManyPull<'_> {
                 part_of: Some(self.request.source.clone()),
                 ..self.request.clone()
             };
-            pulls.push(timeout(OWNER_TIMEOUT, pull::call(self.this, self.context, part)));
+            let pull = timeout(OWNER_TIMEOUT, pull::call(self.this, self.context, part));
+            pulls.push(pull.map(move |pulled| (topic, pulled)));
         }
         let mut all = Pulled::default();
         let mut failure = None;
         let late = |_| Fault::retry("a partition could not lease its messages in time; try again");
-        for pulled in join_all(pulls).await {
+        for (topic, pulled) in join_all(pulls).await {
             match pulled.map_err(late).and_then(|pulled| pulled.map_err(Fault::from)) {
                 Ok(part) => {
                     all.leases.extend(part.leases);
-                    all.warning = all.warning.or(part.warning);
+                    self.notices.warn(part.warning);
                 }
                 Err(fault) if fault.kind == FaultKind::NotFound => {}
+                Err(fault)
+                    if fault.kind == FaultKind::Precondition && self.selection.is_pattern() =>
+                {
+                    self.notices.leave_out(&topic, &fault);
+                }
                 Err(fault) => failure = Some(fault),
             }
         }

@@ -2,10 +2,10 @@
 
 use super::deps::{QueueDeps, deadline};
 use super::pull::check_max;
-use super::{Receive, Received};
+use super::{Receive, ReceiveReply};
 use danube_core::Fault;
 
-pub(super) async fn at_owner(deps: &QueueDeps, request: Receive) -> Result<Vec<Received>, Fault> {
+pub(super) async fn at_owner(deps: &QueueDeps, request: Receive) -> Result<ReceiveReply, Fault> {
     let deadline = deadline(request.wait_ms)?;
     check_max(request.max)?;
     deps.attached.receive(request, deadline).await

@@ -44,6 +44,13 @@ impl Selection {
         matches!(self.source, Source::Pattern(_))
     }
 
+    pub(super) fn pattern(&self) -> Option<&TopicPattern> {
+        match &self.source {
+            Source::Pattern(pattern) => Some(pattern),
+            Source::Partitioned(_) => None,
+        }
+    }
+
     /// Yields all topics, including the non-reliable ones, from which a pattern cannot pull.
     pub(super) fn all<'a>(&'a self, view: &'a Catalog) -> impl Iterator<Item = &'a TopicName> {
         self.after(view, None).map(|(name, _)| name).filter(move |name| self.contains(view, name))

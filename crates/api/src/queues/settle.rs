@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of subscriptions that one call settles concurrently at one broker.
 const CONCURRENT_MAX: usize = 256;
-const STALE: Settled = Settled { is_stale: true, lease_ms: 0, refusal: None };
+const STALE: Settled = Settled { is_stale: true, lease_ms: 0, refusal: None, warning: None };
 
 /// The positions of a request's settlements, by the subscription that their receipts name.
 type Groups = BTreeMap<(TopicId, SubscriptionId), Vec<usize>>;
@@ -267,7 +267,7 @@ pub(super) async fn at_owner(
     };
     let mut admitted = dispositions.into_iter();
     let lease = |Settlement { receipt, action }| {
-        Some((receipt, disposition(action, &caller).or_else(|| admitted.next())?))
+        Some((receipt, disposition(receipt, action, &caller).or_else(|| admitted.next())?))
     };
     let leases = settlements.into_iter().filter_map(lease).collect();
     let Some(outcomes) = deps.topics.settle_leases(issuer.clone(), leases).await? else {
@@ -286,6 +286,7 @@ pub(super) async fn at_owner(
         is_stale: !outcome.stale.is_empty(),
         lease_ms: outcome.held_ms.unwrap_or(0),
         refusal: outcome.refusal,
+        warning: outcome.warning,
     });
     Ok(outcomes.collect())
 }
@@ -342,7 +343,11 @@ async fn report_renewals(
 
 /// Converts a client's settlement action to the form that the topic's actor takes. Returns `None`
 /// for a step or output entry, which `EntryAdmission` validates instead.
-fn disposition(action: Action, caller: &Caller) -> Option<ClientDisposition> {
+fn disposition(
+    receipt: LeaseReceipt,
+    action: Action,
+    caller: &Caller,
+) -> Option<ClientDisposition> {
     Some(match action {
         Action::Ack(Ack { may_be_superseded: true, .. }) => ClientDisposition::AckAny,
         Action::Ack(Ack { may_be_late: true, .. }) => ClientDisposition::AckLatest,
@@ -367,6 +372,11 @@ fn disposition(action: Action, caller: &Caller) -> Option<ClientDisposition> {
         Action::Extend(Extend { lease_ms: Some(by_ms), may_be_late: true, .. }) => {
             ClientDisposition::ExtendLatest { by_ms }
         }
+        // A report would journal a lease, and so let a crash use an attempt of a message that an
+        // attached consumer only keeps in its buffer.
+        Action::Extend(Extend {
+            lease_ms: Some(by_ms), status: None, checkpoint: None, ..
+        }) if receipt.consumer != ConsumerId::PULL => ClientDisposition::Extend { by_ms },
         Action::Extend(Extend { lease_ms, status, checkpoint, .. }) => {
             ClientDisposition::Report(Box::new(TaskHeartbeat {
                 by_ms: lease_ms.unwrap_or(0),

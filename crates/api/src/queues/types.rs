@@ -13,6 +13,7 @@ pub use danube_wire::proto::queue::{Ack, Extend, Nack, Park};
 pub use danube_wire::proto::stream::Message;
 use danube_wire::proto::stream::{AppendRefusal, Output, Step};
 use danube_wire::record::idempotency::KeySeed;
+use std::num::NonZeroU32;
 
 /// Stores messages in a topic or a partition.
 #[derive(Debug, Clone, PartialEq)]
@@ -119,6 +120,18 @@ pub struct Pull {
     /// If this pull was split off from a pull on a pattern or a partitioned topic, that pattern or
     /// topic.
     pub part_of: Option<PullSource>,
+    pub options: SubscriptionOptions,
+}
+
+/// What a pull requires of its subscription.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SubscriptionOptions {
+    /// `None` keeps any type, and creates a shared subscription.
+    pub kind: Option<SubscriptionType>,
+    /// Where a new subscription starts. `None` takes the default.
+    pub start: Option<Position>,
+    /// Whether the client's handler is a workflow, which an ordered subscription refuses.
+    pub runs_workflows: bool,
 }
 
 impl Pull {
@@ -142,6 +155,7 @@ impl Pull {
             allows_overlap: false,
             isolates_suspects: false,
             part_of: None,
+            options: SubscriptionOptions::default(),
         }
     }
 }
@@ -165,6 +179,8 @@ pub struct Pulled {
     pub warning: Option<String>,
     /// For a peek, whether a pull is likely to get a message.
     pub is_ready: bool,
+    /// Names some of the topics or partitions that have refused the pull, each with the cause.
+    pub left_out: Vec<String>,
 }
 
 impl Pulled {
@@ -228,6 +244,8 @@ pub struct Settled {
     /// Why the task's steps or output were refused. It is set in the outcome of every settlement of
     /// that task.
     pub refusal: Option<Box<AppendRefusal>>,
+    /// A warning for the user of the client.
+    pub warning: Option<Box<str>>,
 }
 
 /// Reads one partition without a subscription.
@@ -265,17 +283,44 @@ pub struct Attach {
     pub subscription: SubscriptionName,
     pub consumer: ConsumerName,
     pub kind: SubscriptionType,
+    /// Whether an existing subscription keeps its type, so that `kind` applies only to a new one.
+    pub keeps_type: bool,
+    /// Patterns of the routing keys that the consumer accepts. Empty accepts all.
+    pub key_filters: Vec<String>,
+    /// Whether the client reports which messages reach its application, and obeys recalls.
+    pub reports_starts: bool,
+    pub worker: Option<AttachedWorker>,
+    pub retry: Option<RetryPolicy>,
+    /// Whether the client has listed this pattern before, so that each topic that lacks the
+    /// subscription is new.
+    pub is_refresh: bool,
     /// Where a new subscription starts. `None` takes the topic's default.
     pub start: Option<Position>,
     /// Creates a missing topic with this delivery mode, if the caller may publish to it.
     pub create_as: Option<Delivery>,
 }
 
+/// The options of an attached consumer that is a worker, whose leases are journaled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AttachedWorker {
+    /// The most messages that it holds at once.
+    pub concurrency: NonZeroU32,
+    /// As in [`Pull`].
+    pub isolates_suspects: bool,
+    /// As in [`SubscriptionOptions`].
+    pub runs_workflows: bool,
+}
+
 /// The reply to an [`Attach`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Attached {
-    /// Identifies the new consumer in each [`Receive`].
-    Handle(String),
+    Consumer {
+        /// Identifies the new consumer in each [`Receive`].
+        handle: String,
+        warning: Option<String>,
+        /// False if the topic's owner is of a release that ignores `reports_starts`.
+        knows_starts: bool,
+    },
     /// The topics or partitions behind a pattern or a partitioned topic. The client must attach to
     /// each.
     Topics(Vec<TopicName>),
@@ -296,6 +341,15 @@ pub struct Receive {
     pub close: bool,
 }
 
+/// The reply to a [`Receive`].
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ReceiveReply {
+    pub messages: Vec<Received>,
+    /// The number of the consumer's messages, counted from its first, that the client must give
+    /// back unless its application has them.
+    pub recalled: u64,
+}
+
 /// A message for an attached consumer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Received {
@@ -305,7 +359,16 @@ pub struct Received {
     pub attempt: u32,
     /// The duration of the lease in milliseconds, or 0 without one.
     pub lease_ms: u64,
+    pub terms: AttemptTerms,
     pub message: Message,
+    /// As in [`Lease`]. Only a worker gets it.
+    pub key_seed: Option<KeySeed>,
+}
+
+impl Received {
+    pub fn idempotency_key(&self) -> Option<String> {
+        self.key_seed.map(|seed| seed.key_of_message(self.id.offset, &self.message))
+    }
 }
 
 /// Counts the unfinished messages of a subscription on one partition.

@@ -2,17 +2,20 @@
 //! gRPC clients and for calls that are forwarded to another broker.
 
 use super::types::{
-    Action, Attach, Attached, Count, Lease, MessageId, MissingTopic, Page, ProducerSequence,
-    Publish, Published, Pull, PullCreates, PullSource, Pulled, Read, Receive, Received, Settle,
-    Settled, Settlement, Stored,
+    Action, Attach, Attached, AttachedWorker, Count, Lease, MessageId, MissingTopic, Page,
+    ProducerSequence, Publish, Published, Pull, PullCreates, PullSource, Pulled, Read, Receive,
+    ReceiveReply, Received, Settle, Settled, Settlement, Stored, SubscriptionOptions,
 };
 use crate::dispatch::decode_message;
 use crate::retry_policy;
 use bytes::Bytes;
 use danube_broker_cluster::gateway::RoutedRequest;
+use danube_catalog::change::RetryPolicy;
 use danube_core::delivery::{AttemptTerms, Depth};
 use danube_core::name::ConsumerName;
-use danube_core::{Delivery, Fault, Offset, Position, SubscriptionName, TopicId, TopicName};
+use danube_core::{
+    Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId, TopicName,
+};
 use danube_wire::convert::{
     stream_position, stream_subscription_type, to_stream_position, to_stream_subscription_type,
 };
@@ -21,6 +24,7 @@ use danube_wire::proto::{queue as proto, stream};
 use danube_wire::record::idempotency::KeySeed;
 use danube_wire::status::{code_of, kind_of};
 use danube_wire::unary::Outgoing;
+use std::num::NonZeroU32;
 use tonic::Response;
 
 /// Protobuf does not tell an absent value from an empty one.
@@ -41,6 +45,31 @@ fn encode_delivery(delivery: Option<Delivery>) -> stream::Delivery {
         None => stream::Delivery::Unspecified,
         Some(Delivery::Reliable) => stream::Delivery::Reliable,
         Some(Delivery::NonReliable) => stream::Delivery::NonReliable,
+    }
+}
+
+pub(super) fn encode_type(kind: SubscriptionType) -> i32 {
+    to_stream_subscription_type(kind).into()
+}
+
+pub(super) fn encode_retry(retry: RetryPolicy) -> stream::RetryPolicy {
+    stream::RetryPolicy { retries: retry.retries, backoff_ms: retry.backoff_ms }
+}
+
+pub(super) fn parse_options(
+    kind: Option<i32>,
+    start: Option<stream::Position>,
+    runs_workflows: bool,
+) -> Result<SubscriptionOptions, Fault> {
+    let kind = kind.map(stream_subscription_type).transpose()?;
+    Ok(SubscriptionOptions { kind, start: stream_position(start), runs_workflows })
+}
+
+fn terms_of(leased: &proto::Leased) -> AttemptTerms {
+    AttemptTerms {
+        is_last_attempt: leased.is_last_attempt,
+        runs_alone: leased.runs_alone,
+        awaits_start: leased.awaits_start,
     }
 }
 
@@ -148,6 +177,7 @@ pub(super) fn parse_pull(request: proto::PullRequest) -> Result<Pull, Fault> {
         allows_overlap: request.allows_overlap,
         isolates_suspects: request.isolates_suspects,
         part_of: unless_default(request.part_of.as_str()).map(PullSource::parse).transpose()?,
+        options: parse_options(request.r#type, request.start, request.runs_workflows)?,
     })
 }
 
@@ -159,10 +189,7 @@ impl RoutedRequest for Pull {
             max: self.max,
             wait_ms: self.wait_ms,
             lease_ms: self.lease_ms.unwrap_or(0),
-            retry: self.retry.map(|retry| stream::RetryPolicy {
-                retries: retry.retries,
-                backoff_ms: retry.backoff_ms,
-            }),
+            retry: self.retry.map(encode_retry),
             must_exist: self.creates == PullCreates::Nothing,
             bytes_max: self.bytes_max.unwrap_or(0),
             worker: self.worker.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -175,6 +202,9 @@ impl RoutedRequest for Pull {
             part_of: self.part_of.as_ref().map(ToString::to_string).unwrap_or_default(),
             peek: self.peek,
             interrupt: self.interrupt,
+            r#type: self.options.kind.map(encode_type),
+            start: self.options.start.map(to_stream_position),
+            runs_workflows: self.options.runs_workflows,
         })
     }
 }
@@ -193,29 +223,36 @@ pub(super) fn encode_pulled(pulled: Pulled) -> proto::PullResponse {
         key_seed: key_seed.map(KeySeed::to_vec).unwrap_or_default(),
         is_last_attempt: terms.is_last_attempt,
         runs_alone: terms.runs_alone,
+        awaits_start: terms.awaits_start,
     };
     let messages = pulled.leases.into_iter().map(encode).collect();
-    proto::PullResponse { messages, warning: pulled.warning, is_ready: pulled.is_ready }
+    proto::PullResponse {
+        messages,
+        warning: pulled.warning,
+        is_ready: pulled.is_ready,
+        left_out: pulled.left_out,
+    }
 }
 
 pub(super) fn decode_pulled(response: Response<Bytes>) -> Result<Pulled, Fault> {
     let response: proto::PullResponse = decode_message(response)?;
     let decode = |leased: proto::Leased| {
         Ok(Lease {
+            terms: terms_of(&leased),
             topic: TopicName::parse(&leased.id.unwrap_or_default().topic)?,
             receipt: leased.receipt.parse()?,
             lease_ms: leased.lease_ms,
-            terms: AttemptTerms {
-                is_last_attempt: leased.is_last_attempt,
-                runs_alone: leased.runs_alone,
-                awaits_start: false,
-            },
             message: leased.message.unwrap_or_default(),
             key_seed: KeySeed::parse(&leased.key_seed),
         })
     };
     let leases = response.messages.into_iter().map(decode).collect::<Result<_, Fault>>()?;
-    Ok(Pulled { leases, warning: response.warning, is_ready: response.is_ready })
+    Ok(Pulled {
+        leases,
+        warning: response.warning,
+        is_ready: response.is_ready,
+        left_out: response.left_out,
+    })
 }
 
 pub(super) fn parse_settle(request: proto::SettleRequest) -> Result<Settle, Fault> {
@@ -265,8 +302,12 @@ impl RoutedRequest for Settle {
 pub(super) fn encode_settled(outcomes: Vec<Settled>) -> proto::SettleResponse {
     let mut response = proto::SettleResponse::default();
     response.outcomes.reserve_exact(outcomes.len());
-    for (position, Settled { is_stale, lease_ms, refusal }) in (0..).zip(outcomes) {
-        response.outcomes.push(proto::Settled { is_stale, lease_ms });
+    for (position, Settled { is_stale, lease_ms, refusal, warning }) in (0..).zip(outcomes) {
+        response.outcomes.push(proto::Settled {
+            is_stale,
+            lease_ms,
+            warning: warning.map(Into::into),
+        });
         response.refusals.extend(refusal.map(|refusal| (position, *refusal)));
     }
     response
@@ -274,7 +315,8 @@ pub(super) fn encode_settled(outcomes: Vec<Settled>) -> proto::SettleResponse {
 
 pub(super) fn decode_settled(response: Response<Bytes>) -> Result<Vec<Settled>, Fault> {
     let proto::SettleResponse { outcomes, mut refusals } = decode_message(response)?;
-    let decode = |(position, proto::Settled { is_stale, lease_ms })| Settled {
+    let decode = |(position, proto::Settled { is_stale, lease_ms, warning })| Settled {
+        warning: Option::map(warning, String::into_boxed_str),
         is_stale,
         lease_ms,
         refusal: refusals.remove(&position).map(Box::new),
@@ -327,6 +369,11 @@ pub(super) fn decode_page(response: Response<Bytes>) -> Result<Page, Fault> {
 }
 
 pub(super) fn parse_attach(request: proto::AttachRequest) -> Result<Attach, Fault> {
+    let worker = NonZeroU32::new(request.concurrency).map(|concurrency| AttachedWorker {
+        concurrency,
+        isolates_suspects: request.isolates_suspects,
+        runs_workflows: request.runs_workflows,
+    });
     Ok(Attach {
         subscription: SubscriptionName::parse(&request.subscription)?,
         consumer: ConsumerName::parse(&request.consumer_name)?,
@@ -334,6 +381,12 @@ pub(super) fn parse_attach(request: proto::AttachRequest) -> Result<Attach, Faul
         source: PullSource::parse(&request.topic)?,
         create_as: parse_delivery(request.create_as()),
         start: stream_position(request.start),
+        keeps_type: request.keeps_type,
+        key_filters: request.key_filters,
+        reports_starts: request.reports_starts,
+        worker,
+        retry: request.retry.map(retry_policy::parse).transpose()?,
+        is_refresh: request.is_refresh,
     })
 }
 
@@ -343,19 +396,29 @@ impl RoutedRequest for Attach {
             topic: self.source.to_string(),
             subscription: self.subscription.to_string(),
             consumer_name: self.consumer.to_string(),
-            r#type: to_stream_subscription_type(self.kind).into(),
+            r#type: encode_type(self.kind),
             start: self.start.map(to_stream_position),
             create_as: encode_delivery(self.create_as).into(),
+            keeps_type: self.keeps_type,
+            key_filters: self.key_filters.clone(),
+            reports_starts: self.reports_starts,
+            concurrency: self.worker.map_or(0, |worker| worker.concurrency.get()),
+            retry: self.retry.map(encode_retry),
+            isolates_suspects: self.worker.is_some_and(|worker| worker.isolates_suspects),
+            runs_workflows: self.worker.is_some_and(|worker| worker.runs_workflows),
+            is_refresh: self.is_refresh,
         })
     }
 }
 
 pub(super) fn encode_attached(attached: Attached) -> proto::AttachResponse {
     match attached {
-        Attached::Handle(handle) => proto::AttachResponse { handle, topics: Vec::new() },
+        Attached::Consumer { handle, warning, knows_starts } => {
+            proto::AttachResponse { handle, topics: Vec::new(), warning, knows_starts }
+        }
         Attached::Topics(topics) => {
             let topics = topics.iter().map(ToString::to_string).collect();
-            proto::AttachResponse { handle: String::new(), topics }
+            proto::AttachResponse { topics, ..proto::AttachResponse::default() }
         }
     }
 }
@@ -363,7 +426,8 @@ pub(super) fn encode_attached(attached: Attached) -> proto::AttachResponse {
 pub(super) fn decode_attached(response: Response<Bytes>) -> Result<Attached, Fault> {
     let response: proto::AttachResponse = decode_message(response)?;
     if !response.handle.is_empty() {
-        return Ok(Attached::Handle(response.handle));
+        let proto::AttachResponse { handle, warning, knows_starts, .. } = response;
+        return Ok(Attached::Consumer { handle, warning, knows_starts });
     }
     let topics = response.topics.iter().map(|name| TopicName::parse(name));
     topics.collect::<Result<_, Fault>>().map(Attached::Topics)
@@ -382,22 +446,29 @@ impl RoutedRequest for Receive {
     }
 }
 
-pub(super) fn encode_received(messages: Vec<Received>) -> proto::ReceiveResponse {
-    let encode = |Received { id, receipt, attempt, lease_ms, message }| proto::Leased {
-        id: Some(encode_id(id)),
-        receipt: receipt.map(|receipt| receipt.to_string()).unwrap_or_default(),
-        attempt,
-        lease_ms,
-        message: Some(message),
-        ..proto::Leased::default()
-    };
-    proto::ReceiveResponse { messages: messages.into_iter().map(encode).collect() }
+pub(super) fn encode_received(reply: ReceiveReply) -> proto::ReceiveResponse {
+    let encode =
+        |Received { id, receipt, attempt, lease_ms, terms, message, key_seed }| proto::Leased {
+            id: Some(encode_id(id)),
+            receipt: receipt.map(|receipt| receipt.to_string()).unwrap_or_default(),
+            attempt,
+            lease_ms,
+            message: Some(message),
+            key_seed: Option::map(key_seed, KeySeed::to_vec).unwrap_or_default(),
+            is_last_attempt: terms.is_last_attempt,
+            runs_alone: terms.runs_alone,
+            awaits_start: terms.awaits_start,
+        };
+    let messages = reply.messages.into_iter().map(encode).collect();
+    proto::ReceiveResponse { messages, recalled: reply.recalled }
 }
 
-pub(super) fn decode_received(response: Response<Bytes>) -> Result<Vec<Received>, Fault> {
+pub(super) fn decode_received(response: Response<Bytes>) -> Result<ReceiveReply, Fault> {
     let response: proto::ReceiveResponse = decode_message(response)?;
     let decode = |leased: proto::Leased| {
         Ok(Received {
+            terms: terms_of(&leased),
+            key_seed: KeySeed::parse(&leased.key_seed),
             id: parse_id(leased.id.unwrap_or_default())?,
             receipt: unless_default(leased.receipt).map(|receipt| receipt.parse()).transpose()?,
             attempt: leased.attempt,
@@ -405,7 +476,8 @@ pub(super) fn decode_received(response: Response<Bytes>) -> Result<Vec<Received>
             message: leased.message.unwrap_or_default(),
         })
     };
-    response.messages.into_iter().map(decode).collect()
+    let messages = response.messages.into_iter().map(decode).collect::<Result<_, Fault>>()?;
+    Ok(ReceiveReply { messages, recalled: response.recalled })
 }
 
 pub(super) fn parse_count(request: proto::CountRequest) -> Result<Count, Fault> {
@@ -442,8 +514,7 @@ pub(super) fn decode_counts(response: Response<Bytes>) -> Result<Depth, Fault> {
 mod tests {
     use super::*;
     use crate::queues::{Ack, Message};
-    use danube_catalog::change::RetryPolicy;
-    use danube_core::{SubscriptionType, WallMs};
+    use danube_core::WallMs;
     use danube_wire::unary::decode;
 
     const RECEIPT: &str = "r1-3-4-17-2-0000002a";
@@ -514,6 +585,11 @@ mod tests {
                 batches_keys: true,
                 allows_overlap: true,
                 isolates_suspects: true,
+                options: SubscriptionOptions {
+                    kind: Some(SubscriptionType::Shared),
+                    start: Some(Position::Latest),
+                    runs_workflows: true,
+                },
                 ..Pull::new(PullSource::Topic(topic()), SubscriptionName::parse("w").unwrap())
             };
             assert_eq!(parse_pull(decode(pull.to_wire().encoded()).unwrap()), Ok(pull));
@@ -523,8 +599,12 @@ mod tests {
         let terms = AttemptTerms { is_last_attempt: true, runs_alone: true, awaits_start: false };
         let lease =
             Lease { topic: topic(), receipt, lease_ms: 30, terms, message: message(), key_seed };
-        let pulled =
-            Pulled { leases: vec![lease], warning: Some("overridden".into()), is_ready: true };
+        let pulled = Pulled {
+            leases: vec![lease],
+            warning: Some("overridden".into()),
+            is_ready: true,
+            left_out: vec!["held".into()],
+        };
         assert_eq!(decode_pulled(response(encode_pulled(pulled.clone()))), Ok(pulled));
     }
 
@@ -553,7 +633,15 @@ mod tests {
         assert_eq!(parse_settle(decode(settle.to_wire().encoded()).unwrap()), Ok(settle));
         let refusal = stream::AppendRefusal { r#type: "Busy".into(), ..Default::default() };
         let refused = Settled { refusal: Some(Box::new(refusal)), ..Settled::default() };
-        let outcomes = vec![Settled { is_stale: true, lease_ms: 3, refusal: None }, refused];
+        let outcomes = vec![
+            Settled {
+                is_stale: true,
+                lease_ms: 3,
+                refusal: None,
+                warning: Some("overtaken".into()),
+            },
+            refused,
+        ];
         assert_eq!(decode_settled(response(encode_settled(outcomes.clone()))), Ok(outcomes));
         for from in [Position::Earliest, Position::Offset(Offset(4)), Position::Time(WallMs(9))] {
             let read = Read { topic: topic(), from, max: Some(3), wait_ms: 5 };
@@ -573,9 +661,21 @@ mod tests {
             kind: SubscriptionType::KeyShared,
             start: Some(Position::Earliest),
             create_as: Some(Delivery::NonReliable),
+            keeps_type: true,
+            key_filters: vec!["eu-*".into()],
+            reports_starts: true,
+            worker: Some(AttachedWorker {
+                concurrency: NonZeroU32::MIN,
+                isolates_suspects: true,
+                runs_workflows: true,
+            }),
+            retry: Some(RetryPolicy { retries: Some(0), backoff_ms: None }),
+            is_refresh: true,
         };
         assert_eq!(parse_attach(decode(attach.to_wire().encoded()).unwrap()), Ok(attach));
-        for attached in [Attached::Handle("1f".into()), Attached::Topics(vec![topic()])] {
+        let warning = Some("changed".into());
+        let consumer = Attached::Consumer { handle: "1f".into(), warning, knows_starts: true };
+        for attached in [consumer, Attached::Topics(vec![topic()])] {
             assert_eq!(decode_attached(response(encode_attached(attached.clone()))), Ok(attached));
         }
         let handle = "1f".into();
@@ -584,7 +684,19 @@ mod tests {
         assert_eq!(parse_receive(decode(receive.to_wire().encoded()).unwrap()), Ok(receive));
         for receipt in [None, Some(RECEIPT.parse().unwrap())] {
             let id = MessageId { topic: topic(), topic_id: TopicId(3), offset: Offset(17) };
-            let sent = vec![Received { id, receipt, attempt: 2, lease_ms: 30, message: message() }];
+            let terms =
+                AttemptTerms { is_last_attempt: true, runs_alone: true, awaits_start: true };
+            let key_seed = KeySeed::parse(&[7; 12]);
+            let received = Received {
+                id,
+                receipt,
+                attempt: 2,
+                lease_ms: 30,
+                terms,
+                message: message(),
+                key_seed,
+            };
+            let sent = ReceiveReply { messages: vec![received], recalled: 3 };
             assert_eq!(decode_received(response(encode_received(sent.clone()))), Ok(sent));
         }
     }

@@ -75,6 +75,18 @@ impl LocalReplies {
     /// Returns the next frame, or `None` once the session has ended. Cancel safe.
     pub(crate) async fn next_frame(&mut self) -> Result<Option<BrokerFrame>, Fault> {
         let next = poll_fn(|cx| self.0.poll_frame(cx)).await;
+        LocalReplies::convert(next)
+    }
+
+    /// Like [`next_frame`](Self::next_frame), but leaves deliveries in their queues.
+    pub(crate) async fn next_responses(&mut self) -> Result<Option<BrokerFrame>, Fault> {
+        let next = poll_fn(|cx| self.0.poll_responses(cx)).await;
+        LocalReplies::convert(next)
+    }
+
+    fn convert(
+        next: Option<Result<BrokerFrame, SessionError>>,
+    ) -> Result<Option<BrokerFrame>, Fault> {
         next.transpose().map_err(|error| match error {
             SessionError::Broker(fault) => fault,
             // This session's client is the broker itself, so a client error is an internal one.

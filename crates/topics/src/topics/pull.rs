@@ -2,12 +2,16 @@
 //!
 //! These calls have no timeout. A caller that drops one has taken nothing.
 
-use super::Topics;
-use crate::topic::{PullOrigin, PulledMessage};
+use super::{Topics, type_change_warning};
+use crate::scan;
+use crate::topic::{PullOrigin, PulledMessage, Subscribe};
 use danube_catalog::Topic;
-use danube_catalog::change::UpdateQueue;
+use danube_catalog::change::{Change, CreateSubscription, UpdateQueue};
 use danube_core::delivery::PullDemand;
-use danube_core::{Fault, Offset, SubscriptionName, TopicId, TopicName};
+use danube_core::{
+    Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId, TopicName,
+};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::task::Poll;
 
@@ -17,8 +21,9 @@ pub enum IfMissing {
     Fail,
     /// Create it at the topic's default start position.
     Create,
-    /// Create it at the first stored message.
+    /// Create it at the first stored message that the topic has not inherited as a branch.
     CreateAtEarliest,
+    CreateAt(Position),
 }
 
 fn no_topic(name: &TopicName) -> Fault {
@@ -40,6 +45,17 @@ impl Topics {
         subscription: &SubscriptionName,
         if_missing: IfMissing,
     ) -> Result<(), Fault> {
+        self.prepare_pull_as(name, subscription, if_missing, SubscriptionType::Shared).await
+    }
+
+    /// Like [`prepare_pull`](Self::prepare_pull), but gives a new subscription the type `kind`.
+    pub async fn prepare_pull_as(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+        if_missing: IfMissing,
+        kind: SubscriptionType,
+    ) -> Result<(), Fault> {
         let view = self.deps.catalog.view();
         let topic = view.topic(name).ok_or_else(|| no_topic(name))?;
         let log = self.log_of(name, topic)?;
@@ -57,15 +73,81 @@ impl Topics {
                 .start_on_added_partition(name, subscription)
                 .or_else(|| self.start(name))
                 .unwrap_or(Offset(0)),
-            IfMissing::CreateAtEarliest => log.bounds().start,
+            IfMissing::CreateAtEarliest => {
+                let inherited_end = topic.branch_of.as_ref().map_or(Offset(0), |branch| branch.end);
+                log.bounds().start.max(inherited_end)
+            }
+            IfMissing::CreateAt(position) => {
+                let bounds = log.bounds();
+                scan::locate(&log, position).await?.clamp(bounds.start, bounds.next)
+            }
         };
         if topic.has_names {
             self.get(name).await?.check_second_runner(subscription).await?;
         }
         view.check_subscription_count(name, subscription, self.deps.catalog.defaults())?;
-        let create =
-            UpdateQueue::Subscribe { topic: topic.id, subscription: subscription.clone(), start };
+        let subscription = subscription.clone();
+        let create: Change = if kind == SubscriptionType::Shared {
+            UpdateQueue::Subscribe { topic: topic.id, subscription, start }.into()
+        } else {
+            let starts = BTreeMap::from([(name.clone(), start)]);
+            CreateSubscription { topic: name.clone(), subscription, kind, starts }.into()
+        };
         self.deps.catalog.commit(create).await.map(drop)
+    }
+
+    /// Gives an existing subscription the type that `request` asks for, without attaching its
+    /// consumer. Returns a warning if the type has changed.
+    ///
+    /// # Errors
+    /// `Precondition` if the subscription has another type and consumers, or the catalog's error.
+    pub async fn change_pulled_type(
+        &self,
+        name: &TopicName,
+        request: Subscribe,
+    ) -> Result<Option<String>, Fault> {
+        let Some(warning) = type_change_warning(&self.deps.catalog.view(), name, &request) else {
+            return Ok(None);
+        };
+        let subscription = request.subscription.clone();
+        let kind = request.kind;
+        let end = self.get(name).await?.admit(request).await?;
+        let change = CreateSubscription {
+            topic: name.clone(),
+            subscription: subscription.clone(),
+            kind,
+            starts: BTreeMap::from([(name.clone(), end)]),
+        };
+        self.deps.catalog.commit_and_wait(change).await?;
+        tracing::warn!(topic = %name, %subscription, "{warning}");
+        Ok(Some(warning))
+    }
+
+    /// Fails if an exclusive consumer holds the subscription. Unlike a pull, it does not load the
+    /// topic, and does not count as a consumer.
+    pub async fn check_not_held(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Result<(), Fault> {
+        let view = self.deps.catalog.view();
+        let topic = view.topic(name).ok_or_else(|| no_topic(name))?;
+        let kind = topic.subscriptions.get(subscription).map(|record| record.kind);
+        if kind != Some(SubscriptionType::Exclusive) {
+            return Ok(());
+        }
+        let Some(handle) = self.if_loaded(topic.id) else { return Ok(()) };
+        let described = handle.describe().await?.subscriptions;
+        let own = described.iter().filter(|described| described.name == *subscription);
+        let mut consumers = own.flat_map(|described| &described.consumers);
+        match consumers.find(|consumer| consumer.connected && !consumer.pulls) {
+            Some(holder) => Err(Fault::precondition(format!(
+                "cannot pull from `{subscription}` of `{name}`: it is exclusive, and the consumer \
+                 `{}` holds it",
+                holder.name
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Leases messages, and returns them once their leases are journaled. If `waits` is set, waits

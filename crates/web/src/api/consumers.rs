@@ -2,14 +2,21 @@
 //! subscription of any type and polls for its messages.
 
 use super::call::Call;
-use super::json::messages::{LeasedMessage, Message, TopicKind};
+use super::json::messages::{LeasedMessage, Message, SubscriptionType, TopicKind};
+use super::leases::{ISOLATES_SUSPECTS, RUNS_WORKFLOWS};
 use super::response::json_response;
+use super::url::flag;
+use axum::http::HeaderMap;
 use axum::response::Response;
-use danube_broker_api::queues::{Attach, Attached, Operation, PullSource, Receive, Received};
+use danube_broker_api::queues::{
+    Attach, Attached, AttachedWorker, Operation, PullSource, Receive, Received,
+};
+use danube_catalog::change::RetryPolicy;
 use danube_core::name::ConsumerName;
 use danube_core::{Fault, Position, SubscriptionName, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -28,15 +35,23 @@ pub(super) struct AttachRequest {
     /// The kind of topic to create if the topic does not exist. Creating it needs the `Produce`
     /// permission.
     create_as: Option<TopicKind>,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-enum SubscriptionType {
-    Shared,
-    Exclusive,
-    Failover,
-    KeyShared,
+    /// Patterns of the routing keys that this consumer accepts, such as `eu-*`. Needs the type
+    /// `key_shared`.
+    key_filters: Option<Vec<String>>,
+    /// If true, the client has a buffer: it sends `start` to `/v1/settle` for the messages that its
+    /// application gets, and obeys `awaits_start` and `recalled`. A message that stays in the
+    /// buffer uses no attempt.
+    reports_starts: Option<bool>,
+    /// Makes the consumer a worker that holds at most this many messages. Its leases outlast the
+    /// handle by 15 s, within which it must attach again and extend them.
+    concurrency: Option<NonZeroU32>,
+    /// As in `:pull`.
+    retries: Option<u32>,
+    /// As in `:pull`.
+    backoff_ms: Option<u64>,
+    /// For a pattern: true if the client has listed it before, so that each topic that lacks the
+    /// subscription is new.
+    is_refresh: Option<bool>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -46,8 +61,15 @@ pub(super) struct AttachResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     handle: Option<String>,
     /// If the response has no `handle`, the topics and partitions to attach to, each with its own
-    /// `:attach` request.
+    /// `:attach` request. On the topics that are new to a pattern, the subscription has been
+    /// created at their first own message.
     topics: Vec<String>,
+    /// A warning for the user, for example that the subscription's type has changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+    /// True if the request has `reports_starts`, and the topic's broker supports it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    knows_starts: Option<bool>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -62,7 +84,7 @@ pub(super) struct ReceiveRequest {
     #[schemars(range(max = 1000))]
     max: Option<u32>,
     /// How long to wait for the first message, in milliseconds; 1,000 by default. A newer request
-    /// with the same `handle` ends the wait.
+    /// with the same `handle` ends the wait, and so does a recall.
     #[schemars(range(max = 60000))]
     wait_ms: Option<u64>,
     /// If true, the request receives nothing, detaches the consumer and releases its unsettled
@@ -75,35 +97,52 @@ pub(super) struct ReceiveResponse {
     /// The messages delivered to the consumer. If the topic does not store messages, each has an
     /// empty `receipt` and a `lease_ms` of 0.
     messages: Vec<LeasedMessage>,
+    /// For a consumer with `reports_starts`, after a block, a seek or a purge: of this many
+    /// messages, counted like `received`, release those that the application has not got. It covers
+    /// every nack that was confirmed before this request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recalled: Option<u64>,
 }
 
 pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
-    let request = parse_attach(&call.name, call.body.json()?);
+    let request = parse_attach(&call.name, &call.headers, call.body.json()?);
     let request =
         call.backend.well_formed(Operation::Attach, &call.name, &call.credentials, request).await?;
+    let reports_starts = request.reports_starts;
     let response = match call.backend.queues.attach(&call.credentials, request).await? {
-        Attached::Handle(handle) => AttachResponse { handle: Some(handle), topics: Vec::new() },
+        Attached::Consumer { handle, warning, knows_starts } => AttachResponse {
+            handle: Some(handle),
+            topics: Vec::new(),
+            warning,
+            knows_starts: (reports_starts && knows_starts).then_some(true),
+        },
         Attached::Topics(topics) => {
             let topics = topics.iter().map(ToString::to_string).collect();
-            AttachResponse { handle: None, topics }
+            AttachResponse { handle: None, topics, warning: None, knows_starts: None }
         }
     };
     Ok(json_response(&response))
 }
 
-fn parse_attach(source: &str, body: AttachRequest) -> Result<Attach, Fault> {
-    let kind = match body.r#type {
-        None | Some(SubscriptionType::Shared) => danube_core::SubscriptionType::Shared,
-        Some(SubscriptionType::Exclusive) => danube_core::SubscriptionType::Exclusive,
-        Some(SubscriptionType::Failover) => danube_core::SubscriptionType::Failover,
-        Some(SubscriptionType::KeyShared) => danube_core::SubscriptionType::KeyShared,
-    };
+fn parse_attach(source: &str, headers: &HeaderMap, body: AttachRequest) -> Result<Attach, Fault> {
+    let AttachRequest { retries, backoff_ms, .. } = body;
+    let kind = body.r#type.and_then(SubscriptionType::kind);
+    let isolates_suspects = flag(headers, ISOLATES_SUSPECTS)?;
+    let runs_workflows = flag(headers, RUNS_WORKFLOWS)?;
+    let worker = |concurrency| AttachedWorker { concurrency, isolates_suspects, runs_workflows };
     Ok(Attach {
         start: body.position.as_deref().map(Position::parse).transpose()?,
         subscription: SubscriptionName::parse(&body.subscription)?,
         consumer: ConsumerName::parse(&body.consumer)?,
         source: PullSource::parse(source)?,
-        kind,
+        kind: kind.unwrap_or(danube_core::SubscriptionType::Shared),
+        keeps_type: body.r#type == Some(SubscriptionType::Keep),
+        key_filters: body.key_filters.unwrap_or_default(),
+        reports_starts: body.reports_starts.unwrap_or(false),
+        worker: body.concurrency.map(worker),
+        retry: (retries.is_some() || backoff_ms.is_some())
+            .then_some(RetryPolicy { retries, backoff_ms }),
+        is_refresh: body.is_refresh.unwrap_or(false),
         create_as: body.create_as.map(TopicKind::delivery),
     })
 }
@@ -125,13 +164,16 @@ pub(super) async fn receive(call: Call) -> Result<Response, Fault> {
         close: close.unwrap_or(false),
     };
     let receiving = async { Ok(call.backend.queues.receive(&call.credentials, request).await?) };
-    let messages = call.backend.unless_stopping(receiving).await?;
-    let messages = messages.into_iter().map(leased_message).collect();
-    Ok(json_response(&ReceiveResponse { messages }))
+    let reply = call.backend.unless_stopping(receiving).await?;
+    let messages = reply.messages.into_iter().map(leased_message).collect();
+    let recalled = Some(reply.recalled).filter(|count| *count > 0);
+    Ok(json_response(&ReceiveResponse { messages, recalled }))
 }
 
-fn leased_message(Received { id, receipt, attempt, lease_ms, message }: Received) -> LeasedMessage {
+fn leased_message(received: Received) -> LeasedMessage {
+    let idempotency_key = received.idempotency_key();
+    let Received { id, receipt, attempt, lease_ms, terms, message, .. } = received;
     let message = Message::new(id.topic.as_str(), id.offset.0, message);
     let receipt = receipt.map(|receipt| receipt.to_string()).unwrap_or_default();
-    LeasedMessage::new(message, receipt, attempt, lease_ms)
+    LeasedMessage::new(message, receipt, attempt, lease_ms).with_terms(terms, idempotency_key)
 }

@@ -1,21 +1,25 @@
 //! Handles the HTTP route `:pull`, which leases messages.
 
 use super::call::Call;
-use super::json::messages::{LeasedMessage, Message, PullRequest, PullResponse};
+use super::json::messages::{LeasedMessage, Message, PullRequest, PullResponse, SubscriptionType};
 use super::response::json_response;
 use super::url::flag;
 use axum::http::HeaderMap;
 use axum::http::HeaderValue;
 use axum::response::Response;
-use danube_broker_api::queues::{self, Lease, Operation, Pull, PullCreates, PullSource};
+use danube_broker_api::queues::{
+    self, Lease, Operation, Pull, PullCreates, PullSource, SubscriptionOptions,
+};
 use danube_catalog::change::RetryPolicy;
 use danube_catalog::{Catalog, STEPS_LEVEL, WORKFLOWS_LEVEL};
 use danube_core::name::ConsumerName;
-use danube_core::{Delivery, Fault, FaultKind, Reason, SubscriptionName, TopicName};
+use danube_core::{Delivery, Fault, FaultKind, Position, Reason, SubscriptionName, TopicName};
 
 // With this header, a worker says that it runs suspects (tasks that may be killing their workers)
 // alone. It is not a JSON field, because a broker of an earlier release refuses an unknown field.
 pub(super) const ISOLATES_SUSPECTS: &str = "X-Danube-Isolates-Suspects";
+/// With this header, a worker says that its handler is a workflow.
+pub(super) const RUNS_WORKFLOWS: &str = "X-Danube-Runs-Workflows";
 
 /// The response header that advertises the newer pull options, which earlier releases refuse.
 const PULL_OPTIONS: &str = "x-danube-pull-options";
@@ -51,7 +55,8 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
     };
     let messages = pulled.leases.into_iter().map(leased_message).collect();
     let ready = is_peek.then_some(pulled.is_ready);
-    let mut response = json_response(&PullResponse { messages, warning: pulled.warning, ready });
+    let body = PullResponse { messages, warning: pulled.warning, ready, left_out: pulled.left_out };
+    let mut response = json_response(&body);
     let view = call.backend.catalog.view();
     if view.accepts_level(queues::PULL_OPTIONS_LEVEL) {
         response.headers_mut().insert(PULL_OPTIONS, HeaderValue::from_static("peek, interrupt"));
@@ -92,6 +97,11 @@ fn parse_pull(source: &str, headers: &HeaderMap, body: PullRequest) -> Result<Pu
         allows_overlap: false,
         isolates_suspects: flag(headers, ISOLATES_SUSPECTS)?,
         part_of: None,
+        options: SubscriptionOptions {
+            kind: body.r#type.and_then(SubscriptionType::kind),
+            start: body.position.as_deref().map(Position::parse).transpose()?,
+            runs_workflows: flag(headers, RUNS_WORKFLOWS)?,
+        },
     })
 }
 
@@ -108,10 +118,5 @@ fn leased_message(lease: Lease) -> LeasedMessage {
     let Lease { topic, receipt, lease_ms, terms, message, .. } = lease;
     let message = Message::new(topic.as_str(), receipt.offset.0, message);
     let leased = LeasedMessage::new(message, receipt.to_string(), receipt.attempt, lease_ms);
-    LeasedMessage {
-        idempotency_key,
-        is_last_attempt: terms.is_last_attempt.then_some(true),
-        runs_alone: terms.runs_alone.then_some(true),
-        ..leased
-    }
+    leased.with_terms(terms, idempotency_key)
 }

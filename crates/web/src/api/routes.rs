@@ -82,6 +82,12 @@ const PROCESS: Parameter = text(
     "X-Danube-Process",
     "For the list of workers: `host=web-1; pid=4711; instance=RANDOM; library=NAME; version=1.0`.",
 );
+const ISOLATES_SUSPECTS: Parameter =
+    text(leases::ISOLATES_SUSPECTS, "`true` if the worker obeys `runs_alone`.");
+const RUNS_WORKFLOWS: Parameter = text(
+    leases::RUNS_WORKFLOWS,
+    "`true` if the worker's handler is a workflow, which an ordered subscription refuses.",
+);
 
 const PUBLISH_ENTRIES: Target<'static> = Target::Fixed("/v1/publish");
 
@@ -153,10 +159,7 @@ pub(super) static ROUTES: &[Route] = &[
         rpc: Some(of_method("Queues", "pull")),
         description: "Leases messages of a topic or a pattern. Needs `Consume`.",
         query: &[],
-        headers: &[
-            PROCESS,
-            text(leases::ISOLATES_SUSPECTS, "`true` if the worker obeys `runs_alone`."),
-        ],
+        headers: &[PROCESS, ISOLATES_SUSPECTS, RUNS_WORKFLOWS],
         request: Content::Json(schema::<messages::PullRequest>),
         response: Content::Json(schema::<messages::PullResponse>),
         handler: |call| Box::pin(leases::pull(call)),
@@ -167,7 +170,7 @@ pub(super) static ROUTES: &[Route] = &[
         rpc: Some(of_method("Queues", "attach")),
         description: "Attaches a named consumer to a subscription. Needs `Consume`.",
         query: &[],
-        headers: &[PROCESS],
+        headers: &[PROCESS, ISOLATES_SUSPECTS, RUNS_WORKFLOWS],
         request: Content::Json(schema::<consumers::AttachRequest>),
         response: Content::Json(schema::<consumers::AttachResponse>),
         handler: |call| Box::pin(consumers::attach(call)),
@@ -205,9 +208,10 @@ pub(super) static ROUTES: &[Route] = &[
         id: "events",
         target: Target::Topic("events"),
         rpc: Some(of_method("Queues", "read")),
-        description: "Follows one partition without a subscription. Needs `ReadPayload`.",
+        description: "Follows a topic or one partition, and consumes nothing. Needs `ReadPayload`, \
+                      or `Consume` on a topic that stores no messages.",
         query: &[
-            text("from", "`earliest`, `latest` (the default) or an offset."),
+            text("from", "`earliest`, `latest` (the default) or an offset in one partition."),
             text("access_token", "The token, for a client that cannot set headers."),
         ],
         headers: &[text(

@@ -44,12 +44,30 @@ impl Frames {
         &mut self,
         cx: &mut task::Context<'_>,
     ) -> Poll<Option<Result<BrokerFrame, SessionError>>> {
+        self.poll(cx, true)
+    }
+
+    /// Like [`poll_frame`](Self::poll_frame), but takes no deliveries, and returns the responses
+    /// that are queued without yielding first.
+    pub(in crate::stream) fn poll_responses(
+        &mut self,
+        cx: &mut task::Context<'_>,
+    ) -> Poll<Option<Result<BrokerFrame, SessionError>>> {
+        self.poll(cx, false)
+    }
+
+    fn poll(
+        &mut self,
+        cx: &mut task::Context<'_>,
+        takes_deliveries: bool,
+    ) -> Poll<Option<Result<BrokerFrame, SessionError>>> {
         let mut state = self.outbox.state.lock();
         if let Some(fault) = state.overflow.clone() {
             let is_sent = mem::replace(&mut state.is_end_sent, true);
             return Poll::Ready((!is_sent).then_some(Err(SessionError::Broker(fault))));
         }
-        let may_deliver = state.queues.is_empty() || self.gate.poll_open(cx).is_ready();
+        let may_deliver =
+            takes_deliveries && (state.queues.is_empty() || self.gate.poll_open(cx).is_ready());
         let deliveries = if may_deliver { state.deliver(&self.outbox) } else { Vec::new() };
         if !state.ended_queues.is_empty() {
             state.handle_ended_queues(&self.outbox);
@@ -61,7 +79,7 @@ impl Frames {
         if !deliveries.is_empty() || state.response_count() > 0 {
             // Without deliveries, yield once, so that responses that arrive meanwhile share the
             // frame.
-            self.has_yielded = deliveries.is_empty() && !self.has_yielded;
+            self.has_yielded = takes_deliveries && deliveries.is_empty() && !self.has_yielded;
             if self.has_yielded {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;

@@ -4,6 +4,7 @@
 use super::error::Error;
 use super::payload::{Base64, Payload, require_one_payload};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use danube_core::delivery::AttemptTerms;
 use danube_core::task::attribute::{ANSWER, CHECKPOINT, STEPS};
 use danube_core::{Delivery, Fault};
 use danube_wire::proto::stream;
@@ -130,8 +131,8 @@ pub(crate) enum EntryResult {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PullRequest {
-    /// The name of the subscription to pull from. If it does not exist, it is created as a shared
-    /// subscription.
+    /// The name of the subscription to pull from. If it does not exist, it is created, by default
+    /// as a shared subscription.
     #[schemars(length(min = 1, max = 255), extend("examples" = ["workers"]))]
     pub subscription: String,
     /// The maximum number of messages to lease; 1 by default. The response may have fewer even if
@@ -161,6 +162,37 @@ pub(crate) struct PullRequest {
     pub peek: Option<bool>,
     /// If true, the request leases nothing and makes the waiting pulls of `worker` return at once.
     pub interrupt: Option<bool>,
+    /// The type of the subscription; `keep` by default. All pulls count as one consumer, so
+    /// `exclusive` and `failover` need `:attach`.
+    pub r#type: Option<SubscriptionType>,
+    /// The position at which a new subscription starts, as in `:attach`. Through a pattern, the
+    /// default is the first stored message that a branch has not inherited.
+    pub position: Option<String>,
+}
+
+/// A subscription of another type changes to the given one, with a warning, unless it has
+/// consumers. `keep` changes none, and creates a shared subscription.
+#[derive(Clone, Copy, PartialEq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SubscriptionType {
+    Shared,
+    Exclusive,
+    Failover,
+    KeyShared,
+    Keep,
+}
+
+impl SubscriptionType {
+    /// Returns `None` for `keep`.
+    pub(crate) fn kind(self) -> Option<danube_core::SubscriptionType> {
+        match self {
+            SubscriptionType::Shared => Some(danube_core::SubscriptionType::Shared),
+            SubscriptionType::Exclusive => Some(danube_core::SubscriptionType::Exclusive),
+            SubscriptionType::Failover => Some(danube_core::SubscriptionType::Failover),
+            SubscriptionType::KeyShared => Some(danube_core::SubscriptionType::KeyShared),
+            SubscriptionType::Keep => None,
+        }
+    }
 }
 
 /// The kind of a topic: a `reliable` topic stores its messages, and a `non_reliable` one does not.
@@ -190,6 +222,10 @@ pub(crate) struct PullResponse {
     /// Only with `peek`: whether a pull is likely to get a message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
+    /// Names up to 16 topics of a pattern, or partitions, that have refused the pull, each with the
+    /// cause. Later pulls try them again. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -217,16 +253,20 @@ pub(crate) struct LeasedMessage {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub steps: Option<u32>,
     /// A key for the task's side effects. It is the same in every attempt and retry, and differs
-    /// between tasks. Only a pull returns it.
+    /// between tasks. Only for a pull, or a consumer with a `concurrency`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
-    /// True if the failure policy allows no further attempt. Only a pull returns it.
+    /// True if the failure policy allows no further attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_last_attempt: Option<bool>,
     /// True if the task is suspected of killing its worker, and must run alone in its process. Its
-    /// lease is on standby until `start`. Only for a pull with `X-Danube-Isolates-Suspects`.
+    /// lease is on standby until `start`. Only with `X-Danube-Isolates-Suspects`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runs_alone: Option<bool>,
+    /// True if the application may get the message only after `/v1/settle` has confirmed its
+    /// `start`. Only for a consumer with `reports_starts`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub awaits_start: Option<bool>,
 }
 
 impl LeasedMessage {
@@ -256,6 +296,17 @@ impl LeasedMessage {
             idempotency_key: None,
             is_last_attempt: None,
             runs_alone: None,
+            awaits_start: None,
+        }
+    }
+
+    pub(crate) fn with_terms(self, terms: AttemptTerms, idempotency_key: Option<String>) -> Self {
+        LeasedMessage {
+            idempotency_key,
+            is_last_attempt: terms.is_last_attempt.then_some(true),
+            runs_alone: terms.runs_alone.then_some(true),
+            awaits_start: terms.awaits_start.then_some(true),
+            ..self
         }
     }
 }
@@ -272,6 +323,9 @@ pub(crate) struct Message {
     attributes: BTreeMap<String, String>,
     /// The time at which the message was published, in Unix milliseconds.
     publish_time: u64,
+    /// The name of the message's producer. Absent if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    producer_name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     schema_id: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -286,6 +340,7 @@ impl Message {
             key: message.routing_key,
             attributes: message.attributes,
             publish_time: message.publish_time,
+            producer_name: Some(message.producer_name).filter(|name| !name.is_empty()),
             schema_id: message.schema_id,
             schema_version: message.schema_version,
         }

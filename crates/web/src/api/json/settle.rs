@@ -24,7 +24,8 @@ pub(crate) struct SettleRequest {
     pub park: Option<Vec<Park>>,
     /// The receipts of leases to renew and put on standby, where an expiry costs no attempt.
     pub standby: Option<Vec<String>>,
-    /// The receipts of leases to renew and take off standby, before their tasks run.
+    /// The receipts of leases to renew and take off standby, before their tasks run. A consumer
+    /// with `reports_starts` names the messages that its application gets.
     pub start: Option<Vec<String>>,
     /// Records to append to the output of tasks, after the extensions.
     pub emit: Option<Vec<Emit>>,
@@ -233,6 +234,10 @@ pub(crate) struct SettleResponse {
     /// The tasks whose steps or output were refused. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<Refused>,
+    /// Warnings for the user, for example that an ack has overtaken a failed message. Absent if
+    /// there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Why the steps or the output of a task were not appended. Nothing else that the request asks for

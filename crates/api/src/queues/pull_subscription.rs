@@ -1,0 +1,84 @@
+//! Creates or changes the subscription of a pull, as the pull's options ask.
+
+use super::SubscriptionOptions;
+use super::deps::QueueDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::IfMissing;
+use danube_broker_topics::topic::Subscribe;
+use danube_catalog::Topic;
+use danube_core::name::ConsumerName;
+use danube_core::{Fault, Position, SubscriptionName, SubscriptionType, TopicName, WallMs};
+
+impl SubscriptionOptions {
+    /// Validates the options. Call it before forwarding them to a broker that may ignore them.
+    pub(super) fn check(self, deps: &QueueDeps) -> Result<(), Fault> {
+        if let Some(kind @ (SubscriptionType::Exclusive | SubscriptionType::Failover)) = self.kind {
+            return Err(Fault::invalid(format!(
+                "a pull cannot have the type {}, because all pulls count as one consumer; attach a \
+                 consumer instead",
+                kind.as_str()
+            )));
+        }
+        if self.kind.is_some() || self.start.is_some() {
+            deps.check_consumer_option("the type and the start position of a pull")?;
+        }
+        Ok(())
+    }
+
+    /// Returns how to create the subscription on a topic that the client has named.
+    pub(super) fn if_missing(self) -> IfMissing {
+        self.start.map_or(IfMissing::Create, IfMissing::CreateAt)
+    }
+
+    /// Returns how to create the subscription on a topic of a pattern that the client has followed
+    /// `since` that time.
+    pub(super) fn if_missing_on_match(self, topic: &Topic, since: Option<WallMs>) -> IfMissing {
+        match self.start {
+            None => IfMissing::CreateAtEarliest,
+            Some(start) if start == Position::Earliest || !topic.is_new_since(since) => {
+                IfMissing::CreateAt(start)
+            }
+            Some(_) => IfMissing::CreateAt(Position::Offset(topic.start_as_new())),
+        }
+    }
+
+    /// Returns whether a pull would change the subscription or may be refused, so that it must not
+    /// skip the topic for being empty.
+    pub(super) fn needs_visit(self, topic: &Topic, subscription: &SubscriptionName) -> bool {
+        let Some(stored) = topic.subscriptions.get(subscription) else { return true };
+        stored.kind == SubscriptionType::Exclusive
+            || self.kind.is_some_and(|kind| kind != stored.kind)
+            || (self.runs_workflows && topic.is_ordered(subscription))
+    }
+}
+
+/// Checks that the subscription exists at this broker and suits `options`. Returns a warning if its
+/// type had to change.
+pub(super) async fn prepare(
+    deps: &QueueDeps,
+    caller: &Caller,
+    name: &TopicName,
+    subscription: &SubscriptionName,
+    if_missing: IfMissing,
+    options: SubscriptionOptions,
+) -> Result<Option<String>, Fault> {
+    if options.runs_workflows {
+        deps.catalog.view().check_runs_workflows(name, subscription)?;
+    }
+    let kind = options.kind.unwrap_or(SubscriptionType::Shared);
+    deps.topics.prepare_pull_as(name, subscription, if_missing, kind).await?;
+    if options.kind.is_none() {
+        return Ok(None);
+    }
+    let request = Subscribe {
+        subscription: subscription.clone(),
+        kind,
+        consumer: ConsumerName::parse("pull")?,
+        key_filters: Vec::new(),
+        reconnects_by_id: false,
+        pattern: None,
+        holder: caller.holder(),
+        token: None,
+    };
+    Box::pin(deps.topics.change_pulled_type(name, request)).await
+}
