@@ -44,6 +44,7 @@ export type { StepOptions } from "./steps/function.js";
 export type { Winner } from "./steps/race.js";
 export type { Signal, WaitOptions } from "./steps/waits.js";
 export { Message, type SubscribeOptions, Subscription } from "./subscription.js";
+export type { SubscriptionType } from "./values/subscribing.js";
 export type { Attempt, TaskEvent, TaskInfo, TaskState } from "./task.js";
 export type { OutputEvent, OutputOptions, OutputUrlOptions } from "./messaging/task-output.js";
 export type { SignalOptions, StepEntry } from "./messaging/task-steps.js";

@@ -41,6 +41,15 @@ export class StoredMessage<T = unknown> {
     return new Date(this.#stored.publish_time);
   }
 
+  get producerName(): string | undefined {
+    return this.#stored.producer_name;
+  }
+
+  /** The version of the schema that the producer has named. */
+  get schemaVersion(): number | undefined {
+    return this.#stored.schema_version;
+  }
+
   get payload(): Uint8Array {
     const contentType = contentTypeOf(this.attributes) || (this.#stored.decoded?.contentType ?? "");
     return (this.#payload ??= receivedBytes(this.#stored, contentType));

@@ -1,39 +1,61 @@
-// Plain consumption of a topic, with explicit acks.
+// Plain consumption of a topic, through a buffer.
 
-import { DanubeError, TimeoutError } from "./errors.js";
+import { asError, DanubeError, TimeoutError } from "./errors.js";
 import { StoredMessage } from "./message.js";
+import type { Attachment } from "./messaging/attachment.js";
 import type { Backend } from "./messaging/backend.js";
 import { Consumer } from "./messaging/consumer.js";
+import { nextTurn } from "./transport/async.js";
 import { REASON_LEN_MAX } from "./transport/wire.js";
 import { checkDataType, type DataType, shortened } from "./values/codec.js";
-import { type Duration, millis, type Time, unixMs } from "./values/duration.js";
+import { type Duration, millis, type Time } from "./values/duration.js";
 import type { IntegerReader } from "./values/json.js";
 import { uniqueName } from "./values/names.js";
-import { checkNames, checkWhole, choice, type Optional } from "./values/options.js";
+import { checkNames, checkWhole, type Optional } from "./values/options.js";
+import { subscribingOf, type SubscriptionType } from "./values/subscribing.js";
 import { LEASES_MAX } from "./worker.js";
 import type { Lease } from "./workers/lease.js";
-import type { Feed, Receiver } from "./workers/puller.js";
+
+/** How long a loop that never waits may keep the event loop from sending acks and reading recalls. */
+const TURN_MS = 5;
+const LOOP_LEFT = "the loop was left before the message was acknowledged";
 
 export type SubscribeOptions<T = unknown> = Optional<{
   /** The default is "shared". */
-  type: "shared" | "exclusive" | "failover" | "key_shared";
+  type: SubscriptionType;
   /** Where a new subscription starts: "earliest", "latest", an offset or a time. */
   start: number | Time;
   dataType: DataType<T>;
   /** The number of buffered messages. The default is 100. */
   prefetch: number;
+  /** Patterns of the routing keys that this consumer accepts, such as "eu-*". Needs the type "key_shared". */
+  keyFilters: readonly string[];
+  /**
+   * Asking for the next message acknowledges the last one, without waiting. Leaving a `for await` loop, also with
+   * `break`, fails the message in hand unless it has been acknowledged.
+   */
+  autoAck: boolean;
 }>;
+
+interface Buffered {
+  lease: Lease;
+  attachment: Attachment;
+  /** The report of the start, for a message that may be passed on only once that is confirmed. */
+  start: "unsent" | "sent" | undefined;
+}
 
 /** A delivered message. It is delivered again unless it is acknowledged within the subscription's ack timeout. */
 export class Message<T = unknown> extends StoredMessage<T> {
   readonly attempt: number;
   readonly #lease: Lease;
+  readonly #attachment: Attachment;
 
   /** @internal */
-  constructor(lease: Lease, readInteger: IntegerReader, dataType: DataType<T> | undefined) {
+  constructor({ lease, attachment }: Buffered, readInteger: IntegerReader, dataType: DataType<T> | undefined) {
     super(lease.message, readInteger, dataType);
     this.attempt = lease.message.attempt;
     this.#lease = lease;
+    this.#attachment = attachment;
   }
 
   /** Finishes the message durably. Returns false if the delivery had ended, so that the message may come again. */
@@ -44,10 +66,13 @@ export class Message<T = unknown> extends StoredMessage<T> {
   /** Fails this delivery. The subscription's failure policy decides what follows. */
   async nack(reason = "", options: Optional<{ delay: Duration }> = {}): Promise<boolean> {
     checkNames(options, ["delay"]);
-    return this.#lease.finish("nack", {
+    const isApplied = await this.#lease.finish("nack", {
       reason: shortened(reason, REASON_LEN_MAX),
       delay_ms: millis(options.delay ?? 0),
     });
+    // If the failure has blocked the subscription, no buffered message may follow.
+    await this.#attachment.catchUp();
+    return isApplied;
   }
 }
 
@@ -56,21 +81,43 @@ class Closed extends DanubeError {}
 /** Receives messages until it is closed. Leaving a `for await` loop closes it. */
 export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, AsyncDisposable {
   readonly #backend: Backend;
-  readonly #feed: Feed;
+  readonly #feed: Consumer;
   readonly #dataType: DataType<T> | undefined;
-  readonly #ready: Lease[] = [];
+  readonly #autoAck: boolean;
+  readonly #ready: Buffered[] = [];
+  /** With `autoAck`, the message that the application got last. */
+  #inHand: Lease | undefined;
+  /** The number of automatic acks that the broker has not answered. */
+  #unconfirmed = 0;
+  #isReceiving = false;
+  #turnedAt = 0;
   #error: Error | undefined;
 
   private constructor(backend: Backend, topic: string, subscription: string, options: SubscribeOptions<T>) {
-    const { prefetch = 100, dataType } = options;
+    const { prefetch = 100, dataType, autoAck = false } = options;
     checkWhole("prefetch", prefetch, 1, LEASES_MAX);
     checkDataType(dataType);
+    if (typeof autoAck !== "boolean") throw new TypeError("`autoAck` is true or false");
     this.#backend = backend;
     this.#dataType = dataType;
-    this.#feed = feedOf(backend, topic, subscription, options, {
+    this.#autoAck = autoAck;
+    const { type = "shared", ...subscribing } = subscribingOf(options);
+    const consumer = uniqueName();
+    const target = {
+      topic,
+      subscription,
+      consumer,
+      ...subscribing,
+      type,
+      create_as: "reliable",
+      reportsStarts: true,
+    } as const;
+    this.#feed = new Consumer(backend.transport, backend.settler, target, {
       // Refilling at half keeps the pulls large.
       capacity: () => (this.#ready.length > prefetch / 2 ? 0 : prefetch - this.#ready.length),
-      deliver: (lease) => this.#ready.push(lease),
+      deliver: (lease, attachment) => {
+        this.#ready.push({ lease, attachment, start: lease.message.awaits_start ? "unsent" : undefined });
+      },
       fail: (error) => {
         this.#error = error;
         void this.close();
@@ -85,7 +132,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     name: string,
     options: SubscribeOptions<T>,
   ): Promise<Subscription<T>> {
-    checkNames(options, ["type", "start", "dataType", "prefetch"]);
+    checkNames(options, ["type", "start", "dataType", "prefetch", "keyFilters", "autoAck"]);
     const opened = new Subscription(backend, topic, name, options);
     backend.consumers.add(opened);
     try {
@@ -102,20 +149,101 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   async receive(options: Optional<{ timeout: Duration }> = {}): Promise<Message<T>> {
     checkNames(options, ["timeout"]);
     const deadline = performance.now() + (options.timeout === undefined ? Infinity : millis(options.timeout));
-    const { changed } = this.#feed;
-    while (!this.#error) {
-      const lease = this.#ready.shift();
-      if (lease) {
-        lease.stopRenewing();
-        changed.notify();
-        if (!lease.hasEnded) return new Message(lease, this.#backend.transport.readInteger, this.#dataType);
-      } else if (performance.now() >= deadline) throw new TimeoutError("no message has arrived in time");
-      else await changed.until(() => this.#ready.length > 0 || !!this.#error, deadline - performance.now());
+    if (!this.#autoAck) return this.#next(deadline);
+    // A second caller would acknowledge the message that the first is still working on.
+    if (this.#isReceiving) throw new DanubeError("with `autoAck`, only one call can wait for a message at a time");
+    this.#ackInHand();
+    this.#isReceiving = true;
+    try {
+      return await this.#next(deadline);
+    } finally {
+      this.#isReceiving = false;
     }
-    throw this.#error;
   }
 
-  /** Releases the unacknowledged messages without using an attempt. */
+  async #next(deadline: number): Promise<Message<T>> {
+    while (!this.#error) {
+      const now = performance.now();
+      if (now - this.#turnedAt > TURN_MS) {
+        await nextTurn();
+        this.#turnedAt = performance.now();
+        if (this.#isClosed()) break;
+      }
+      const message = this.#take();
+      if (message) return message;
+      if (now >= deadline) throw new TimeoutError("no message has arrived in time");
+      await this.#feed.changed.until(() => this.#canAdvance(), deadline - now);
+    }
+    throw this.#error as Error;
+  }
+
+  #isClosed(): boolean {
+    return !!this.#error;
+  }
+
+  /** Returns the first valid message, unless the broker must confirm its start first. */
+  #take(): Message<T> | undefined {
+    const { changed } = this.#feed;
+    for (let next; (next = this.#ready[0]);) {
+      const { lease, attachment } = next;
+      const isValid = attachment.isValid(lease);
+      if (isValid && next.start) {
+        // A crash must not be blamed on a message whose ack was still under way.
+        if (next.start === "unsent" && !this.#unconfirmed) void this.#confirmStart(next);
+        return undefined;
+      }
+      this.#ready.shift();
+      if (isValid) attachment.take(lease);
+      changed.notify();
+      if (!isValid) continue;
+      if (this.#autoAck) this.#inHand = lease;
+      return new Message(next, this.#backend.transport.readInteger, this.#dataType);
+    }
+    return undefined;
+  }
+
+  #canAdvance(): boolean {
+    const next = this.#ready[0];
+    if (this.#error || !next) return !!this.#error;
+    if (next.lease.hasEnded || next.lease.isFinishing) return true;
+    return next.start === "unsent" ? !this.#unconfirmed : !next.start;
+  }
+
+  async #confirmStart(buffered: Buffered): Promise<void> {
+    const { lease } = buffered;
+    buffered.start = "sent";
+    await lease.changeStandby("start").catch(() => lease.end());
+    buffered.start = undefined;
+    this.#feed.changed.notify();
+  }
+
+  #ackInHand(): void {
+    const lease = this.#inHand;
+    this.#inHand = undefined;
+    if (lease && !lease.isFinishing && !this.#error) void this.#ack(lease);
+  }
+
+  async #ack(lease: Lease): Promise<void> {
+    const { logger } = this.#backend.transport;
+    const { id } = lease.message;
+    this.#unconfirmed++;
+    try {
+      if (!(await lease.finish("ack", {})))
+        logger.warn(`the delivery of message ${id} ended before its ack was confirmed; it may come again`);
+    } catch (error) {
+      logger.error(`cannot acknowledge message ${id}: ${asError(error).message}`);
+      lease.end();
+    }
+    if (!--this.#unconfirmed) this.#feed.changed.notify();
+  }
+
+  #failInHand(): void {
+    const lease = this.#inHand;
+    this.#inHand = undefined;
+    if (lease && !lease.isFinishing) lease.finish("nack", { reason: LOOP_LEFT }).catch(() => lease.end());
+  }
+
+  /** Waits for the acks under way, and releases the other messages without using an attempt. */
   async close(): Promise<void> {
     this.#error ??= new Closed("the subscription is closed");
     await this.#feed.close();
@@ -128,6 +256,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     } catch (error) {
       if (!(error instanceof Closed)) throw error;
     } finally {
+      this.#failInHand();
       await this.close();
     }
   }
@@ -135,27 +264,4 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
-}
-
-function feedOf(
-  { transport, settler }: Backend,
-  topic: string,
-  subscription: string,
-  options: SubscribeOptions,
-  receiver: Receiver,
-): Feed {
-  const type = choice(options.type ?? "shared").replace("keyshared", "key_shared");
-  const position = options.start === undefined ? undefined : positionOf(options.start);
-  if (!["shared", "exclusive", "failover", "key_shared"].includes(type)) {
-    throw new RangeError(`"${type}" is not shared, exclusive, failover or key_shared`);
-  }
-  const target = { topic, subscription, consumer: uniqueName(), type, position, create_as: "reliable" } as const;
-  return new Consumer(transport, settler, target, receiver);
-}
-
-function positionOf(start: number | Time): string {
-  if (typeof start === "number") checkWhole("start", start, 0, Number.MAX_SAFE_INTEGER);
-  else if (typeof start !== "string" || !/^(earliest|latest)$/i.test(start))
-    return `time:${new Date(unixMs(start)).toISOString()}`;
-  return typeof start === "number" ? `offset:${start}` : choice(start);
 }

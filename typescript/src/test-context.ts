@@ -21,7 +21,7 @@ import {
   PAYLOAD_TYPE,
   toBase64,
 } from "./values/codec.js";
-import { type Duration, millis } from "./values/duration.js";
+import { type Duration, millis, type Time, unixMs } from "./values/duration.js";
 import { type IntegerReader, integerReader, parseJson } from "./values/json.js";
 import { checkTaskName, topicName } from "./values/names.js";
 import { namingOf, TASK_NAME } from "./values/naming.js";
@@ -46,6 +46,10 @@ export type TestContextOptions = Optional<{
   idempotencyKey: string;
   taskName: string;
   attributes: Attributes;
+  key: string;
+  publishTime: Time;
+  producerName: string;
+  schemaVersion: number;
   checkpoint: unknown;
   answer: unknown;
   cancelled: boolean;
@@ -106,6 +110,10 @@ export class TestContext<T = unknown> extends Context<T> {
       "idempotencyKey",
       "taskName",
       "attributes",
+      "key",
+      "publishTime",
+      "producerName",
+      "schemaVersion",
       "checkpoint",
       "answer",
       "cancelled",
@@ -133,7 +141,10 @@ export class TestContext<T = unknown> extends Context<T> {
       is_last_attempt: options.isLastAttempt ?? false,
       idempotency_key: options.idempotencyKey ?? `test:${id}`,
       attributes,
-      publish_time: Date.now(),
+      publish_time: options.publishTime === undefined ? Date.now() : unixMs(options.publishTime),
+      ...(options.key !== undefined && { key: options.key }),
+      ...(options.producerName !== undefined && { producer_name: options.producerName }),
+      ...(options.schemaVersion !== undefined && { schema_version: options.schemaVersion }),
       ...encodeLabelled(data, attributes),
       ...(checkpoint !== undefined && { checkpoint: toBase64(checkpointOf(checkpoint)) }),
       ...(answer !== undefined && { answer: toBase64(bounded(answer)) }),

@@ -7,14 +7,15 @@ import { RecentHolds, type WorkflowPolicy } from "./steps/policy.js";
 import { stepNamesOf } from "./steps/source-names.js";
 import { checkPositive, checkTryOptions } from "./steps/tries.js";
 import { checkDataType, type DataType } from "./values/codec.js";
-import type { Duration } from "./values/duration.js";
+import type { Duration, Time } from "./values/duration.js";
 import { topicName } from "./values/names.js";
 import { checkNames, checkWhole, type Optional } from "./values/options.js";
+import { subscribingOf, type SubscriptionType } from "./values/subscribing.js";
 
 /** The broker's limit on the leases of a subscription. */
 export const LEASES_MAX = 10_000;
 
-export type WorkerOptions<T = unknown> = Optional<{
+type TaskOptions<T = unknown> = Optional<{
   /** Tasks that run at a time in this process. The default is 1. */
   concurrency: number;
   /** Workers with the same subscription share the tasks. The default is "workers". */
@@ -32,8 +33,19 @@ export type WorkerOptions<T = unknown> = Optional<{
   dataType: DataType<T>;
 }>;
 
+type EventOptions = Optional<{
+  /** The subscription's type. Without it, an existing subscription keeps its type, and a new one is shared. */
+  type: SubscriptionType;
+  /** Where a new subscription starts: "earliest", "latest", an offset or a time. */
+  start: number | Time;
+  /** Patterns of the routing keys that this worker accepts, such as "eu-*". Needs the type "key_shared". */
+  keyFilters: readonly string[];
+}>;
+
+export type WorkerOptions<T = unknown> = Optional<TaskOptions<T> & EventOptions>;
+
 /** Calling a worker with a context calls its handler. A client can submit a `T` to it, and gets an `R`. */
-export interface Worker<R = unknown, T = unknown> extends Readonly<WorkerOptions> {
+export interface Worker<R = unknown, T = unknown> extends Readonly<TaskOptions>, Readonly<EventOptions> {
   (ctx: Context): Promise<R>;
   /** Carries the data and result types for the compiler. It does not exist at run time. */
   "~types"?(data: T): R;
@@ -148,6 +160,9 @@ function checkOptions(options: WorkerOptions): void {
   checkNames(options, [
     "concurrency",
     "subscription",
+    "type",
+    "start",
+    "keyFilters",
     "retries",
     "backoff",
     "timeout",
@@ -156,6 +171,7 @@ function checkOptions(options: WorkerOptions): void {
     "dataType",
   ]);
   checkWhole("concurrency", options.concurrency ?? 1, 1, LEASES_MAX);
+  subscribingOf(options);
   checkTryOptions(options);
   checkDataType(options.dataType);
   checkPositive("lease", options.lease);

@@ -3,50 +3,82 @@
 // Invariant: after any failed request a partition is attached anew, which ends its deliveries, so none is skipped.
 
 import { asError, Refused, Unavailable } from "../errors.js";
-import { backoffMs, Condition, nextTurn, sleep, unlessAborted } from "../transport/async.js";
-import { BATCH_MAX } from "../transport/batch.js";
-import { RESPONSE_MS, type Transport } from "../transport/transport.js";
-import type { Leased } from "../transport/wire.js";
+import { backoffMs, Condition, sleep } from "../transport/async.js";
+import { lacksConsumerOptions } from "../transport/reasons.js";
+import { isExhausted, type Transport } from "../transport/transport.js";
+import { Warnings } from "../transport/warnings.js";
+import { NO_CONSUMER_OPTIONS } from "../transport/wire.js";
 import { topicPath } from "../values/names.js";
 import type { Optional } from "../values/options.js";
-import { Lease } from "../workers/lease.js";
-import { CLOSE_MS, type Feed, type Receiver, WAIT_MS } from "../workers/puller.js";
+import type { Subscribing, SubscriptionType } from "../values/subscribing.js";
+import type { Lease } from "../workers/lease.js";
+import { CLOSE_MS, type Feed, type Receiver, workerHeaders } from "../workers/puller.js";
 import type { Settler } from "../workers/settler.js";
-import { decodeTagged } from "./registry.js";
+import { Attachment, type Owner } from "./attachment.js";
 
-/** The interval at which added partitions and a pattern's new topics are looked for. */
+/** The interval at which added partitions, a pattern's new topics and those that were left out are looked for. */
 const REFRESH_MS = 2_000;
-/** How long a full receiver has no request under way. The broker notices a crash by the end of that request. */
-const PAUSE_MS = 100;
 
-type Start = Optional<{ position: string; create_as: "reliable" | "non_reliable" }>;
-export type Target = { topic: string; subscription: string; consumer: string; type: string } & Start;
+/** The options that apply only to a topic's first attachment, or to the listings after the first. */
+type Start = Optional<{ position: string; create_as: "reliable" | "non_reliable"; is_refresh: boolean }>;
 
-export class Consumer implements Feed {
+type AsWorker = { concurrency: number; isWorkflow: boolean } & Optional<{
+  retries: number;
+  backoff_ms: number;
+  lease_ms: number;
+}>;
+
+export type Target = { topic: string; subscription: string; consumer: string; type: SubscriptionType } & Subscribing &
+  Start &
+  Optional<{
+    /** Whether the receiver has a buffer, and calls `Attachment.take` for each message that leaves it. */
+    reportsStarts: boolean;
+    worker: AsWorker;
+  }>;
+
+export interface AttachedReceiver extends Omit<Receiver, "deliver"> {
+  deliver(lease: Lease, attachment: Attachment): void;
+}
+
+interface Attached {
+  handle?: string;
+  topics: string[];
+  warning?: string;
+  knows_starts?: boolean;
+}
+
+export class Consumer implements Feed, Owner {
   readonly leases = new Set<Lease>();
   readonly changed = new Condition();
   readonly #closing = new AbortController();
-  readonly #requests = new AbortController();
+  readonly closing: AbortSignal = this.#closing.signal;
+  readonly #closed = new AbortController();
+  readonly closed: AbortSignal = this.#closed.signal;
+  isStopped = false;
   /** The topics that are followed, and those of them that have not been attached yet. */
   readonly #followed = new Set<string>();
   readonly #joining = new Set<string>();
-  #isStopped = false;
+  readonly #warnings: Warnings;
+  /** Whether a broker has refused the options that version 0.3.0 does not know. */
+  #isOldBroker = false;
 
   constructor(
-    private readonly transport: Transport,
-    private readonly settler: Settler,
+    readonly transport: Transport,
+    readonly settler: Settler,
     private readonly target: Target,
-    private readonly receiver: Receiver,
-  ) {}
+    private readonly receiver: AttachedReceiver,
+  ) {
+    this.#warnings = new Warnings(transport.logger);
+  }
 
   async start(): Promise<void> {
     const { topic, position, create_as } = this.target;
     void this.#follow(topic, { position, create_as });
-    await this.changed.until(() => !this.#joining.size || this.#isStopped);
+    await this.changed.until(() => !this.#joining.size || this.isStopped);
   }
 
   stop(): void {
-    this.#isStopped = true;
+    this.isStopped = true;
     this.changed.notify();
   }
 
@@ -56,10 +88,23 @@ export class Consumer implements Feed {
     for (const lease of this.leases) if (!lease.isFinishing) lease.end();
     await this.changed.until(() => !this.leases.size, CLOSE_MS);
     this.#closing.abort();
-    this.changed.notify();
     await this.changed.until(() => !this.#followed.size, CLOSE_MS);
-    this.#requests.abort();
+    this.#closed.abort();
     for (const lease of this.leases) lease.end();
+  }
+
+  capacity(): number {
+    return this.isStopped ? 0 : Math.max(0, this.receiver.capacity());
+  }
+
+  deliver(lease: Lease, attachment: Attachment): void {
+    const leaseMs = this.target.worker?.lease_ms;
+    if (leaseMs !== undefined && lease.message.receipt) {
+      // An attached consumer's leases begin with the ack timeout.
+      lease.message.lease_ms = leaseMs;
+      lease.report().catch(() => undefined);
+    }
+    this.receiver.deliver(lease, attachment);
   }
 
   async #follow(topic: string, start: Start): Promise<void> {
@@ -68,9 +113,7 @@ export class Consumer implements Feed {
     try {
       await this.#keepAttached(topic, start);
     } catch (error) {
-      // A pattern outlives its topics.
-      const isMatch = this.#isMatch(topic);
-      if (!this.#isStopped && !(isMatch && error instanceof Refused && ["not_found", "denied"].includes(error.kind))) {
+      if (!this.isStopped && !this.#leavesOut(topic, error)) {
         this.stop();
         this.receiver.fail(asError(error));
       }
@@ -80,102 +123,90 @@ export class Consumer implements Feed {
     this.changed.notify();
   }
 
+  /** Returns whether a pattern continues without a topic that has failed. Its next listing tries the topic again. */
+  #leavesOut(topic: string, error: unknown): boolean {
+    if (!this.#isMatch(topic) || !(error instanceof Refused) || error.kind === "unauthenticated") return false;
+    if (error.kind === "invalid" || error.kind === "unsupported") return false;
+    if (error.kind !== "not_found") this.#warnings.log(`topic \`${topic}\` is left out for now: ${error.message}`);
+    return true;
+  }
+
   #isMatch(topic: string): boolean {
     return this.target.topic.includes("*") && topic !== this.target.topic;
   }
 
   async #keepAttached(topic: string, start: Start): Promise<void> {
-    const { subscription, consumer, type } = this.target;
-    for (let failures = 0; !this.#isStopped;) {
+    let createsQueue = !!this.target.worker && topic === this.target.topic;
+    for (let failures = 0; !this.isStopped;) {
       try {
-        const request = { subscription, type, consumer, ...start };
-        const { handle, topics } = await this.#post<{ handle?: string; topics: string[] }>(topic, "attach", request);
+        const { handle, topics, warning, knows_starts = false } = await this.#attach(topic, start);
+        if (warning) this.transport.logger.warn(warning);
         for (const part of topics) if (!this.#followed.has(part)) void this.#follow(part, { position: start.position });
         // A deleted topic is not created again, and one that is newer than its pattern is read from its start.
-        start = topic.includes("*") ? { position: "earliest" } : {};
+        start = topic.includes("*") ? { position: "earliest", is_refresh: true } : {};
+        createsQueue = false;
         failures = 0;
-        this.#joining.delete(topic);
-        this.changed.notify();
-        await (handle ? this.#consume(topic, handle) : sleep(REFRESH_MS, this.#closing.signal));
+        this.#joined(topic);
+        await (handle ? this.#consume(topic, handle, knows_starts) : sleep(REFRESH_MS, this.closing));
       } catch (error) {
         // A topic that stores nothing refuses a pattern's position. Any other refusal comes again without it.
         if (start.position && this.#isMatch(topic) && error instanceof Refused && error.kind === "precondition") {
           start = {};
           continue;
         }
+        if (createsQueue && error instanceof Refused && error.kind === "not_found") {
+          createsQueue = false;
+          await this.transport.call(topicPath(topic, "create"), {}, { signal: this.closed });
+          continue;
+        }
         if (!(error instanceof Unavailable)) throw error;
+        // A topic at one of its limits must not hold up the start of a pattern.
+        if (this.#isMatch(topic) && isExhausted(error)) this.#joined(topic);
         if (failures === 1) this.transport.logger.warn(`cannot consume from ${topic}, retrying: ${error.message}`);
-        await sleep(backoffMs(failures++), this.#closing.signal);
+        await sleep(backoffMs(failures++), this.closing);
       }
     }
   }
 
-  /** Delivers the messages of one attachment until it fails or is closed. */
-  async #consume(topic: string, handle: string): Promise<void> {
-    const { signal } = this.#closing;
-    const own = new Set<Lease>();
-    const ended = (lease: Lease) => {
-      own.delete(lease);
-      this.leases.delete(lease);
-      this.changed.notify();
-    };
-    // Several partitions may respond for the same capacity, so a batch can have to wait.
-    let batch: Lease[] = [];
-    try {
-      for (let received = 0; ;) {
-        await this.#untilCapacity(topic, handle);
-        for (const lease of batch.splice(0, this.#capacity())) if (!lease.hasEnded) this.receiver.deliver(lease);
-        this.changed.notify();
-        await nextTurn();
-        const max = Math.min(BATCH_MAX, this.#capacity());
-        if (batch.length || !max) continue;
-        const { messages } = await this.#receive(topic, { handle, received, max });
-        if (this.#isStopped) continue;
-        received += messages.length;
-        batch = messages.map((message) => new Lease(message, this.settler, ended));
-        for (const lease of batch) for (const leases of [own, this.leases]) leases.add(lease);
-        await decodeTagged(this.transport, messages, signal);
-      }
-    } catch (error) {
-      if (signal.aborted) await this.#post(topic, "receive", { handle, close: true });
-      // Attaching again tells a lost handle from a deleted topic.
-      else throw error instanceof Refused && error.kind === "not_found" ? new Unavailable(error.message) : error;
-    } finally {
-      for (const lease of batch) lease.end();
-      // A delivered message that is not stored cannot come again, so it stays valid.
-      for (const lease of own) if (lease.message.receipt && !lease.isFinishing) lease.end();
-    }
+  #joined(topic: string): void {
+    this.#joining.delete(topic);
+    this.changed.notify();
   }
 
-  #capacity(): number {
-    return this.#isStopped ? 0 : Math.max(0, this.receiver.capacity());
-  }
-
-  /** Waits with a request for no messages under way, which the next request ends. */
-  async #untilCapacity(topic: string, handle: string): Promise<void> {
-    const { signal } = this.#closing;
-    await this.changed.until(() => this.#capacity() > 0 || signal.aborted, PAUSE_MS);
-    while (!this.#capacity()) {
-      signal.throwIfAborted();
-      let hasEnded = false;
-      const waiting = this.#receive(topic, { handle, max: 0 });
+  /** Sends one request to `:attach`, and a second without the newer options if the broker is too old for them. */
+  async #attach(topic: string, start: Start): Promise<Attached> {
+    const { subscription, consumer, type, key_filters, reportsStarts, worker } = this.target;
+    const post = (fields: object) =>
+      this.transport.once<Attached>(topicPath(topic, "attach"), JSON.stringify({ subscription, consumer, ...fields }), {
+        signal: this.closed,
+        headers: worker ? workerHeaders(worker.isWorkflow) : {},
+      });
+    if (!this.#isOldBroker) {
+      const { concurrency, retries, backoff_ms } = worker ?? {};
       try {
-        await Promise.race([waiting, this.changed.until(() => hasEnded || this.#capacity() > 0)]);
-      } finally {
-        hasEnded = true;
-        this.changed.notify();
+        return await post({
+          ...start,
+          type,
+          key_filters,
+          reports_starts: reportsStarts,
+          concurrency,
+          retries,
+          backoff_ms,
+        });
+      } catch (error) {
+        if (!lacksConsumerOptions(error)) throw error;
+        if (key_filters || worker) throw new Refused(NO_CONSUMER_OPTIONS, "unsupported");
+        this.#isOldBroker = true;
       }
     }
+    if (type === "keep")
+      this.#warnings.log(`the broker does not know the type "keep", so ${subscription} becomes shared; upgrade it`);
+    return post({ ...start, is_refresh: undefined, type: type === "keep" ? "shared" : type });
   }
 
-  /** Closing leaves the request under way, because the broker takes an aborted one for a crash. */
-  #receive(topic: string, fields: object): Promise<{ messages: Leased[] }> {
-    const body = { ...fields, wait_ms: WAIT_MS };
-    return unlessAborted(this.#post<{ messages: Leased[] }>(topic, "receive", body, WAIT_MS), this.#closing.signal);
-  }
-
-  #post<T>(topic: string, action: string, body: object, waitMs = 0): Promise<T> {
-    const limits = { timeoutMs: waitMs + RESPONSE_MS, signal: this.#requests.signal };
-    return this.transport.once<T>(topicPath(topic, action), JSON.stringify(body), limits);
+  #consume(topic: string, handle: string, knowsStarts: boolean): Promise<void> {
+    const { type, worker } = this.target;
+    const mayKeepOrder = type !== "shared" && type !== "key_shared";
+    return new Attachment(this, { topic, handle, knowsStarts, mayKeepOrder, keepsLeases: !!worker }).run();
   }
 }

@@ -30,3 +30,8 @@ export function hasReason(error: unknown, ...codes: string[]): boolean {
 export function brokerLacks(feature: keyof typeof LACKING, error: unknown): boolean {
   return error instanceof Refused && !error.reason && LACKING[feature].test(error.message);
 }
+
+/** Returns whether version 0.3.0 or earlier has refused an option of `:attach` or `:pull` that it does not know. */
+export function lacksConsumerOptions(error: unknown): boolean {
+  return error instanceof Refused && error.kind === "invalid" && /unknown (field `|variant `keep`)/.test(error.message);
+}

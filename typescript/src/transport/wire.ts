@@ -5,6 +5,8 @@ import type { Attributes } from "../values/options.js";
 
 export const REASON_LEN_MAX = 1024;
 export const NO_WORKFLOWS = "the broker does not know workflows; upgrade it, and finalize the upgrade of a cluster";
+export const NO_CONSUMER_OPTIONS =
+  "the broker knows neither `keyFilters` nor a worker's `type` and `start`; upgrade it";
 
 export interface Body {
   text?: string;
@@ -41,6 +43,7 @@ export interface NewMessage extends Body, SchemaTag {
 export interface Stored extends NewMessage {
   id: string;
   publish_time: number;
+  producer_name?: string;
   /** Added by this package to a message that names a schema. `json` is typed JSON. */
   decoded?: { contentType?: string; json?: string | undefined; error?: Error | undefined };
   checkpoint?: string;
@@ -62,6 +65,8 @@ export interface Leased extends Stored {
    * before its start costs it no attempt.
    */
   runs_alone?: boolean;
+  /** Whether the application may get the message only after the broker has confirmed its start. */
+  awaits_start?: boolean;
 }
 
 export interface Failure extends TaskError {

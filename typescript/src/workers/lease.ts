@@ -5,7 +5,7 @@
 import { DanubeError, LeaseLost, StepRefused } from "../errors.js";
 import { after, backoffMs, sleep } from "../transport/async.js";
 import type { Actions, Entries, Leased, Refusal } from "../transport/wire.js";
-import type { Settler } from "./settler.js";
+import type { Settled, Settler } from "./settler.js";
 
 /** A worker learns of a cancellation only from a renewal, so long leases are renewed this often too. */
 const RENEWAL_MS_MAX = 2_000;
@@ -31,6 +31,7 @@ export class Lease {
   excusedUntil = -Infinity;
   #isRenewed = true;
   #hasWarned = false;
+  #deadline = Infinity;
   #cancelTimer: (() => void) | undefined;
   #last: Promise<unknown> = Promise.resolve();
   #unsent: { fields: Actions["extend"]; isApplied: Promise<boolean> } | undefined;
@@ -95,6 +96,23 @@ export class Lease {
 
   get isFinishing(): boolean {
     return !!this.#finished;
+  }
+
+  /** Whether the last confirmed deadline has passed, even if a blocked event loop has kept the lease from ending. */
+  get isExpired(): boolean {
+    return performance.now() >= this.#deadline;
+  }
+
+  /** Tells the broker soon that the application has the message, which restarts the ack timeout. */
+  reportStart(): void {
+    this.settler.startSoon(this);
+  }
+
+  /** Applies the response to `reportStart`. */
+  started({ isStale, leaseMs }: Settled): void {
+    if (this.#finished || this.hasEnded) return;
+    if (isStale) this.end();
+    else if (leaseMs) this.#granted(leaseMs);
   }
 
   /** Lets the lease run out unless it is settled. */
@@ -179,6 +197,7 @@ export class Lease {
 
   #granted(leaseMs: number): void {
     const deadline = performance.now() + leaseMs;
+    this.#deadline = deadline;
     const intervalMs = Math.max(RENEWAL_MS_MIN, Math.min(RENEWAL_MS_MAX, Math.floor(leaseMs / 3)));
     let isRenewing = false;
     const tick = () => {

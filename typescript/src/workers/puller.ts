@@ -4,10 +4,13 @@ import { asError, Refused, Unavailable } from "../errors.js";
 import { decodeTagged } from "../messaging/registry.js";
 import { after, backoffMs, BLOCKED_MS, CATCH_UP_MS, Condition, nextTurn, sleep } from "../transport/async.js";
 import { BATCH_MAX } from "../transport/batch.js";
+import { lacksConsumerOptions } from "../transport/reasons.js";
 import { RESPONSE_MS, type Transport } from "../transport/transport.js";
-import { type Leased, NO_WORKFLOWS } from "../transport/wire.js";
+import { Warnings } from "../transport/warnings.js";
+import { type Leased, NO_CONSUMER_OPTIONS, NO_WORKFLOWS } from "../transport/wire.js";
 import { topicPath } from "../values/names.js";
 import type { Optional } from "../values/options.js";
+import type { Subscribing } from "../values/subscribing.js";
 import { Lease } from "./lease.js";
 import type { Answer, Call } from "./scheduler.js";
 import type { Settler } from "./settler.js";
@@ -32,6 +35,12 @@ export const CLOSE_MS = 5_000;
 /** How often a workflow's worker polls a broker that is too old for workflows, to detect its upgrade. */
 const UPGRADE_POLL_MS = 1_000;
 const ISOLATES_SUSPECTS = { "x-danube-isolates-suspects": "true" };
+const RUNS_WORKFLOWS = { ...ISOLATES_SUSPECTS, "x-danube-runs-workflows": "true" };
+
+/** Returns the headers with which a worker pulls or attaches. */
+export function workerHeaders(isWorkflow: boolean | undefined): Record<string, string> {
+  return isWorkflow ? RUNS_WORKFLOWS : ISOLATES_SUSPECTS;
+}
 
 export interface Receiver {
   /** Returns how many messages it can take. Notify `changed` when that grows. */
@@ -52,6 +61,7 @@ interface Pulled {
   messages: Leased[];
   ready?: boolean;
   warning?: string;
+  left_out?: string[];
 }
 
 /** Brings the messages of a subscription to a receiver. */
@@ -66,12 +76,13 @@ export interface Feed {
   close(): Promise<void>;
 }
 
-export type Source = { topic: string; subscription: string; worker: string } & Optional<{
-  lease_ms: number;
-  retries: number;
-  backoff_ms: number;
-  isWorkflow: boolean;
-}>;
+export type Source = { topic: string; subscription: string; worker: string } & Subscribing &
+  Optional<{
+    lease_ms: number;
+    retries: number;
+    backoff_ms: number;
+    isWorkflow: boolean;
+  }>;
 
 export class Puller implements Feed {
   readonly leases = new Set<Lease>();
@@ -89,7 +100,9 @@ export class Puller implements Feed {
   #isOldBroker = false;
   #next: Call | undefined;
   #request: { sentAt: number; waits: boolean; isInterrupted: boolean } | undefined;
-  #warning: string | undefined;
+  readonly #warnings: Warnings;
+  /** Where new subscriptions start, until all topics that existed at first have theirs. */
+  #position: string | undefined;
   #pulling: Promise<void> | undefined;
 
   constructor(
@@ -97,7 +110,10 @@ export class Puller implements Feed {
     private readonly settler: Settler,
     private readonly source: Source,
     private readonly intake: Intake,
-  ) {}
+  ) {
+    this.#warnings = new Warnings(transport.logger);
+    this.#position = source.position;
+  }
 
   async start(): Promise<void> {
     this.#pulling = this.#run().catch((error: unknown) => {
@@ -192,6 +208,7 @@ export class Puller implements Feed {
         if (failures || neededUpgrade) logger.info(`pulling from ${this.source.topic} again`);
         failures = 0;
       } catch (error) {
+        if (lacksConsumerOptions(error)) throw new Refused(NO_CONSUMER_OPTIONS, "unsupported");
         if (!(error instanceof Unavailable)) throw error;
         if (!failures) logger.warn(`cannot pull from ${this.source.topic}, retrying: ${error.message}`);
         await sleep(backoffMs(failures++), this.#abort.signal);
@@ -219,7 +236,8 @@ export class Puller implements Feed {
   }
 
   async #post({ max, waits }: Call): Promise<Pulled> {
-    const { topic, subscription, worker, lease_ms, retries, backoff_ms } = this.source;
+    const { topic, subscription, worker, lease_ms, retries, backoff_ms, type, isWorkflow } = this.source;
+    const subscribing = { subscription, type, position: this.#position };
     const wait_ms = waits ? WAIT_MS : 0;
     // Workers with different retry policies would overwrite each other at every pull.
     const policy = (max ? this.#hasSetPolicy : this.#hasJoined) ? {} : { retries, backoff_ms };
@@ -228,15 +246,19 @@ export class Puller implements Feed {
     try {
       const pulled = await this.transport.exchange(
         topicPath(topic, "pull"),
-        JSON.stringify({ subscription, worker, must_exist: this.#hasJoined, wait_ms, ...wanted, ...policy }),
-        { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers: ISOLATES_SUSPECTS },
+        JSON.stringify({ ...subscribing, worker, must_exist: this.#hasJoined, wait_ms, ...wanted, ...policy }),
+        { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers: workerHeaders(isWorkflow) },
         (response, answer) => {
           this.#isExact = response.headers.get("x-danube-pull-options")?.includes("interrupt") ?? false;
           this.#isOldBroker = response.headers.get("x-danube-knows-workflows") !== "true";
           return answer as Pulled;
         },
       );
-      if (pulled.warning && !this.#warning) this.transport.logger.warn((this.#warning = pulled.warning));
+      this.#warnings.log(pulled.warning);
+      for (const text of pulled.left_out ?? []) this.#warnings.log(text);
+      // A pull that finds nothing has visited every topic. Later ones are new, and by default are read from their start.
+      const hasVisitedAll = !pulled.messages.length && !pulled.ready && !pulled.left_out;
+      if (hasVisitedAll && this.#position !== "earliest") this.#position = undefined;
       // Through a pattern or a partitioned topic, a pull sets the policy only where it gets messages.
       if (max) this.#hasSetPolicy = pulled.messages[0]?.id.startsWith(`${topic}@`) ?? false;
       this.#hasJoined = true;

@@ -16,6 +16,7 @@ import type { Actions, Content } from "../transport/wire.js";
 import { millis } from "../values/duration.js";
 import { uniqueName } from "../values/names.js";
 import { resultLenMax } from "../values/sizes.js";
+import { subscribingOf } from "../values/subscribing.js";
 import type { Worker } from "../worker.js";
 import { attempt, interrupt, type Verdict } from "./attempt.js";
 import { reportFailure } from "./call.js";
@@ -62,12 +63,22 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     this.concurrency = executor ? Math.min(executor.size, worker.options.concurrency ?? Infinity) : concurrency;
     this.#timeoutMs = timeoutMs ?? Infinity;
     this.#ownWaits = new OwnWaits(this.concurrency, this.#logger);
+    const { topic } = worker;
     const name = uniqueName();
-    const target = { topic: worker.topic, subscription, consumer: name, type: "shared" };
-    this.#fallback = new Consumer(backend.transport, backend.settler, target, this);
-    this.source = { topic: worker.topic, subscription, worker: name, retries, backoff_ms, lease_ms, isWorkflow };
-    this.#puller = new Puller(backend.transport, backend.settler, this.source, this);
-    this.#feed = this.#puller;
+    const subscribing = subscribingOf(worker.options);
+    const { type = "shared" } = subscribing;
+    const { transport, settler } = backend;
+    this.source = { topic, subscription, worker: name, ...subscribing, retries, backoff_ms, lease_ms, isWorkflow };
+    this.#puller = new Puller(transport, settler, this.source, this);
+    const target = { topic, subscription, consumer: name, ...subscribing, type };
+    // All pulls count as one consumer, so they can serve neither filters nor a type that selects one consumer.
+    if (subscribing.key_filters || (type !== "shared" && type !== "key_shared")) {
+      const asWorker = { concurrency: this.concurrency, retries, backoff_ms, lease_ms, isWorkflow };
+      this.#feed = new Consumer(transport, settler, { ...target, worker: asWorker }, this);
+    } else {
+      this.#feed = this.#puller;
+      this.#fallback = new Consumer(transport, settler, target, this);
+    }
     addWorker(this, { concurrency: this.concurrency, isPooled: !!executor });
   }
 

@@ -3,7 +3,7 @@
 import { Refused, Unavailable } from "../errors.js";
 import { OLD_BROKER } from "../messaging/task-steps.js";
 import { TooLarge } from "../transport/answers.js";
-import { backoffMs, Deferred, nextTurn, sleep } from "../transport/async.js";
+import { after, backoffMs, Deferred, nextTurn, sleep } from "../transport/async.js";
 import { groupBy, jsonArray } from "../transport/batch.js";
 import { brokerLacks } from "../transport/reasons.js";
 import type { Transport } from "../transport/transport.js";
@@ -11,6 +11,8 @@ import type { Actions, Entries, Leased, Refusal } from "../transport/wire.js";
 import { parseTaskId } from "../values/names.js";
 
 const FIRST_RESPONSE_MS_MAX = 5_000;
+/** How long the report of a start waits for a request that it can join, or for a settlement that makes it needless. */
+const START_DELAY_MS = 100;
 
 export interface Settled {
   isStale: boolean;
@@ -22,6 +24,11 @@ export interface Settled {
 interface Holder {
   message: Leased;
   hasEnded: boolean;
+}
+
+interface Starter extends Holder {
+  readonly isFinishing: boolean;
+  started(settled: Settled): void;
 }
 
 /** An element of one of the lists in a request to `/v1/settle`, such as an ack. */
@@ -44,6 +51,7 @@ interface Answer {
   stale: string[];
   extended?: { receipt: string; lease_ms: number }[];
   refused?: (Refusal & { receipt: string })[];
+  warnings?: string[];
 }
 
 export interface LeaseChange {
@@ -55,6 +63,10 @@ export class Settler {
   /** Called when a lease of this client begins or ends. */
   onLease: ((change: LeaseChange) => void) | undefined;
   readonly #waiting: Entry[] = [];
+  readonly #starts: Starter[] = [];
+  /** When the timer that reports `#starts` fires. Infinite without one. */
+  #startsDueAt = Infinity;
+  #cancelStartTimer: (() => void) | undefined;
 
   constructor(readonly transport: Transport) {}
 
@@ -73,8 +85,34 @@ export class Settler {
     return settled.promise;
   }
 
+  /** Reports a start with the next request, or after a short time, unless the message is being settled by then. */
+  startSoon(starter: Starter): void {
+    this.#starts.push(starter);
+    const delayMs = Math.min(START_DELAY_MS, starter.message.lease_ms / 4);
+    const dueAt = performance.now() + delayMs;
+    if (dueAt >= this.#startsDueAt) return;
+    this.#startsDueAt = dueAt;
+    this.#cancelStartTimer?.();
+    this.#cancelStartTimer = after(delayMs, () => {
+      this.#startsDueAt = Infinity;
+      this.#addStarts();
+    });
+  }
+
+  /** Starts bypass their leases' order of requests, so that no ack has to wait for one. */
+  #addStarts(): void {
+    for (const starter of this.#starts.splice(0)) {
+      if (starter.hasEnded || starter.isFinishing) continue;
+      this.send(starter, "start", {}).then(
+        (settled) => starter.started(settled),
+        () => undefined,
+      );
+    }
+  }
+
   async #flush(): Promise<void> {
     await nextTurn();
+    this.#addStarts();
     for (const group of groupBy(this.#waiting.splice(0), ({ hasExactDelay }) => String(hasExactDelay)).values()) {
       while (group.length) void this.#deliver(this.transport.batchSize.take(group), 0);
     }
@@ -107,6 +145,7 @@ export class Settler {
       timeoutMs,
       headers: batch[0]?.hasExactDelay ? { "x-danube-exact-delays": "true" } : {},
     });
+    for (const warning of answer.warnings ?? []) this.transport.logger.warn(warning);
     const stale = new Set(answer.stale);
     const granted = new Map(answer.extended?.map(({ receipt, lease_ms }) => [receipt, lease_ms]));
     const refused = new Map(answer.refused?.map(({ receipt, type, message }) => [receipt, { type, message }]));

@@ -1,0 +1,323 @@
+// Events: subscription types, order, blame, patterns and automatic acks.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { DanubeError, TimeoutError, worker, workflow } from "danube-tasks";
+import { TestContext } from "danube-tasks/testing";
+import { connect, launch, puppet, range, sharedBroker, until } from "./support.js";
+
+const broker = await sharedBroker();
+const topics = (...words) => broker.ctl("topics", ...words);
+const policy = (topic, ...flags) => topics("set-failure-policy", topic, "-s", "s", ...flags);
+const QUICK_RETRIES = ["--base-redelivery-delay-ms", "1", "--max-redelivery-delay-ms", "1"];
+
+/** Creates a topic with the subscription `s`, and publishes the numbers below `count`. */
+async function prepare(client, topic, { intent = "event_stream", type = "shared", count = 0, flags = [] } = {}) {
+  await topics("create", topic, "--intent", intent);
+  await topics("create-subscription", topic, "-s", "s", "--type", type, ...flags);
+  await Promise.all(range(count).map((number) => client.publish(topic, number)));
+}
+
+async function take(messages, count) {
+  const taken = [];
+  while (taken.length < count) {
+    const message = await messages.receive({ timeout: 60 });
+    await message.ack();
+    taken.push(message.data);
+  }
+  return taken;
+}
+
+const logs = (client, pattern) => until(() => client.logged.some((line) => pattern.test(line)));
+const isKeyShared = async (topic) => /key_?shared/i.test(await topics("describe", topic));
+
+/** Returns a `fetch` that refuses the newer options, as version 0.3.0 does. */
+async function oldBroker(url, init) {
+  const body = JSON.parse(init.body ?? "{}");
+  const newer = url.endsWith(":pull") ? ["type", "position"] : ["reports_starts", "key_filters", "concurrency"];
+  const unknown = [...newer, "is_refresh"].find((name) => name in body);
+  if (!unknown) return fetch(url, init);
+  return Response.json({ error: { kind: "invalid", message: `unknown field \`${unknown}\`` } }, { status: 400 });
+}
+
+test("bad options are refused before anything is sent", async (t) => {
+  const client = connect(t, broker);
+  for (const options of [
+    { type: "ordered" },
+    { keyFilters: ["a"] },
+    { type: "keep", keyFilters: ["a"] },
+    { start: -1 },
+  ]) {
+    assert.throws(() => worker("bad", options, () => 1), RangeError);
+    await assert.rejects(client.subscribe("bad", "s", options), RangeError);
+  }
+  await assert.rejects(client.subscribe("bad", "s", { type: "key_shared", keyFilters: "eu-*" }), TypeError);
+  await assert.rejects(client.subscribe("bad", "s", { autoAck: "yes" }), TypeError);
+});
+
+test("a type changes only on request, and with a warning", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "typed", { type: "key_shared" });
+  await (await client.subscribe("typed", "s", { type: "keep" })).close();
+  for (const type of [undefined, "keep"])
+    await (await puppet(client, "typed", { subscription: "s", type })).working.close();
+  assert.ok(await isKeyShared("typed"));
+  assert.doesNotMatch(client.logged.join(), /changed the type/);
+  await (await client.subscribe("typed", "s")).close();
+  await logs(client, /changed the type.* from key_shared to shared/);
+  await puppet(client, "typed", { subscription: "s", type: "key_shared" });
+  await logs(client, /changed the type.* from shared to key_shared/);
+  assert.ok(await isKeyShared("typed"));
+});
+
+test("messages and contexts have their producer's fields", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "fields");
+  const endpoint = ["--endpoint", broker.grpcUrl, "--topic", "fields"];
+  const words = ["produce", ...endpoint, "-m", "1", "--producer-name", "shop", "--key", "k"];
+  if (process.env.TEST_TLS_DIR) words.push("--ca", process.env.DANUBE_CA, "--token", process.env.DANUBE_TOKEN);
+  assert.equal((await launch(t, words, { program: process.env.DANUBE_BIN }).ended).code, 0);
+  const message = await (await client.subscribe("fields", "s")).receive();
+  const ctx = await (await puppet(client, "fields", { start: "earliest" })).next();
+  const given = new TestContext(1, { key: "k", producerName: "shop", publishTime: message.publishTime });
+  for (const { key, producerName, schemaVersion, publishTime } of [message, ctx, given])
+    assert.deepEqual([key, producerName, schemaVersion, publishTime], ["k", "shop", undefined, message.publishTime]);
+});
+
+test("key filters divide a subscription between a loop and a worker", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "regions", { type: "key_shared" });
+  const europe = await client.subscribe("regions", "s", { type: "key_shared", keyFilters: ["eu-*"] });
+  const america = await puppet(client, "regions", { subscription: "s", type: "key_shared", keyFilters: ["us-*"] });
+  for (const key of ["us-1", "eu-1", "eu-2"]) await client.publish("regions", key, { key });
+  assert.deepEqual((await take(europe, 2)).sort(), ["eu-1", "eu-2"]);
+  assert.equal((await america.next()).key, "us-1");
+});
+
+test("an exclusive worker is alone, retries, and stores results in a queue that it creates", async (t) => {
+  const client = connect(t, broker);
+  const keys = [];
+  const options = { type: "exclusive", retries: 1, backoff: 0.001 };
+  const flaky = worker("solo", options, (ctx) => {
+    keys.push(ctx.idempotencyKey);
+    if (!ctx.isLastAttempt) throw new Error("not yet");
+    return ctx.attempt;
+  });
+  await client.working(flaky);
+  await assert.rejects(connect(t, broker).working(flaky), /xclusive/);
+  assert.equal(await client.result(await client.submit("solo")), 2);
+  assert.deepEqual([typeof keys[0], keys[1]], ["string", keys[0]]);
+  assert.match(await topics("describe", "solo"), /task_queue/);
+});
+
+test("a standby worker takes over, and runs workflows", async (t) => {
+  const client = connect(t, broker);
+  const start = (name) =>
+    client.working(
+      workflow("standby", { type: "failover" }, async (ctx) => {
+        await ctx.sleep("nap", 0.01);
+        return ctx.step("name", () => name);
+      }),
+    );
+  const first = await start("first");
+  await start("second");
+  const run = () => Promise.all(range(4).map(async () => client.result(await client.submit("standby"))));
+  assert.deepEqual(await run(), Array(4).fill("first"));
+  await first.close();
+  assert.deepEqual(await run(), Array(4).fill("second"));
+});
+
+test("an attached worker keeps its task through a restart of the broker", async (t) => {
+  const client = connect(t, broker);
+  const { next } = await puppet(client, "kept", { type: "exclusive" });
+  const task = await client.submit("kept");
+  const ctx = await next();
+  await broker.kill();
+  await broker.start();
+  await ctx.progress("still running");
+  ctx.finish("done");
+  assert.equal(await client.result(task), "done");
+});
+
+for (const type of [undefined, "exclusive"]) {
+  test(`an ordered subscription refuses a workflow of the type ${type}`, async (t) => {
+    const client = connect(t, broker);
+    await prepare(client, `strict-${type}`, { type, flags: ["--ordered"] });
+    await assert.rejects(
+      client.working(workflow(`strict-${type}`, { subscription: "s", type }, () => 1)),
+      /is ordered/,
+    );
+  });
+}
+
+for (const prefetch of [1, 100]) {
+  test(`nothing follows a nack that blocks, with a prefetch of ${prefetch}`, async (t) => {
+    const client = connect(t, broker);
+    const topic = `ledger-${prefetch}`;
+    await prepare(client, topic, { intent: "audit_log", type: "exclusive", count: 300 });
+    await policy(topic, "--max-redelivery-count", "0");
+    const messages = await client.subscribe(topic, "s", { type: "keep", prefetch });
+    assert.deepEqual(await take(messages, 2), [0, 1]);
+    await (await messages.receive()).nack("bad entry");
+    await assert.rejects(messages.receive({ timeout: 0.3 }), TimeoutError);
+    await broker.ctl("tasks", "retry", `${topic}@2`);
+    assert.deepEqual(await take(messages, 298), range(300).slice(2));
+  });
+}
+
+test("an ack that overtakes a failed entry is reported", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "overtaken", { intent: "audit_log", count: 2 });
+  const messages = await client.subscribe("overtaken", "s");
+  await (await messages.receive()).nack("later", { delay: "10 min" });
+  await take(messages, 1);
+  await logs(client, /processed offset 1 before offset 0/);
+});
+
+test("a seek takes back what is buffered", async (t) => {
+  let isRecalled = false;
+  const watching = async (url, init) => {
+    isRecalled ||= url.endsWith("/settle") && init.body.includes('"lease_ms":0');
+    return fetch(url, init);
+  };
+  const client = connect(t, broker, { fetch: watching });
+  await prepare(client, "skipped", { type: "exclusive", count: 300 });
+  const messages = await client.subscribe("skipped", "s", { type: "keep" });
+  await take(messages, 1);
+  await topics("seek", "skipped", "-s", "s", "--to", "latest", "--yes");
+  await until(() => isRecalled);
+  await client.publish("skipped", "new");
+  assert.deepEqual(await take(messages, 1), ["new"]);
+});
+
+test("a buffer that has expired is not passed on, and keeps its order", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "stalled", { type: "exclusive", count: 300 });
+  await policy("stalled", "--ack-timeout-ms", "1000", "--max-redelivery-count", "100", ...QUICK_RETRIES);
+  const messages = await client.subscribe("stalled", "s", { type: "keep" });
+  const seen = new Set(await take(messages, 1));
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1500);
+  while (seen.size < 300) seen.add(...(await take(messages, 1)));
+  assert.deepEqual([...seen], range(300));
+});
+
+for (const [name, failure] of Object.entries({
+  crash: 'await sleep(150); process.kill(process.pid, "SIGKILL")',
+  exception: 'throw new Error("bad event")',
+})) {
+  test(`only the event that causes a loop's ${name} becomes a dead letter`, async (t) => {
+    const client = connect(t, broker);
+    await prepare(client, name, { count: 40 });
+    await policy(name, "--max-redelivery-count", "1", ...QUICK_RETRIES);
+    const program = `import { setTimeout as sleep } from "node:timers/promises";
+      import { Client } from "danube-tasks";
+      const client = new Client(process.argv[1]);
+      for await (const { data } of await client.subscribe("${name}", "s", { autoAck: true })) {
+        if (data === 5) { ${failure}; }
+        console.log("got", data, ".");
+      }`;
+    const dead = await client.subscribe(`${name}-dlq`, "s", { start: "earliest" });
+    const letter = dead.receive();
+    const run = () => launch(t, ["--input-type=module", "-e", program, broker.url]);
+    let output = "";
+    for (let running = run(); ; running = run()) {
+      const ended = await Promise.race([running.ended, letter]);
+      if (ended.data !== undefined) {
+        running.child.kill("SIGKILL");
+        output += (await running.ended).output;
+        break;
+      }
+      output += ended.output;
+    }
+    assert.equal((await letter).data, 5);
+    const rest = await client.subscribe(name, "s");
+    const missing = new Set(range(40).filter((number) => number !== 5 && !output.includes(`got ${number} .`)));
+    while (missing.size) missing.delete(...(await take(rest, 1)));
+    await assert.rejects(dead.receive({ timeout: 0.2 }), TimeoutError);
+  });
+}
+
+test("autoAck acks each message that the loop has finished, and fails the one that it leaves", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "auto", { type: "exclusive", count: 500 });
+  await policy("auto", ...QUICK_RETRIES);
+  const open = () => client.subscribe("auto", "s", { type: "keep", autoAck: true });
+  for await (const { data } of await open()) if (data === 497) break;
+  const seen = [];
+  for await (const message of await open()) {
+    if (seen.push([message.data, message.attempt]) < 3) continue;
+    await message.ack();
+    break;
+  }
+  assert.deepEqual(seen.sort(), [
+    [497, 2],
+    [498, 1],
+    [499, 1],
+  ]);
+  const last = await open();
+  const waiting = assert.rejects(last.receive({ timeout: 0.3 }), TimeoutError);
+  await assert.rejects(last.receive(), (error) => error instanceof DanubeError && /one call/.test(error.message));
+  await waiting;
+});
+
+test("a pattern reads a topic that appeared while it was away, but not what a branch has inherited", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "source", { count: 2 });
+  const open = () => client.subscribe("/default/away/*", "s");
+  const first = await open();
+  await topics("branch", "source", "/default/away/a");
+  await client.publish("/default/away/a", "a");
+  assert.deepEqual(await take(first, 1), ["a"]);
+  await first.close();
+  await client.publish("/default/away/b", "b");
+  assert.deepEqual(await take(await open(), 1), ["b"]);
+});
+
+test("a worker on a pattern starts with the stored events, unless it has a start", async (t) => {
+  const client = connect(t, broker);
+  const all = await puppet(client, "/default/none/*", { start: "latest" });
+  await client.publish("/default/none/a", "first");
+  assert.equal((await all.next()).data, "first");
+  await client.publish("/default/starts/a", "old");
+  assert.equal((await (await puppet(client, "/default/starts/*")).next()).data, "old");
+  const late = await puppet(client, "/default/starts/*", { subscription: "late", start: "latest" });
+  await client.publish("/default/starts/b", "new");
+  assert.equal((await late.next()).data, "new");
+});
+
+for (const kind of ["loop", "worker"]) {
+  test(`a ${kind} on a pattern reports a topic that is held, and joins it later`, async (t) => {
+    const client = connect(t, broker);
+    const [held, free, pattern] = ["held", "free", "*"].map((name) => `/default/${kind}/${name}`);
+    const holder = await client.subscribe(held, "s", { type: "exclusive" });
+    const seen = [];
+    if (kind === "worker") await client.working(worker(pattern, { subscription: "s" }, ({ data }) => seen.push(data)));
+    else {
+      const messages = await client.subscribe(pattern, "s", { autoAck: true });
+      void (async () => {
+        for await (const { data } of messages) seen.push(data);
+      })();
+    }
+    await logs(client, new RegExp(`${held}\` is left out`));
+    await client.publish(free, "free");
+    await until(() => seen.length);
+    await holder.close();
+    await client.publish(held, "held");
+    await until(() => seen.length === 2);
+    assert.equal(client.logged.filter((line) => line.includes("left out")).length, 1);
+  });
+}
+
+test("with an older broker, a loop works and no option is ignored in silence", async (t) => {
+  const client = connect(t, broker, { fetch: oldBroker });
+  await prepare(client, "older", { count: 2 });
+  const messages = await client.subscribe("older", "s", { type: "keep" });
+  await logs(client, /does not know the type "keep"/);
+  const message = await messages.receive();
+  await sleep(150);
+  assert.equal(await message.ack(), true);
+  await assert.rejects(client.subscribe("older", "t", { type: "key_shared", keyFilters: ["a"] }), /upgrade it/);
+  for (const options of [{ type: "key_shared" }, { type: "keep" }, { start: "latest" }])
+    await assert.rejects(client.working(worker("older", options, () => 1)), /upgrade it/);
+});
