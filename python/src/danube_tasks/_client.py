@@ -510,15 +510,15 @@ class Client:
 
     def _publish(self, topic: str, subject: str | None, entry: Entry) -> Awaitable[str]:
         backend = self._backend()
-        backend.io.post(backend.publisher.send, topic, subject, entry)
-        return self._within(f"a publish to {topic}", entry.stored.wait(self._timeout_s))
+        send = partial(backend.io.post, backend.publisher.send, topic, subject, entry)
+        return self._within(f"a publish to {topic}", entry.stored.wait(self._timeout_s, send), backend=backend)
 
     async def _call(self, method: str, /, **fields: Any) -> Any:
         return await self._within(method, on_io(self._backend().cluster.call(TASKS + method, **fields), self._timeout_s))
 
-    async def _within(self, doing: str, done: Awaitable[T], limit: Duration | None = None) -> T:
+    async def _within(self, doing: str, done: Awaitable[T], limit: Duration | None = None, backend: Backend | None = None) -> T:
         """Adds the operation and the last connection error to the `TimeoutError` of `done`."""
-        cluster = self._backend().cluster
+        cluster = (backend or self._backend()).cluster
         before = cluster.trouble
         try:
             return await done

@@ -6,7 +6,9 @@ Law: a lease is lost only when the broker says so.
 
 import asyncio
 import itertools
+import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 from ._errors import LeaseLost, Refused
@@ -21,6 +23,8 @@ AGAIN_S = 0.1
 STUCK_S = 1.0
 # The number of `Busy` answers in a row after which a task logs them, once.
 _BUSY_WARNING_AFTER = 3
+# How long a renewal timer takes further leases, in seconds. Those are renewed this much too early, at most.
+_SHARING_S = 0.005
 NO_STEPS = "the broker is too old for steps and output; upgrade it"
 
 
@@ -34,6 +38,28 @@ class Refusal(NamedTuple):
 class _Unsendable(Exception):
     def __init__(self, refusal: Refusal) -> None:
         self.refusal = refusal
+
+
+class _Renewal:
+    """One timer for the leases of a length that have begun together."""
+
+    def __init__(self, left_ms: int) -> None:
+        self.left_ms = left_ms
+        self.open_until = time.monotonic() + _SHARING_S
+        # This dict is an ordered set.
+        self.leases: dict[Lease, None] = {}
+        self._timer = asyncio.get_running_loop().call_later(max(left_ms, 30) / 3000, self._renew)
+
+    def remove(self, lease: "Lease") -> None:
+        del self.leases[lease]
+        if not self.leases:
+            self.open_until = 0.0
+            self._timer.cancel()
+
+    def _renew(self) -> None:
+        self.open_until = 0.0
+        for lease in list(self.leases):
+            lease.renew()
 
 
 class Lease:
@@ -57,7 +83,7 @@ class Lease:
         self.is_settling = False
         self.on_lost: Callable[[], None] | None = None
         self._leases, self._length_ms = leases, deliveries.lease_ms
-        self._timer: asyncio.TimerHandle | None = None
+        self._renewal: _Renewal | None = None
         self._renew_within(self._length_ms)
 
     def is_last_attempt(self, retries: int | None) -> bool:
@@ -86,15 +112,15 @@ class Lease:
         if not self._length_ms:
             self.end()
         elif queue := self._queue():
-            if too_large and (refusal := queue.session.limit.refusal(size)):
+            if too_large and size and (refusal := queue.session.limit.refusal(size)):
                 return too_large(refusal)
             settle, answer = queue.settle(shared_size=size)
             add(settle)
-            answer.add_done_callback(lambda _: self._finished(answer.result(), add, size, too_large))
+            queue.when_answered(answer, partial(self._finished, add, size, too_large))
         else:
-            self._finished(None, add, size, too_large)
+            self._finished(add, size, too_large, None)
 
-    def _finished(self, settled: Any, add: Callable[[Any], object], size: int, too_large: Callable[[str], None] | None) -> None:
+    def _finished(self, add: Callable[[Any], object], size: int, too_large: Callable[[str], None] | None, settled: Any) -> None:
         if settled and not settled.failure:
             self.end()
         else:
@@ -202,9 +228,11 @@ class Lease:
                 self._renew_within(extended.by_ms)
 
     def _renew_within(self, left_ms: int) -> None:
-        if self._timer:
-            self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(max(left_ms, 30) / 3000, self.renew) if left_ms else None
+        if self._renewal:
+            self._renewal.remove(self)
+        self._renewal = self._leases.renewal(left_ms) if left_ms else None
+        if self._renewal:
+            self._renewal.leases[self] = None
 
 
 class Leases:
@@ -217,6 +245,13 @@ class Leases:
         self._own_waits: dict[Lease, int] = {}
         self._stuck_timer: asyncio.TimerHandle | None = None
         self._has_warned = False
+        self._renewal: _Renewal | None = None
+
+    def renewal(self, left_ms: int) -> _Renewal:
+        latest = self._renewal
+        if latest is None or latest.left_ms != left_ms or latest.open_until <= time.monotonic():
+            latest = self._renewal = _Renewal(left_ms)
+        return latest
 
     def count_own_wait(self, lease: Lease, change: int) -> None:
         self._own_waits[lease] = self._own_waits.get(lease, 0) + change

@@ -10,11 +10,12 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import partial
 from typing import Any
 
 from ._cluster import Cluster, cancel
 from ._errors import Away, DanubeError, Refused
-from ._transport.io import Promise, log
+from ._transport.io import Promise, io_thread, log
 from ._message import PARTITION
 from ._transport.proxy import FRAME_LEN, BodyLimit
 from ._transport.reasons import refusal_of
@@ -85,16 +86,57 @@ class Producer:
         self._first = self._last = 0
         # Whether a failed attempt may have stored some of the batch, so that no other producer may send it.
         self._is_in_doubt = False
+        # While nothing goes wrong, callbacks send the batches and take their acks, which is faster than the task `_sending`.
+        self._is_direct = False
+        # The size of the batch that a callback has sent, until it is acknowledged or the task waits for it.
+        self._direct_size: int | None = None
 
     def is_idle(self) -> bool:
-        return self._sending is None or self._sending.done()
+        return not self._is_direct and (self._sending is None or self._sending.done())
 
     def send(self, entry: Entry) -> None:
         self._waiting.append(entry)
         if self.is_idle():
+            self._is_direct = True
+            io_thread().defer(self._send_directly)
+
+    def _send_directly(self) -> None:
+        if not self._is_direct or self._direct_size is not None:
+            return
+        if not self._open or self._is_volatile:
+            return self._continue_in_task()
+        session, number, answers = self._open
+        if session.error or session.limit.size < math.inf or not answers.empty():
+            return self._continue_in_task()
+        while self._waiting:
+            size = self._next_batch()
+            self._number_batch()
+            if self._batch:
+                self._direct_size = size
+                return self._write_batch(session, number, size)
+        self._is_direct = False
+
+    def _hear(self, answers: asyncio.Queue[Any], answer: Any) -> None:
+        is_awaited = self._is_direct and self._direct_size is not None and hasattr(answer, "first_offset")
+        if not (is_awaited and answer.first_sequence == self._first and answer.count == len(self._batch)):
+            answers.put_nowait(answer)
+            return self._continue_in_task()
+        for offset, entry in enumerate(self._batch, answer.first_offset):
+            entry.stored.set_result(f"{self.topic}@{offset}")
+        self._cluster.outages.has_reached_broker = True
+        self._last = self._first + len(self._batch) - 1
+        self._batch, self._direct_size = [], None
+        self._is_direct = bool(self._waiting)
+        if self._is_direct:
+            io_thread().defer(self._send_directly)
+
+    def _continue_in_task(self) -> None:
+        if self._is_direct:
+            self._is_direct = False
             self._sending = asyncio.create_task(self._run())
 
     async def close(self) -> None:
+        self._continue_in_task()
         if self._sending:
             await cancel(self._sending)
         for entry in (*self._batch, *self._waiting):
@@ -102,6 +144,7 @@ class Producer:
         self.detach()
 
     async def wait_until_idle(self) -> None:
+        self._continue_in_task()
         if self._sending:
             await asyncio.wait([self._sending])
 
@@ -160,7 +203,7 @@ class Producer:
         if session.error:
             raise session.error
         number, answers = next(session.numbers), asyncio.Queue[Any]()
-        session.listeners[number] = answers.put_nowait
+        session.listeners[number] = partial(self._hear, answers)
         self._open = session, number, answers
         delivery = "NON_RELIABLE" if purpose is Purpose.REPLY else "RELIABLE"
         session.frame().open_producers.add(
@@ -178,13 +221,26 @@ class Producer:
             log.warning("%s", opened.warning)
         return []
 
+    def _next_batch(self) -> int:
+        """Takes the next batch from the waiting messages, and returns its size."""
+        self._batch, self._first, size = [], 0, 0
+        self._is_in_doubt = False
+        while self._waiting and len(self._batch) < BATCH_LEN and size < FRAME_LEN:
+            self._batch.append(self._waiting.popleft())
+            size += self._batch[-1].size
+        return size
+
+    def _number_batch(self) -> None:
+        """Numbers a batch of which nothing is stored, and leaves out the messages whose callers have given up."""
+        self._batch, self._first = [entry for entry in self._batch if not entry.stored.done()], self._last + 1
+
+    def _write_batch(self, session: Session, number: int, size: int) -> None:
+        messages = [entry.message for entry in self._batch]
+        session.frame(size).batches.add(producer=number, first_sequence=self._first, messages=messages)
+
     async def _run(self) -> None:
-        while self._waiting:
-            self._batch, self._first, size = [], 0, 0
-            self._is_in_doubt = False
-            while self._waiting and len(self._batch) < BATCH_LEN and size < FRAME_LEN:
-                self._batch.append(self._waiting.popleft())
-                size += self._batch[-1].size
+        while self._waiting or self._direct_size is not None:
+            size = self._next_batch() if self._direct_size is None else self._direct_size
             try:
                 await self._cluster.persistently(lambda: self._publish(size))
             except _PartitionRemoved:
@@ -195,6 +251,9 @@ class Producer:
         self._batch = []
 
     async def _publish(self, size: int) -> None:
+        was_sent, self._direct_size = self._direct_size is not None, None
+        if was_sent and self._open:
+            return await self._await_answers(self._open[2], was_connected=True)
         if all(entry.stored.done() for entry in self._batch):
             return
         if self._is_volatile and any(entry.purpose is Purpose.TASK for entry in self._batch):
@@ -206,12 +265,13 @@ class Producer:
         if not 0 < self._first <= self._last:
             if session.limit.size < math.inf:
                 size = self._fit_batch(session.limit)
-            # Nothing of it is stored, so those are left out whose callers have given up.
-            self._batch, self._first = [it for it in self._batch if not it.stored.done()], self._last + 1
-        was_connected = not session.error
-        if unanswered := dict(enumerate((entry.stored for entry in self._batch), self._first)):
-            messages = [entry.message for entry in self._batch]
-            session.frame(size).batches.add(producer=number, first_sequence=self._first, messages=messages)
+            self._number_batch()
+        if self._batch:
+            self._write_batch(session, number, size)
+        await self._await_answers(answers, was_connected=not session.error)
+
+    async def _await_answers(self, answers: asyncio.Queue[Any], was_connected: bool) -> None:
+        unanswered = dict(enumerate((entry.stored for entry in self._batch), self._first))
         while unanswered:
             answer = await answers.get()
             is_stored = hasattr(answer, "first_offset")

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 
 from ._errors import Away, DanubeError
 from ._transport.grpc import SESSION_BROKER
-from ._transport.io import log
+from ._transport.io import io_thread, log
 from ._transport.session_stream import SessionStream
 from ._wire import BrokerFrame, ClientFrame
 
@@ -79,7 +79,7 @@ class Session:
         if not self._frames or (self._frame_len and self._frame_len + size > self.limit.frame_len):
             self._frames.append(ClientFrame())
             self._frame_len = 0
-            asyncio.get_running_loop().call_soon(self._write)
+            io_thread().defer(self._write)
         self._frame_len += size
         return self._frames[-1]
 
@@ -125,57 +125,99 @@ class Session:
         return bytes(ClientFrame(close_consumers=closed).SerializeToString())
 
     def _take(self, frame: Any) -> None:
-        for answer in (*frame.producers_opened, *frame.located, *frame.acks, *frame.refusals):
-            self._tell(answer.producer, answer)
-        for joined in frame.joined:
-            if account := self.accounts.get(joined.consumer):
-                account.joined(joined.knows_withdraw)
-            if joined.queue and (receiver := self.receivers.get(joined.consumer)):
-                self._queues[joined.queue] = Queue(self, joined, receiver)
-                receiver.joined(self._queues[joined.queue])
-            self._tell(joined.consumer, joined)
-        for recall in frame.recalls:
-            if (queue := self._queues.get(recall.queue)) and queue.on_recall:
-                queue.on_recall()
-        for warning in frame.warnings:
-            log.warning("%s", warning.text)
-        for deliveries in frame.deliveries:
-            if queue := self._queues.get(deliveries.queue):
-                queue.receiver.delivered(queue, deliveries)
-        for withdrawn in frame.withdrawn:
-            if account := self.accounts.get(withdrawn.consumer):
-                account.withdrawn()
-        for demand in frame.demands:
-            if account := self.accounts.get(demand.consumer):
-                account.demanded()
-        for refusals in frame.settle_refusals:
-            if answer := self.settling.get(refusals.id):
-                self.refusals[answer] = refusals.refused[0]
-        if frame.settle_reason_codes:
-            failed = [settled for settled in frame.settled if settled.failure]
-            for settled, code in zip(failed, frame.settle_reason_codes):
-                if answer := self.settling.get(settled.id):
-                    self.failure_codes[answer] = code
-        for settled in frame.settled:
-            if on_answer := self.requests.pop(settled.id, None):
-                on_answer(None if settled.has_left else settled)
-                continue
-            if settled.stale and not settled.has_left and (queue := self._queues.get(settled.queue)):
-                queue.receiver.revoked(queue, settled.stale)
-            if (answer := self.settling.pop(settled.id, None)) and not answer.cancelled():
-                answer.set_result(None if settled.has_left else settled)
-        for left in frame.left:
-            self._end_queue(left.queue)
-            self._tell(left.consumer, left)
-        for closed in frame.consumers_closed:
-            for number in [number for number, queue in self._queues.items() if queue.consumer == closed.consumer]:
-                self._end_queue(number)
-            if not self._stream.is_full:
-                self._tell(closed.consumer, closed)
+        # Most frames have one field, and reading an absent one costs as much as handling a present one.
+        present = frame.ListFields()
+        if len(present) > 1:
+            present.sort(key=lambda entry: _RANKS.get(entry[0].name, 0))
+        for field, values in present:
+            if field.name == "settle_reason_codes":
+                self._on_failure_codes(frame.settled, values)
+            elif handle := _HANDLERS.get(field.name):
+                for value in values:
+                    handle(self, value)
+
+    def _on_producer_answer(self, answer: Any) -> None:
+        self._tell(answer.producer, answer)
+
+    def _on_joined(self, joined: Any) -> None:
+        if account := self.accounts.get(joined.consumer):
+            account.joined(joined.knows_withdraw)
+        if joined.queue and (receiver := self.receivers.get(joined.consumer)):
+            self._queues[joined.queue] = Queue(self, joined, receiver)
+            receiver.joined(self._queues[joined.queue])
+        self._tell(joined.consumer, joined)
+
+    def _on_recall(self, recall: Any) -> None:
+        if (queue := self._queues.get(recall.queue)) and queue.on_recall:
+            queue.on_recall()
+
+    def _on_warning(self, warning: Any) -> None:
+        log.warning("%s", warning.text)
+
+    def _on_deliveries(self, deliveries: Any) -> None:
+        if queue := self._queues.get(deliveries.queue):
+            queue.receiver.delivered(queue, deliveries)
+
+    def _on_withdrawn(self, withdrawn: Any) -> None:
+        if account := self.accounts.get(withdrawn.consumer):
+            account.withdrawn()
+
+    def _on_demand(self, demand: Any) -> None:
+        if account := self.accounts.get(demand.consumer):
+            account.demanded()
+
+    def _on_refusals(self, refusals: Any) -> None:
+        if answer := self.settling.get(refusals.id):
+            self.refusals[answer] = refusals.refused[0]
+
+    def _on_failure_codes(self, all_settled: Any, codes: Any) -> None:
+        failed = [settled for settled in all_settled if settled.failure]
+        for settled, code in zip(failed, codes):
+            if answer := self.settling.get(settled.id):
+                self.failure_codes[answer] = code
+
+    def _on_settled(self, settled: Any) -> None:
+        if on_answer := self.requests.pop(settled.id, None):
+            return on_answer(None if settled.has_left else settled)
+        if settled.stale and not settled.has_left and (queue := self._queues.get(settled.queue)):
+            queue.receiver.revoked(queue, settled.stale)
+        if (answer := self.settling.pop(settled.id, None)) and not answer.cancelled():
+            answer.set_result(None if settled.has_left else settled)
+
+    def _on_left(self, left: Any) -> None:
+        self._end_queue(left.queue)
+        self._tell(left.consumer, left)
+
+    def _on_consumer_closed(self, closed: Any) -> None:
+        for number in [number for number, queue in self._queues.items() if queue.consumer == closed.consumer]:
+            self._end_queue(number)
+        if not self._stream.is_full:
+            self._tell(closed.consumer, closed)
 
     def _tell(self, number: int, answer: Any) -> None:
         if listener := self.listeners.get(number):
             listener(answer)
+
+
+# The handler for each element of a `BrokerFrame`'s fields, in the order in which the fields must be processed.
+_HANDLERS: dict[str, Callable[[Session, Any], None] | None] = {
+    "producers_opened": Session._on_producer_answer,
+    "located": Session._on_producer_answer,
+    "acks": Session._on_producer_answer,
+    "refusals": Session._on_producer_answer,
+    "joined": Session._on_joined,
+    "recalls": Session._on_recall,
+    "warnings": Session._on_warning,
+    "deliveries": Session._on_deliveries,
+    "withdrawn": Session._on_withdrawn,
+    "demands": Session._on_demand,
+    "settle_refusals": Session._on_refusals,
+    "settle_reason_codes": None,
+    "settled": Session._on_settled,
+    "left": Session._on_left,
+    "consumers_closed": Session._on_consumer_closed,
+}
+_RANKS = {name: rank for rank, name in enumerate(_HANDLERS)}
 
 
 class Queue:
@@ -196,6 +238,7 @@ class Queue:
         self.on_recall: Callable[[], None] | None = None
         self.on_end: Callable[[], None] | None = None
         self._shared: tuple[Any, Any, asyncio.Future[Any]] | None = None
+        self._callbacks: dict[asyncio.Future[Any], list[Callable[[Any], None]]] = {}
 
     def settle(self, size: int = 0, shared_size: int = 0) -> tuple[Any, asyncio.Future[Any]]:
         """A settlement to add to, and its answer: None where the queue has ended.
@@ -210,6 +253,18 @@ class Queue:
         if not size:
             self._shared = frame, settle, answer
         return settle, answer
+
+    def when_answered(self, answer: asyncio.Future[Any], callback: Callable[[Any], None]) -> None:
+        """Passes the answer of a shared settlement to a callback. All of them cost one callback of the event loop."""
+        if (callbacks := self._callbacks.get(answer)) is None:
+            callbacks = self._callbacks[answer] = []
+            answer.add_done_callback(self._answered)
+        callbacks.append(callback)
+
+    def _answered(self, answer: asyncio.Future[Any]) -> None:
+        settled = answer.result()
+        for callback in self._callbacks.pop(answer):
+            callback(settled)
 
     def request(self, size: int, on_answer: Callable[[Any], None]) -> Any:
         """Returns a settlement of its own to fill in. Only `on_answer` gets its answer, or None if the queue has ended."""

@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from datetime import date
-from functools import cached_property
+from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypedDict
 
@@ -72,9 +72,10 @@ class Message(MessageFields):
         return await self._settle({"reason": encodable(reason)[:1024], "delay_ms": millis(delay)})
 
     async def _settle(self, nack: dict[str, Any] | None) -> bool:
-        client, promise = self._subscription._client, Promise()
-        self._subscription._inbox.reporter.settle(self._delivery, nack, promise)
-        is_accepted: bool = await client._within(f"the settlement of {self.id}", promise.wait(client._timeout_s))
+        subscription, promise = self._subscription, Promise()
+        client = subscription._client
+        settled = promise.wait(client._timeout_s, partial(subscription._inbox.reporter.settle, self._delivery, nack, promise))
+        is_accepted: bool = await client._within(f"the settlement of {self.id}", settled, backend=subscription._backend)
         return is_accepted
 
 
@@ -142,8 +143,8 @@ class Subscription:
             if delivery := inbox.take():
                 return delivery
             promise = Promise()
-            self._backend.io.post(inbox.wait, promise)
-            await promise.wait(None if deadline is None else max(0, deadline - time.monotonic()))
+            timeout_s = None if deadline is None else max(0, deadline - time.monotonic())
+            await promise.wait(timeout_s, partial(self._backend.io.post, inbox.wait, promise))
         raise inbox.error
 
     async def _open(self) -> None:

@@ -1,6 +1,6 @@
 """One delivery to a `subscribe` loop, from its arrival to its end."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from enum import Enum, auto
 from typing import Any
 
@@ -51,15 +51,14 @@ class Delivery:
         )
 
 
-def ranges_of(deliveries: Iterable[Delivery]) -> Iterator[dict[str, int]]:
-    """Yields the fields of a `Range` for each run of consecutive deliveries."""
-    first, count, attempt, epoch = 0, 0, 0, 0
+def ranges_of(deliveries: Iterable[Delivery]) -> list[dict[str, int]]:
+    """Returns the fields of a `Range` for each run of consecutive deliveries."""
+    ranges: list[dict[str, int]] = []
+    last = None
     for delivery in deliveries:
-        if count and delivery.offset == first + count and delivery.attempt == attempt and delivery.epoch == epoch:
-            count += 1
-            continue
-        if count:
-            yield {"first": first, "count": count, "attempt": attempt, "epoch": epoch}
-        first, count, attempt, epoch = delivery.offset, 1, delivery.attempt, delivery.epoch
-    if count:
-        yield {"first": first, "count": count, "attempt": attempt, "epoch": epoch}
+        if last and delivery.offset == last.offset + 1 and delivery.attempt == last.attempt and delivery.epoch == last.epoch:
+            ranges[-1]["count"] += 1
+        else:
+            ranges.append({"first": delivery.offset, "count": 1, "attempt": delivery.attempt, "epoch": delivery.epoch})
+        last = delivery
+    return ranges

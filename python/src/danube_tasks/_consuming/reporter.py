@@ -6,7 +6,7 @@ Invariant: an ack is sent no later than the start of any message that was taken 
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -59,10 +59,13 @@ class Reporter:
         taken = [self._taken.popleft() for _ in range(len(self._taken))]
         if self._outcomes:
             self._send_outcomes(self._collect_outcomes())
+        started = []
         for delivery in taken:
             self._owed[delivery.queue] = self._owed.get(delivery.queue, 0) + 1
+            if delivery.state is State.IN_HAND:
+                started.append(delivery)
         self._owed_count += len(taken)
-        if started := [delivery for delivery in taken if delivery.state is State.IN_HAND]:
+        if started:
             self.start(started, self._started)
         if self._owed_count >= self._owed_max:
             for queue, count in self._owed.items():
@@ -126,13 +129,18 @@ class Reporter:
 
     def _send_outcomes(self, deliveries: list[Delivery]) -> None:
         for queue, part in _requests(deliveries):
-            nacked = [delivery for delivery in part if delivery.nack]
-            size = ENTRY_LEN * len(part) + sum(len(each.nack["reason"].encode()) for each in nacked if each.nack)
+            acked, nacks, size = [], [], ENTRY_LEN * len(part)
+            for delivery in part:
+                if delivery.nack is None:
+                    acked.append(delivery)
+                else:
+                    nacks.append({"range": ranges_of([delivery])[0], **delivery.nack})
+                    size += len(delivery.nack["reason"].encode())
             settle = queue.request(size, partial(self._settled, part))
-            for each in ranges_of([delivery for delivery in part if not delivery.nack] if nacked else part):
+            for each in ranges_of(acked):
                 settle.acks.add(**each)
-            for delivery in nacked:
-                settle.nacks.add(range=next(ranges_of([delivery])), **(delivery.nack or {}))
+            for nack in nacks:
+                settle.nacks.add(**nack)
 
     def _settled(self, deliveries: list[Delivery], settled: Any) -> None:
         if settled and settled.failure:
@@ -157,11 +165,15 @@ class Reporter:
             log.warning("message %s@%d may come again, because %s", delivery.queue.topic, delivery.offset, cause)
 
 
-def _requests(deliveries: list[Delivery]) -> Iterator[tuple[Queue, list[Delivery]]]:
+def _requests(deliveries: list[Delivery]) -> list[tuple[Queue, list[Delivery]]]:
     """Groups deliveries by queue, into parts that each fit into a request."""
+    if len(deliveries) == 1:
+        return [(deliveries[0].queue, deliveries)]
     by_queue: dict[Queue, list[Delivery]] = {}
     for delivery in deliveries:
         by_queue.setdefault(delivery.queue, []).append(delivery)
+    requests = []
     for queue, own in by_queue.items():
         for first in range(0, len(own), _REQUEST_LEN_MAX):
-            yield queue, own[first : first + _REQUEST_LEN_MAX]
+            requests.append((queue, own[first : first + _REQUEST_LEN_MAX]))
+    return requests

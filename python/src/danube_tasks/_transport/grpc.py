@@ -21,6 +21,7 @@ from .._errors import Away, DanubeError, Refused, with_code
 from .._wire import SESSION
 from .dial import CONNECT_S, dial, proxy_for, tls_context
 from .fork import private_files
+from .frames import FrameSplitter, data_header, window_update
 from .headers import CachingDecoder, LiteralEncoder
 from .io import in_thread, spawn
 from .outage import Foreign
@@ -41,6 +42,8 @@ SESSION_BROKER = b"x-danube-session-broker"
 
 _PREFIX_LEN = 5
 _READ_LEN = 256 << 10
+# After a connection has received this many bytes past `h2`, their flow-control credit is returned.
+_UNCREDITED_LEN_MAX = WINDOW_LEN // 16
 _CANCEL = 8
 # INVALID_ARGUMENT, NOT_FOUND, ALREADY_EXISTS, PERMISSION_DENIED, FAILED_PRECONDITION, OUT_OF_RANGE, UNIMPLEMENTED and
 # UNAUTHENTICATED. A retry would fail in the same way.
@@ -83,6 +86,7 @@ class Stream:
         self.sent_len = 0
         self.is_unary = False
         self.is_last_queued = False
+        self.uncredited_len = 0
         self._connection = connection
         self._received = bytearray()
 
@@ -97,10 +101,20 @@ class Stream:
             self.is_last_queued = is_last
             self._connection.send(self)
 
+    def send_at_once(self, message: bytes) -> None:
+        """Like `send`, but does not wait for other data to share the system call with."""
+        data = len(message).to_bytes(_PREFIX_LEN) + message
+        if self.unsent or self.is_last_queued or self.ended.done() or not self._connection.write_data(self, data):
+            return self.send(message)
+        self.sent_len += len(data)
+
     def cancel(self) -> None:
         self._connection.end(self, None)
 
     def receive(self, data: bytes) -> None:
+        if not self._received and len(data) == _PREFIX_LEN + int.from_bytes(data[:_PREFIX_LEN]):
+            self.on_message(data[_PREFIX_LEN:])
+            return
         self._received += data
         while len(self._received) >= _PREFIX_LEN:
             # The first byte flags compression, which is never offered. If it is set, the length is over the limit.
@@ -133,6 +147,8 @@ class Connection(asyncio.BufferedProtocol):
         self._blocked: dict[int, Stream] = {}
         self._is_flush_scheduled = False
         self._silent_pings = 0
+        self._frames = FrameSplitter(self._receive_data, self._receive_other)
+        self._uncredited_len = 0
 
     def connection_made(self, transport: Any) -> None:
         self._transport, self._socket = transport, transport.get_extra_info("socket")
@@ -185,6 +201,19 @@ class Connection(asyncio.BufferedProtocol):
             self._h2.send_data(stream.number, chunk, end_stream=stream.is_last_queued and not stream.unsent)
         self._blocked.pop(stream.number, None)
 
+    def write_data(self, stream: Stream, data: bytes) -> bool:
+        """Writes one DATA frame past `h2`, and takes it from its windows. Returns False if the data does not fit."""
+        h2, size = self._h2, len(data)
+        state = h2.streams.get(stream.number)
+        if state is None or self._transport.is_closing():
+            return False
+        if size > min(h2.outbound_flow_control_window, state.outbound_flow_control_window, h2.max_outbound_frame_size):
+            return False
+        h2.outbound_flow_control_window -= size
+        state.outbound_flow_control_window -= size
+        self._transport.write(h2.data_to_send() + data_header(stream.number, size) + data)
+        return True
+
     def end(self, stream: Stream, error: DanubeError | None) -> None:
         if self.streams.pop(stream.number, None):
             self._blocked.pop(stream.number, None)
@@ -207,12 +236,39 @@ class Connection(asyncio.BufferedProtocol):
             return self.close("it answers in HTTP/1; use the broker's client address, or enable HTTP/2 at the proxy")
         self._has_received = True
         try:
-            for event in self._h2.receive_data(bytes(self._buffer[:nbytes])):
-                self._handle(event)
-            for stream in list(self._blocked.values()):
-                self.send(stream)
+            self._frames.feed(bytes(self._buffer[:nbytes]))
         except H2Error as error:
             self.close(f"HTTP/2 error: {error}")
+
+    def _receive_data(self, number: int, data: bytes) -> bool:
+        """Takes a DATA frame of a session past `h2`, which then does not count it either. Returns False for any other."""
+        stream = self.streams.get(number)
+        if stream is None or stream.is_unary or not stream.headers:
+            return False
+        self._uncredited_len += len(data)
+        stream.uncredited_len += len(data)
+        if self._uncredited_len >= _UNCREDITED_LEN_MAX:
+            self._return_credit()
+        stream.receive(data)
+        return True
+
+    def _return_credit(self) -> None:
+        updates = [window_update(0, self._uncredited_len)]
+        self._uncredited_len = 0
+        for stream in self.streams.values():
+            if stream.uncredited_len:
+                updates.append(window_update(stream.number, stream.uncredited_len))
+                stream.uncredited_len = 0
+        if not self._transport.is_closing():
+            self._transport.write(b"".join(updates))
+
+    def _receive_other(self, data: bytes) -> None:
+        if self.is_closed:
+            return
+        for event in self._h2.receive_data(data):
+            self._handle(event)
+        for stream in list(self._blocked.values()):
+            self.send(stream)
         self._flush()
 
     def _handle(self, event: Any) -> None:

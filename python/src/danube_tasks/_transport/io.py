@@ -5,12 +5,13 @@ All connections and leases live on this thread, so application code that blocks 
 
 import asyncio
 import logging
+import math
 import os
+import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
@@ -20,6 +21,10 @@ from .selector import Selector
 log = logging.getLogger("danube_tasks")
 T = TypeVar("T")
 _Posted = tuple[Callable[..., object], tuple[Any, ...]]
+# The time limits in this range, in seconds, share timers, and may therefore be late by `_TIMER_GRID_S`.
+_SHARED_LIMIT_S_MIN = 10.0
+_SHARED_LIMIT_S_MAX = 120.0
+_TIMER_GRID_S = 0.1
 
 
 class Mailbox:
@@ -29,6 +34,7 @@ class Mailbox:
         self.loop = loop
         self._posted: deque[_Posted] = deque()
         self._timed: dict[float, list[_Posted]] = {}
+        self._limited: dict[float, set[Promise]] = {}
         self._is_scheduled = False
 
     def post(self, function: Callable[..., object], *arguments: Any) -> None:
@@ -52,14 +58,29 @@ class Mailbox:
             self.loop.call_at(when, self._drain_timed, when)
         self._timed[when].append((copy_context().run, (function,)))
 
+    def limit(self, promise: "Promise", limit_s: float) -> set["Promise"]:
+        """Wakes a promise soon after `limit_s`, unless it has been removed from the returned set. Call it on the loop."""
+        when = math.ceil((self.loop.time() + limit_s) / _TIMER_GRID_S) * _TIMER_GRID_S
+        if (promises := self._limited.get(when)) is None:
+            promises = self._limited[when] = set()
+            self.loop.call_at(when, self._wake_limited, when, context=Context())
+        promises.add(promise)
+        return promises
+
+    def _wake_limited(self, when: float) -> None:
+        for promise in self._limited.pop(when):
+            promise._wake()
+
     def _drain_timed(self, when: float) -> None:
         self._posted.extend(self._timed.pop(when))
         self._drain()
 
     def _wake(self) -> None:
-        # The loop may be closed.
-        with suppress(RuntimeError):
+        try:
             self.loop.call_soon_threadsafe(self._drain)
+        except RuntimeError:
+            # The loop is closed.
+            pass
 
     def _drain(self) -> None:
         self._is_scheduled = False
@@ -71,6 +92,60 @@ class Mailbox:
                 log.exception("internal error in %s", arguments[0])
 
 
+class IoMailbox(Mailbox):
+    """The mailbox of the I/O thread. It has a wake-up socket of its own, which is cheaper than asyncio's."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(loop)
+        self._deferred: deque[Callable[[], object]] = deque()
+        self._will_run_deferred = False
+        self._receiver, self._sender = socket.socketpair()
+        for end in (self._receiver, self._sender):
+            end.setblocking(False)
+            private_files.add(end)
+        loop.add_reader(self._receiver, self._woken)
+
+    def defer(self, function: Callable[[], object]) -> None:
+        """Runs a function after the current burst of posts, or else in the loop's next turn. Call it on the I/O thread."""
+        self._deferred.append(function)
+        if not self._will_run_deferred:
+            self._will_run_deferred = True
+            self.loop.call_soon(self._run_deferred)
+
+    def _wake(self) -> None:
+        try:
+            self._sender.send(b"\0")
+        except OSError:
+            # Enough wake-ups are waiting, or this is a forked child.
+            pass
+
+    def _woken(self) -> None:
+        try:
+            self._receiver.recv(64)
+        except BlockingIOError:
+            return
+        self._drain()
+
+    def _drain(self) -> None:
+        self._will_run_deferred = True
+        try:
+            super()._drain()
+        finally:
+            self._run_deferred()
+
+    def _run_deferred(self) -> None:
+        self._will_run_deferred = True
+        try:
+            while self._deferred:
+                function = self._deferred.popleft()
+                try:
+                    function()
+                except Exception:
+                    log.exception("internal error in %s", function)
+        finally:
+            self._will_run_deferred = False
+
+
 class _ThreadState(threading.local):
     mailbox: Mailbox | None = None
     io_loop: asyncio.AbstractEventLoop | None = None
@@ -80,12 +155,12 @@ class _ThreadState(threading.local):
 
 _local = _ThreadState()
 _starting = threading.Lock()
-_io: Mailbox | None = None
+_io: IoMailbox | None = None
 # An event loop keeps only weak references to its tasks.
 _tasks: set[asyncio.Task[Any]] = set()
 
 
-def io_thread() -> Mailbox:
+def io_thread() -> IoMailbox:
     """Returns the mailbox of the I/O thread, and starts the thread if necessary. A forked child gets its own."""
     global _io
     if _io is None:
@@ -94,8 +169,9 @@ def io_thread() -> Mailbox:
                 selector = Selector()
                 loop = asyncio.SelectorEventLoop(selector)
                 private_files.update(files_of(loop))
+                mailbox = IoMailbox(loop)
                 threading.Thread(target=_serve, args=(loop, selector), name="danube-io", daemon=True).start()
-                _io = Mailbox(loop)
+                _io = mailbox
     return _io
 
 
@@ -172,15 +248,24 @@ class Promise:
         if not self._waiter.done():
             self._waiter.set_result(None)
 
-    async def wait(self, timeout_s: float | None = None) -> Any:
-        timer = None
+    async def wait(self, timeout_s: float | None = None, start: Callable[[], object] | None = None) -> Any:
+        """Returns the result. It calls `start` last before it waits, so that a thread which that wakes finds the GIL free."""
+        timer = limited = None
         try:
             if self._mailbox is None:
-                with suppress(Empty):
+                if start:
+                    start()
+                try:
                     self._waiter.get(timeout=timeout_s)
+                except Empty:
+                    pass
             else:
-                if timeout_s is not None:
+                if timeout_s is not None and _SHARED_LIMIT_S_MIN <= timeout_s <= _SHARED_LIMIT_S_MAX:
+                    limited = self._mailbox.limit(self, timeout_s)
+                elif timeout_s is not None:
                     timer = self._mailbox.loop.call_later(timeout_s, self._wake)
+                if start:
+                    start()
                 await self._waiter
             if not self._is_done:
                 raise TimeoutError
@@ -188,6 +273,8 @@ class Promise:
             self._is_done = True
             if timer:
                 timer.cancel()
+            elif limited:
+                limited.discard(self)
         if self._error is not None:
             raise self._error
         return self._value

@@ -48,7 +48,7 @@ class SessionStream:
 
     def send(self, frame: bytes) -> None:
         if not self.call.proxy:
-            return self.call.send(frame)
+            return self.call.send_at_once(frame)
         if self.is_full:
             return
         size = self.call.sent_len + len(frame) + _LAST_FRAME_LEN

@@ -137,6 +137,8 @@ def _by_schema(payload: bytes, content_type: str, schema: Schema) -> Any:
 
 
 def _by_content_type(payload: bytes, content_type: str) -> Any:
+    if content_type == JSON:
+        return loads(payload)
     media_type = content_type.partition(";")[0].strip().lower()
     if media_type == JSON or media_type.endswith("+json"):
         return loads(payload)

@@ -49,6 +49,14 @@ def distinct(entries: list[tuple[Any, Any]]) -> dict[Any, Any]:
 
 def loads(document: str | bytes) -> Any:
     """Reads JSON of any depth. The depth that a sender can write depends on its language, version and stack."""
+    # `json.loads` spends half its time for a small value on detecting the encoding and skipping spaces.
+    try:
+        text = document if isinstance(document, str) else document.decode()
+        value, end = _DECODER.raw_decode(text)
+        if end == len(text):
+            return value
+    except (ValueError, RecursionError):
+        pass
     try:
         return json.loads(document)
     except RecursionError:

@@ -23,17 +23,25 @@ _FLUSH_STEPS = 20
 
 async def call_handler(worker: Worker, ctx: Context[Any]) -> Any:
     """Calls an `async def` handler within its log context, span, Sentry scope and middleware."""
-    with CurrentTask(ctx), Chain() as chain:
-        _enter(chain, worker, ctx)
-        chain.result = await run_to_end(worker, ctx)
+    add_task_to_records()
+    with CurrentTask(ctx):
+        if not _has_middleware():
+            return await run_to_end(worker, ctx)
+        with Chain() as chain:
+            _enter(chain, worker, ctx)
+            chain.result = await run_to_end(worker, ctx)
     return chain.result
 
 
 def call_blocking_handler(worker: Worker, ctx: Context[Any]) -> Any:
     """Calls a plain `def` handler on the calling thread, within its log context, span, Sentry scope and middleware."""
-    with CurrentTask(ctx), Chain() as chain:
-        _enter(chain, worker, ctx)
-        chain.result = run_blocking_to_end(worker, ctx)
+    add_task_to_records()
+    with CurrentTask(ctx):
+        if not _has_middleware():
+            return run_blocking_to_end(worker, ctx)
+        with Chain() as chain:
+            _enter(chain, worker, ctx)
+            chain.result = run_blocking_to_end(worker, ctx)
     return chain.result
 
 
@@ -80,8 +88,11 @@ def run_blocking_to_end(worker: Worker, ctx: Context[Any]) -> Any:
     return result
 
 
+def _has_middleware() -> bool:
+    return bool(handler_middleware or tracing() or sentry())
+
+
 def _enter(chain: Chain, worker: Worker, ctx: Context[Any]) -> None:
-    add_task_to_records()
     if active := tracing():
         chain.enter(active.process(worker, ctx))
     if reporter := sentry():

@@ -37,13 +37,13 @@ class Dispatcher:
         self._resumptions: dict[Ticket, list[Promise]] = {}
 
     def change(self) -> Scheduler:
-        """Returns the scheduler for an update, and schedules a planning pass after this event loop iteration.
+        """Returns the scheduler for an update, and schedules a planning pass after the current burst of events.
 
         Call it before an ack or nack is added to a frame, so that the resulting flow-control credit goes in the same frame.
         """
         if not self._is_plan_due:
             self._is_plan_due = True
-            self.io.loop.call_soon(self._plan)
+            self.io.defer(self._plan)
         return self.scheduler
 
     def end_wait(self, ticket: Ticket, has_result: bool, resumed: Promise | None) -> None:
