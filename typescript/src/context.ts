@@ -40,6 +40,15 @@ export interface Delivery {
   host?: StepHost;
 }
 
+/**
+ * What the worker keeps for a running task. In a `WeakMap`, it would outlast the collections of young objects.
+ * @internal
+ */
+export interface WorkerLinks {
+  onStrayError: ((error: unknown) => void) | undefined;
+  scheduled: object | undefined;
+}
+
 /** Maps a tuple of child tasks to their result types, each in a union with `Also`. */
 type Results<Children extends readonly Child[], Also = never> = {
   -readonly [Index in keyof Children]: (Children[Index] extends Child<infer R> ? R : never) | Also;
@@ -74,6 +83,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   #leave: ((parked: Parked) => void) | undefined;
   #isLeft = false;
   #hasReturned = false;
+  readonly #links: WorkerLinks = { onStrayError: undefined, scheduled: undefined };
 
   constructor(client: Client, delivery: Delivery, readInteger: IntegerReader = client.backend.transport.readInteger) {
     super(delivery.message, readInteger);
@@ -82,6 +92,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
     this.#client = client;
     this.#delivery = delivery;
     this.#checkpoint = delivery.message.checkpoint;
+  }
+
+  /** @internal */
+  get links(): WorkerLinks {
+    return this.#links;
   }
 
   get client(): Client {

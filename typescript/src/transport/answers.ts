@@ -5,6 +5,11 @@ import type { Fault } from "./wire.js";
 
 type Fields = Record<string, unknown>;
 
+/** The part of a `Response` that the client uses. */
+export interface HttpResponse extends Pick<Response, "ok" | "status" | "url" | "body" | "text"> {
+  readonly headers: { get(name: string): string | null; keys(): Iterable<string> };
+}
+
 /** Up to this request size, a status 413 is not attributed to a proxy's size limit, because none is that low. */
 const SMALL_REQUEST_LEN = 1024;
 const KINDS =
@@ -60,7 +65,7 @@ export class Foreign extends Unavailable {
 }
 
 /** Returns the JSON of a broker's successful response, or nothing for an event stream. Throws `Foreign` for any other. */
-export async function answerOf(path: string, response: Response): Promise<unknown> {
+export async function answerOf(path: string, response: HttpResponse): Promise<unknown> {
   // The last word of the path identifies the route, except that a path ending in a task's name is the route `task`.
   const route = /@name:[^:]*$/.test(path) ? "task" : (/(\w+)(\?|$)/.exec(path)?.[1] ?? "");
   if (route === "output" && response.status === 204 && isUncached(response)) return undefined;
@@ -80,7 +85,7 @@ export async function answerOf(path: string, response: Response): Promise<unknow
 export async function failureOf(
   url: string,
   body: string | undefined,
-  response: Response,
+  response: HttpResponse,
 ): Promise<Fault | DanubeError> {
   const fault = faultOf(parse(await response.text().catch(() => "")));
   if (fault) return fault;
@@ -98,7 +103,7 @@ function isFinalStatus(status: number): boolean {
   return status < 500 && status !== 408 && status !== 429;
 }
 
-function foreign(response: Response): Foreign {
+function foreign(response: HttpResponse): Foreign {
   const type = printable(response.headers.get("content-type")) || "no content type";
   const answer = `${serverOf(response)} answered in its place with HTTP status ${response.status} (${type})`;
   return new Foreign(
@@ -110,19 +115,19 @@ function foreign(response: Response): Foreign {
 /**
  * Returns whether the application's `fetch` has constructed the response, as a mock does. Its form is then not checked.
  */
-function isHandMade({ headers, url }: Response): boolean {
+function isHandMade({ headers, url }: HttpResponse): boolean {
   return !url && [...headers.keys()].every((name) => name === "content-type");
 }
 
-function hasHeadersOfBroker(response: Response): boolean {
+function hasHeadersOfBroker(response: HttpResponse): boolean {
   return !!response.headers.get("x-content-type-options") && isUncached(response);
 }
 
-function isUncached({ headers }: Response): boolean {
+function isUncached({ headers }: HttpResponse): boolean {
   return !!headers.get("cache-control")?.includes("no-store");
 }
 
-function serverOf({ headers }: Response): string {
+function serverOf({ headers }: HttpResponse): string {
   return printable(headers.get("server") ?? headers.get("via")) || "another server";
 }
 

@@ -106,6 +106,29 @@ export class Deferred<T> {
   }
 }
 
+/** Like an `AbortController`, but creates its signal only on demand, because that is slow. */
+export class Cancellation {
+  onAbort: ((reason: Error) => void) | undefined;
+  #reason: Error | undefined;
+  #controller: AbortController | undefined;
+
+  get signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    if (this.#reason) this.#controller.abort(this.#reason);
+    return this.#controller.signal;
+  }
+
+  abort(reason: Error): void {
+    this.#reason ??= reason;
+    this.#controller?.abort(reason);
+    this.onAbort?.(reason);
+  }
+
+  throwIfAborted(): void {
+    if (this.#reason) throw this.#reason;
+  }
+}
+
 /** A condition variable. */
 export class Condition {
   readonly #waiting = new Set<() => void>();

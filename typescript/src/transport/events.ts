@@ -6,6 +6,7 @@ import { decodeTagged } from "../messaging/registry.js";
 import { checkDataType, type DataType } from "../values/codec.js";
 import { topicPath } from "../values/names.js";
 import { checkNames, type Optional } from "../values/options.js";
+import type { HttpResponse } from "./answers.js";
 import { after, backoffMs, onAbort, sleep } from "./async.js";
 import { errorOf, type Transport } from "./transport.js";
 import type { Fault, Stored } from "./wire.js";
@@ -63,7 +64,7 @@ export async function* events<T>(
 
 /** Yields the fields of each complete event, until the connection ends for any reason. */
 export async function* fieldsOf(
-  response: Response,
+  response: HttpResponse,
   signals: (AbortSignal | undefined)[],
 ): AsyncGenerator<Record<string, string>> {
   if (!response.body) return;

@@ -3,11 +3,13 @@
 import { asError, DanubeError, Refused, TimeoutError, Unavailable } from "../errors.js";
 import { type IntegerReader, integerReader } from "../values/json.js";
 import type { Optional } from "../values/options.js";
-import { answerOf, failureOf, Foreign } from "./answers.js";
-import { afterReading, backoffMs, Deferred, onAbort, sleep, unlessAborted } from "./async.js";
+import { answerOf, failureOf, Foreign, type HttpResponse } from "./answers.js";
+import { afterReading, backoffMs, Cancellation, Deferred, onAbort, sleep, unlessAborted } from "./async.js";
 import { BatchSize } from "./batch.js";
 import { Brokers } from "./brokers.js";
+import { Connections } from "./connections.js";
 import { processHeader } from "./identity.js";
+import { netInPlaceOfFetch } from "./plain-fetch.js";
 import { reasonCode } from "./reasons.js";
 import type { Send } from "./tls.js";
 import type { Fault } from "./wire.js";
@@ -79,6 +81,7 @@ export class Transport {
   readonly #closing = new AbortController();
   readonly closed: AbortSignal = this.#closing.signal;
   readonly #brokers: Brokers;
+  readonly #connections = new Map<string, Connections>();
   #trusting: Send | undefined;
   #nextWarningAt = 0;
   #hasReachedBroker = false;
@@ -100,6 +103,7 @@ export class Transport {
 
   close(): void {
     this.#closing.abort(new DanubeError("the client was closed"));
+    for (const connections of this.#connections.values()) connections.close();
   }
 
   /** Returns a promise that is rejected at its limits, or when the client is closed. */
@@ -148,11 +152,11 @@ export class Transport {
     path: string,
     body: string | undefined,
     { timeoutMs = RESPONSE_MS, signal, headers: given, isOptional }: RequestSettings,
-    read: (response: Response, answer: unknown) => T,
+    read: (response: HttpResponse, answer: unknown) => T,
   ): Promise<T> {
-    const { ca, discover } = this.#settings;
+    const { discover, token } = this.#settings;
     const url = this.#brokers.current;
-    const request = new AbortController();
+    const request = new Cancellation();
     const abort = (reason: Error) => request.abort(reason);
     const cleanups = [
       onAbort(signal, abort),
@@ -160,21 +164,10 @@ export class Transport {
       afterReading(timeoutMs, () => abort(new Error(`no response within ${timeoutMs / 1000} s`))),
     ];
     try {
-      request.signal.throwIfAborted();
-      const headers = {
-        ...(await this.#headers(body !== undefined, request.signal)),
-        ...processHeader(path),
-        ...given,
-      };
-      const send = ca ? (this.#trusting ?? (await this.#trust(ca))) : (this.#settings.fetch ?? fetch);
-      const method = body === undefined ? "GET" : "POST";
-      const response = await send(url + path, {
-        method,
-        headers,
-        body: body ?? null,
-        redirect: "manual",
-        signal: request.signal,
-      });
+      request.throwIfAborted();
+      const current = typeof token === "function" ? await callToken(token, request.signal) : token;
+      const headers = { ...this.#headers(body !== undefined, current), ...processHeader(path), ...given };
+      const response = await this.#send(url, path, headers, body, request);
       if (!response.ok) {
         const failure = await failureOf(url, body, response);
         if (failure instanceof DanubeError) throw failure;
@@ -218,24 +211,58 @@ export class Transport {
     this.logger.warn(message);
   }
 
+  #send(
+    url: string,
+    path: string,
+    headers: Record<string, string>,
+    body: string | undefined,
+    request: Cancellation,
+  ): Promise<HttpResponse> {
+    const { ca, fetch: given } = this.#settings;
+    const isPlainPost = body !== undefined && !ca && !given && url.startsWith("http:") && !/[^!-~]/.test(path);
+    const net = isPlainPost && netInPlaceOfFetch();
+    if (!net) return this.#fetch(url + path, headers, body, request.signal);
+    request.throwIfAborted();
+    const connections = this.#connections.get(url) ?? new Connections(net, url);
+    this.#connections.set(url, connections);
+    const posted = connections.post(path, headers, body);
+    request.onAbort = posted.abort;
+    return posted.response;
+  }
+
+  async #fetch(
+    url: string,
+    headers: Record<string, string>,
+    body: string | undefined,
+    signal: AbortSignal,
+  ): Promise<Response> {
+    const { ca } = this.#settings;
+    const send = ca ? (this.#trusting ?? (await this.#trust(ca))) : (this.#settings.fetch ?? fetch);
+    const method = body === undefined ? "GET" : "POST";
+    return send(url, { method, headers, body: body ?? null, redirect: "manual", signal });
+  }
+
   async #trust(ca: string): Promise<Send> {
     const { fetchTrusting } = await import("./tls.js");
     return (this.#trusting ??= fetchTrusting(ca, this.closed));
   }
 
-  async #headers(hasBody: boolean, signal: AbortSignal): Promise<Record<string, string>> {
+  #headers(hasBody: boolean, token: string | undefined): Record<string, string> {
     const headers: Record<string, string> = hasBody ? { "content-type": "application/json" } : {};
-    let { token } = this.#settings;
-    try {
-      token = (typeof token === "function" ? await unlessAborted(token(), signal) : token)?.trim();
-    } catch (cause) {
-      throw new Unavailable(`the token function failed: ${asError(cause).message}`);
-    }
+    token = token?.trim();
     if (!token) return headers;
     // The error of `fetch` would quote the token.
     if (/[^!-~]/.test(token)) throw new Refused("the token has spaces or unprintable characters", "unauthenticated");
     this.onToken?.(token);
     return { ...headers, authorization: `Bearer ${token}` };
+  }
+}
+
+async function callToken(token: Exclude<Token, string>, signal: AbortSignal): Promise<string | undefined> {
+  try {
+    return ((await unlessAborted(token(), signal)) as string | undefined)?.trim();
+  } catch (cause) {
+    throw new Unavailable(`the token function failed: ${asError(cause).message}`);
   }
 }
 

@@ -25,7 +25,7 @@ export class ScheduledTask {
     readonly lease: Lease,
     readonly run: (task: ScheduledTask) => void,
   ) {
-    tasks.set(ctx, this);
+    ctx.links.scheduled = this;
     lease.onEnded = () => update().leaseEnded(this, performance.now());
   }
 
@@ -48,7 +48,6 @@ export class ScheduledTask {
 
 const slots = new Slots<ScheduledWorker, ScheduledTask>();
 const workers = new Set<ScheduledWorker>();
-const tasks = new WeakMap<Context, ScheduledTask>();
 let isPlanDue = false;
 let cancelTimer: (() => void) | undefined;
 
@@ -88,8 +87,8 @@ export async function waitForTask<T>(topic: string, waiting: Promise<T>): Promis
     const uncount = () => ctx.countOwnWait(-1);
     waiting.then(uncount, uncount);
   }
-  const task = ctx && tasks.get(ctx);
-  if (!task) return waiting;
+  const task = ctx?.links.scheduled;
+  if (!(task instanceof ScheduledTask)) return waiting;
   update().beginWait(task, performance.now());
   try {
     return await waiting;

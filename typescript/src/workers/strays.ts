@@ -3,13 +3,12 @@
 import type { Context } from "../context.js";
 import { currentTask, isInTimer, originTask } from "../current.js";
 
-const listeners = new WeakMap<Context, (error: unknown) => void>();
 let fatalListener: ((error: unknown) => void) | undefined;
 let isInstalled = false;
 
 /** Calls `listener` with each error of the task that would otherwise end the process, also after the task has ended. */
 export function onStrayError(ctx: Context, listener: (error: unknown) => void): void {
-  listeners.set(ctx, listener);
+  ctx.links.onStrayError = listener;
   install();
 }
 
@@ -34,7 +33,7 @@ function claim(error: unknown, origin: string): void {
   // Do not swallow the error of an I/O callback that outlives its handler. It may belong to a shared connection, on
   // which later tasks would fail or hang.
   const ctx = origin === "unhandledRejection" || isInTimer() ? originTask() : currentTask();
-  const listener = ctx && listeners.get(ctx);
+  const listener = ctx?.links.onStrayError;
   if (isHandledByApplication()) return;
   if (listener) process.once("uncaughtException", () => listener(error));
   else if (!process.listenerCount("uncaughtException")) fatalListener?.(error);

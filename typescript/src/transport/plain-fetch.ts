@@ -1,0 +1,38 @@
+// Decides whether requests may bypass `fetch`: only on Node.js, and only if the application has not customised it.
+
+/** Where Node.js keeps the agent behind `fetch`, which `setGlobalDispatcher` and `NODE_USE_ENV_PROXY` replace. */
+const DISPATCHERS = [Symbol.for("undici.globalDispatcher.1"), Symbol.for("undici.globalDispatcher.2")];
+
+const verdicts = new WeakMap<object, boolean>();
+
+/** Returns `node:net` if a request over it has the same effect as the global `fetch`. In doubt, it has not. */
+export function netInPlaceOfFetch(): typeof import("node:net") | undefined {
+  if (typeof process !== "object" || !isPlain(fetch, isBuiltIn)) return undefined;
+  for (const key of DISPATCHERS) {
+    const dispatcher = (globalThis as Record<symbol, object | undefined>)[key];
+    if (dispatcher && !isPlain(dispatcher, isDefaultAgent)) return undefined;
+  }
+  return (process as Partial<NodeJS.Process>).getBuiltinModule?.("node:net");
+}
+
+function isPlain(value: object, check: (value: object) => boolean): boolean {
+  const verdict = verdicts.get(value) ?? check(value);
+  verdicts.set(value, verdict);
+  return verdict;
+}
+
+function isBuiltIn(globalFetch: object): boolean {
+  return /internal\/deps\/undici|lazyUndici/.test(Function.prototype.toString.call(globalFetch));
+}
+
+function isDefaultAgent(dispatcher: object): boolean {
+  const field = (name: string): unknown => {
+    const key = Object.getOwnPropertySymbols(dispatcher).find(({ description }) => description === name);
+    return key && (dispatcher as Record<symbol, unknown>)[key];
+  };
+  const options = field("options");
+  const factory = field("factory");
+  if (dispatcher.constructor.name !== "Agent" || typeof factory !== "function" || !options) return false;
+  const isUnset = (value: unknown) => value === undefined || value === Infinity;
+  return factory.name === "defaultFactory" && Object.values(options).every(isUnset);
+}
