@@ -1,11 +1,12 @@
 // Events: subscription types, order, blame, patterns and automatic acks.
 
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { DanubeError, TimeoutError, worker, workflow } from "danube-tasks";
 import { TestContext } from "danube-tasks/testing";
-import { connect, launch, puppet, range, sharedBroker, until } from "./support.js";
+import { CLI, connect, launch, puppet, range, sharedBroker, until } from "./support.js";
 
 const broker = await sharedBroker();
 const topics = (...words) => broker.ctl("topics", ...words);
@@ -126,6 +127,23 @@ test("a standby worker takes over, and runs workflows", async (t) => {
   assert.deepEqual(await run(), Array(4).fill("first"));
   await first.close();
   assert.deepEqual(await run(), Array(4).fill("second"));
+});
+
+test("an attached worker with child processes fails only the event that kills them", async (t) => {
+  const client = connect(t, broker);
+  writeFileSync(
+    "deadly.mjs",
+    `import { worker } from "danube-tasks";
+    export default worker("deadly", { type: "keep", retries: 1, backoff: 0.001 }, ({ data }) =>
+      data === 3 ? process.kill(process.pid, "SIGKILL") : data);`,
+  );
+  const command = launch(t, [CLI, "worker", "deadly.mjs", "--url", broker.url, "--processes", "2"]);
+  await command.prints("started on");
+  const tasks = await Promise.all(range(8).map((number) => client.submit("deadly", number)));
+  const results = await Promise.all(tasks.map((task) => client.result(task).catch(({ name }) => name)));
+  assert.deepEqual(results, [0, 1, 2, "TaskFailed", 4, 5, 6, 7]);
+  command.child.kill("SIGTERM");
+  assert.equal((await command.ended).code, 0);
 });
 
 test("an attached worker keeps its task through a restart of the broker", async (t) => {

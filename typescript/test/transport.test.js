@@ -6,8 +6,9 @@ import { createServer } from "node:net";
 import { test } from "node:test";
 import { Client } from "danube-tasks";
 import { ResponseParser } from "./node_modules/danube-tasks/dist/transport/response-parser.js";
-import { launch, until } from "./support.js";
+import { launch, TLS_DIR, until } from "./support.js";
 
+const WITHOUT_TLS = { skip: !!TLS_DIR && "a run over TLS replaces `fetch`" };
 const BODY = '{"subscriptions":["é"]}';
 const LENGTH = Buffer.byteLength(BODY);
 const SIZED = `HTTP/1.1 200 OK\r\nContent-Length: ${LENGTH}\r\n\r\n${BODY}`;
@@ -71,7 +72,7 @@ test("what is not a whole HTTP response is not taken for one", () => {
   assert.equal(parse(`${SIZED}extra`).isReusable, false);
 });
 
-test("a connection is used again only if its response allows that", async (t) => {
+test("a connection is used again only if its response allows that", WITHOUT_TLS, async (t) => {
   const shortLived = [SIZED.replace("OK", "OK\r\nKeep-Alive: timeout=1"), false];
   for (const [response, isReusable] of [...FRAMINGS, shortLived]) {
     const requests = [];
@@ -88,7 +89,7 @@ test("a connection is used again only if its response allows that", async (t) =>
   }
 });
 
-test("a response that is cut off is retried, and closing the client ends its connections", async (t) => {
+test("a response that is cut off is retried, and closing the client ends its connections", WITHOUT_TLS, async (t) => {
   let cuts = 1;
   const { client, sockets } = await clientOf(t, (socket) =>
     cuts-- > 0 ? socket.end(SIZED.slice(0, -3)) : socket.write(SIZED),
