@@ -29,6 +29,7 @@ WAITING_MODULES = ("interrupted", "isolation", "lifecycle", "shutdown", "slots")
 WAITING_AT_A_TIME = 3
 # These do nothing but wait, so they run beside the others and take no turn.
 IDLE_SCENARIOS = (
+    "events.a_pattern_reports_a_topic_that_it_leaves_out_and_joins_it_later",
     "lifecycle.a_child_that_hangs_in_its_import_is_reported_and_replaced",
     "lifecycle.a_child_that_takes_no_task_is_reported_and_replaced",
     "lifecycle.reload_kills_a_worker_that_ignores_its_signal",

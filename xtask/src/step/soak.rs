@@ -18,6 +18,7 @@ const STORAGE_ROUNDS: u32 = 80;
 const EDGE_ROUNDS: u32 = 200;
 const WORKER_ROUNDS: u32 = 200;
 const AGENT_ROUNDS: u32 = 1_000;
+const EVENT_ROUNDS: u32 = 300;
 const OUTBOX_KILLS: u32 = 1_000;
 const LAKEHOUSE_ROUNDS: u32 = 200;
 /// How often the library tests are repeated, each time with another seed.
@@ -88,6 +89,10 @@ pub fn workers(workspace: &Workspace) -> Result<()> {
 
 pub fn steps(workspace: &Workspace) -> Result<()> {
     workers::run_agents(workspace, AGENT_ROUNDS)
+}
+
+pub fn events(workspace: &Workspace) -> Result<()> {
+    workers::run_events(workspace, EVENT_ROUNDS)
 }
 
 pub fn outbox(workspace: &Workspace) -> Result<()> {

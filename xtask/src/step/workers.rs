@@ -25,12 +25,19 @@ pub fn run_rounds(workspace: &Workspace, rounds: u32) -> Result<()> {
 
 /// Runs this many agents on a cluster whose workers and brokers are killed.
 pub fn run_agents(workspace: &Workspace, rounds: u32) -> Result<()> {
+    run_module(workspace, "agents", rounds)
+}
+
+/// Runs this many rounds of event consumers that fail, on brokers that are killed.
+pub fn run_events(workspace: &Workspace, rounds: u32) -> Result<()> {
+    run_module(workspace, "events", rounds)
+}
+
+fn run_module(workspace: &Workspace, module: &str, rounds: u32) -> Result<()> {
     let shell = suite_shell(workspace)?;
     interop::set_default_rounds(&shell, rounds);
-    let paths = ["python/src", "interop/common"].map(|path| workspace.root.join(path));
-    shell.set_var("PYTHONPATH", std::env::join_paths(paths)?);
     let python = interop::tasks_python(workspace)?;
-    Ok(cmd!(shell, "{python} -m agents").run()?)
+    Ok(cmd!(shell, "{python} -m {module}").run()?)
 }
 
 /// Runs the long form of the property test for workflows.
@@ -47,7 +54,8 @@ fn suite_shell(workspace: &Workspace) -> Result<Shell> {
     shell.set_var("NODE", node.program);
     shell.set_var("NGINX", tools::nginx(workspace)?);
     shell.set_var("DANUBE_BIN", build::debug_binary(workspace));
-    shell.set_var("PYTHONPATH", workspace.root.join("python/src"));
+    let paths = ["python/src", "interop/common"].map(|path| workspace.root.join(path));
+    shell.set_var("PYTHONPATH", std::env::join_paths(paths)?);
     shell.change_dir(workspace.root.join("interop/workers"));
     Ok(shell)
 }

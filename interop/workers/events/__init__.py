@@ -1,0 +1,1 @@
+"""A seeded test of the guarantees of event topics, on the real libraries. See README.md."""

@@ -1,0 +1,140 @@
+"""Draws the plan of a round from its seed: topics, subscriptions, consumers, events and disturbances."""
+
+import random
+from dataclasses import dataclass, field
+from typing import Any
+
+TYPES = ("shared", "key_shared", "exclusive", "failover")
+LAYOUTS = ("plain", "partitioned", "pattern")
+#: What happens to a subscription, besides some failures that a retry ends.
+PLOTS = ("replay", "crash", "block", "seek")
+SUBSCRIPTIONS = 3
+KEYS = ("ann", "bob", "cy", "dee", "eve")
+KINDS = ("paid", "refunded", "viewed")
+FILTER = ("paid", "refunded")
+#: The events are published in batches. The event of each plot is in the first.
+BATCHES = 3
+BATCH_SIZE = 16
+#: More than the disturbances of one round can cost a healthy event.
+RETRIES = 3
+#: Rounds overlap, so most of them also meet the fault of another.
+ROUNDS_PER_BROKER_FAULT = 5
+
+
+@dataclass(frozen=True)
+class Versions:
+    """Which sides are those of 0.3.0. The plan leaves out the options that they lack."""
+
+    has_released_packages: bool = False
+    has_released_broker: bool = False
+
+
+@dataclass(frozen=True)
+class Consumer:
+    package: str
+    form: str
+    is_blocking: bool
+    options: dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Subscription:
+    name: str
+    type: str
+    plot: str = "replay"
+    is_ordered: bool = False
+    #: The values of the attribute `kind` that it receives. If there are none, it receives all events.
+    kinds: tuple[str, ...] = ()
+    retries: int = RETRIES
+    has_handlers: bool = False
+    #: The first consumer starts with the round, and a second one later.
+    consumers: tuple[Consumer, ...] = ()
+    #: The number of the event that fails, crashes its consumer, or is held during the seek.
+    culprit: int = 0
+    #: What happens to its first consumer after each batch: nothing, `kill` or `leave`.
+    disturbances: tuple[str, ...] = ()
+
+
+@dataclass
+class Event:
+    number: int
+    key: str
+    kind: str
+    pause_ms: int
+    fates: dict[str, dict[str, Any]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Plan:
+    layout: str
+    #: Whether the topics give the order to all their subscriptions.
+    is_ordered: bool
+    subscriptions: list[Subscription]
+    events: list[Event]
+    #: The batch during which a broker is killed.
+    broker_fault_at: int | None
+
+
+def draw_plan(number: int, dice: random.Random, versions: Versions) -> Plan:
+    """Layouts, types and plots come in turn, so that a few rounds have them all."""
+    layout = LAYOUTS[number % len(LAYOUTS)]
+    is_ordered = dice.random() < 0.2 and not versions.has_released_broker
+    events = [
+        Event(index, dice.choice(KEYS), dice.choice(KINDS), dice.choice([0, 0, 1, 5])) for index in range(BATCHES * BATCH_SIZE)
+    ]
+    subscriptions = []
+    for index in range(number * SUBSCRIPTIONS, (number + 1) * SUBSCRIPTIONS):
+        kind = TYPES[index % len(TYPES)]
+        plot = PLOTS[(index + index // len(TYPES)) % len(PLOTS)]
+        subscription = _draw_subscription(kind, plot, layout, is_ordered, dice, versions)
+        _draw_fates(subscription, events, dice, versions)
+        subscriptions.append(subscription)
+    has_fault = number % ROUNDS_PER_BROKER_FAULT == 1
+    return Plan(layout, is_ordered, subscriptions, events, dice.randrange(BATCHES) if has_fault else None)
+
+
+def _draw_subscription(
+    kind: str, plot: str, layout: str, is_topic_ordered: bool, dice: random.Random, versions: Versions
+) -> Subscription:
+    # The subscriptions of a pattern's later topic are created by their consumers, and have no settings of their own.
+    has_settings = layout != "pattern" and not versions.has_released_broker
+    has_handlers = dice.random() < 0.4 and (kind == "shared" or not versions.has_released_packages)
+    count = 1 if kind == "exclusive" else dice.choice([1, 2])
+    return Subscription(
+        name=f"{kind}-{plot}",
+        type=kind,
+        plot=plot,
+        is_ordered=is_topic_ordered or (has_settings and dice.random() < 0.35),
+        kinds=FILTER if has_settings and dice.random() < 0.3 else (),
+        retries=dice.choice([0, 0, RETRIES]) if plot == "block" else RETRIES,
+        has_handlers=has_handlers,
+        consumers=tuple(_draw_consumer(kind, has_handlers, layout, dice, versions) for _ in range(count)),
+        culprit=dice.randrange(1, BATCH_SIZE // 3),
+        disturbances=tuple(dice.sample(["", "", "", "", "", "", "kill", "leave"], BATCHES)),
+    )
+
+
+def _draw_consumer(kind: str, is_handler: bool, layout: str, dice: random.Random, versions: Versions) -> Consumer:
+    options: dict[str, Any] = {}
+    if is_handler:
+        form = "handler"
+        options["concurrency"] = dice.choice([1, 4])
+    else:
+        form = "loop" if versions.has_released_packages else dice.choice(["loop", "auto_ack"])
+        options["prefetch"] = dice.choice([1, 10, 100, 100])
+    if not (is_handler and versions.has_released_packages):
+        can_keep = layout != "pattern" and not versions.has_released_packages
+        options["type"] = dice.choice([kind, "keep"]) if can_keep else kind
+    return Consumer(dice.choice(["python", "typescript"]), form, dice.random() < 0.5, options)
+
+
+def _draw_fates(subscription: Subscription, events: list[Event], dice: random.Random, versions: Versions) -> None:
+    # No broker can tell that an exception has left the loop of a released package.
+    failures = ["nack"] if versions.has_released_packages and not versions.has_released_broker else ["nack", "raise"]
+    if subscription.retries:
+        for event in dice.sample(events, 3):
+            event.fates[subscription.name] = {"action": dice.choice(failures), "until": dice.choice([1, 1, 2])}
+    actions = {"replay": dice.choice(failures), "crash": "crash", "block": dice.choice(["nack", *failures]), "seek": "hold"}
+    culprit = events[subscription.culprit]
+    culprit.kind = FILTER[0]
+    culprit.fates[subscription.name] = {"action": actions[subscription.plot]}
