@@ -15,14 +15,14 @@ use bytes::Bytes;
 use danube_broker_access::budget::{CallBudget, Reservation, Unread, is_dropped_response};
 use danube_broker_access::shares::Permit;
 use danube_core::{Fault, FaultKind};
-use futures::{StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, stream};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The interval, in milliseconds, between keep-alive comments on an idle server-sent event stream.
 /// They keep proxies from closing the stream.
-const KEEPALIVE_MS: u64 = 15_000;
+pub(super) const KEEPALIVE_MS: u64 = 15_000;
 /// The server-sent events field that tells a client to wait one second before it reconnects.
 const RECONNECT: &str = "retry: 1000\n\n";
 pub(super) const KEEPALIVE: &str = ":\n\n";
@@ -118,7 +118,14 @@ fn event_response(body: Body) -> Response {
     response
 }
 
-fn error_event(fault: Fault) -> String {
+/// Returns the response that sends `pages` of events.
+pub(super) fn respond(pages: impl Stream<Item = Unread> + Send + 'static) -> Response {
+    let greeting = Unread::uncounted(Bytes::from_static(RECONNECT.as_bytes()));
+    let pages = stream::iter([greeting]).chain(pages);
+    event_response(Body::from_stream(pages.flat_map(stream::iter).map(Ok::<_, Infallible>)))
+}
+
+pub(super) fn error_event(fault: Fault) -> String {
     format!("event: error\ndata: {}\n", json_line(&ErrorResponse { error: fault.into() }))
 }
 
@@ -170,9 +177,7 @@ impl<C: Cursor> Follower<C> {
             };
             Some((events, (follower, permit)))
         });
-        let greeting = Unread::uncounted(Bytes::from_static(RECONNECT.as_bytes()));
-        let pages = stream::iter([greeting]).chain(stream::iter(first)).chain(rest);
-        event_response(Body::from_stream(pages.flat_map(stream::iter).map(Ok::<_, Infallible>)))
+        respond(stream::iter(first).chain(rest))
     }
 
     /// Charges a page of events to the caller's memory budget, and advances the cursor. Returns

@@ -1,6 +1,11 @@
-//! Handles the HTTP route `:events`, which streams one partition's messages as server-sent events.
+//! Handles the HTTP route `:events`, which streams a topic's messages as server-sent events. This
+//! file follows one stored partition, and the submodules follow the other kinds of topics.
 //!
 //! Invariant: a client that resumes with `Last-Event-ID` sees no gap and no repeat.
+
+mod live;
+mod partitioned;
+mod positions;
 
 use super::call::Call;
 use super::event_stream::{self, Cursor, Events, Follower, KEEPALIVE, StreamClient};
@@ -10,14 +15,45 @@ use axum::response::Response;
 use danube_broker_access::budget::{CallBudget, Unread};
 use danube_broker_access::shares::Resource;
 use danube_broker_api::queues::{Operation, Page, Read, Stored};
-use danube_core::{Fault, Offset, Position, TopicId, TopicName};
+use danube_core::{Delivery, Fault, FaultKind, Offset, Position, TopicId, TopicName};
+use positions::Positions;
+use std::time::Duration;
+
+/// How often a stream of a partitioned topic looks for added partitions.
+const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of concurrent calls with which a stream opens or closes its partitions.
+const CONCURRENT_CALLS_MAX: usize = 16;
+
+/// Where a request asks its stream to begin.
+enum Start {
+    /// The parameter `from`.
+    From(Position),
+    /// After an event of one partition.
+    AfterOffset(Position),
+    /// After an event of a partitioned topic.
+    AfterPositions(Positions),
+}
+
+/// A topic that is not a single stored partition.
+enum OtherTopic {
+    Partitioned(TopicName),
+    /// The topic stores no messages. It may have partitions.
+    Live(TopicName),
+}
 
 pub(super) async fn follow(call: Call) -> Result<Response, Fault> {
     let call = event_stream::with_access_token(call)?;
     let last_id = event_stream::last_event_id(&call);
-    let from = start(call.query.get("from"), last_id.as_deref())?;
+    let from = call.query.get("from");
+    let begin = match last_id.as_deref().map(|id| (id, Positions::parse(id))) {
+        None => Start::From(start(from, None)?),
+        Some((id, None)) => Start::AfterOffset(start(from, Some(id))?),
+        Some((_, Some(positions))) => {
+            start(from, None).map(|_| Start::AfterPositions(positions))?
+        }
+    };
     let client = StreamClient::of(&call.headers);
-    open(call, from).await.or_else(|fault| event_stream::refuse(fault, client))
+    open(call, begin).await.or_else(|fault| event_stream::refuse(fault, client))
 }
 
 pub(super) fn start(from: Option<&str>, last_id: Option<&str>) -> Result<Position, Fault> {
@@ -33,24 +69,79 @@ pub(super) fn start(from: Option<&str>, last_id: Option<&str>) -> Result<Positio
     };
     let Some(id) = last_id else { return Ok(from) };
     let next = id.parse::<i128>().ok().and_then(|id| u64::try_from(id.checked_add(1)?).ok());
-    next.map(|next| Position::Offset(Offset(next))).ok_or_else(|| {
-        Fault::invalid(format!("`Last-Event-ID` is `{id}`, which is not the id of an event"))
-    })
+    next.map(|next| Position::Offset(Offset(next))).ok_or_else(|| unknown_id(id))
 }
 
-async fn open(call: Call, from: Position) -> Result<Response, Fault> {
-    // Read at the end of the log to authorize the call. The response has messages only if they are
-    // published during the read.
-    let latest = read(&call, Position::Latest, 0).await?;
-    let end = latest.messages.first().map_or(latest.next, |first| first.offset);
+fn unknown_id(id: &str) -> Fault {
+    Fault::invalid(format!("`Last-Event-ID` is `{id}`, which is not the id of an event"))
+}
+
+async fn open(call: Call, begin: Start) -> Result<Response, Fault> {
+    let other = match other_topic(&call) {
+        Some(other) => other,
+        // Read at the end of the log to authorize the call.
+        None => match read(&call, Position::Latest, 0).await {
+            Ok(latest) => return open_partition(call, begin, &latest),
+            // This broker may have learned of the topic during the read.
+            Err(fault) => other_topic(&call).ok_or(fault)?,
+        },
+    };
+    let fault = match other {
+        OtherTopic::Partitioned(name) => match partitioned::open(&call, name, begin).await {
+            Ok(opened) => return opened.into_response(call),
+            Err(fault) => fault,
+        },
+        OtherTopic::Live(name) => match live::open(&call, name, begin).await {
+            Ok(response) => return Ok(response),
+            Err(fault) => fault,
+        },
+    };
+    Err(conceal_topic(&call, fault).await)
+}
+
+fn other_topic(call: &Call) -> Option<OtherTopic> {
+    let name = TopicName::parse(&call.name).ok()?;
+    let view = call.backend.catalog.view();
+    let first = view.partitions(&name).into_iter().next()?;
+    if view.topic(&first)?.delivery == Delivery::NonReliable {
+        return Some(OtherTopic::Live(name));
+    }
+    (first != name).then_some(OtherTopic::Partitioned(name))
+}
+
+/// Replaces a denial with the one that a missing topic would cause, if the caller may not read the
+/// topic. The caller then learns nothing about it.
+async fn conceal_topic(call: &Call, fault: Fault) -> Fault {
+    if fault.kind != FaultKind::Denied {
+        return fault;
+    }
+    let refusal = read(call, Position::Latest, 0).await.err();
+    refusal.filter(|refusal| refusal.kind == FaultKind::Denied).unwrap_or(fault)
+}
+
+/// Returns the end of the log at the time of a read from `latest`. Its response has messages only
+/// if they were published during the read.
+fn end_of(latest: &Page) -> Offset {
+    latest.messages.first().map_or(latest.next, |first| first.offset)
+}
+
+fn beyond_end(topic: &str, offset: Offset, end: Offset) -> Fault {
+    Fault::precondition(format!(
+        "offset {offset} is beyond the end of topic `{topic}`, which is {end}; if the topic was \
+         recreated, start from `earliest`"
+    ))
+}
+
+fn open_partition(call: Call, begin: Start, latest: &Page) -> Result<Response, Fault> {
+    let from = match begin {
+        Start::From(from) | Start::AfterOffset(from) => from,
+        Start::AfterPositions(positions) => return Err(unknown_id(&positions.to_id())),
+    };
+    let end = end_of(latest);
     if let Position::Offset(offset) = from
         && offset > latest.next
     {
-        return Err(Fault::precondition(format!(
-            "offset {offset} is beyond the end of topic `{}`, which is {end}; if the topic was \
-             recreated, start from `earliest`",
-            call.name
-        )));
+        return Err(beyond_end(&call.name, offset, end));
     }
     let next = if from == Position::Latest { Position::Offset(end) } else { from };
     let has_backlog = next != Position::Offset(end) && end.0 > 0;
