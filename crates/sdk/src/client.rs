@@ -1,6 +1,6 @@
 //! The client and its builder: the entry point for producers, consumers and schema lookups.
 
-use crate::connection::{ClientOptions, ErrorCallback};
+use crate::connection::{ClientOptions, ErrorCallback, WarningCallback};
 use crate::consumer::ConsumerBuilder;
 use crate::error::Error;
 use crate::names::qualified;
@@ -280,6 +280,23 @@ impl ClientBuilder {
         report: impl Fn(&Error) + Send + Sync + 'static,
     ) -> ClientBuilder {
         self.options.on_unavailable = Some(ErrorCallback(Arc::new(report)));
+        self
+    }
+
+    /// Sets a callback for the warnings of consumers and workers, such as that one has changed its
+    /// subscription's type, or that a topic of its pattern is left out. They are also logged with
+    /// `tracing`. The callback must not block.
+    ///
+    /// ```no_run
+    /// # fn example() -> Result<(), danube_sdk::Error> {
+    /// let client = danube_sdk::Client::builder("127.0.0.1:6650")
+    ///     .on_warning(|warning| eprintln!("warning: {warning}"))
+    ///     .build()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn on_warning(mut self, report: impl Fn(&str) + Send + Sync + 'static) -> ClientBuilder {
+        self.options.on_warning = Some(WarningCallback(Arc::new(report)));
         self
     }
 

@@ -23,6 +23,17 @@ pub(crate) struct ClientOptions {
     /// Upper bound of the retry backoff.
     pub(crate) backoff_max: Duration,
     pub(crate) on_unavailable: Option<ErrorCallback>,
+    pub(crate) on_warning: Option<WarningCallback>,
+}
+
+/// An application's callback for the warnings of its consumers and workers.
+#[derive(Clone)]
+pub(crate) struct WarningCallback(pub(crate) Arc<dyn Fn(&str) + Send + Sync>);
+
+impl fmt::Debug for WarningCallback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WarningCallback")
+    }
 }
 
 /// An application's callback for errors that the client retries.
@@ -51,6 +62,7 @@ impl Default for ClientOptions {
             backoff_initial: Duration::from_millis(50),
             backoff_max: Duration::from_secs(2),
             on_unavailable: None,
+            on_warning: None,
         }
     }
 }

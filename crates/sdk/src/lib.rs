@@ -38,7 +38,7 @@
 //! - Messages from one producer to one partition are stored in publish order.
 //! - A message that is prefetched but never handed to the application does not count towards its
 //!   limit of delivery attempts. The library extends its lease (ack deadline) while it is buffered,
-//!   and returns it to the broker when the consumer closes.
+//!   and returns it to the broker when the consumer closes, and after a block or a seek.
 //! - Every call completes or fails within the timeouts of its [`Client`]. Only waiting for a
 //!   message or output, as in [`Consumer::next`] and [`Client::output`], has no timeout.
 //! - Memory use is bounded: by the broker's flow-control window for producers, and by the prefetch

@@ -21,11 +21,10 @@ use tonic::{Status, Streaming};
 const RECEIVE_BUFFER_MAX: usize = 64;
 
 /// How messages are distributed among a subscription's consumers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubscriptionType {
     Exclusive,
     Shared,
-    #[value(name = "fail-over", alias = "failover")]
     Failover,
     KeyShared,
 }

@@ -8,7 +8,6 @@ mod print;
 mod reader;
 mod source;
 
-use crate::compat::SubscriptionType;
 use crate::produce::plural;
 use crate::schema::{AvroArguments, Decoder};
 use danube_commands::channel::{Broker, unique_client_name};
@@ -27,6 +26,17 @@ use std::time::Duration;
 const SUBSCRIPTION_DEFAULT: &str = "danube_sub";
 /// Failure reason used when `--nack` has no value.
 const REASON_DEFAULT: &str = "danube consume --nack";
+
+/// The values of `--subscription-type`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum TypeChoice {
+    Exclusive,
+    Shared,
+    #[value(name = "fail-over", alias = "failover")]
+    Failover,
+    KeyShared,
+    Keep,
+}
 
 /// Receive messages of a topic and print them
 #[derive(Debug, clap::Args)]
@@ -62,15 +72,16 @@ pub struct Arguments {
     )]
     from: Option<Position>,
     /// Who receives a message: the only consumer (exclusive), each in turn (shared), the oldest
-    /// (fail-over), or the one that owns its key (key-shared)
+    /// (fail-over), or the one that owns its key (key-shared). Changes an existing subscription's
+    /// type, unless it is keep
     #[arg(
         long,
-        visible_alias = "sub-type",
+        visible_aliases = ["type", "sub-type"],
         value_name = "TYPE",
-        value_parser = flags::variant::<SubscriptionType>(),
+        value_parser = flags::variant::<TypeChoice>(),
         default_value = "shared"
     )]
-    subscription_type: SubscriptionType,
+    subscription_type: TypeChoice,
     /// key-shared: receive only keys that match; may be given several times
     #[arg(long, value_name = "PATTERN")]
     key_filter: Vec<String>,
@@ -141,7 +152,7 @@ async fn consume_all(arguments: Arguments) -> Result<(), Failure> {
     } else {
         topic_name(&arguments.topic)?.into()
     };
-    let is_key_shared = arguments.subscription_type == SubscriptionType::KeyShared;
+    let is_key_shared = arguments.subscription_type == TypeChoice::KeyShared;
     if !arguments.key_filter.is_empty() && !is_key_shared {
         return Err(Failure::usage("--key-filter needs --subscription-type key-shared"));
     }

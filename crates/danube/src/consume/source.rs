@@ -1,12 +1,13 @@
 //! Message sources of `danube consume`: a consumer on either protocol, or a reader without a
 //! subscription.
 //!
-//! Each ack or nack is issued before the next message is printed and awaited before the command
-//! exits. A failed one only causes a warning.
+//! Each ack is issued before the next message is printed and awaited before the command exits. A
+//! nack is awaited at once, because it may block the subscription. A failed one only causes a
+//! warning.
 
-use super::Arguments;
 use super::print::PrintableMessage;
 use super::reader::LogReader;
+use super::{Arguments, TypeChoice};
 use crate::compat::{self, Cluster, ConsumerSpec, SubscriptionType};
 use danube_commands::channel::Target;
 use danube_commands::eprint_line;
@@ -28,7 +29,7 @@ pub enum MessageSource {
     /// A consumer on the native protocol.
     Native {
         consumer: danube_sdk::Consumer,
-        /// Acks and nacks that the broker has not confirmed, oldest first.
+        /// Acks that the broker has not confirmed, oldest first.
         acks: VecDeque<Ack>,
     },
     /// A consumer on the compatible API.
@@ -68,12 +69,19 @@ impl MessageSource {
                 let why = "a topic pattern, --in-flight-max and --from need --wire native";
                 return Err(Failure::usage(why));
             }
+            let kind = match arguments.subscription_type {
+                TypeChoice::Exclusive => SubscriptionType::Exclusive,
+                TypeChoice::Shared => SubscriptionType::Shared,
+                TypeChoice::Failover => SubscriptionType::Failover,
+                TypeChoice::KeyShared => SubscriptionType::KeyShared,
+                TypeChoice::Keep => return Err(Failure::usage("--type keep needs --wire native")),
+            };
             let cluster = Cluster::connect(broker).await?;
             let spec = ConsumerSpec {
                 name: arguments.consumer.clone(),
                 topic: topic.to_string(),
                 subscription: subscription.to_string(),
-                kind: arguments.subscription_type,
+                kind,
                 key_filters: arguments.key_filter.clone(),
             };
             return Ok(MessageSource::Compatible(Box::new(
@@ -82,13 +90,17 @@ impl MessageSource {
         }
         let context = format!("cannot subscribe to topic `{topic}` as `{subscription}`");
         let failed = |error| wire::failure(&context, &error);
-        let client = broker.client().connect().await.map_err(failed)?;
+        let client = broker.client().on_warning(|warning| {
+            eprint_line!("warning: {}", danube_core::text::message(warning));
+        });
+        let client = client.connect().await.map_err(failed)?;
         let builder = client.consumer(topic.as_str(), subscription.as_str());
         let builder = match arguments.subscription_type {
-            SubscriptionType::Exclusive => builder.exclusive(),
-            SubscriptionType::Shared => builder.shared(),
-            SubscriptionType::Failover => builder.failover(),
-            SubscriptionType::KeyShared => builder.key_shared(arguments.key_filter.iter()),
+            TypeChoice::Exclusive => builder.exclusive(),
+            TypeChoice::Shared => builder.shared(),
+            TypeChoice::Failover => builder.failover(),
+            TypeChoice::KeyShared => builder.key_shared(arguments.key_filter.iter()),
+            TypeChoice::Keep => builder.keep_type(),
         };
         // Prefetch no more than `--count`, leaving the rest to other consumers.
         let prefetch = arguments.remaining(0).min(PREFETCH_MAX);
@@ -151,8 +163,9 @@ impl MessageSource {
     /// Nacks a message with the failure `reason`.
     pub async fn nack(&mut self, received: &Received, reason: &str) {
         match (self, received) {
-            (MessageSource::Native { consumer, acks }, Received::Native(message)) => {
-                track_ack(acks, consumer.nack(message, Duration::ZERO, reason)).await;
+            (MessageSource::Native { consumer, .. }, Received::Native(message)) => {
+                let nacked = consumer.nack(message, Duration::ZERO, reason).await;
+                warn_if_failed(nacked.map_err(|error| error.to_string()));
             }
             (MessageSource::Compatible(consumer), Received::Compatible(received)) => {
                 let nacked = consumer.nack(received, reason).await;

@@ -223,8 +223,9 @@ fn help_of_consume() {
                                               with it, sets where a new subscription starts
                   --subscription-type <TYPE>  Who receives a message: the only consumer (exclusive), each in
                                               turn (shared), the oldest (fail-over), or the one that owns its
-                                              key (key-shared) [default: shared] [alias: --sub-type] [possible
-                                              values: exclusive, shared, fail-over, key-shared]
+                                              key (key-shared). Changes an existing subscription's type, unless
+                                              it is keep [default: shared] [aliases: --type, --sub-type]
+                                              [possible values: exclusive, shared, fail-over, key-shared, keep]
                   --key-filter <PATTERN>      key-shared: receive only keys that match; may be given several
                                               times
                   --in-flight-max <N>         Maximum unacknowledged messages per topic, over all consumers of

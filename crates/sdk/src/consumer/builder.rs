@@ -60,6 +60,34 @@ impl Position {
     }
 }
 
+/// What the application has said about the type of its subscription.
+#[derive(Debug, Clone, Copy)]
+enum TypeChoice {
+    Unspecified,
+    Keep,
+    Named(SubscriptionType),
+}
+
+impl TypeChoice {
+    /// Returns the type of a new subscription, and of an existing one whose type is not kept.
+    fn requested(self) -> SubscriptionType {
+        match self {
+            TypeChoice::Named(kind) => kind,
+            TypeChoice::Unspecified | TypeChoice::Keep => SubscriptionType::Shared,
+        }
+    }
+
+    /// Returns the other types that an existing subscription keeps.
+    fn kept(self, is_worker: bool) -> &'static [SubscriptionType] {
+        use SubscriptionType::{Exclusive, Failover, KeyShared};
+        match self {
+            TypeChoice::Keep => &[Exclusive, Failover, KeyShared],
+            TypeChoice::Unspecified if is_worker => &[KeyShared],
+            TypeChoice::Unspecified | TypeChoice::Named(_) => &[],
+        }
+    }
+}
+
 /// Configures a consumer. Created by [`Client::consumer`](crate::Client::consumer).
 ///
 /// ```no_run
@@ -83,7 +111,7 @@ pub struct ConsumerBuilder {
     topics: Vec<String>,
     subscription: String,
     name: Option<String>,
-    kind: SubscriptionType,
+    kind: TypeChoice,
     key_filters: Vec<String>,
     start: Option<Position>,
     credit: Credit,
@@ -104,7 +132,7 @@ impl ConsumerBuilder {
             topics: vec![topic.to_owned()],
             subscription: subscription.to_owned(),
             name: None,
-            kind: SubscriptionType::Shared,
+            kind: TypeChoice::Unspecified,
             key_filters: Vec::new(),
             start: None,
             credit: Credit {
@@ -141,23 +169,31 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Keeps the type of an existing subscription, and creates a missing one as shared. Any other
+    /// choice changes the stored type, with a [warning](crate::ClientBuilder::on_warning).
+    pub fn keep_type(mut self) -> ConsumerBuilder {
+        self.kind = TypeChoice::Keep;
+        self.key_filters.clear();
+        self
+    }
+
     /// Uses a shared subscription, which distributes messages round-robin among its consumers. This
-    /// is the default.
+    /// is the default, except that a worker keeps an existing key-shared subscription.
     pub fn shared(mut self) -> ConsumerBuilder {
-        self.kind = SubscriptionType::Shared;
+        self.kind = TypeChoice::Named(SubscriptionType::Shared);
         self
     }
 
     /// Uses an exclusive subscription: a single consumer receives all messages in order.
     pub fn exclusive(mut self) -> ConsumerBuilder {
-        self.kind = SubscriptionType::Exclusive;
+        self.kind = TypeChoice::Named(SubscriptionType::Exclusive);
         self
     }
 
     /// Uses a failover subscription: the longest-connected consumer receives all messages, and the
     /// next one takes over when it disconnects.
     pub fn failover(mut self) -> ConsumerBuilder {
-        self.kind = SubscriptionType::Failover;
+        self.kind = TypeChoice::Named(SubscriptionType::Failover);
         self
     }
 
@@ -169,7 +205,7 @@ impl ConsumerBuilder {
         mut self,
         filters: impl IntoIterator<Item = F>,
     ) -> ConsumerBuilder {
-        self.kind = SubscriptionType::KeyShared;
+        self.kind = TypeChoice::Named(SubscriptionType::KeyShared);
         self.key_filters = filters.into_iter().map(Into::into).collect();
         self
     }
@@ -232,7 +268,8 @@ impl ConsumerBuilder {
     /// subscription if it does not exist.
     ///
     /// With a topic pattern, the consumer also receives from matching topics that are created
-    /// later, starting at their first message.
+    /// later, starting at their first message, even if it was not running then. A matching topic
+    /// that refuses the consumer is [reported](crate::ClientBuilder::on_warning) and joined later.
     ///
     /// # Errors
     /// Fails if a topic does not exist, if the broker rejects the subscription, or if the broker is
@@ -272,17 +309,20 @@ impl ConsumerBuilder {
             followed.extend(FollowedTopic::new(name, &partitions));
             topics.extend(partitions);
         }
+        let is_worker = self.leases.is_some();
         let open = OpenConsumer {
             consumer: 0,
             subscription: self.subscription.clone(),
             consumer_name: self.name.clone().unwrap_or_else(unique_name),
-            r#type: self.kind.into(),
+            r#type: self.kind.requested().into(),
+            kept_types: self.kind.kept(is_worker).iter().map(|kind| (*kind).into()).collect(),
             key_filters: self.key_filters,
             start: self.start.map(Position::to_proto),
             in_flight_max: self.in_flight_max,
-            concurrency: if self.leases.is_some() { self.credit.messages } else { 0 },
+            concurrency: if is_worker { self.credit.messages } else { 0 },
             retry: self.retry,
-            isolates_suspects: self.leases.is_some(),
+            isolates_suspects: is_worker,
+            reports_starts: !is_worker,
             ..OpenConsumer::default()
         };
         let spec = ConsumerSpec {

@@ -30,6 +30,10 @@ use std::time::Duration;
 /// broker for redelivery, in the background; [`close`](Consumer::close) also waits for that to
 /// finish.
 ///
+/// If a panic drops the consumer, the message that [`next`](Consumer::next) has just returned fails
+/// as by a nack, unless it is settled. No message of a larger batch fails, because the cause of the
+/// panic is unknown there.
+///
 /// ```no_run
 /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
 /// let consumer = client.consumer("/default/orders", "billing").subscribe().await?;
@@ -62,8 +66,13 @@ impl Consumer {
     /// # }
     /// ```
     pub async fn next(&self) -> Result<Message, Error> {
-        let next =
-            std::future::poll_fn(|context| self.supervisor.prefetch().poll_next(context)).await;
+        self.first_of(1).await
+    }
+
+    /// Waits for the first of up to `wanted` messages that the application takes at once.
+    async fn first_of(&self, wanted: usize) -> Result<Message, Error> {
+        let prefetch = self.supervisor.prefetch();
+        let next = std::future::poll_fn(|context| prefetch.poll_next(wanted, context)).await;
         next.unwrap_or_else(|| {
             let who = format!("the consumer of topic `{}`", self.topic);
             Err(Error::Closed { who })
@@ -86,7 +95,7 @@ impl Consumer {
     /// # }
     /// ```
     pub async fn next_batch(&self, max: usize, wait: Duration) -> Result<Vec<Message>, Error> {
-        let Ok(first) = tokio::time::timeout(wait, self.next()).await else {
+        let Ok(first) = tokio::time::timeout(wait, self.first_of(max)).await else {
             return Ok(Vec::new());
         };
         let mut batch = vec![first?];
@@ -145,6 +154,9 @@ impl Consumer {
     /// Negatively acknowledges a message. The broker redelivers it after `delay`, or after the
     /// failure policy's backoff if that is longer. `reason` is shown to operators and recorded in
     /// the dead-letter headers.
+    ///
+    /// If this blocks the subscription, the consumer returns none of its buffered messages once the
+    /// nack has been awaited.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -248,12 +260,15 @@ impl Stream for Consumer {
     type Item = Result<Message, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.supervisor.prefetch().poll_next(context)
+        self.supervisor.prefetch().poll_next(1, context)
     }
 }
 
 impl Drop for Consumer {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.supervisor.prefetch().fail_in_hand("the consumer panicked");
+        }
         self.supervisor.close();
     }
 }

@@ -402,6 +402,16 @@ impl BrokerSession {
                 self.state.lock().queues.insert(queue.number(), queue);
             }
         }
+        for (queue, _) in
+            self.with_recipients(rest.recalls, |state, item| state.queues.get(&item.queue))
+        {
+            queue.recalled();
+        }
+        for (queue, warning) in
+            self.with_recipients(rest.warnings, |state, item| state.queues.get(&item.queue))
+        {
+            queue.warn(&warning.text);
+        }
         for (queue, queue_deliveries) in
             self.with_recipients(deliveries, |state, item| state.queues.get(&item.queue))
         {

@@ -503,7 +503,7 @@ impl WorkerBuilder {
     }
 
     /// Customizes the worker's consumer, for example its name, additional topics or subscription
-    /// type.
+    /// type. Without a type, it keeps a key-shared subscription, and makes any other shared.
     pub fn consumer(
         mut self,
         set: impl FnOnce(ConsumerBuilder) -> ConsumerBuilder,

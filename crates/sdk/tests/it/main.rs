@@ -9,5 +9,6 @@ mod resend;
 mod secured;
 mod server;
 mod settle;
+mod starts;
 
 use test_limit as _;

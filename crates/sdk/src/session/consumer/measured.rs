@@ -49,7 +49,7 @@ impl ReceiveDriver {
             session.add_consumer(|number| SessionConsumer::new(number, &session, &supervisor));
         let consumer = consumer.expect("the session is open");
         let queue = consumer
-            .joined(Joined { queue: 1, ..Joined::default() })
+            .joined(Joined { queue: 1, knows_starts: true, ..Joined::default() })
             .expect("a nonzero queue number creates a queue");
         consumer.collect(Instant::now(), &mut ClientFrame::default());
         ReceiveDriver { supervisor, consumer, queue, received, offset: 0 }
@@ -71,7 +71,8 @@ impl ReceiveDriver {
 
         let mut context = Context::from_waker(Waker::noop());
         let mut payload_bytes = 0;
-        while let Poll::Ready(Some(message)) = self.supervisor.prefetch().poll_next(&mut context) {
+        while let Poll::Ready(Some(message)) = self.supervisor.prefetch().poll_next(1, &mut context)
+        {
             let message = message.expect("received");
             payload_bytes += message.payload().len();
             drop(message.queue.ack(DeliveryRanges::one(message.range())));

@@ -1,9 +1,10 @@
 //! Consumer state: subscribing on each broker, prefetching, leases and acknowledgements.
 //!
-//! The library extends the leases (ack deadlines) of prefetched messages, and returns those
-//! messages to the broker on close. A message that the application never received therefore does
-//! not count towards its limit of delivery attempts.
+//! The library extends the leases (ack deadlines) of prefetched messages, reports which ones the
+//! application has received, and returns the others to the broker on close. A message that the
+//! application never received therefore does not count towards its limit of delivery attempts.
 
+mod chunk;
 mod dispatcher;
 mod leases;
 pub(crate) mod measured;
@@ -14,6 +15,7 @@ mod scheduler;
 mod session_consumer;
 mod settle;
 mod slots;
+mod starts;
 mod supervisor;
 
 pub(crate) use dispatcher::{Admission, Intake, Waiting};

@@ -3,23 +3,22 @@
 //!
 //! Its size is bounded by the credit granted to the brokers, and the leases of its messages are
 //! extended while they wait.
+//!
+//! Invariant: a start that needs the broker's confirmation is sent only while the application asks
+//! for that message.
 
+use super::chunk::{DeliveryChunk, FreedCredit};
 use super::message::Message;
-use super::ranges::{DeliveryRanges, Range, first_common};
+use super::ranges::{DeliveryRanges, Range, overlaps};
 use super::session_consumer::DeliveryQueue;
 use crate::error::Error;
-use danube_wire::proto::stream::Extension;
-use danube_wire::stream::{Delivered, Deliveries};
+use danube_wire::proto::stream::{Extension, Settled};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::collections::{HashSet, VecDeque};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
-
-/// The lease of a prefetched message is extended once 1/3 of its duration has elapsed, so at least
-/// 2/3 of it remains when the application takes the message.
-const LEASE_RENEWAL_DIVISOR: u32 = 3;
 
 /// Buffers a consumer's received messages and errors until the application takes them.
 #[derive(Debug)]
@@ -27,89 +26,67 @@ pub(crate) struct PrefetchBuffer(Mutex<PrefetchState>);
 
 #[derive(Debug, Default)]
 struct PrefetchState {
+    /// No chunk is empty.
     chunks: VecDeque<DeliveryChunk>,
     errors: VecDeque<Error>,
     /// Number of the consumer's topics that can still deliver messages. At zero, the message stream
     /// ends once the buffer is empty.
     live: usize,
     wakers: SmallVec<[Waker; 1]>,
+    gate: Option<StartGate>,
+    last_gate: GateId,
+    in_hand: InHand,
 }
 
-/// Prefetched messages from one topic that arrived in the same frame and are leased for the same
-/// time.
+/// Identifies a [`StartGate`] in the settlement that carries its starts.
+pub(super) type GateId = u64;
+
+/// The first messages of the buffer, whose starts the broker was asked to confirm.
 #[derive(Debug)]
-pub(super) struct DeliveryChunk {
-    queue: Arc<DeliveryQueue>,
-    epoch: u32,
-    /// Lease duration, or zero if the topic does not use acknowledgements.
-    lease: Duration,
-    extend_at: Instant,
-    deliveries: VecDeque<Delivered>,
-    freed: FreedCredit,
+struct StartGate {
+    id: GateId,
+    queue: Weak<DeliveryQueue>,
+    /// A range for each message that the application has not taken.
+    messages: VecDeque<Range>,
+    status: GateStatus,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum GateStatus {
+    Requested,
+    Confirmed,
+    /// The broker could not record the starts. They are requested again after a delay.
+    Failed,
+}
+
+/// The message that the application is working on: the one that it took last, unless it took
+/// several at once or has asked for another since.
+#[derive(Debug, Default)]
+struct InHand {
+    queue: Weak<DeliveryQueue>,
+    range: Option<Range>,
 }
 
 /// The lease extensions that are due for prefetched messages of one topic, with the delivery queue
 /// to send them on.
 pub(super) type DueExtensions = (Arc<DeliveryQueue>, Vec<Extension>);
 
-/// Flow-control credit, in messages and encoded bytes, that was freed by removing messages from the
-/// buffer.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct FreedCredit {
-    pub(super) messages: u32,
-    pub(super) bytes: u64,
+/// The messages that were removed from the buffer without reaching the application.
+#[derive(Debug, Default)]
+pub(super) struct Discarded {
+    pub(super) credit: FreedCredit,
+    pub(super) leased: DeliveryRanges,
 }
 
-impl FreedCredit {
-    fn merge(&mut self, other: FreedCredit) {
-        self.messages += other.messages;
-        self.bytes += other.bytes;
-    }
-
-    fn add(&mut self, delivered: &Delivered) {
-        self.messages += 1;
-        self.bytes += delivered.encoded_len() as u64;
-    }
+/// A settlement that the broker has answered.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AnsweredRequest {
+    pub(super) sent_at: Instant,
+    pub(super) gate: Option<GateId>,
 }
 
-impl DeliveryChunk {
-    pub(super) fn new(
-        queue: Arc<DeliveryQueue>,
-        deliveries: Deliveries,
-        now: Instant,
-    ) -> DeliveryChunk {
-        let Deliveries { epoch, lease_ms, messages, .. } = deliveries;
-        let lease = Duration::from_millis(lease_ms);
-        let extend_at = now + lease / LEASE_RENEWAL_DIVISOR;
-        let deliveries = messages.into();
-        let freed = FreedCredit::default();
-        DeliveryChunk { queue, epoch, lease, extend_at, deliveries, freed }
-    }
-
-    /// Returns the time at which the leases of these prefetched messages must be extended, or
-    /// `None` if their topic does not use acknowledgements.
-    pub(super) fn extend_at(&self) -> Option<Instant> {
-        (!self.lease.is_zero()).then_some(self.extend_at)
-    }
-
-    fn range(&self, delivered: &Delivered) -> Range {
-        let first = delivered.offset.0;
-        let attempt = delivered.attempt;
-        Range { first, count: 1, attempt, epoch: self.epoch }
-    }
-
-    fn take(&mut self) -> Option<Message> {
-        let delivered = self.deliveries.pop_front()?;
-        self.freed.add(&delivered);
-        Some(Message {
-            queue: Arc::clone(&self.queue),
-            epoch: self.epoch,
-            is_leased: !self.lease.is_zero(),
-            offset: delivered.offset.0,
-            attempt: delivered.attempt,
-            record: delivered.record,
-        })
-    }
+fn is_same(weak: &Weak<DeliveryQueue>, queue: &Arc<DeliveryQueue>) -> bool {
+    std::ptr::eq(weak.as_ptr(), Arc::as_ptr(queue))
 }
 
 impl PrefetchBuffer {
@@ -118,42 +95,90 @@ impl PrefetchBuffer {
         PrefetchBuffer(Mutex::new(PrefetchState { live, ..PrefetchState::default() }))
     }
 
-    /// Polls for the next message. Yields `None` once the buffer is empty and all topics have
-    /// ended.
+    /// Polls for the next message, for a caller that will take up to `wanted` at once. Yields
+    /// `None` once the buffer is empty and all topics have ended.
     pub(crate) fn poll_next(
         &self,
+        wanted: usize,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Message, Error>>> {
         let mut state = self.0.lock();
-        if let Some(taken) = state.take() {
+        if let Some(taken) = state.take(Instant::now()) {
+            state.in_hand.set(&taken.message);
             drop(state);
-            return Poll::Ready(Some(taken.map(TakenMessage::return_credit)));
+            return Poll::Ready(Some(Ok(taken.hand_over())));
         }
-        if state.live == 0 {
-            return Poll::Ready(None);
+        state.in_hand.range = None;
+        if state.chunks.is_empty() {
+            if let Some(error) = state.errors.pop_front() {
+                return Poll::Ready(Some(Err(error)));
+            }
+            if state.live == 0 {
+                return Poll::Ready(None);
+            }
         }
         if !state.wakers.iter().any(|waker| waker.will_wake(context.waker())) {
             state.wakers.push(context.waker().clone());
+        }
+        let request = state.open_gate(wanted);
+        drop(state);
+        if let Some(StartRequest { queue, gate, ranges }) = request {
+            queue.request_starts(gate, ranges);
         }
         Poll::Pending
     }
 
     /// Moves buffered messages to `into` until it holds `max`, without waiting.
     pub(crate) fn take_ready(&self, max: usize, into: &mut Vec<Message>) {
+        let now = Instant::now();
         while into.len() < max {
             let mut state = self.0.lock();
             // Leave any error for the next `poll_next`.
             let Some(chunk) = state.chunks.front() else { return };
-            let available = chunk.deliveries.len() + state.chunks.len() - 1;
-            let Some(Ok(taken)) = state.take() else { return };
+            let available = chunk.len() + state.chunks.len() - 1;
+            let Some(taken) = state.take(now) else { return };
+            state.in_hand.range = None;
             drop(state);
             into.reserve(available.min(max - into.len()));
-            into.push(taken.return_credit());
+            into.push(taken.hand_over());
+        }
+    }
+
+    /// Nacks the message that the application is working on. The broker ignores that if the message
+    /// is settled already.
+    pub(crate) fn fail_in_hand(&self, reason: &str) {
+        let InHand { queue, range } = std::mem::take(&mut self.0.lock().in_hand);
+        if let Some((queue, range)) = queue.upgrade().zip(range) {
+            drop(queue.nack(range, Duration::ZERO, reason.to_owned()));
         }
     }
 
     pub(super) fn push(&self, chunk: DeliveryChunk) {
-        self.change(|state| state.chunks.push_back(chunk));
+        if !chunk.is_empty() {
+            self.change(|state| state.chunks.push_back(chunk));
+        }
+    }
+
+    /// Adds a chunk that may repeat buffered messages, whose leases must then have ended. It takes
+    /// their place in the order. Returns the flow-control credit that this frees.
+    pub(super) fn push_repeated(&self, chunk: DeliveryChunk) -> FreedCredit {
+        let offsets: HashSet<u64, foldhash::fast::RandomState> =
+            chunk.ranges().map(|range| range.first).collect();
+        self.change(|state| {
+            let mut place = None;
+            for (index, earlier) in state.chunks.iter_mut().enumerate() {
+                if Arc::ptr_eq(&earlier.queue, &chunk.queue)
+                    && earlier.remove(|range| offsets.contains(&range.first))
+                {
+                    place.get_or_insert(index);
+                }
+            }
+            if place.is_some() {
+                state.gate.take_if(|gate| is_same(&gate.queue, &chunk.queue));
+            }
+            state.chunks.insert(place.unwrap_or(state.chunks.len()), chunk);
+            state.remove_empty_chunks()
+        })
     }
 
     /// Records that one of the consumer's topics will deliver no more messages, and queues `error`,
@@ -170,111 +195,188 @@ impl PrefetchBuffer {
         self.0.lock().live += 1;
     }
 
-    fn change(&self, change: impl FnOnce(&mut PrefetchState)) {
+    fn change<T>(&self, change: impl FnOnce(&mut PrefetchState) -> T) -> T {
         let mut state = self.0.lock();
-        change(&mut state);
+        let changed = change(&mut state);
         let wakers = std::mem::take(&mut state.wakers);
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
+        changed
     }
 
-    /// Discards the buffered messages whose delivery queue has ended according to `has_ended`, for
-    /// example after a disconnect. The broker redelivers them. Returns the flow-control credit that
-    /// this frees.
-    pub(super) fn discard(&self, has_ended: impl Fn(&DeliveryQueue) -> bool) -> FreedCredit {
-        let mut credit = FreedCredit::default();
-        self.0.lock().chunks.retain(|chunk| {
-            let is_ended = has_ended(&chunk.queue);
-            if is_ended {
-                credit.merge(chunk.freed);
-                chunk.deliveries.iter().for_each(|delivered| credit.add(delivered));
-            }
-            !is_ended
-        });
-        credit
-    }
-
-    /// Discards the buffered messages whose leases the broker reported as lost. Returns the
-    /// flow-control credit that this frees.
-    pub(super) fn discard_stale(&self, queue: &Arc<DeliveryQueue>, stale: &[Range]) -> FreedCredit {
-        let mut credit = FreedCredit::default();
-        let mut state = self.0.lock();
-        for chunk in state.chunks.iter_mut().filter(|chunk| Arc::ptr_eq(&chunk.queue, queue)) {
-            let mut deliveries = std::mem::take(&mut chunk.deliveries);
-            deliveries.retain(|delivered| {
-                let range = chunk.range(delivered);
-                let is_stale = stale.iter().any(|stale| first_common(stale, &range).is_some());
-                if is_stale {
-                    credit.add(delivered);
+    /// Discards the buffered messages of the delivery queues that `selects` accepts, for example
+    /// after a disconnect or a recall.
+    pub(super) fn discard(&self, selects: impl Fn(&DeliveryQueue) -> bool) -> Discarded {
+        self.change(|state| {
+            let mut leased = DeliveryRanges::default();
+            for chunk in state.chunks.iter_mut().filter(|chunk| selects(&chunk.queue)) {
+                if chunk.is_leased() {
+                    chunk.ranges().for_each(|range| leased.push(range));
                 }
-                !is_stale
-            });
-            chunk.deliveries = deliveries;
+                chunk.remove(|_| true);
+                state.gate.take_if(|gate| is_same(&gate.queue, &chunk.queue));
+            }
+            Discarded { credit: state.remove_empty_chunks(), leased }
+        })
+    }
+
+    /// Applies the broker's response to `request`, or its notice if that is `None`: discards the
+    /// messages whose leases are lost, and notes extensions and confirmed starts. Returns the
+    /// flow-control credit that this frees.
+    pub(super) fn settled(
+        &self,
+        queue: &Arc<DeliveryQueue>,
+        settled: &Settled,
+        request: Option<AnsweredRequest>,
+    ) -> FreedCredit {
+        let answered_gate = request.and_then(|request| request.gate);
+        if settled.stale.is_empty() && settled.extended.is_empty() && answered_gate.is_none() {
+            return FreedCredit::default();
         }
-        credit
+        self.change(|state| {
+            let mut credit = FreedCredit::default();
+            let is_stale = |range: &Range| overlaps(&settled.stale, range);
+            // A later copy of a message can have the same attempt number and epoch.
+            let is_concerned = |chunk: &&mut DeliveryChunk| {
+                Arc::ptr_eq(&chunk.queue, queue)
+                    && request.is_none_or(|request| chunk.received_at <= request.sent_at)
+            };
+            for chunk in state.chunks.iter_mut().filter(is_concerned) {
+                if !settled.stale.is_empty() && chunk.remove(is_stale) {
+                    credit.merge(std::mem::take(&mut chunk.freed));
+                }
+                if let Some(request) = request {
+                    chunk.extended(&settled.extended, request.sent_at);
+                }
+            }
+            if let Some(gate) = state.gate.as_mut().filter(|gate| is_same(&gate.queue, queue)) {
+                gate.messages.retain(|range| !is_stale(range));
+                if answered_gate == Some(gate.id) {
+                    let is_recorded = settled.failure.is_empty();
+                    gate.status =
+                        if is_recorded { GateStatus::Confirmed } else { GateStatus::Failed };
+                }
+            }
+            credit.merge(state.remove_empty_chunks());
+            credit
+        })
+    }
+
+    /// Lets the application's next poll repeat the starts that the broker has failed to record.
+    pub(super) fn retry_failed_starts(&self) {
+        let failed = self.0.lock().gate.take_if(|gate| gate.status == GateStatus::Failed);
+        if failed.is_some() {
+            self.change(|_| ());
+        }
     }
 
     /// Returns the lease extensions to send now for buffered messages, grouped by delivery queue,
     /// and the time at which the next extension is due.
     pub(super) fn due_extensions(&self, now: Instant) -> (Vec<DueExtensions>, Option<Instant>) {
         let mut due = Vec::new();
-        let mut next = None;
         let mut state = self.0.lock();
         for chunk in &mut state.chunks {
-            if chunk.lease.is_zero() || chunk.deliveries.is_empty() {
-                continue;
+            if chunk.extend_at().is_some_and(|at| at <= now) {
+                due.push((Arc::clone(&chunk.queue), chunk.extend(now)));
             }
-            if chunk.extend_at <= now {
-                chunk.extend_at = now + chunk.lease / LEASE_RENEWAL_DIVISOR;
-                let mut ranges = DeliveryRanges::default();
-                chunk.deliveries.iter().for_each(|d| ranges.push(chunk.range(d)));
-                let by_ms = u64::try_from(chunk.lease.as_millis()).unwrap_or(u64::MAX);
-                let ranges = ranges.into_sorted().into_iter();
-                let extensions = ranges.map(|range| Extension { range: Some(range), by_ms });
-                due.push((Arc::clone(&chunk.queue), extensions.collect()));
-            }
-            next = Some(next.map_or(chunk.extend_at, |next: Instant| next.min(chunk.extend_at)));
         }
-        (due, next)
+        (due, state.chunks.iter().filter_map(DeliveryChunk::extend_at).min())
     }
 }
 
-/// A message removed from the prefetch buffer, and the flow-control credit to grant the broker once
-/// the buffer's lock is released.
+impl InHand {
+    fn set(&mut self, message: &Message) {
+        if !is_same(&self.queue, &message.queue) {
+            self.queue = Arc::downgrade(&message.queue);
+        }
+        self.range = message.is_leased.then(|| message.range());
+    }
+}
+
+impl StartGate {
+    fn begins_with(&self, chunk: &DeliveryChunk) -> bool {
+        is_same(&self.queue, &chunk.queue)
+            && self.messages.front().copied() == chunk.ranges().next()
+    }
+}
+
+/// A message removed from the prefetch buffer, and what to tell the broker once the buffer's lock
+/// is released.
 struct TakenMessage {
     message: Message,
     credit: Option<FreedCredit>,
+    is_start_confirmed: bool,
 }
 
 impl TakenMessage {
-    fn return_credit(self) -> Message {
-        if let Some(credit) = self.credit {
-            self.message.queue.return_credit(credit);
+    fn hand_over(self) -> Message {
+        let TakenMessage { message, credit, is_start_confirmed } = self;
+        if message.is_leased && !is_start_confirmed {
+            message.queue.started(message.range());
         }
-        self.message
+        if let Some(credit) = credit {
+            message.queue.return_credit(credit);
+        }
+        message
     }
 }
 
+/// The starts to send for a new [`StartGate`] once the buffer's lock is released.
+struct StartRequest {
+    queue: Arc<DeliveryQueue>,
+    gate: GateId,
+    ranges: DeliveryRanges,
+}
+
 impl PrefetchState {
-    fn take(&mut self) -> Option<Result<TakenMessage, Error>> {
-        while let Some(chunk) = self.chunks.front_mut() {
-            let message = chunk.take();
-            let is_empty = chunk.deliveries.is_empty();
-            // Return credit in bulk, because each return takes the session consumer's lock.
-            let is_due = is_empty || chunk.queue.should_send_credit(chunk.freed);
-            let credit = is_due.then(|| std::mem::take(&mut chunk.freed));
-            if is_empty {
-                let chunk = self.chunks.pop_front();
-                if let (None, Some(chunk), Some(credit)) = (&message, chunk, credit) {
-                    // The chunk's last deliveries were discarded as stale; return the credit it
-                    // still holds.
-                    chunk.queue.return_credit(credit);
-                }
+    /// Removes the first message, unless its start has yet to be confirmed.
+    fn take(&mut self, now: Instant) -> Option<TakenMessage> {
+        let chunk = self.chunks.front_mut()?;
+        let is_start_confirmed = match self.gate.as_mut().filter(|gate| gate.begins_with(chunk)) {
+            Some(gate) if gate.status == GateStatus::Confirmed => {
+                gate.messages.pop_front().is_some()
             }
-            if let Some(message) = message {
-                return Some(Ok(TakenMessage { message, credit }));
-            }
+            Some(_) => return None,
+            None if chunk.needs_confirmation(now) => return None,
+            None => false,
+        };
+        let message = chunk.take()?;
+        // Return credit in bulk, because each return takes the session consumer's lock.
+        let is_due = chunk.is_empty() || chunk.queue.should_send_credit(chunk.freed);
+        let credit = is_due.then(|| std::mem::take(&mut chunk.freed));
+        if chunk.is_empty() {
+            self.chunks.pop_front();
         }
-        self.errors.pop_front().map(Err)
+        Some(TakenMessage { message, credit, is_start_confirmed })
+    }
+
+    /// Begins to wait for the starts of up to `wanted` first messages, unless it already does.
+    fn open_gate(&mut self, wanted: usize) -> Option<StartRequest> {
+        let first = self.chunks.front()?;
+        if self.gate.as_ref().is_some_and(|gate| gate.begins_with(first)) {
+            return None;
+        }
+        let queue = Arc::clone(&first.queue);
+        let chunks = self.chunks.iter().take_while(|chunk| Arc::ptr_eq(&chunk.queue, &queue));
+        let messages: VecDeque<Range> =
+            chunks.flat_map(DeliveryChunk::ranges).take(wanted.max(1)).collect();
+        let ranges = messages.iter().copied().collect();
+        self.last_gate += 1;
+        let id = self.last_gate;
+        let status = GateStatus::Requested;
+        self.gate = Some(StartGate { id, queue: Arc::downgrade(&queue), messages, status });
+        Some(StartRequest { queue, gate: id, ranges })
+    }
+
+    /// Returns the credit that the removed chunks still held.
+    fn remove_empty_chunks(&mut self) -> FreedCredit {
+        let mut credit = FreedCredit::default();
+        self.chunks.retain(|chunk| {
+            if chunk.is_empty() {
+                credit.merge(chunk.freed);
+            }
+            !chunk.is_empty()
+        });
+        credit
     }
 }

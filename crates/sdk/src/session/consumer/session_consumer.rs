@@ -9,10 +9,12 @@
 //! Invariant: a message can be acked or nacked only on the delivery queue that it came from. Lock
 //! order: dispatcher, supervisor, broker session, session consumer, prefetch buffer.
 
-use super::prefetch::{DeliveryChunk, FreedCredit};
-use super::ranges::{DeliveryRanges, Range};
+use super::chunk::{DeliveryChunk, FreedCredit};
+use super::prefetch::{AnsweredRequest, Discarded, GateId};
+use super::ranges::{DeliveryRanges, Range, subtract};
 use super::settle::{ReplySource, SettleOutcome, SettleReply, SettleTicket};
 use super::slots::{Flow, PlaceId};
+use super::starts::UnsentStarts;
 use super::supervisor::ConsumerSupervisor;
 use crate::error::SessionFailure;
 use crate::message::millis;
@@ -26,6 +28,7 @@ use danube_wire::stream::{ClientFrame, Deliveries};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -85,6 +88,10 @@ struct QueueSettlements {
     /// The other unsent requests: acks with results, nacks, lease extensions, task progress
     /// reports, and requests to park (suspend) a task.
     rest: Settle,
+    /// `None` if the queue reports no starts.
+    starts: Option<Arc<UnsentStarts>>,
+    /// The gate that waits for the confirmation of starts in `rest`.
+    gate: Option<GateId>,
     /// The frame capacity that the task data in `rest` takes.
     reserved: Vec<OwnedSemaphorePermit>,
     reply: Option<Arc<SettleReply>>,
@@ -100,7 +107,8 @@ struct QueueSettlements {
 struct InFlightSettlement {
     id: u64,
     reply: Arc<SettleReply>,
-    deadline: Instant,
+    sent_at: Instant,
+    gate: Option<GateId>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
@@ -132,6 +140,10 @@ pub(crate) struct DeliveryQueue {
     /// Whether the broker supports deferred tasks, which are published when their parent ends. An
     /// older one might publish them at once.
     pub(super) knows_workflows: bool,
+    /// `None` for a worker, which buffers nothing, and if the broker is too old for starts.
+    starts: Option<Arc<UnsentStarts>>,
+    /// The offset after the highest that was delivered. A lower one may repeat a buffered message.
+    delivered_end: AtomicU64,
 }
 
 impl ConsumerOutput {
@@ -314,7 +326,7 @@ impl SessionConsumer {
         let outgoing = self.outgoing.lock();
         let oldest =
             outgoing.queues.values().filter_map(|settlements| settlements.in_flight.first());
-        oldest.map(|first| first.deadline).min()
+        oldest.map(|first| first.sent_at + self.supervisor.timeout()).min()
     }
 
     /// Returns the broker-assigned ids of the consumer's delivery queues, one for each topic.
@@ -352,7 +364,6 @@ impl SessionConsumer {
             rest.watches.push(Watch { consumer });
         }
         let closes = outgoing.close == CloseState::Requested;
-        let deadline = now + self.supervisor.timeout();
         // A frame is being sent anyway, so include the lingering acks.
         outgoing.linger_until = None;
         outgoing.acked = 0;
@@ -365,17 +376,18 @@ impl SessionConsumer {
             let Some(reply) = settlements.reply.take() else { continue };
             outgoing.last_id += 1;
             let id = outgoing.last_id;
-            settlements.in_flight.push(InFlightSettlement { id, reply, deadline });
+            let gate = settlements.gate.take();
+            settlements.in_flight.push(InFlightSettlement { id, reply, sent_at: now, gate });
             task_data_len +=
                 settlements.reserved.drain(..).map(|bytes| bytes.num_permits()).sum::<usize>();
             let mut settle = std::mem::take(&mut settlements.rest);
             settle.acks.drain(..).for_each(|range| settlements.acks.push(range));
-            rest.settles.push(Settle {
-                queue,
-                id,
-                acks: std::mem::take(&mut settlements.acks).into_sorted(),
-                ..settle
-            });
+            let acks = std::mem::take(&mut settlements.acks).into_sorted();
+            let mut settle = Settle { queue, id, acks, ..settle };
+            if let Some(starts) = &settlements.starts {
+                starts.add_to(&mut settle);
+            }
+            rest.settles.push(settle);
         }
         if closes {
             outgoing.close = CloseState::Sent;
@@ -406,12 +418,19 @@ impl SessionConsumer {
         }
         let key_seed = KeySeed::parse(&key_seed);
         if let Some(warning) = warning {
-            tracing::warn!(topic, "{warning}");
+            self.supervisor.warn(&topic, &warning);
+        }
+        if number > 0 && !joined.knows_starts {
+            self.supervisor.joined_older_broker(&topic);
         }
         let topic: Arc<str> = topic.into();
         self.supervisor.joined(self, &topic);
         (number > 0).then(|| {
-            self.outgoing.lock().queues.insert(number, QueueSettlements::default());
+            let reports_starts = joined.knows_starts && self.supervisor.leases().is_none();
+            let starts = reports_starts.then(Arc::<UnsentStarts>::default);
+            let settlements =
+                QueueSettlements { starts: starts.clone(), ..QueueSettlements::default() };
+            self.outgoing.lock().queues.insert(number, settlements);
             let consumer = Arc::clone(self);
             let queue = Arc::new(DeliveryQueue {
                 number,
@@ -421,6 +440,8 @@ impl SessionConsumer {
                 knows_yes_or_no,
                 knows_steps,
                 knows_workflows: joined.knows_workflows,
+                starts,
+                delivered_end: AtomicU64::new(0),
             });
             self.supervisor.leases().inspect(|leases| leases.joined(&queue));
             queue
@@ -430,8 +451,8 @@ impl SessionConsumer {
     pub(crate) fn left(self: &Arc<SessionConsumer>, left: Left) {
         let settlements = self.outgoing.lock().queues.remove(&left.queue);
         fail_replies(settlements.into_iter().flat_map(QueueSettlements::into_replies));
-        let freed = self.supervisor.prefetch().discard(|queue| queue.is(self, left.queue));
-        self.return_credit(freed);
+        let discarded = self.supervisor.prefetch().discard(|queue| queue.is(self, left.queue));
+        self.return_credit(discarded.credit);
         self.supervisor.leases().inspect(|leases| leases.left(&left));
         self.supervisor.left(self, left);
     }
@@ -481,10 +502,68 @@ impl DeliveryQueue {
 
     pub(crate) fn delivered(self: &Arc<DeliveryQueue>, deliveries: Deliveries, now: Instant) {
         let supervisor = &self.consumer.supervisor;
-        match supervisor.leases() {
-            Some(leases) => leases.delivered(self, self.consumer.place(), deliveries),
-            None => supervisor.receive(DeliveryChunk::new(Arc::clone(self), deliveries, now)),
+        if let Some(leases) = supervisor.leases() {
+            return leases.delivered(self, self.consumer.place(), deliveries);
         }
+        let earlier_end = self.delivered_end.load(Ordering::Relaxed);
+        let mut end = earlier_end;
+        let mut may_repeat = false;
+        for delivered in &deliveries.messages {
+            may_repeat |= delivered.offset.0 < earlier_end;
+            end = end.max(delivered.offset.0.saturating_add(1));
+        }
+        self.delivered_end.store(end, Ordering::Relaxed);
+        supervisor.receive(DeliveryChunk::new(Arc::clone(self), deliveries, now), may_repeat);
+    }
+
+    /// Gives the buffered messages back to the broker, which has blocked or moved the subscription.
+    pub(crate) fn recalled(&self) {
+        let prefetch = self.consumer.supervisor.prefetch();
+        let Discarded { credit, leased } = prefetch.discard(|queue| std::ptr::eq(queue, self));
+        if !leased.is_empty() {
+            let release = |range| Extension { range: Some(range), by_ms: 0 };
+            self.extend_prefetched(leased.into_sorted().into_iter().map(release).collect());
+        }
+        self.return_credit(credit);
+    }
+
+    /// Passes on the broker's warning about this queue's subscription.
+    pub(crate) fn warn(&self, warning: &str) {
+        self.consumer.supervisor.warn(&self.topic, warning);
+    }
+
+    pub(super) fn reports_starts(&self) -> bool {
+        self.starts.is_some()
+    }
+
+    /// Notes that the application has received a message.
+    pub(super) fn started(self: &Arc<DeliveryQueue>, range: Range) {
+        if self.starts.as_ref().is_some_and(|starts| starts.push(range)) {
+            self.consumer.supervisor.start_timer().schedule(self);
+        }
+    }
+
+    /// Sends the starts that no settlement has carried in time, unless their acks are waiting.
+    pub(super) fn send_due_starts(&self) {
+        let Some(starts) = &self.starts else { return };
+        let needs_request = self.consumer.change(|outgoing| {
+            let due = starts.take_due();
+            let Some(settlements) = outgoing.queues.get_mut(&self.number) else { return false };
+            let unsettled = subtract(due.iter(), &settlements.acks.clone().into_sorted());
+            settlements.rest.starts.extend(&unsettled);
+            !unsettled.is_empty()
+        });
+        if needs_request {
+            drop(self.send_now(DeliveryRanges::default(), |_| ()));
+        }
+    }
+
+    /// Sends starts at once. The prefetch buffer opens `gate` when the broker confirms them.
+    pub(super) fn request_starts(&self, gate: GateId, ranges: DeliveryRanges) {
+        drop(self.enqueue(ranges, Duration::ZERO, 0, |settlements, ranges| {
+            settlements.rest.starts.extend(ranges.iter());
+            settlements.gate = settlements.gate.max(Some(gate));
+        }));
     }
 
     pub(crate) fn settled(
@@ -498,10 +577,6 @@ impl DeliveryQueue {
             tracing::warn!(%reason, "the broker failed to record the acks of {who}");
         }
         self.consumer.supervisor.leases().inspect(|leases| leases.settled(&self.topic, &settled));
-        if !settled.stale.is_empty() {
-            let freed = self.consumer.supervisor.prefetch().discard_stale(self, &settled.stale);
-            self.return_credit(freed);
-        }
         let completed = self.consumer.change(|outgoing| {
             let settlements = outgoing.queues.get_mut(&self.number)?;
             let at = settlements.in_flight.iter().position(|sent| sent.id == settled.id);
@@ -509,6 +584,17 @@ impl DeliveryQueue {
             outgoing.mark_ready(self.number);
             completed
         });
+        let supervisor = &self.consumer.supervisor;
+        let request = completed
+            .as_ref()
+            .map(|sent| AnsweredRequest { sent_at: sent.sent_at, gate: sent.gate });
+        let freed = supervisor.prefetch().settled(self, &settled, request);
+        if freed.messages > 0 {
+            self.return_credit(freed);
+        }
+        if !settled.failure.is_empty() && request.is_some_and(|request| request.gate.is_some()) {
+            supervisor.start_timer().schedule(self);
+        }
         if let Some(InFlightSettlement { reply, .. }) = completed {
             reply.resolve(SettleOutcome::new(settled, refused));
         }
@@ -599,7 +685,7 @@ impl DeliveryQueue {
         self.send_now(DeliveryRanges::one(range), |settle| settle.extensions.push(extension))
     }
 
-    /// Extends the leases of prefetched messages without waiting for the response.
+    /// Extends or releases the leases of prefetched messages without waiting for the response.
     pub(super) fn extend_prefetched(&self, extensions: Vec<Extension>) {
         drop(
             self.send_now(DeliveryRanges::default(), |settle| settle.extensions.extend(extensions)),

@@ -250,7 +250,8 @@ impl Future for Extension {
         let ticket = &mut self.get_mut().0;
         ticket.poll(context).map(|reply| {
             let response = reply?;
-            let granted = response.iter().flat_map(|it| &it.settled.extended).find(|extended| {
+            // The message's start extends its lease too, and comes first in the same response.
+            let granted = response.iter().flat_map(|it| &it.settled.extended).rfind(|extended| {
                 let range = extended.range.as_ref();
                 range
                     .is_some_and(|r| ticket.deliveries.iter().any(|d| first_common(d, r).is_some()))

@@ -7,19 +7,21 @@
 //! individually only once it has to be rejoined. When the consumer loses a topic, the prefetched
 //! messages from it are discarded, because the broker redelivers them.
 
+use super::chunk::{DeliveryChunk, FreedCredit};
 use super::leases::WorkerLeases;
-use super::prefetch::{DeliveryChunk, FreedCredit, PrefetchBuffer};
+use super::prefetch::PrefetchBuffer;
 use super::session_consumer::SessionConsumer;
+use super::starts::StartTimer;
 use crate::error::{Error, SessionFailure};
 use crate::session::cluster::{BrokerRoute, ClusterConnections, is_pattern};
 use crate::session::growth::FollowedTopic;
 use danube_core::FaultKind;
-use danube_wire::proto::stream::{Credit, Left, OpenConsumer};
+use danube_wire::proto::stream::{Credit, Left, OpenConsumer, Refusal, SubscriptionType};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot};
 
@@ -44,6 +46,8 @@ pub(crate) struct ConsumerSupervisor {
     spec: ConsumerSpec,
     cluster: Arc<ClusterConnections>,
     prefetch: PrefetchBuffer,
+    start_timer: StartTimer,
+    older_broker_warning: Once,
     state: Mutex<SupervisorState>,
     /// Wakes the supervisor task before its next scheduled run.
     changed: Notify,
@@ -64,6 +68,8 @@ struct TopicEntry {
     /// failure of such a topic is not reported to the application, and its entry is removed when
     /// the pattern is subscribed to again.
     is_from_pattern: bool,
+    /// Whether the application was warned that this topic of a pattern cannot be joined.
+    is_left_out: bool,
     status: JoinStatus,
     /// Number of consecutive failures to subscribe, or stay subscribed, to this topic. It
     /// determines the retry backoff.
@@ -93,6 +99,7 @@ impl TopicEntry {
         let status = JoinStatus::LookupDue(now);
         TopicEntry {
             is_from_pattern: false,
+            is_left_out: false,
             status,
             failures: 0,
             last_attempt: now,
@@ -162,13 +169,42 @@ impl ConsumerSupervisor {
             is_closing: false,
             wakes_at: now,
         };
-        let cluster = Arc::clone(cluster);
-        let state = Mutex::new(state);
-        let changed = Notify::new();
-        (
-            Arc::new(ConsumerSupervisor { spec, cluster, prefetch, state, changed }),
-            first_join_receivers,
-        )
+        let supervisor = ConsumerSupervisor {
+            spec,
+            cluster: Arc::clone(cluster),
+            prefetch,
+            start_timer: StartTimer::default(),
+            older_broker_warning: Once::new(),
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        };
+        (Arc::new(supervisor), first_join_receivers)
+    }
+
+    pub(super) fn start_timer(&self) -> &StartTimer {
+        &self.start_timer
+    }
+
+    /// Logs a warning, and passes it to the application's callback. The caller must hold no lock.
+    pub(super) fn warn(&self, topic: &str, warning: &str) {
+        tracing::warn!(topic, "{warning}");
+        if let Some(report) = &self.cluster.options.on_warning {
+            report.0(warning);
+        }
+    }
+
+    /// Warns once if the consumer was to keep any stored type, which this broker cannot do.
+    pub(super) fn joined_older_broker(&self, topic: &str) {
+        if self.spec.open.kept_types().any(|kind| kind == SubscriptionType::Exclusive) {
+            self.older_broker_warning.call_once(|| {
+                let warning = format!(
+                    "the broker is too old to keep the type of subscription `{}` of `{topic}`, \
+                     which is now shared; upgrade the broker, or name the type",
+                    self.spec.open.subscription
+                );
+                self.warn(topic, &warning);
+            });
+        }
     }
 
     pub(crate) fn prefetch(&self) -> &PrefetchBuffer {
@@ -221,14 +257,20 @@ impl ConsumerSupervisor {
     }
 
     /// Adds deliveries to the prefetch buffer, and wakes the supervisor task if their leases need
-    /// extending before its next run.
-    pub(super) fn receive(&self, chunk: DeliveryChunk) {
+    /// extending before its next run. `may_repeat` tells whether the buffer may have some of them.
+    pub(super) fn receive(&self, chunk: DeliveryChunk, may_repeat: bool) {
         let extend_at = chunk.extend_at();
         let state = self.state.lock();
         let is_closing = state.is_closing;
         let is_sooner = extend_at.is_some_and(|at| at < state.wakes_at);
         drop(state);
-        if !is_closing {
+        if is_closing {
+            return;
+        }
+        if may_repeat {
+            let queue = Arc::clone(&chunk.queue);
+            queue.return_credit(self.prefetch.push_repeated(chunk));
+        } else {
             self.prefetch.push(chunk);
         }
         if is_sooner {
@@ -257,6 +299,9 @@ impl ConsumerSupervisor {
             JoinStatus::Joining(consumer, _) => JoinStatus::Joined(consumer),
             other => other,
         };
+        if std::mem::take(&mut entry.is_left_out) {
+            tracing::info!("{} has joined", self.describe(topic));
+        }
         if let Some((first, _)) = entry.first_join.take() {
             // The subscribe call may have been cancelled.
             let _ = first.send(Ok(()));
@@ -266,22 +311,35 @@ impl ConsumerSupervisor {
     pub(crate) fn left(&self, consumer: &SessionConsumer, left: Left) {
         let why = left.why();
         let ms = left.retry_after_ms;
-        let failure =
-            SessionFailure::from_refusal(&self.describe(&left.topic), why, left.reason, ms);
+        let who = self.describe(&left.topic);
+        let failure = SessionFailure::from_refusal(&who, why, left.reason, ms);
         let mut state = self.state.lock();
         let topic: Arc<str> = left.topic.into();
-        if !state.topics.contains_key(&topic) {
-            let new_entry =
-                TopicEntry { is_from_pattern: true, ..TopicEntry::due_at(Instant::now()) };
-            let entry = state.topics.entry(Arc::clone(&topic)).or_insert(new_entry);
+        let is_new = !state.topics.contains_key(&topic);
+        let entry = state.topics.entry(Arc::clone(&topic)).or_insert_with(|| TopicEntry {
+            is_from_pattern: true,
+            ..TopicEntry::due_at(Instant::now())
+        });
+        let mut warning = None;
+        if is_new || entry.is_attached_through(consumer) {
+            // A topic that has moved or was deleted is no reason for a warning.
+            let is_refused = !matches!(why, Refusal::Retry | Refusal::Moved | Refusal::NotFound);
+            let was_left_out = entry.is_left_out;
+            entry.is_left_out |= entry.is_from_pattern && is_refused;
             self.failed(&topic, entry, &failure);
-        } else if let Some(entry) =
-            state.topics.get_mut(&topic).filter(|entry| entry.is_attached_through(consumer))
-        {
-            self.failed(&topic, entry, &failure);
+            if entry.is_left_out && !was_left_out {
+                let is_retried = !matches!(entry.status, JoinStatus::Ended);
+                let until = if is_retried { " until it can be joined" } else { "" };
+                let cause = failure.error();
+                warning =
+                    Some(format!("topic `{topic}` is left out of the pattern{until}: {cause}"));
+            }
         }
         state.remove_ended_pattern_topics();
         drop(state);
+        if let Some(warning) = warning {
+            self.warn(&topic, &warning);
+        }
         self.changed.notify_one();
     }
 
@@ -340,7 +398,9 @@ impl ConsumerSupervisor {
             let backoff = (*after).max(options.backoff(entry.failures));
             if entry.first_join.as_ref().is_none_or(|(_, give_up_at)| now + backoff <= *give_up_at)
             {
-                tracing::warn!(error = %why, ?backoff, "{who} is disconnected; resubscribing");
+                if !entry.is_left_out {
+                    tracing::warn!(error = %why, ?backoff, "{who} is disconnected; resubscribing");
+                }
                 entry.status = JoinStatus::LookupDue(now + backoff);
                 return;
             }
@@ -376,6 +436,7 @@ impl ConsumerSupervisor {
     pub(crate) async fn run(self: Arc<ConsumerSupervisor>, followed: Vec<FollowedTopic>) {
         let mut following: FuturesUnordered<_> =
             followed.into_iter().map(|topic| self.follow(topic)).collect();
+        let mut reporting = std::pin::pin!(self.report_starts());
         let mut lookups = FuturesUnordered::new();
         while let Some(next) = self.run_due_work(Instant::now(), |topic| {
             let cluster = Arc::clone(&self.cluster);
@@ -387,11 +448,22 @@ impl ConsumerSupervisor {
             tokio::select! {
                 Some((topic, route)) = lookups.next() => self.looked_up(&topic, route),
                 Some(()) = following.next() => {}
+                () = &mut reporting => {}
                 () = self.changed.notified() => {}
                 () = tokio::time::sleep_until(next.into()) => {}
             }
         }
         self.leave().await;
+    }
+
+    /// Sends the starts that have waited long enough. Never returns.
+    async fn report_starts(&self) {
+        loop {
+            for queue in self.start_timer.due().await {
+                queue.send_due_starts();
+            }
+            self.prefetch.retry_failed_starts();
+        }
     }
 
     /// Joins each partition that is added to `topic`. Never returns.

@@ -1,0 +1,251 @@
+//! Tests the Rust SDK and `danube consume` on event topics: subscription types, blocks, seeks,
+//! panics, crashes and patterns.
+
+use crate::harness::{Node, Run, danube};
+use crate::support::cluster::Cluster;
+use crate::wire::within;
+use danube_sdk::{Client, Consumer, ConsumerBuilder, Message, NewMessage, Outcome, Task};
+use futures::FutureExt;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::block_in_place;
+
+const ORDERS: &str = "/default/orders";
+
+/// A broker with the event stream `orders`, and a client that collects its warnings.
+struct Bus {
+    node: Node,
+    client: Client,
+    warnings: mpsc::UnboundedReceiver<String>,
+}
+
+impl Bus {
+    fn start() -> Bus {
+        let node = Node::start();
+        let (warn, warnings) = mpsc::unbounded_channel();
+        let client = Client::builder(&node.addresses().broker)
+            .retry_pauses(Duration::from_millis(5), Duration::from_millis(100))
+            .on_warning(move |text| drop(warn.send(text.to_owned())));
+        let bus = Bus { client: client.build().expect("a URL"), node, warnings };
+        bus.ctl("topics create orders --intent event_stream");
+        bus
+    }
+
+    fn run(&self, line: &str) -> Run {
+        let line = format!("{line} --endpoint {}", self.node.addresses().broker);
+        block_in_place(|| danube(&line.split_whitespace().collect::<Vec<_>>()))
+    }
+
+    #[track_caller]
+    fn ctl(&self, line: &str) -> String {
+        let run = self.run(&format!("ctl {line}"));
+        assert_eq!(run.code, 0, "{line}: {run:?}");
+        run.stdout
+    }
+
+    fn billing(&self) -> ConsumerBuilder {
+        self.client.consumer(ORDERS, "billing").keep_type()
+    }
+
+    /// Creates the exclusive subscription `billing` with `count` events.
+    async fn prepare(&self, policy: &str, count: u32) {
+        self.ctl("topics create-subscription orders -s billing --type exclusive");
+        self.ctl(&format!(
+            "topics set-failure-policy orders -s billing --base-redelivery-delay-ms 1 {policy}"
+        ));
+        publish(&self.client, ORDERS, count).await;
+    }
+}
+
+async fn publish(client: &Client, topic: &str, count: u32) {
+    let producer = client.producer(topic).name("shop").open().await.expect("opened");
+    for number in 0..count {
+        let message = NewMessage::new(number.to_string()).key("customer").publish_time_ms(17);
+        drop(producer.enqueue(message).await.expect("enqueued"));
+    }
+    producer.close().await.expect("stored");
+}
+
+async fn next(consumer: &Consumer) -> Message {
+    within("a message", consumer.next()).await.expect("received")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_runs_on_any_type_and_by_default_keeps_key_shared() {
+    type Choice = fn(ConsumerBuilder) -> ConsumerBuilder;
+    let mut bus = Bus::start();
+    let cases: [(&str, Choice, bool); 6] = [
+        ("key_shared", |builder| builder, false),
+        ("exclusive", |builder| builder, true),
+        ("key_shared", ConsumerBuilder::shared, true),
+        ("exclusive", ConsumerBuilder::keep_type, false),
+        ("failover", ConsumerBuilder::failover, false),
+        ("key_shared", |builder| builder.key_shared(["cust*"]), false),
+    ];
+    for (number, (stored, choice, is_changed)) in cases.into_iter().enumerate() {
+        bus.ctl(&format!("topics create-subscription orders -s s{number} --type {stored}"));
+        let (report, mut seen) = mpsc::unbounded_channel();
+        let builder = bus.client.worker(ORDERS, &format!("s{number}")).consumer(choice);
+        let worker = builder.start(move |task: Task| {
+            let key = task.key().unwrap_or_default();
+            drop(report.send(format!("{key} {} {}", task.producer_name(), task.publish_time_ms())));
+            async { Ok(Outcome::Done) }
+        });
+        let worker = worker.await.expect("started");
+        publish(&bus.client, ORDERS, 1).await;
+        assert_eq!(within("the event", seen.recv()).await.as_deref(), Some("customer shop 17"));
+        worker.close(Duration::from_secs(60)).await;
+        let warning = bus.warnings.try_recv().unwrap_or_default();
+        assert_eq!(warning.contains("has changed the type"), is_changed, "{number}: {warning}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consume_keeps_the_type_or_warns() {
+    let bus = Bus::start();
+    bus.ctl("topics create-subscription orders -s billing --type key_shared");
+    publish(&bus.client, ORDERS, 2).await;
+    let kept = bus.run("consume -t orders -m billing --count 1 --type keep");
+    assert!(kept.code == 0 && !kept.stderr.contains("warning"), "{kept:?}");
+    let changed = bus.run("consume -t orders -m billing --count 1");
+    assert!(changed.code == 0 && changed.stderr.contains("has changed the type"), "{changed:?}");
+    let refused = bus.run("consume -t orders -m billing --type keep --wire compatible");
+    assert!(refused.code == 2 && refused.stderr.contains("--wire native"), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_delivered_behind_a_block_and_the_rest_follows_in_order() {
+    let bus = Bus::start();
+    bus.prepare("--max-redelivery-count 0 --poison-policy block", 2_000).await;
+    let consumer = bus.billing().prefetch(100).subscribe().await.expect("subscribed");
+    consumer.nack(&next(&consumer).await, Duration::ZERO, "no").await.expect("nacked");
+    let later = consumer.next_batch(1, Duration::from_millis(300)).await.expect("connected");
+    assert!(later.is_empty(), "{later:?}");
+    bus.ctl("tasks retry orders@0");
+    let mut offsets = Vec::new();
+    while offsets.len() < 2_000 {
+        let batch = consumer.next_batch(100, Duration::from_secs(60)).await.expect("received");
+        assert!(!batch.is_empty(), "stalled after {} messages", offsets.len());
+        offsets.extend(batch.iter().map(Message::offset));
+        drop(consumer.ack_all(&batch));
+    }
+    assert!(offsets.iter().copied().eq(0..2_000), "{offsets:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_seek_empties_the_buffer() {
+    let bus = Bus::start();
+    bus.prepare("", 300).await;
+    let consumer = bus.billing().subscribe().await.expect("subscribed");
+    let first = next(&consumer).await;
+    bus.ctl("topics seek orders -s billing --to latest --yes");
+    // This response follows the recall.
+    assert!(consumer.ack(&first).await.is_err());
+    assert!(consumer.next().now_or_never().is_none());
+    publish(&bus.client, ORDERS, 1).await;
+    assert_eq!(next(&consumer).await.offset(), 300);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_fails_the_message_in_hand_and_a_drop_releases_it() {
+    let bus = Bus::start();
+    bus.prepare("--max-redelivery-count 5", 3).await;
+    // The subscription is exclusive, and a dropped consumer closes in the background.
+    let subscribe = async || loop {
+        match bus.billing().subscribe().await {
+            Ok(consumer) => return consumer,
+            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    };
+    let consumer = within("the subscription", subscribe()).await;
+    next(&consumer).await;
+    drop(consumer);
+    let consumer = within("the subscription", subscribe()).await;
+    let panicking = tokio::spawn(async move {
+        drop(consumer.ack(&next(&consumer).await));
+        let message = next(&consumer).await;
+        assert_ne!(message.offset(), 1, "the application cannot handle this event");
+    });
+    assert!(panicking.await.expect_err("a panic").is_panic());
+    let consumer = within("the subscription", subscribe()).await;
+    let messages = [next(&consumer).await, next(&consumer).await];
+    let mut attempts = messages.map(|message| (message.offset(), message.attempt()));
+    attempts.sort_unstable();
+    assert_eq!(attempts, [(1, 2), (2, 1)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_loses_only_the_event_that_causes_it() {
+    const POISON: u64 = 5;
+    let bus = Bus::start();
+    bus.prepare("--max-redelivery-count 2 --poison-policy drop", 60).await;
+    let mut handled = std::collections::BTreeSet::new();
+    let mut crashes = 0;
+    while handled.len() < 59 {
+        let url = bus.node.addresses().broker.clone();
+        let life = async {
+            let client = Client::connect(url).await.expect("connected");
+            let builder = client.consumer(ORDERS, "billing").keep_type().name("only");
+            let consumer = builder.subscribe().await.expect("subscribed");
+            while handled.len() < 59 {
+                let message = next(&consumer).await;
+                if message.offset() == POISON {
+                    crashes += 1;
+                    return std::mem::forget(consumer);
+                }
+                consumer.ack(&message).await.expect("acked");
+                handled.insert(message.offset());
+            }
+        };
+        // Dropping the runtime closes the connection without a word, as a crash does.
+        block_in_place(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.expect("a runtime").block_on(life);
+        });
+        assert!(crashes <= 4, "three attempts, and one whose start was not reported");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_that_is_left_out_of_a_pattern_is_reported_and_joined_later() {
+    let mut bus = Bus::start();
+    let holder = bus.billing().exclusive().subscribe().await.expect("subscribed");
+    let printed = bus.run("consume -t /default/* -m billing --type keep --timeout 1");
+    assert_eq!(printed.stderr.matches("`/default/orders` is left out").count(), 1, "{printed:?}");
+    let pattern = bus.client.consumer("/default/*", "billing").keep_type();
+    let pattern = pattern.subscribe().await.expect("subscribed");
+    let warning = within("the warning", bus.warnings.recv()).await.expect("a warning");
+    assert!(warning.contains("left out") && warning.contains("Exclusive"), "{warning}");
+    holder.close().await;
+    publish(&bus.client, ORDERS, 1).await;
+    assert_eq!(next(&pattern).await.offset(), 0);
+    assert!(bus.warnings.try_recv().is_err(), "it is reported once");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pattern_reads_the_topics_that_appeared_while_it_was_away() {
+    let cluster = Cluster::start();
+    cluster.ok("topics create /default/first/orders --intent event_stream");
+    let client = cluster.client(0);
+    let subscribe = async || {
+        client.consumer("/default/*/orders", "billing").subscribe().await.expect("subscribed")
+    };
+    let consumer = subscribe().await;
+    cluster.until("the subscription exists", |cluster| {
+        cluster.ok("topics subscriptions /default/first/orders").contains("billing")
+    });
+    consumer.close().await;
+    let topics = ["a", "b", "c", "d"].map(|tenant| format!("/default/{tenant}/orders"));
+    for topic in &topics {
+        cluster.ok(&format!("topics create {topic} --intent event_stream"));
+        publish(&client, topic, 1).await;
+    }
+    assert!(topics.iter().any(|topic| cluster.owner(topic) != 0));
+    let consumer = subscribe().await;
+    let mut received = Vec::new();
+    for _ in &topics {
+        received.push(next(&consumer).await.topic().to_owned());
+    }
+    received.sort();
+    assert_eq!(received, topics);
+}
