@@ -268,6 +268,33 @@ class Blame(EventCase):
                 message = await soon(messages.receive())
                 self.assertEqual((message.data, message.attempt, await message.ack()), (number, 1, True))
 
+    async def read_after_a_freeze(self, prefetch: int) -> list[int]:
+        """Stops the I/O thread until the buffered messages have expired, and then returns all that the loop gets."""
+        await self.stream(40, "exclusive", "--ack-timeout-ms 300")
+        async with self.client.subscribe("orders", "billing", type="keep", prefetch=prefetch) as messages:
+            await self.eventually(lambda: messages._inbox._ready)
+            thawed = threading.Event()
+            self.addCleanup(thawed.set)
+            self.client._backend().io.post(thawed.wait)
+            await asyncio.sleep(0.7)
+            await self.broker.ctl("topics", "set-failure-policy", "orders", "-s", "billing", "--ack-timeout-ms", "600000")
+            await asyncio.sleep(0.4)
+            thawed.set()
+            seen = []
+            for _ in range(40):
+                message = await soon(messages.receive())
+                self.assertEqual((message.attempt, await message.ack()), (1, True))
+                seen.append(message.data)
+            with self.assertRaises(TimeoutError):
+                await messages.receive(timeout=0.1)
+        return seen
+
+    async def test_an_expired_message_is_passed_on_once(self) -> None:
+        self.assertCountEqual(await self.read_after_a_freeze(30), range(40))
+
+    async def test_so_is_one_that_has_been_sent_again(self) -> None:
+        self.assertCountEqual(await self.read_after_a_freeze(1_000), range(40))
+
 
 class Recalls(EventCase):
     async def test_nothing_is_delivered_after_a_block(self) -> None:
