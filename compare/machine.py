@@ -57,6 +57,8 @@ VERSIONS: dict[str, Callable[[], str]] = {
     "Durable Streams": partial(npm_version, "@durable-streams/server"),
     "Mosquitto": partial(program_version, "mosquitto", "-h"),
     "NATS": partial(program_version, "nats-server"),
+    "nats-py": partial(metadata.version, "nats-py"),
+    "nats.js": partial(npm_version, "@nats-io/jetstream"),
     "Node.js": partial(program_version, "node"),
     "PostgreSQL": partial(program_version, "postgres"),
     "Procrastinate": partial(metadata.version, "procrastinate"),

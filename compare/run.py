@@ -39,6 +39,7 @@ GROUPS = {
     "disk": Group(messaging.disk, ["NATS"], fixed_rounds=1),
     "python": Group(scripts.python, ["Python", "Celery", "Redis"]),
     "typescript": Group(scripts.typescript, ["Node.js", "BullMQ", "Redis"]),
+    "events": Group(scripts.events, ["Python", "Node.js", "NATS", "nats-py", "nats.js", "Redis"]),
     "steps": Group(scripts.steps, ["DBOS", "PostgreSQL", "Restate", "Temporal", "Redis", "Durable Streams"]),
     "outbox": Group(scripts.outbox, ["Procrastinate", "PostgreSQL"]),
     "http": Group(scripts.http, ["Redis"]),

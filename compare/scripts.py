@@ -27,6 +27,12 @@ def typescript(settings: Settings) -> None:
     subprocess.run(["node", script, *arguments.split()], check=True)
 
 
+def events(settings: Settings) -> None:
+    arguments = f"--rounds {settings.rounds} --events {settings.size(20_000, 200)}"
+    run_python("python/bench/compare_events.py", arguments)
+    subprocess.run(["node", Path(os.environ["COMPARE_NODE_DIR"], "compare_events.js"), *arguments.split()], check=True)
+
+
 def steps(settings: Settings) -> None:
     quick = "--seconds 0.2 --steps 3 --tasks 2 --queues 3 --children 3 --replayed 3 --streams 2 --most-streams 5 --records 5"
     arguments = f"--rounds {settings.rounds} {settings.size('', quick)}"

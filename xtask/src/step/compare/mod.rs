@@ -31,6 +31,8 @@ enum Group {
     Python,
     /// TypeScript tasks against BullMQ.
     Typescript,
+    /// Events in Python and TypeScript against NATS and Redis.
+    Events,
     /// Durable steps and live output against DBOS, Restate, Temporal and others.
     Steps,
     /// The outbox against Procrastinate.
@@ -59,7 +61,7 @@ impl Group {
 pub struct Options {
     /// The groups to run.
     #[arg(default_values = [
-        "standalone", "synced", "replicated", "fsyncs", "disk", "python", "typescript",
+        "standalone", "synced", "replicated", "fsyncs", "disk", "python", "typescript", "events",
     ])]
     groups: Vec<Group>,
     /// How often each system gets a turn at each workload.

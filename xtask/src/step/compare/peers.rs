@@ -24,7 +24,10 @@ pub struct Environment {
 
 pub fn install(workspace: &Workspace, group: Group) -> Result<Environment> {
     let shell = workspace.shell()?;
-    let modules = ["python/src", "interop/common"].map(|path| workspace.root.join(path));
+    // The benchmark of events starts its servers with `compare/servers.py`.
+    let servers = (group == Group::Events).then_some("compare");
+    let modules = ["python/src", "interop/common"].into_iter().chain(servers);
+    let modules = modules.map(|path| workspace.root.join(path));
     shell.set_var("PYTHONPATH", std::env::join_paths(modules)?);
     let program_dirs = match group {
         Group::Fsyncs | Group::Lakehouse | Group::Scale => vec![],
@@ -32,12 +35,12 @@ pub fn install(workspace: &Workspace, group: Group) -> Result<Environment> {
         Group::Replicated | Group::Disk => vec![nats(workspace)?],
         Group::Python => vec![redis(workspace)?],
         Group::Typescript => {
-            let packed = shell.create_dir(workspace.target.join("compare/npm"))?;
-            npm::build(workspace, &packed)?;
-            // Install into the build copy of the TypeScript package, because the benchmark imports
-            // what was compiled there.
-            install_npm(workspace, &shell, "typescript/bench", "npm/typescript/bench")?;
+            install_typescript_bench(workspace, &shell)?;
             vec![redis(workspace)?]
+        }
+        Group::Events => {
+            install_typescript_bench(workspace, &shell)?;
+            vec![redis(workspace)?, nats(workspace)?]
         }
         Group::Steps => {
             install_npm(workspace, &shell, "python/bench/steps", "compare/steps-npm")?;
@@ -66,6 +69,7 @@ pub fn install(workspace: &Workspace, group: Group) -> Result<Environment> {
 fn python(workspace: &Workspace, group: Group) -> Result<PathBuf> {
     let peers = match group {
         Group::Python => "python/bench",
+        Group::Events => "python/bench/events",
         Group::Steps => "python/bench/steps",
         Group::Outbox => "python/bench/outbox",
         Group::Edge => "interop/edge",
@@ -74,6 +78,15 @@ fn python(workspace: &Workspace, group: Group) -> Result<PathBuf> {
     };
     let name = format!("compare/{}", group.name());
     tools::combined_virtualenv(workspace, Path::new("python3"), &name, &["compare", peers])
+}
+
+/// Builds the TypeScript package, and installs the dependencies of its benchmarks.
+fn install_typescript_bench(workspace: &Workspace, shell: &Shell) -> Result<()> {
+    let packed = shell.create_dir(workspace.target.join("compare/npm"))?;
+    npm::build(workspace, &packed)?;
+    // Install into the build copy of the TypeScript package, because the benchmarks import what was
+    // compiled there.
+    install_npm(workspace, shell, "typescript/bench", "npm/typescript/bench")
 }
 
 /// Installs the npm packages that `source` locks into `dir` under the target directory.

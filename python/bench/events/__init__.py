@@ -1,0 +1,1 @@
+"""The systems and the workloads of `compare_events.py`."""
