@@ -4,6 +4,7 @@
 const DISPATCHERS = [Symbol.for("undici.globalDispatcher.1"), Symbol.for("undici.globalDispatcher.2")];
 
 const verdicts = new WeakMap<object, boolean>();
+let net: typeof import("node:net") | undefined;
 
 /** Returns `node:net` if a request over it has the same effect as the global `fetch`. In doubt, it has not. */
 export function netInPlaceOfFetch(): typeof import("node:net") | undefined {
@@ -12,7 +13,7 @@ export function netInPlaceOfFetch(): typeof import("node:net") | undefined {
     const dispatcher = (globalThis as Record<symbol, object | undefined>)[key];
     if (dispatcher && !isPlain(dispatcher, isDefaultAgent)) return undefined;
   }
-  return (process as Partial<NodeJS.Process>).getBuiltinModule?.("node:net");
+  return (net ??= (process as Partial<NodeJS.Process>).getBuiltinModule?.("node:net"));
 }
 
 function isPlain(value: object, check: (value: object) => boolean): boolean {
