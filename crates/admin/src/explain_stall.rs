@@ -78,7 +78,7 @@ fn suggest(why: &str, topic: &TopicName, subscription: &SubscriptionName) -> Opt
     let args = format!("{topic} {}", shell_flag("subscription", subscription.as_str()));
     Some(match why {
         "no_consumer" | "no_consumer_for_key" => {
-            format!("start a consumer: danube consume --topic {args}")
+            format!("start a consumer: danube consume --topic {args} --type keep")
         }
         "consumers_full" | "awaiting_drain" => {
             "add consumers, or make the existing ones read faster".to_owned()

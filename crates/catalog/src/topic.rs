@@ -325,6 +325,14 @@ impl Topic {
         self.overrides.dead_letter_topic.clone().or_else(intent)
     }
 
+    /// Returns the topic's own `-dlq`, if the failure policy of a subscription names it.
+    pub(crate) fn policy_dead_letter_topic(&self, topic: &TopicName) -> Option<TopicName> {
+        let own = topic.dead_letter().ok()?;
+        let mut policies =
+            self.subscriptions.values().filter_map(|one| one.failure_policy.as_ref());
+        policies.any(|policy| policy.dead_letter_topic.as_ref() == Some(&own)).then_some(own)
+    }
+
     /// Returns the failure policy of `subscription`, or the policy set in advance if the
     /// subscription does not exist yet.
     pub fn failure_policy(&self, subscription: &SubscriptionName) -> Option<&FailurePolicy> {
@@ -467,7 +475,7 @@ impl Catalog {
 
     /// Resolves `name` to the topic that holds its dead letters. Returns `name` itself if it is a
     /// dead-letter topic or has none. Otherwise returns the dead-letter topic of `subscription`, or
-    /// else the topic's default one.
+    /// else the topic's default one, or else the `-dlq` topic that a subscription uses.
     pub fn resolve_dead_letter_topic(
         &self,
         name: &TopicName,
@@ -495,7 +503,8 @@ impl Catalog {
                 subscription.and_then(|subscription| dead_letter_target(topic, subscription));
             sent.or_else(|| topic.dead_letter_topic(&name.base()))
         });
-        own.unwrap_or_else(|| name.clone())
+        let of_policy = || self.first_partition(name)?.policy_dead_letter_topic(name);
+        own.or_else(of_policy).unwrap_or_else(|| name.clone())
     }
 }
 

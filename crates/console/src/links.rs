@@ -94,7 +94,7 @@ pub(crate) fn produce(topic: &str) -> Markup {
 pub(crate) fn consume(topic: &str, subscription: &str) -> Markup {
     let topic = shell_flag("topic", topic);
     let subscription = shell_flag("subscription", subscription);
-    html! { code { "danube consume " (topic) " " (subscription) } }
+    html! { code { "danube consume " (topic) " " (subscription) " --type keep" } }
 }
 
 /// Renders a hint that tasks wait for a worker, with the `tasks list` command. Unlike `danube

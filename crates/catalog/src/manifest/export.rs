@@ -5,6 +5,7 @@
 use crate::object_fields::{dead_letter_topics, fields, first, policy_fields};
 use crate::security::Scope;
 use crate::{Catalog, Fields, ObjectKey, SYSTEM_NAMESPACE};
+use danube_core::intent::Intent;
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::text::escape_document;
@@ -35,7 +36,10 @@ pub fn export(catalog: &Catalog, only: &BTreeSet<NamespaceName>, owner: &str) ->
             |topic: &TopicName| match first(catalog, topic).map(|record| &record.template) {
                 // The exported template covers this topic.
                 Some(Some(_)) => false,
-                _ => !implied_dlqs.contains(topic) || is_customized(catalog, topic),
+                _ if implied_dlqs.contains(topic) || is_created_by_policy(catalog, topic) => {
+                    is_customized(catalog, topic)
+                }
+                _ => true,
             };
         topics.extend(of_namespace.filter(is_exported));
     }
@@ -52,6 +56,16 @@ pub fn export(catalog: &Catalog, only: &BTreeSet<NamespaceName>, owner: &str) ->
         security(catalog, &mut text);
     }
     text
+}
+
+/// Returns whether the broker has created `name` for a failure policy, as it does again when that
+/// policy is applied. Declaring the topic would give it other settings.
+fn is_created_by_policy(catalog: &Catalog, name: &TopicName) -> bool {
+    let settings = catalog.topic(name).and_then(|topic| topic.settings.as_ref());
+    let is_made_by_broker = settings
+        .is_some_and(|made| made.intent == Intent::EventStream && made.dlq_suffix.is_none());
+    let is_used = |source: TopicName| first(catalog, &source)?.policy_dead_letter_topic(&source);
+    is_made_by_broker && name.source_of_dead_letters().and_then(is_used).is_some()
 }
 
 /// Returns whether a dead-letter topic has overrides, subscriptions or a schema, and so must be

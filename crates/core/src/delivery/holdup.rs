@@ -55,11 +55,13 @@ impl Holdup {
                  set-failure-policy {base} -s {subscription} --poison-policy dead_letter`"
             ),
             HoldupCause::Retried { .. } => format!(
-                "To end its retries, lower `--max-redelivery-count` with `danube ctl topics \
-                 set-failure-policy {base} -s {subscription}`"
+                "To turn off the subscription's retries, run `danube ctl topics \
+                 set-failure-policy {base} -s {subscription} --max-redelivery-count 0`"
             ),
             HoldupCause::Parked => {
-                format!("Answer it with `danube ctl tasks resume {topic}@{offset}`")
+                format!(
+                    "Answer it with `danube ctl tasks resume {topic}@{offset} -s {subscription}`"
+                )
             }
             HoldupCause::NotDue => "The others follow it when it is due".to_owned(),
         };

@@ -347,7 +347,8 @@ fn help_of_ctl() {
               list                   List the topics of all namespaces, or of one
               delete                 Delete a topic with all its messages and subscriptions
               subscriptions          List the names of a topic's subscriptions
-              create-subscription    Create a subscription before its first consumer connects
+              create-subscription    Create a subscription before its first consumer connects, or change its
+                                     order or filter
               unsubscribe            Delete a subscription and disconnect its consumers
               get-failure-policy     Show a subscription's failure policy: ack timeout, retries, backoff and
                                      dead-lettering
@@ -439,6 +440,8 @@ fn help_of_ctl() {
                                                   or on a majority of the replicas or in remote storage (tier,
                                                   also spelled replicated) [possible values: wal, wal_shipped,
                                                   wal_buffered, tier]
+                  --ordered                       Make every subscription ordered: one message of a partition at
+                                                  a time, also across retries
                   --schema-subject <SUBJECT>      Schema subject that the topic's messages must match
                   --if-not-exists                 Succeed without changes if the topic already exists, whatever
                                                   its settings

@@ -44,9 +44,11 @@ async fn each_printed_command_releases_a_blocked_audit_log() {
             let next = puller.take(&topic, 1).await.remove(0).id.unwrap();
             assert_eq!((next.topic, next.offset), (partition, next_offset), "{text}");
         }
-        let dead_letters = format!("topics peek set-failure-policy{shape}-dlq");
-        assert!(ctl(&node, &dead_letters).contains("first"));
+        let replay = format!("topics replay-dlq set-failure-policy{shape} --yes");
+        assert!(ctl(&node, &replay).contains("replayed 1 "));
     }
+    // Applying the exported policy creates its dead-letter topic again.
+    assert!(!ctl(&node, "export").contains("name: /default/set-failure-policy0-dlq"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,6 @@
 //! Setting a subscription's order and filter, with commands and with manifests.
 
-use crate::harness::{Node, Run, danube};
+use crate::harness::{Node, Run, danube, danube_ok};
 use crate::puller::{ACK, Puller, ctl};
 use crate::wire::Wire;
 use serde_json::{Value, json};
@@ -152,7 +152,8 @@ topics:
     for text in [manifest, &exported] {
         assert_eq!(with_manifest("diff", text).code, 0, "{text}");
     }
-    ctl(&node, "topics publish /default/ledgers/eu -m entry");
+    let broker = &node.addresses().broker;
+    danube_ok(&["produce", "--endpoint", broker, "--topic", "/default/ledgers/eu", "-m", "entry"]);
     assert!(ctl(&node, "topics describe /default/ledgers/eu").contains("Ordered: all"));
     ctl(&node, "drift");
 
@@ -175,4 +176,16 @@ topics:
         with_manifest("apply", "topics: [{name: t, intent: realtime, ordered: true}]\n").code,
         0
     );
+}
+
+#[test]
+fn a_restored_topic_has_its_order_and_filters() {
+    let node = Node::start();
+    let backups = tempfile::tempdir().expect("a directory");
+    let url = format!("file://{}", backups.path().display());
+    ctl(&node, "topics create old --intent audit_log --ordered --partitions 2");
+    ctl(&node, "topics create-subscription old -s a --filter type=paid");
+    ctl(&node, &format!("cluster backup --to {url}"));
+    ctl(&node, &format!("topics restore old --from {url} --as orders"));
+    assert_eq!(settings(&node, "a"), json!(["shared", true, ["type=paid"]]));
 }

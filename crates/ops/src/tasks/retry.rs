@@ -23,14 +23,13 @@ use std::sync::OnceLock;
 pub struct Retry {
     #[command(flatten)]
     task: TaskArg,
-    /// Subscription in which the task failed [default: the first in which it did]
+    /// Subscription in which the task failed [default: the first]
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
-    /// Retry even if the dead letter was already retried or discarded
+    /// Retry even if already retried or discarded
     #[arg(long)]
     again: bool,
-    /// Deliver the copy of a dead letter only to the subscription in which it failed, instead of to
-    /// all
+    /// Send the copy to no other subscription
     #[arg(long)]
     only_failed_subscription: bool,
     #[command(flatten)]

@@ -144,3 +144,13 @@ fn a_filter_counts_against_the_limits_of_its_namespace() {
     assert_eq!(growth.added.subscription_bytes, changed.footprints.total().subscription_bytes);
     assert!(growth.added.subscription_bytes > 2 * crate::footprint::SUBSCRIPTION_BYTES);
 }
+
+#[test]
+fn the_stored_fields_are_pinned() {
+    let catalog = after(vec![create(T).into(), both().into(), order_topic()]);
+    let stored = serde_json::to_value(catalog.topic(&topic(T))).expect("plain data");
+    assert_eq!(stored["overrides"], serde_json::json!({"ordered": true}));
+    let record = &stored["subscriptions"]["s"];
+    assert_eq!(record["ordered"], true);
+    assert_eq!(record["filter"], serde_json::json!({"type": ["paid", "refunded"]}));
+}

@@ -26,7 +26,7 @@ fn read_across_gap(first: &Catalog, before: &Catalog, after: &Catalog) -> Catalo
 
 #[test]
 fn a_topic_that_changes_after_a_gap_returns_with_its_namespace() {
-    let [mut empty, created, subscribed, _] = states();
+    let [mut empty, created, subscribed, _] = states_at(LEVEL);
     let name = topic("/default/t");
     empty.namespaces.remove_mut(&name.namespace());
     let read = read_across_gap(&empty, &created, &subscribed);
@@ -36,7 +36,7 @@ fn a_topic_that_changes_after_a_gap_returns_with_its_namespace() {
 
 #[test]
 fn a_topic_that_was_deleted_in_a_gap_gives_way_to_its_successor() {
-    let [_, created, ..] = states();
+    let [_, created, ..] = states_at(LEVEL);
     let name = topic("/default/t");
     let deleted = then(&created, 7, DeleteTopic { name: name.clone() });
     let create = CreateTopic {
@@ -61,12 +61,12 @@ fn then(catalog: &Catalog, node: u64, change: impl Into<Change>) -> Catalog {
 
 /// Returns the states in which a topic is absent, is created on broker 7, has a subscription, and
 /// has failed over to broker 8.
-fn states() -> [Catalog; 4] {
+fn states_at(level: u32) -> [Catalog; 4] {
     let mut empty = Catalog::default();
     for node in [7, 8] {
         let [broker, admin, http, raft] = Default::default();
         let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
-        empty = then(&empty, node, RegisterBroker { at, level: LEVEL, drained: false });
+        empty = then(&empty, node, RegisterBroker { at, level, drained: false });
     }
     let create = CreateTopic {
         name: topic("/default/t"),
@@ -87,7 +87,7 @@ fn states() -> [Catalog; 4] {
 
 #[test]
 fn deltas_carry_a_failover_and_the_recovery_of_its_suffix() {
-    let [.., subscribed, taken] = states();
+    let [.., subscribed, taken] = states_at(LEVEL);
     assert!(taken.unreplicated_suffix(NodeId(7), TopicId(1)).is_some());
     check_delta(&subscribed, &taken);
     check_delta(&taken, &then(&taken, 7, ForgetTails { topics: vec![TopicId(1)] }));
@@ -95,7 +95,7 @@ fn deltas_carry_a_failover_and_the_recovery_of_its_suffix() {
 
 #[test]
 fn an_outline_shows_whether_a_catalog_has_gone_back() {
-    let states = states();
+    let states = states_at(LEVEL);
     for (index, state) in states.iter().enumerate() {
         let bytes = state.encode_outline(NodeId(7));
         assert!(Catalog::decode(&bytes).is_err(), "nothing may be restored from an outline");
@@ -114,7 +114,8 @@ fn an_outline_shows_whether_a_catalog_has_gone_back() {
 
 #[test]
 fn a_delta_and_an_outline_match_the_golden_file() {
-    let [.., subscribed, taken] = states();
+    // A later level must not change the file.
+    let [.., subscribed, taken] = states_at(21);
     let delta = String::from_utf8(taken.encode_delta(&subscribed, 2).0).unwrap();
     let outline = String::from_utf8(taken.encode_outline(NodeId(7))).unwrap();
     let delta = delta.strip_prefix('\x1e').unwrap();

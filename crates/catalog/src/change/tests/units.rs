@@ -54,12 +54,12 @@ fn registration(level: u32) -> RegisterBroker {
     RegisterBroker { level, ..register("a") }
 }
 
-/// Returns three brokers that support units, in a cluster that is one level below. Broker 7 owns a
+/// Returns three brokers that support units, in a cluster whose level lacks them. Broker 7 owns a
 /// queue with its dead-letter topic and its history.
 fn before_upgrade() -> Catalog {
     let mut catalog = cluster_with_storage();
     for node in NODES {
-        commit(&mut catalog, node, registration(GROUP_MOVE_LEVEL));
+        commit(&mut catalog, node, registration(LEVEL));
     }
     catalog.level = GROUP_MOVE_LEVEL - 1;
     commit(&mut catalog, 7, UpdateQueue::KeepHistory { topic: TopicId(1) });

@@ -18,7 +18,7 @@ fn a_failed_message_is_not_overtaken_in_an_ordered_subscription() {
             publish k*3            | a<-0#1
             nack 0 no account      | failed:0#1(no account)
             why                    | offset 0 will be redelivered in 1.0 s
-            holdup                 | offset 0 holds back 2 later messages: it failed (no account), and is retried after attempt 1. To end its retries, lower `--max-redelivery-count` with `danube ctl topics set-failure-policy /default/t -s s`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            holdup                 | offset 0 holds back 2 later messages: it failed (no account), and is retried after attempt 1. To turn off the subscription's retries, run `danube ctl topics set-failure-policy /default/t -s s --max-redelivery-count 0`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
             +1s                    | 1.000s:b<-0#2
             ack 0                  | done:0 a<-1#1
             kill a                 | failed:1#1(consumer gone) b<-1#2
@@ -105,7 +105,7 @@ fn an_ordered_subscription_waits_for_a_parked_message() {
             publish k*4            | a<-0#1
             park 0                 | Saved(Offset(0), SavedTaskState { reported: WallMs(0), status: "", checkpoint: [], answer: Some([]), parked: Some(ParkState { since: WallMs(0), until: None, reason: "" }), is_yes_or_no: false, hold: None })
             why                    | offset 0 is parked until it is resumed
-            holdup                 | offset 0 holds back 3 later messages: it is parked. Answer it with `danube ctl tasks resume /default/t@0`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            holdup                 | offset 0 holds back 3 later messages: it is parked. Answer it with `danube ctl tasks resume /default/t@0 -s s`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
             resume 0               | Saved(Offset(0), SavedTaskState { reported: WallMs(0), status: "", checkpoint: [], answer: Some([]), parked: None, is_yes_or_no: false, hold: None }) read:0..1 a<-0#1
         "#]],
     );
@@ -189,7 +189,7 @@ fn a_key_that_holds_others_back_is_named_with_or_without_consumers() {
             join a                 |
             publish c17*3 other    | a<-0#1 a<-3#1
             nack 0 declined        | failed:0#1(declined)
-            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed (declined), and is retried after attempt 1. To end its retries, lower `--max-redelivery-count` with `danube ctl topics set-failure-policy /default/t -s s`
+            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed (declined), and is retried after attempt 1. To turn off the subscription's retries, run `danube ctl topics set-failure-policy /default/t -s s --max-redelivery-count 0`
             +1s                    | 1.000s:a<-0#2
             nack 0 declined        | blocked:0#2(declined)
             close a                |
@@ -210,5 +210,16 @@ fn excluded_messages_are_finished_undelivered() {
             publish excluded k excluded excluded k | done:0 done:2..4 a<-1#1
             ack 1                  | done:1 a<-4#1
         "#]],
+    );
+}
+
+#[test]
+fn the_send_queue_does_not_overtake_a_message_that_timed_out_in_a_buffer() {
+    check(
+        "
+        exclusive 1,2000,0,0,dlq
+        join a reports room=2; publish k*3; drain a 1; +2s; withdraw; drain a 2
+        ",
+        expect![[""]],
     );
 }
