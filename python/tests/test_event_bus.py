@@ -290,10 +290,10 @@ class Blame(EventCase):
         return seen
 
     async def test_an_expired_message_is_passed_on_once(self) -> None:
-        self.assertCountEqual(await self.read_after_a_freeze(30), range(40))
+        self.assertEqual(await self.read_after_a_freeze(30), list(range(40)))
 
     async def test_so_is_one_that_has_been_sent_again(self) -> None:
-        self.assertCountEqual(await self.read_after_a_freeze(1_000), range(40))
+        self.assertEqual(await self.read_after_a_freeze(1_000), list(range(40)))
 
 
 class Recalls(EventCase):

@@ -106,10 +106,10 @@ impl DeliveryEngine {
     }
 
     /// Returns whether the broker must empty the send queues and report
-    /// [`Withdrawn`](super::EngineEvent::Withdrawn), because a task has expired in one of them, or a
-    /// message has blocked the subscription.
+    /// [`Withdrawn`](super::EngineEvent::Withdrawn), because a task has expired in one of them, or they
+    /// hold messages that must wait for an earlier one.
     pub fn needs_withdrawal(&self) -> bool {
-        self.needs_recall()
+        self.order_needs_withdrawal()
             || self.expiries.as_ref().is_some_and(|expiries| expiries.needs_withdrawal)
     }
 

@@ -51,6 +51,7 @@ impl DeliveryEngine {
                 let buffer = self.buffer_of(id);
                 self.suspect(id, buffer);
                 if !self.is_blamable(id, buffer) {
+                    self.restore_order_after_release();
                     return self.requeue_uncounted(id, out);
                 }
                 let holder = self.lease(offset).and_then(|_| self.holder(id));

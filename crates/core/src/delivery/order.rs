@@ -28,6 +28,8 @@ pub(super) struct Order {
     checked: Option<Offset>,
     /// Whether a block has yet to take back the deliveries that no application has.
     needs_recall: bool,
+    /// Whether the send queues must be emptied, for that or to restore the order.
+    needs_withdrawal: bool,
     has_been_overtaken: bool,
     unreported: Option<Overtaking>,
 }
@@ -38,6 +40,7 @@ impl SharedDefault for Order {
             &Order {
                 checked: None,
                 needs_recall: false,
+                needs_withdrawal: false,
                 has_been_overtaken: false,
                 unreported: None,
             }
@@ -80,17 +83,27 @@ impl DeliveryEngine {
     pub(super) fn recall_behind_block(&mut self) {
         if self.config.kind != SubscriptionType::KeyShared && self.slots.counts().has_deliveries() {
             self.order.needs_recall = true;
+            self.order.needs_withdrawal = true;
         }
     }
 
-    pub(super) fn needs_recall(&self) -> bool {
-        self.order.needs_recall
+    /// Keeps the send queue from overtaking a message that has timed out in the consumer's buffer,
+    /// in the types that deliver in offset order.
+    pub(super) fn restore_order_after_release(&mut self) {
+        if matches!(self.config.kind, SubscriptionType::Exclusive | SubscriptionType::Failover) {
+            self.order.needs_withdrawal = true;
+        }
+    }
+
+    pub(super) fn order_needs_withdrawal(&self) -> bool {
+        self.order.needs_withdrawal
     }
 
     /// Completes a block's recall. The send queues must have been emptied.
     pub(super) fn recall_buffers(&mut self, out: &mut Vec<EngineEffect>) {
-        if self.order.needs_recall {
-            self.order.needs_recall = false;
+        let Some(order) = self.order.allocated_mut() else { return };
+        order.needs_withdrawal = false;
+        if std::mem::take(&mut order.needs_recall) {
             out.push(EngineEffect::RecallBuffers);
         }
     }

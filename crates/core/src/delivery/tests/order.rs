@@ -220,6 +220,13 @@ fn the_send_queue_does_not_overtake_a_message_that_timed_out_in_a_buffer() {
         exclusive 1,2000,0,0,dlq
         join a reports room=2; publish k*3; drain a 1; +2s; withdraw; drain a 2
         ",
-        expect![[""]],
+        expect![[r#"
+            join a reports room=2  |
+            publish k*3            | a<-0#1 a<-1#1
+            drain a 1              | a<-2#1
+            +2s                    |
+            withdraw               | void:a<-2 void:a<-1
+            drain a 2              | a<-0#1 a<-1#1
+        "#]],
     );
 }

@@ -144,7 +144,7 @@ impl ScriptRunner {
                 let capacity = option(rest, "room=").map(|n| n.parse().expect("room"));
                 let reports_starts = rest.contains(&"reports");
                 if reports_starts || rest.contains(&"silent") {
-                    self.open_buffered(consumer(rest[0]), reports_starts);
+                    self.open_buffered(consumer(rest[0]), capacity, reports_starts);
                 } else {
                     self.open(consumer(rest[0]), capacity);
                 }
@@ -308,9 +308,9 @@ impl ScriptRunner {
         self.step(EngineEvent::Opened { consumer, capacity: capacity.unwrap_or(1_000) });
     }
 
-    fn open_buffered(&mut self, consumer: ConsumerId, reports_starts: bool) {
-        self.eager.insert(consumer, true);
-        let opened = EngineEvent::Opened { consumer, capacity: 1_000 };
+    fn open_buffered(&mut self, consumer: ConsumerId, capacity: Option<u32>, reports_starts: bool) {
+        self.eager.insert(consumer, capacity.is_none());
+        let opened = EngineEvent::Opened { consumer, capacity: capacity.unwrap_or(1_000) };
         let buffers = EngineEvent::Buffers { consumer, reports_starts };
         let mut effects = Vec::new();
         self.subscription.step_all(self.now, [opened, buffers], drop, &mut effects);
