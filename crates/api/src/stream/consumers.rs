@@ -15,8 +15,8 @@ use danube_catalog::change::{CreateSubscription, RetryPolicy};
 use danube_core::name::ConsumerName;
 use danube_core::prefetch::CacheLines;
 use danube_core::{
-    ConsumerId, Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId,
-    TopicName, TopicPattern,
+    ConsumerId, Delivery, Fault, FaultKind, Offset, Position, SubscriptionName, SubscriptionType,
+    TopicId, TopicName, TopicPattern,
 };
 use danube_wire::convert;
 use danube_wire::proto::stream as proto;
@@ -25,6 +25,10 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const SUBSCRIBE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The subscription options that a consumer applies to every topic it joins.
 pub(super) struct ConsumerOptions {
@@ -155,7 +159,6 @@ pub(super) async fn join(
     }
     let record = view.topic(&name);
     let is_durable = record.is_none_or(|topic| topic.delivery == Delivery::Reliable);
-    let is_remote = record.is_some_and(|topic| topic.owner != deps.catalog.node());
     let stored = record.and_then(|topic| topic.subscriptions.get(&subscribe.subscription));
     let kept = stored.map(|stored| stored.kind).filter(|kind| kept_types.contains(kind));
     let kind = kept.unwrap_or(subscribe.kind);
@@ -163,17 +166,10 @@ pub(super) async fn join(
         Some(Position::Earliest) => Offset(0),
         _ => topic.start_as_new(),
     });
-    if let Some(start) = new_start.filter(|_| is_durable && is_remote) {
-        // Create the subscription now. The client will join by name at the owning broker, which
-        // cannot know that the topic is newer than the pattern.
-        let subscription = subscribe.subscription.clone();
-        view.check_subscription_count(&name, &subscription, deps.catalog.defaults())?;
-        let starts = BTreeMap::from([(name.clone(), start)]);
-        let create = CreateSubscription { topic: name.clone(), subscription, kind, starts };
-        // Ignore failure: another consumer may have created the subscription first.
-        let _ = deps.catalog.commit(create).await;
+    if let Some(start) = new_start.filter(|_| is_durable) {
+        subscribe_to_new_topic(deps, &name, &subscribe.subscription, kind, start).await?;
     }
-    let start = match new_start.map(Position::Offset).or(*start) {
+    let start = match *start {
         None => None,
         Some(Position::Latest) if !is_durable => None,
         // A pattern's start position does not apply to matching topics that store no messages.
@@ -213,6 +209,35 @@ pub(super) async fn join(
         key_seed,
         knows_workflows: deps.catalog.check_workflows().is_ok(),
     })
+}
+
+/// Creates a pattern's subscription on a topic that is new to it, however long the catalog is
+/// unavailable. If the join fails or another broker owns the topic, the client joins it by name,
+/// which would start at its end.
+async fn subscribe_to_new_topic(
+    deps: &SessionDeps,
+    topic: &TopicName,
+    subscription: &SubscriptionName,
+    kind: SubscriptionType,
+    start: Offset,
+) -> Result<(), Fault> {
+    loop {
+        let view = deps.catalog.view();
+        if view.topic(topic).is_none_or(|record| record.subscriptions.contains_key(subscription)) {
+            return Ok(());
+        }
+        view.check_subscription_count(topic, subscription, deps.catalog.defaults())?;
+        let create = CreateSubscription {
+            topic: topic.clone(),
+            subscription: subscription.clone(),
+            kind,
+            starts: BTreeMap::from([(topic.clone(), start)]),
+        };
+        match deps.catalog.commit(create).await {
+            Err(fault) if fault.kind == FaultKind::Retry => sleep(SUBSCRIBE_RETRY_DELAY).await,
+            result => return result.map(drop),
+        }
+    }
 }
 
 /// Resolves a start position to an offset within the topic's log. Returns `None` if the topic does
