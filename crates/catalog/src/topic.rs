@@ -465,9 +465,9 @@ impl Catalog {
     ) -> Result<(), Fault> {
         if self.topic(name).is_some_and(|topic| topic.is_ordered(subscription)) {
             return Err(Fault::precondition(format!(
-                "subscription `{subscription}` of `{name}` is ordered, so it cannot run a workflow: \
-                 each of its waits would stop all later messages. Use a plain handler, which can \
-                 submit a workflow's task to another queue"
+                "subscription `{subscription}` of `{name}` is ordered, so it cannot run a \
+                 workflow: each of its waits would stop all later messages. Use a plain handler, \
+                 which can submit a workflow's task to another queue"
             )));
         }
         Ok(())

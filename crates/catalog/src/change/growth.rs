@@ -156,7 +156,7 @@ impl Catalog {
         of_subscriptions(base, missing as u64 * SUBSCRIPTION_BYTES)
     }
 
-    /// Like [`growth_of_subscription`](Self::growth_of_subscription), with the growth of its filter.
+    /// Like [`growth_of_subscription`](Self::growth_of_subscription), plus its filter's growth.
     fn growth_of_update(
         &self,
         base: &TopicName,
