@@ -23,7 +23,7 @@ async function compile(t, folder, blocks) {
   for (const [{ code }, name] of programs) writeFileSync(join(folder, `${name}.ts`), code);
   // The types of the oldest supported Node.js lack this module.
   writeFileSync(join(folder, "sqlite.d.ts"), 'declare module "node:sqlite";\n');
-  const flags = "--strict --module nodenext --target es2022 --skipDefaultLibCheck".split(" ");
+  const flags = "--strict --module nodenext --target es2022 --types node --skipDefaultLibCheck".split(" ");
   const files = [...programs.values(), "sqlite.d"].map((name) => join(folder, `${name}.ts`));
   const tsc = launch(t, [join(process.env.PACKAGE_SOURCE, "node_modules/typescript/bin/tsc"), ...flags, ...files]);
   assert.deepEqual(await tsc.ended, { code: 0, output: "" });
