@@ -6,6 +6,7 @@ from .devices import Edges, Mqtt
 from .expiry import Expiry, IdleTopics, Realtime
 from .families import Families
 from .filters import KeyFilters
+from .ledgers import Ledgers
 from .queues import Exports, Limits
 from .sessions import Names, Sessions
 from .settings import Settings
@@ -39,6 +40,7 @@ KINDS = [
     KeyFilters,
     Settings,
     IdleTopics,
+    Ledgers,
 ]
 #: These wait for timers of the broker that no setting shortens, so only long runs have them.
 SLOW_KINDS = [Expiry, Realtime, Edges]

@@ -67,8 +67,8 @@ class TopicStory(Story):
         self.leases: list[Lease] = []
         self.tool("create_namespace", namespace=self.name)
 
-    def create(self, topic: str, partitions: int = 0) -> None:
-        self.tool("create_topic", name=topic, intent=self.intent, partitions=partitions)
+    def create(self, topic: str, partitions: int = 0, **settings: Any) -> None:
+        self.tool("create_topic", name=topic, intent=self.intent, partitions=partitions, **settings)
         self.topics[topic] = [f"{topic}-part-{number}" for number in range(partitions)] or [topic]
         if self.intent == "task_queue" and self.keeps_finished:
             self.tool("configure_topic", topic=topic, queue=["keep_finished=24h"], confirm=True)
@@ -251,6 +251,9 @@ class TopicStory(Story):
                 # Allowed.CONNECTIONS: these describe the consumers, and what has been read ahead for them.
                 for field in ("waiting", "why", "why_code", "max_unacked_messages"):
                     del subscription[field]
+                # The text begins with "offset N". The rest counts and names what has been read ahead.
+                if "holdup" in subscription:
+                    subscription["holdup"] = {"offset": subscription["holdup"].split()[1]}
                 for message in subscription["failing"]:
                     message.pop("due_at", None)
                     if not message["blocked"]:
