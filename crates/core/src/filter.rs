@@ -30,6 +30,14 @@ impl AttributeFilter {
                 ))
             })?;
             let name = name.trim();
+            // A mistyped filter would match nothing, and so skip every message.
+            if name.ends_with(['!', '<', '>', '~']) || values.contains(['=', '*']) {
+                return Err(Fault::invalid(format!(
+                    "filter `{}` is not supported: a filter lists the exact values of one \
+                     attribute, like `type=paid,refunded`; repeat the option for each attribute",
+                    condition.escape_debug()
+                )));
+            }
             let values = values.split(',').map(|value| value.trim().to_owned()).collect();
             if filter.0.insert(name.to_owned(), values).is_some() {
                 return Err(Fault::invalid(format!(
@@ -105,6 +113,13 @@ mod tests {
         assert!(accepts(&filter, &[("type", "refunded"), ("region", "eu"), ("other", "")]));
         assert!(!accepts(&filter, &[("type", "Paid"), ("region", "eu")]));
         assert!(!accepts(&filter, &[("type", "paid")]));
+    }
+
+    #[test]
+    fn operators_and_wildcards_are_not_taken_for_names_or_values() {
+        for condition in ["type!=paid", "type==paid", "type=*", "total>=5", "type=paid,region=eu"] {
+            assert!(AttributeFilter::parse(&[condition]).is_err(), "{condition}");
+        }
     }
 
     #[test]

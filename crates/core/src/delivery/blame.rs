@@ -8,7 +8,7 @@
 //! consumer, it is a *suspect*: a reporting consumer waits for the confirmation of its report, and
 //! a silent one gets the suspect's last attempt as a lead.
 //!
-//! Invariant: unless the policy allows no retry, a loss or a timeout uses up a message's last
+//! Invariant: unless the policy allows no retry, the loss of a consumer uses up a message's last
 //! attempt only if the message was reported or was a lead.
 
 use super::event::{AttemptId, EventOutcome};

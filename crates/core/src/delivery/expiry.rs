@@ -106,8 +106,8 @@ impl DeliveryEngine {
     }
 
     /// Returns whether the broker must empty the send queues and report
-    /// [`Withdrawn`](super::EngineEvent::Withdrawn), because a task has expired in one of them, or they
-    /// hold messages that must wait for an earlier one.
+    /// [`Withdrawn`](super::EngineEvent::Withdrawn), because a task has expired in one of them, or
+    /// they hold messages that must wait for an earlier one.
     pub fn needs_withdrawal(&self) -> bool {
         self.order_needs_withdrawal()
             || self.expiries.as_ref().is_some_and(|expiries| expiries.needs_withdrawal)

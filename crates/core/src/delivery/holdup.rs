@@ -54,10 +54,9 @@ impl Holdup {
                  {subscription}`, or move it to a dead-letter topic with `danube ctl topics \
                  set-failure-policy {base} -s {subscription} --poison-policy dead_letter`"
             ),
-            HoldupCause::Retried { .. } => format!(
-                "To turn off the subscription's retries, run `danube ctl topics \
-                 set-failure-policy {base} -s {subscription} --max-redelivery-count 0`"
-            ),
+            HoldupCause::Retried { .. } => {
+                "Fix the consumer, or wait until the message has used its attempts".to_owned()
+            }
             HoldupCause::Parked => {
                 format!(
                     "Answer it with `danube ctl tasks resume {topic}@{offset} -s {subscription}`"

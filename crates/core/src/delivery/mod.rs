@@ -659,6 +659,9 @@ impl DeliveryEngine {
             match decision {
                 DispatchDecision::Send(id, ConsumerId::PULL) => self.deliver_pulled(now, id, out),
                 DispatchDecision::Send(id, consumer) => self.deliver(now, id, consumer, out),
+                // It waits for a consumer with other key filters. Any consumer can set those, and
+                // must not be able to make a ledger skip an entry.
+                DispatchDecision::Unmatched(_) if self.config.is_ordered => {}
                 DispatchDecision::Unmatched(id) => {
                     let offset = self.slots.get(id).offset;
                     out.push(EngineEffect::Note(DeliveryNotice::Unmatched(offset)));

@@ -32,7 +32,7 @@ struct Lines {
 #[derive(Debug)]
 struct SentRetry {
     id: u64,
-    /// Set when the consumer is lost, because the entries of its topics are then removed one by one.
+    /// Set when the consumer is lost, because its topics then remove their entries one by one.
     is_behind: bool,
 }
 

@@ -195,3 +195,18 @@ fn without_retries_a_silent_consumer_gets_each_message_once() {
         "#]],
     );
 }
+
+#[test]
+fn a_silent_consumer_that_never_acks_uses_up_every_message() {
+    check(
+        "
+        shared 1,2000,0,0,dlq
+        join a silent; publish k*3; +9s
+        ",
+        expect![[r#"
+            join a silent          |
+            publish k*3            | a<-0#1 a<-1#1 a<-2#1
+            +9s                    | 2.000s:failed:0#1(ack timeout) 2.000s:failed:1#1(ack timeout) 2.000s:failed:2#1(ack timeout) 2.000s:a<-0#2 3.000s:a<-1#2 3.000s:a<-2#2 4.000s:failed:0#2(ack timeout) 4.000s:DLQ:0#2(ack timeout) 5.000s:failed:1#2(ack timeout) 5.000s:DLQ:1#2(ack timeout) 5.000s:failed:2#2(ack timeout) 5.000s:DLQ:2#2(ack timeout)
+        "#]],
+    );
+}

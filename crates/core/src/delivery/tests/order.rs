@@ -18,7 +18,7 @@ fn a_failed_message_is_not_overtaken_in_an_ordered_subscription() {
             publish k*3            | a<-0#1
             nack 0 no account      | failed:0#1(no account)
             why                    | offset 0 will be redelivered in 1.0 s
-            holdup                 | offset 0 holds back 2 later messages: it failed (no account), and is retried after attempt 1. To turn off the subscription's retries, run `danube ctl topics set-failure-policy /default/t -s s --max-redelivery-count 0`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            holdup                 | offset 0 holds back 2 later messages: it failed (no account), and is retried after attempt 1. Fix the consumer, or wait until the message has used its attempts. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
             +1s                    | 1.000s:b<-0#2
             ack 0                  | done:0 a<-1#1
             kill a                 | failed:1#1(consumer gone) b<-1#2
@@ -189,7 +189,7 @@ fn a_key_that_holds_others_back_is_named_with_or_without_consumers() {
             join a                 |
             publish c17*3 other    | a<-0#1 a<-3#1
             nack 0 declined        | failed:0#1(declined)
-            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed (declined), and is retried after attempt 1. To turn off the subscription's retries, run `danube ctl topics set-failure-policy /default/t -s s --max-redelivery-count 0`
+            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed (declined), and is retried after attempt 1. Fix the consumer, or wait until the message has used its attempts
             +1s                    | 1.000s:a<-0#2
             nack 0 declined        | blocked:0#2(declined)
             close a                |
@@ -227,6 +227,22 @@ fn the_send_queue_does_not_overtake_a_message_that_timed_out_in_a_buffer() {
             +2s                    |
             withdraw               | void:a<-2 void:a<-1
             drain a 2              | a<-0#1 a<-1#1
+        "#]],
+    );
+}
+
+#[test]
+fn key_filters_cannot_make_an_ordered_subscription_skip_a_message() {
+    check(
+        "
+        keyshared 2,30000,1000,60000,block ordered
+        join a filters=y; publish x y; why; join b
+        ",
+        expect![[r#"
+            join a filters=y       |
+            publish x y            |
+            why                    | offset 0 has key `x`, which matches only disconnected consumers
+            join b                 | b<-0#1
         "#]],
     );
 }

@@ -41,7 +41,7 @@ pub fn order(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>
     ensure!(!message.is_excluded(), "offset {offset} is not for this subscription");
     let overtaken = if ledger.config.is_ordered {
         ensure!(ledger.out.is_empty(), "offset {offset} is delivered beside {:?}", ledger.out);
-        // A message that is skipped during the dispatch is journaled at the end of the step.
+        // A task that expires during the dispatch is journaled at the end of the step.
         let mut earlier = ledger.unfinished.range(..offset).copied();
         earlier.find(|earlier| !ledger.step.may_finish.contains(earlier))
     } else if ledger.has_tasks {

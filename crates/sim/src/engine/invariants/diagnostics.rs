@@ -88,7 +88,7 @@ pub fn wait_reason(state: &State<'_>, observation: Observation<'_>) -> Verdict {
         }
         WaitReason::NoConsumerForKey { .. } => {
             ledger.config.kind == SubscriptionType::KeyShared
-                && engine.members().len() > env.streams.len()
+                && (engine.members().len() > env.streams.len() || ledger.config.is_ordered)
         }
     };
     ensure!(is_true, "{reason:?} with {:?}", stats());

@@ -33,7 +33,8 @@ pub fn no_loss(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -
             ensure!(is_poison, "offset {offset} is dropped without a reason");
         }
         Observation::Effect(EngineEffect::Note(DeliveryNotice::Unmatched(offset))) => {
-            let has_filters = ledger.config.kind == SubscriptionType::KeyShared;
+            let has_filters =
+                ledger.config.kind == SubscriptionType::KeyShared && !ledger.config.is_ordered;
             ensure!(has_filters && !ledger.clients.is_empty(), "offset {offset} is skipped");
         }
         Observation::Effect(EngineEffect::Record(ProgressStep::Task(record))) => {
