@@ -10,7 +10,7 @@
 //!    `checkpoint.2` is moved last. While it exists and equals `checkpoint.1`, this phase is
 //!    unfinished.
 //!
-//! `docs/upgrading.md` describes this for operators.
+//! `CHANGELOG.md` has the steps for operators.
 
 mod format3;
 mod stage;
