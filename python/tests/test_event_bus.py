@@ -241,7 +241,7 @@ class Blame(EventCase):
         letter = await self.survive("raise", "explicit")
         self.assertIn("AssertionError: a bad order", json.dumps(letter.attributes))
 
-    async def test_an_exception_fails_what_is_in_hand_and_other_exits_release_it(self) -> None:
+    async def test_an_exception_fails_the_last_message_and_other_exits_release_it(self) -> None:
         await self.stream(4)
 
         async def leave(error: BaseException | None, count: int) -> dict[int, int]:
@@ -257,7 +257,31 @@ class Blame(EventCase):
 
         for error in (None, KeyboardInterrupt(), asyncio.CancelledError(), SystemExit(), ValueError()):
             self.assertEqual(await leave(error, 2), {0: 1, 1: 1})
-        self.assertEqual(await leave(None, 4), {0: 2, 1: 2, 2: 1, 3: 1})
+        self.assertEqual(await leave(None, 4), {0: 1, 1: 2, 2: 1, 3: 1})
+
+    async def test_an_error_of_receive_fails_no_message(self) -> None:
+        await self.stream(2)
+
+        async def in_a_group(messages: Any) -> None:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(2):
+                    group.create_task(messages.receive(timeout=0.01))
+
+        for receive in (lambda own: own.receive(timeout=0.01), lambda own: asyncio.wait_for(own.receive(), 0.01), in_a_group):
+            with self.assertRaises((TimeoutError, ExceptionGroup)):
+                async with self.client.subscribe("orders", "billing") as messages:
+                    attempts = [(await soon(messages.receive())).attempt for _ in range(2)]
+                    await receive(messages)
+            self.assertEqual(attempts, [1, 1])
+        for _ in range(2):
+            with (
+                self.assertRaises(TimeoutError),
+                SyncClient(self.broker.url) as client,
+                client.subscribe("orders", "billing") as messages,
+            ):
+                attempts = [messages.receive(timeout=PATIENCE_S).attempt for _ in range(2)]
+                messages.receive(timeout=0.01)
+            self.assertEqual(attempts, [1, 1])
 
     async def test_a_buffered_message_outlasts_its_ack_timeout(self) -> None:
         await self.stream(5, "exclusive", "--ack-timeout-ms 300 --max-redelivery-count 0")
@@ -294,6 +318,82 @@ class Blame(EventCase):
 
     async def test_so_is_one_that_has_been_sent_again(self) -> None:
         self.assertEqual(await self.read_after_a_freeze(1_000), list(range(40)))
+
+
+class Hangs(EventCase):
+    async def relax(self, topic: str = "orders") -> None:
+        await self.broker.ctl("topics", "set-failure-policy", topic, "-s", "billing", "--ack-timeout-ms", "600000")
+
+    async def drain(self, loop: Any, count: int) -> list[tuple[Any, int]]:
+        seen = []
+        for _ in range(count):
+            message = await soon(loop.receive())
+            self.assertTrue(await message.ack())
+            seen.append((message.data, message.attempt))
+        return sorted(seen)
+
+    async def abandon(self, topic: str, kind: str, asked: str, holds: bool) -> None:
+        """Lets a loop stop reading, with or without a message in hand. Another gets all messages, and then the first is back."""
+        warnings = self.warnings()
+        await self.stream(5, kind, "--ack-timeout-ms 500", topic)
+        async with self.client.subscribe(topic, "billing", type=asked) as hung:
+            held = await soon(hung.receive()) if holds else None
+            await self.eventually(lambda: warnings and not hung._inbox.queues())
+            await self.relax(topic)
+            async with self.client.subscribe(topic, "billing", type=asked) as healthy:
+                expected = [(number, 2 if held and number == held.data else 1) for number in range(5)]
+                self.assertEqual(await self.drain(healthy, 5), expected)
+            if held:
+                self.assertFalse(await held.ack())
+            await self.client.publish(topic, 5, key="k")
+            self.assertEqual(await self.drain(hung, 1), [(5, 1)])
+        [warning] = warnings
+        self.assertIn("leaves the subscription `billing`", warning)
+
+    async def test_a_loop_that_hangs_on_a_message_leaves_until_it_is_back(self) -> None:
+        for kind in ("shared", "key_shared", "failover", "exclusive"):
+            await self.abandon(kind, kind, "keep", holds=True)
+
+    async def test_so_does_one_that_leaves_its_buffer_unread(self) -> None:
+        for kind, asked in (("shared", "shared"), ("key_shared", "keep"), ("failover", "keep")):
+            await self.abandon(kind, kind, asked, holds=False)
+
+    async def test_an_unread_buffer_does_not_cost_an_exclusive_loop_its_place(self) -> None:
+        warnings = self.warnings()
+        for asked in ("exclusive", "keep"):
+            await self.stream(2, "exclusive", "--ack-timeout-ms 300", asked)
+            async with self.client.subscribe(asked, "billing", type=asked):
+                await asyncio.sleep(1)
+                with self.assertRaisesRegex(Refused, "is Exclusive"):
+                    await self.enterAsyncContext(self.client.subscribe(asked, "billing", type=asked))
+        self.assertEqual(warnings, [])
+
+    async def test_a_loop_that_never_acks_but_keeps_asking_stays(self) -> None:
+        warnings = self.warnings()
+        await self.stream(1, "shared", "--ack-timeout-ms 500")
+        async with self.client.subscribe("orders", "billing") as loop:
+            self.assertEqual([(await soon(loop.receive())).attempt for _ in range(3)], [1, 2, 3])
+        self.assertEqual(warnings, [])
+
+    async def test_a_pattern_misses_nothing_while_its_loop_is_away(self) -> None:
+        warnings = self.warnings()
+        await self.stream(1, "shared", "--ack-timeout-ms 500", "/default/ann/orders")
+        async with self.client.subscribe("/default/*/orders", "billing", start="latest", auto_ack=True) as loop:
+            await soon(loop.receive())
+            await self.eventually(lambda: warnings and not loop._inbox.queues())
+            await self.relax("/default/ann/orders")
+            await self.client.publish("/default/ann/orders", 1)
+            await self.client.publish("/default/bob/orders", 2)
+            self.assertEqual(await self.drain(loop, 3), [(0, 2), (1, 1), (2, 1)])
+
+    async def test_the_timeout_of_a_thread_says_that_it_still_runs(self) -> None:
+        warnings, ended = self.warnings(), threading.Event()
+        self.addCleanup(ended.set)
+        await self.stream(1, "key_shared")
+        async with self.client.working(worker("orders", subscription="billing", timeout=0.05)(lambda ctx: ended.wait())):
+            await self.eventually(lambda: warnings)
+            ended.set()
+        self.assertRegex(warnings[0], "time limit.*still runs.*may overlap with its retry and later events")
 
 
 class Recalls(EventCase):
@@ -361,6 +461,24 @@ class AutomaticAcks(EventCase):
                     _ = 1 / (event.data - 5)
         self.assertEqual([letter.data for letter in await self.dead_letters()], [5])
         self.assertEqual(await self.first(), (6, 1))
+
+    async def test_the_ack_of_a_retry_is_confirmed_before_the_next_message(self) -> None:
+        await self.stream(1)
+        async with self.client.subscribe("orders", "billing", auto_ack=True) as events:
+            await (await soon(events.receive())).nack()
+            self.assertEqual((await soon(events.receive())).attempt, 2)
+            await self.client.publish("orders", 1)
+            await self.eventually(lambda: events._inbox._ready)
+            thawed = threading.Event()
+            self.addCleanup(thawed.set)
+            self.client._backend().io.post(thawed.wait)
+            try:
+                for _ in range(2):
+                    with self.assertRaises(TimeoutError):
+                        await events.receive(timeout=0.05)
+            finally:
+                thawed.set()
+            self.assertEqual((await soon(events.receive())).data, 1)
 
     async def test_a_nack_stands_and_a_key_does_not_stall(self) -> None:
         await self.stream(0, "key_shared")

@@ -209,7 +209,20 @@ class Consumer:
             self._keepers[left.topic] = asyncio.create_task(self._keep_match(left.topic))
 
 
-class _Placeholder:
+class NoReceiver:
+    """The receiver of a consumer without credit."""
+
+    def joined(self, queue: Queue) -> None:
+        """It has no leases to claim."""
+
+    def delivered(self, queue: Queue, deliveries: Any) -> None:
+        """Nothing is delivered without credit."""
+
+    def revoked(self, queue: Queue, stale: Any) -> None:
+        """It has no leases to lose."""
+
+
+class _Placeholder(NoReceiver):
     """A worker without credit. A request finds it while the real one replaces a session that has reached a proxy's limit."""
 
     def __init__(self, cluster: Cluster, fields: dict[str, Any]) -> None:
@@ -235,15 +248,6 @@ class _Placeholder:
         consumer, self._consumer = self._consumer, None
         if consumer:
             await consumer.close()
-
-    def joined(self, queue: Queue) -> None:
-        """It has no leases to claim."""
-
-    def delivered(self, queue: Queue, deliveries: Any) -> None:
-        """Nothing is delivered without credit."""
-
-    def revoked(self, queue: Queue, stale: Any) -> None:
-        """It has no leases to lose."""
 
 
 def _check(answer: Any) -> None:

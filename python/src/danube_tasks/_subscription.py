@@ -9,14 +9,14 @@ from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypedDict
 
-from ._consumer import Consumer, unique_name
+from ._consumer import unique_name
 from ._consuming.delivery import Delivery, State
 from ._consuming.fields import MessageFields
 from ._consuming.inbox import Inbox
+from ._consuming.membership import Membership
 from ._consuming.options import SubscriptionType, consumer_fields
 from ._errors import DanubeError
 from ._message import whole
-from ._producer import Purpose, create_topic
 from ._transport.io import Promise, log, on_io
 from ._values.codec import decode_labelled
 from ._values.duration import Duration, millis, seconds
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from ._client import Client
 
 PREFETCH_MAX = 10_000
+# The attribute of an exception that identifies the subscription whose `receive` has raised it.
+_RAISED_BY = "_danube_raised_by"
 
 
 class SubscribeOptions(TypedDict, total=False):
@@ -38,7 +40,7 @@ class SubscribeOptions(TypedDict, total=False):
     key_filters: Sequence[str]
     """With the type key_shared, the routing keys that this consumer accepts, such as "eu-*"."""
     auto_ack: bool
-    """Whether asking for the next message acknowledges the last one, without waiting for the broker."""
+    """Whether asking for the next message acknowledges the last one. It waits for the broker only after a retry."""
 
 
 class _Closed(DanubeError):
@@ -74,6 +76,7 @@ class Message(MessageFields):
     async def _settle(self, nack: dict[str, Any] | None) -> bool:
         subscription, promise = self._subscription, Promise()
         client = subscription._client
+        self._delivery.is_answered = True
         settled = promise.wait(client._timeout_s, partial(subscription._inbox.reporter.settle, self._delivery, nack, promise))
         is_accepted: bool = await client._within(f"the settlement of {self.id}", settled, backend=subscription._backend)
         return is_accepted
@@ -82,14 +85,16 @@ class Message(MessageFields):
 class Subscription:
     """Receives messages within an `async with` block.
 
-    An `Exception` that leaves the block fails the messages that were received and not settled. Any other end releases them.
+    An `Exception` that leaves the block fails the last message, unless `receive` has raised it. The others are released.
+
+    A loop that stays away from `receive` for a whole ack timeout leaves its messages to other consumers until it is back.
     """
 
     def __init__(self, client: "Client", topic: str, name: str, options: SubscribeOptions) -> None:
         if unknown := options.keys() - SubscribeOptions.__optional_keys__:
             raise TypeError(f"`{unknown.pop()}` is no option; there are {', '.join(SubscribeOptions.__annotations__)}")
         self._fields = consumer_fields(options.get("type") or "shared", options.get("start"), options.get("key_filters"))
-        self._fields.update(subscription=name, reports_starts=True)
+        self._fields.update(subscription=name, consumer_name=unique_name(), reports_starts=True)
         self._data_type, self._prefetch = options.get("data_type", Any), whole(options.get("prefetch", 100))
         if not 1 <= self._prefetch <= PREFETCH_MAX:
             raise ValueError(f"prefetch is {self._prefetch}; it must be from 1 to {PREFETCH_MAX}")
@@ -98,9 +103,10 @@ class Subscription:
             raise TypeError(f"auto_ack is {self._acks_automatically!r}; it must be True or False")
         self._client, self._backend, self._topic = client, client._backend(), topic
         self._inbox = Inbox(self._backend, self._prefetch)
-        self._consumer: Consumer | None = None
-        # With `auto_ack`: the message that the next `receive` acknowledges, and a lock that a `receive` holds.
+        self._membership: Membership | None = None
+        # The message that an exception fails. With `auto_ack`, the next `receive` acknowledges it.
         self._last: Delivery | None = None
+        # With `auto_ack`, a `receive` holds this lock.
         self._receiving = threading.Lock()
 
     async def __aenter__(self) -> Self:
@@ -110,7 +116,7 @@ class Subscription:
     async def __aexit__(
         self, kind: type[BaseException] | None = None, error: BaseException | None = None, trace: TracebackType | None = None
     ) -> None:
-        is_failure = isinstance(error, Exception) and error is not self._inbox.error
+        is_failure = isinstance(error, Exception) and not self._is_from_receive(error)
         await on_io(self._close(of_exception(error).reason if error is not None and is_failure else None))
 
     def __aiter__(self) -> Self:
@@ -124,14 +130,30 @@ class Subscription:
 
     async def receive(self, *, timeout: Duration | None = None) -> Message:
         """Returns the next message. No message is lost if the call times out or is cancelled."""
-        deadline = None if timeout is None else time.monotonic() + seconds(timeout)
+        try:
+            with self._inbox.attention:
+                return await self._receive(None if timeout is None else time.monotonic() + seconds(timeout))
+        except BaseException as error:
+            vars(error)[_RAISED_BY] = id(self)
+            raise
+
+    def _is_from_receive(self, error: BaseException) -> bool:
+        if isinstance(error, BaseExceptionGroup):
+            return all(self._is_from_receive(each) for each in error.exceptions)
+        # `asyncio.timeout` and `asyncio.wait_for` replace the cancellation of a `receive`.
+        if isinstance(error, TimeoutError) and isinstance(error.__cause__, asyncio.CancelledError):
+            error = error.__cause__
+        return vars(error).get(_RAISED_BY) == id(self)
+
+    async def _receive(self, deadline: float | None) -> Message:
         if not self._acks_automatically:
-            return Message(self, await self._next(deadline))
+            self._last = delivery = await self._next(deadline)
+            return Message(self, delivery)
         if self._receiving.locked():
             raise DanubeError("with auto_ack, a subscription has one reader; give each its own, or call `ack`")
         with self._receiving:
             if self._last and not isinstance(self._inbox.error, _Closed):
-                self._inbox.reporter.ack_lazily(self._last)
+                self._inbox.ack_automatically(self._last)
             self._last = None
             message = Message(self, await self._next(deadline))
             self._last = message._delivery
@@ -148,12 +170,12 @@ class Subscription:
         raise inbox.error
 
     async def _open(self) -> None:
-        cluster, topic = self._backend.cluster, self._topic
         self._inbox.error = self._last = None
-        self._consumer = Consumer(cluster, self._inbox, self._prefetch, consumer_name=unique_name(), **self._fields)
-        self._consumer.ended.add_done_callback(lambda ended: self._inbox.fail(ended.result()))
+        self._inbox.attention.is_absent = False
+        self._membership = Membership(self._backend.cluster, self._inbox, self._topic, self._prefetch, self._fields)
         try:
-            await self._consumer.follow(topic, [topic] if "*" in topic else await create_topic(cluster, topic, Purpose.MESSAGE))
+            with self._inbox.attention:
+                await self._membership.open()
         except BaseException:
             await self._close(None)
             raise
@@ -162,9 +184,8 @@ class Subscription:
         inbox = self._inbox
         inbox.fail(_Closed("the subscription is closed"))
         inbox.reporter.flush()
-        if failure is not None:
-            for delivery in inbox.in_state(State.IN_HAND):
-                inbox.reporter.settle(delivery, {"reason": failure}, None)
+        if failure is not None and self._last and self._last.state is State.IN_HAND:
+            inbox.reporter.settle(self._last, {"reason": failure}, None)
             inbox.reporter.flush()
         try:
             if self._acks_automatically:
@@ -172,8 +193,8 @@ class Subscription:
         finally:
             try:
                 # The broker handles the outcomes that were sent before it releases the rest.
-                if self._consumer:
-                    await self._consumer.close()
+                if self._membership:
+                    await self._membership.close()
             finally:
                 inbox.close()
 

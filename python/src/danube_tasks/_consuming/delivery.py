@@ -22,6 +22,10 @@ class State(Enum):
 class Delivery:
     state = State.BUFFERED
     schema: Schema | None = None
+    # Whether the broker had to confirm its start. A crash would then use one of its few remaining attempts.
+    has_awaited_start = False
+    # Whether the application has called `ack` or `nack`, with whatever result.
+    is_answered = False
     # The fields of its `Nack`, if the application has failed it.
     nack: dict[str, Any] | None = None
     # The calls of `ack` and `nack` that wait for its end.

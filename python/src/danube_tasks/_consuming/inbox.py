@@ -1,6 +1,6 @@
 """Buffers the deliveries of a loop, and decides which one the application may have next.
 
-`take` may be called from any thread. Everything else runs on the I/O thread.
+`take` and `ack_automatically` may be called from any thread. Everything else runs on the I/O thread.
 
 Invariant: the application gets no delivery that is known to have ended, and none before a start that must be confirmed.
 """
@@ -10,6 +10,7 @@ import math
 import threading
 import time
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -17,8 +18,9 @@ from .._errors import DanubeError
 from .._lease import AGAIN_S
 from .._session import Queue
 from .._transport.io import Promise, spawn
+from .attention import Attention
 from .delivery import Delivery, State
-from .reporter import Reporter
+from .reporter import Reporter, granted_ms
 
 if TYPE_CHECKING:
     from .._messaging.backend import Backend
@@ -42,25 +44,42 @@ class Inbox:
         self._held: dict[Queue, dict[int, Delivery]] = {}
         self._receivers: list[Promise] = []
         self._renewal: asyncio.TimerHandle | None = None
+        # The message whose automatic ack the broker must confirm before the application gets another.
+        self._confirming: Delivery | None = None
+        # The result of the latest `take`. The application may still work on it after its delivery has ended.
+        self._taken: Delivery | None = None
+        self.attention = Attention()
+        # Called while the application is overdue, and when it asks for a message after `give_up`.
+        self.on_overdue: Callable[[], None] = lambda: None
+        self.on_return: Callable[[], None] = lambda: None
 
     def take(self) -> Delivery | None:
         """Returns the next delivery for the application. After None, post `wait`."""
         with self._lock:
-            if not self._ready:
+            self._taken = None
+            if not self._ready or self._is_held_back():
                 return None
             delivery, now = self._ready[0], time.monotonic()
             if delivery.awaits_start or delivery.expires_at <= now:
                 return None
-            self._ready.popleft()
+            self._taken = self._ready.popleft()
             delivery.state = State.IN_HAND if delivery.lease_ms else State.SETTLED
             delivery.expires_at = now + delivery.lease_ms / 1000
         self.reporter.taken(delivery)
         return delivery
 
+    def ack_automatically(self, delivery: Delivery) -> None:
+        # A crash on the next message could lose the ack, and so use up the last attempt of a message that has succeeded.
+        if delivery.has_awaited_start:
+            self._confirming = delivery
+        self.reporter.ack_lazily(delivery)
+
     def wait(self, promise: Promise) -> None:
         """Resolves the promise once `take` is worth another call."""
         self.reporter.flush()
         self._receivers.append(promise)
+        if self.attention.is_absent and not self.error:
+            self.on_return()
         self._serve()
 
     def fail(self, error: Exception) -> None:
@@ -69,6 +88,27 @@ class Inbox:
 
     def in_state(self, state: State) -> list[Delivery]:
         return [delivery for held in self._held.values() for delivery in held.values() if delivery.state is state]
+
+    def queues(self) -> list[Queue]:
+        return list(self._held)
+
+    def unanswered(self) -> list[Delivery]:
+        """Returns the stored messages that the application holds."""
+        deliveries, taken = self.in_state(State.IN_HAND), self._taken
+        if taken and taken.state is State.LOST and not taken.is_answered:
+            deliveries.append(taken)
+        return deliveries
+
+    def give_up(self) -> bool:
+        """Stops passing on messages, and fails those in hand. Returns False instead if the application is not overdue."""
+        if not self.attention.give_up(self.unanswered(), self.in_state(State.BUFFERED)):
+            return False
+        self.reporter.flush()
+        expired = self.in_state(State.IN_HAND)
+        self.reporter.time_out(expired)
+        for delivery in expired:
+            self._end(delivery, State.LOST)
+        return True
 
     def close(self) -> None:
         if self._renewal:
@@ -106,6 +146,10 @@ class Inbox:
                 if (delivery := held.get(offset)) and delivery.state is not State.SETTLING and delivery.is_in([lost]):
                     self._lose(delivery)
         self._serve()
+
+    def _is_held_back(self) -> bool:
+        confirming = self._confirming
+        return self.attention.is_absent or (confirming is not None and confirming.state in (State.IN_HAND, State.SETTLING))
 
     def _expiry(self, since: float, lease_ms: int) -> float:
         """Returns until when a message may be taken, so that the report of its start still arrives in time."""
@@ -162,7 +206,7 @@ class Inbox:
         while self._receivers and not self.error:
             with self._lock:
                 first = self._ready[0] if self._ready else None
-            if first is None or first.state is State.STARTING:
+            if first is None or first.state is State.STARTING or self._is_held_back():
                 return
             if first.is_buffered and first.expires_at <= time.monotonic():
                 self._recall(first.queue)
@@ -187,7 +231,8 @@ class Inbox:
         if settled and not settled.stale:
             self._discard_repeat(delivery)
             delivery.state = State.BUFFERED
-            delivery.expires_at = self._expiry(sent_at, _granted_ms(settled, delivery.lease_ms))
+            delivery.expires_at = self._expiry(sent_at, granted_ms(settled, delivery.lease_ms))
+            delivery.has_awaited_start = True
             delivery.awaits_start = False
         else:
             self._recall(delivery.queue)
@@ -238,6 +283,8 @@ class Inbox:
             del held[delivery.offset]
         for promise in delivery.waiters:
             promise.set_result(state is State.SETTLED)
+        if delivery is self._confirming:
+            self._backend.io.post(self._serve)
         if delivery.repeat and state is State.LOST:
             repeat, delivery.repeat = delivery.repeat, None
             self._admit(repeat)
@@ -261,6 +308,9 @@ class Inbox:
     def _renew(self) -> None:
         """Extends the leases of the buffered messages, and forgets those that the application has left unsettled."""
         self._renewal, now = None, time.monotonic()
+        self._check_attention(now)
+        if self.attention.is_absent:
+            return
         for delivery in self.in_state(State.IN_HAND):
             if delivery.expires_at + _FORGET_S < now:
                 self._end(delivery, State.LOST)
@@ -271,6 +321,15 @@ class Inbox:
                 self.reporter.extend(buffered, lease_ms, partial(self._renewed, now))
                 self._renew_within(lease_ms / 3000)
 
+    def _check_attention(self, now: float) -> None:
+        if self.error or self.attention.is_absent:
+            return
+        overdue_at = self.attention.overdue_at(self.unanswered(), self.in_state(State.BUFFERED))
+        if overdue_at <= now:
+            self.on_overdue()
+        elif overdue_at < math.inf:
+            self._renew_within(overdue_at - now)
+
     def _renewed(self, sent_at: float, deliveries: list[Delivery], settled: Any) -> None:
         buffered = [delivery for delivery in deliveries if delivery.is_buffered]
         if not buffered or not settled or settled.failure:
@@ -278,12 +337,8 @@ class Inbox:
         if settled.stale and any(delivery.is_in(settled.stale) for delivery in buffered):
             return self._recall(buffered[0].queue)
         # The topic may grant less than was asked for.
-        granted_ms = _granted_ms(settled, buffered[0].lease_ms)
-        expires_at = self._expiry(sent_at, granted_ms)
+        lease_ms = granted_ms(settled, buffered[0].lease_ms)
+        expires_at = self._expiry(sent_at, lease_ms)
         for delivery in buffered:
             delivery.expires_at = expires_at
-        self._renew_within(granted_ms / 3000)
-
-
-def _granted_ms(settled: Any, asked_ms: int) -> int:
-    return min((extended.by_ms for extended in settled.extended), default=asked_ms)
+        self._renew_within(lease_ms / 3000)

@@ -5,6 +5,7 @@
 Invariant: an ack is sent no later than the start of any message that was taken after it.
 """
 
+import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -88,6 +89,13 @@ class Reporter:
             for each in ranges_of(part):
                 settle.extensions.add(range=each, by_ms=by_ms)
 
+    def time_out(self, deliveries: list[Delivery]) -> None:
+        """Fails expired deliveries. A goodbye would give their attempts back if it came before the broker's own timer."""
+        for queue, part in _requests(deliveries):
+            settle = queue.request(ENTRY_LEN * len(part), lambda settled: None)
+            for each in ranges_of(part):
+                settle.nacks.add(range=each, reason="ack timeout")
+
     def _flush_soon(self) -> None:
         if not self._is_posted:
             self._is_posted = True
@@ -107,10 +115,17 @@ class Reporter:
         self.flush()
 
     def _started(self, deliveries: list[Delivery], settled: Any) -> None:
-        if settled and settled.stale:
-            for delivery in deliveries:
-                if delivery.state is State.IN_HAND and delivery.is_in(settled.stale):
-                    self._end(delivery, State.LOST)
+        if not settled:
+            return
+        # The broker's ack timeout has started only now, and may have changed since the delivery.
+        expires_at = time.monotonic() + granted_ms(settled, deliveries[0].lease_ms) / 1000
+        for delivery in deliveries:
+            if delivery.state is not State.IN_HAND:
+                continue
+            if settled.stale and delivery.is_in(settled.stale):
+                self._end(delivery, State.LOST)
+            else:
+                delivery.expires_at = expires_at
 
     def _collect_outcomes(self) -> list[Delivery]:
         settling = []
@@ -163,6 +178,10 @@ class Reporter:
             self._has_warned = True
             cause = "its delivery had ended by an ack timeout, a seek or a lost connection"
             log.warning("message %s@%d may come again, because %s", delivery.queue.topic, delivery.offset, cause)
+
+
+def granted_ms(settled: Any, asked_ms: int) -> int:
+    return min((extended.by_ms for extended in settled.extended), default=asked_ms)
 
 
 def _requests(deliveries: list[Delivery]) -> list[tuple[Queue, list[Delivery]]]:

@@ -100,7 +100,7 @@ def _enter(chain: Chain, worker: Worker, ctx: Context[Any]) -> None:
     chain.enter_all(handler_middleware, ctx)
 
 
-def report_failure(ctx: Context[Any], failure: Failure, error: BaseException | None = None) -> None:
+def report_failure(ctx: Context[Any], failure: Failure, error: BaseException | None = None, note: str = "") -> None:
     """Logs a failed attempt, and reports a final one to Sentry. Call it once per attempt, from any thread."""
     add_task_to_records()
     reporter = sentry()
@@ -111,14 +111,14 @@ def report_failure(ctx: Context[Any], failure: Failure, error: BaseException | N
             with suppress(Exception):
                 reporter.capture(ctx, failure, error)
         with reporter.muted() if reporter else nullcontext():
-            _log_failure(ctx, failure, error)
+            _log_failure(ctx, failure, error, note)
 
 
-def _log_failure(ctx: Context[Any], failure: Failure, error: BaseException | None) -> None:
+def _log_failure(ctx: Context[Any], failure: Failure, error: BaseException | None, note: str) -> None:
     suffix = ", and will not be retried" if failure.is_permanent else ""
     level = logging.WARNING if failure.is_retry and not ctx.is_last_attempt else logging.ERROR
     shown = None if failure.is_retry or error is None else (type(error), error, application_frames(error))
-    log.log(level, "task %s failed at attempt %d%s: %r", ctx.id, ctx.attempt, suffix, failure.reason, exc_info=shown)
+    log.log(level, "task %s failed at attempt %d%s: %r%s", ctx.id, ctx.attempt, suffix, failure.reason, note, exc_info=shown)
 
 
 def flush_reports() -> None:

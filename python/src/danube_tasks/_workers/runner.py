@@ -37,6 +37,7 @@ from .support import NO_WORKFLOWS, probe_workflows
 if TYPE_CHECKING:
     from .._client import Client
 
+_STILL_RUNS = "; the handler still runs in its thread, so it may overlap with its retry and later events"
 # Handlers that may outlive their time limit without counting against the concurrency. Python cannot stop a thread.
 OVERDUE_MAX = 32
 # How long a workflow waits before it releases a task to a broker that is too old for workflows, in seconds.
@@ -233,7 +234,7 @@ class Runner:
             failure = Failure("TimeoutError", f"the handler exceeded its time limit of {limit_s:g} s")
             if self._worker._review:
                 failure = self._worker._review(job.ctx.attempt, failure, None)
-            report_failure(job.ctx, failure)
+            report_failure(job.ctx, failure, note=_STILL_RUNS if self._worker.is_blocking and not self._pool else "")
             job.ctx._has_timed_out = True
             job.ctx._lease.on_lost = None
             self._interrupt(job)
