@@ -105,7 +105,8 @@ test("requests go through `fetch` if the application has customised it", async (
     agents.push(request.includes("sec-fetch-mode") ? "fetch" : "own");
     socket.write(SIZED);
   });
-  const program = `import { Client } from "danube-tasks";
+  const program = `import { subscribe, unsubscribe } from "node:diagnostics_channel";
+    import { Client } from "danube-tasks";
     const call = () => new Client(process.argv[1]).resume("jobs@0");
     await call();
     const plain = fetch;
@@ -113,10 +114,18 @@ test("requests go through `fetch` if the application has customised it", async (
     await call();
     globalThis.fetch = plain;
     await call();
-    for (const key of Object.getOwnPropertySymbols(globalThis))
-      if (key.description.includes("globalDispatcher")) globalThis[key] = new globalThis[key].constructor({ connections: 1 });
+    const observe = () => undefined;
+    subscribe("undici:request:create", observe);
+    await call();
+    unsubscribe("undici:request:create", observe);
+    await call();
+    const keys = Object.getOwnPropertySymbols(globalThis).filter((key) => key.description.includes("globalDispatcher"));
+    const Agent = globalThis[keys[0]].constructor;
+    for (const key of keys) globalThis[key] = new Agent().compose((next) => (call, handler) => next(call, handler));
+    await call();
+    for (const key of keys) globalThis[key] = new Agent({ connections: 1 });
     await call();`;
   const { code, output } = await launch(t, ["--input-type=module", "-e", program, url], { env: { NODE_OPTIONS: "" } })
     .ended;
-  assert.deepEqual([code, agents], [0, ["own", "fetch", "own", "fetch"]], output);
+  assert.deepEqual([code, agents], [0, ["own", "fetch", "own", "fetch", "own", "fetch", "fetch"]], output);
 });
