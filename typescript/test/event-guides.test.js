@@ -24,6 +24,7 @@ async function compile(t, folder, blocks) {
   // The types of the oldest supported Node.js lack this module.
   writeFileSync(join(folder, "sqlite.d.ts"), 'declare module "node:sqlite";\n');
   const flags = "--strict --module nodenext --target es2022 --types node --skipDefaultLibCheck".split(" ");
+  flags.push("--typeRoots", join(process.env.PACKAGE_SOURCE, "node_modules/@types"));
   const files = [...programs.values(), "sqlite.d"].map((name) => join(folder, `${name}.ts`));
   const tsc = launch(t, [join(process.env.PACKAGE_SOURCE, "node_modules/typescript/bin/tsc"), ...flags, ...files]);
   assert.deepEqual(await tsc.ended, { code: 0, output: "" });
@@ -38,7 +39,9 @@ for (const page of ["event-bus", "audit-log"]) {
     const blocks = blocksOf(page);
     const typescript = blocks.filter(({ language }) => language === "ts");
     const programs = await compile(t, page, typescript);
-    const env = { DANUBE_HTTP_ADDR: broker.url, DANUBE_ADMIN_ENDPOINT: broker.grpcUrl };
+    // Some versions of Node.js warn that `node:sqlite` is experimental.
+    const NODE_OPTIONS = `${process.env.NODE_OPTIONS ?? ""} --disable-warning=ExperimentalWarning`;
+    const env = { DANUBE_HTTP_ADDR: broker.url, DANUBE_ADMIN_ENDPOINT: broker.grpcUrl, NODE_OPTIONS };
     const shell = (script) => launch(t, ["-ec", `cd ${page}\n${script}`], { program: "bash", env });
     const terminals = new Map();
 
