@@ -5,6 +5,7 @@ import { StoredMessage } from "./message.js";
 import type { Attachment } from "./messaging/attachment.js";
 import type { Backend } from "./messaging/backend.js";
 import { Consumer } from "./messaging/consumer.js";
+import { StallWatch } from "./messaging/stall-watch.js";
 import { nextTurn } from "./transport/async.js";
 import { REASON_LEN_MAX } from "./transport/wire.js";
 import { checkDataType, type DataType, shortened } from "./values/codec.js";
@@ -82,11 +83,14 @@ class Closed extends DanubeError {}
 export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, AsyncDisposable {
   readonly #backend: Backend;
   readonly #feed: Consumer;
+  readonly #watch: StallWatch;
   readonly #dataType: DataType<T> | undefined;
   readonly #autoAck: boolean;
-  readonly #ready: Buffered[] = [];
+  #ready: Buffered[] = [];
   /** With `autoAck`, the message that the application got last. */
   #inHand: Lease | undefined;
+  /** With `autoAck`, a finished message whose ack must be confirmed, or a crash could make it a dead letter. */
+  #atRisk: Lease | undefined;
   /** The number of automatic acks that the broker has not answered. */
   #unconfirmed = 0;
   #isReceiving = false;
@@ -112,11 +116,23 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
       create_as: "reliable",
       reportsStarts: true,
     } as const;
+    // Another consumer could take an exclusive subscription for good. The broker does not say which type it has kept.
+    const mayBeExclusive = type === "exclusive" || type === "keep";
+    this.#watch = new StallWatch({
+      buffered: () => (mayBeExclusive ? undefined : this.#ready.find(({ lease }) => lease.message.receipt)?.lease),
+      stalled: (reason) => {
+        backend.transport.logger.warn(
+          `leaving the subscription ${subscription} of ${topic} until the next message is asked for: ${reason}`,
+        );
+        this.#pause();
+      },
+    });
     this.#feed = new Consumer(backend.transport, backend.settler, target, {
       // Refilling at half keeps the pulls large.
       capacity: () => (this.#ready.length > prefetch / 2 ? 0 : prefetch - this.#ready.length),
       deliver: (lease, attachment) => {
         this.#ready.push({ lease, attachment, start: lease.message.awaits_start ? "unsent" : undefined });
+        this.#watch.checkSoon();
       },
       fail: (error) => {
         this.#error = error;
@@ -162,6 +178,16 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   }
 
   async #next(deadline: number): Promise<Message<T>> {
+    this.#feed.resume();
+    this.#watch.asked();
+    try {
+      return await this.#waitForNext(deadline);
+    } finally {
+      this.#watch.answered();
+    }
+  }
+
+  async #waitForNext(deadline: number): Promise<Message<T>> {
     while (!this.#error) {
       const now = performance.now();
       if (now - this.#turnedAt > TURN_MS) {
@@ -181,8 +207,19 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     return !!this.#error;
   }
 
-  /** Returns the first valid message, unless the broker must confirm its start first. */
+  /** Gives the stored messages back to the broker. The others cannot come again, so they stay in the buffer. */
+  #pause(): void {
+    this.#ready = this.#ready.filter(({ lease }) => !lease.message.receipt);
+    this.#feed.pause();
+  }
+
+  #awaitsAck(): boolean {
+    return !!this.#atRisk && !this.#atRisk.hasEnded;
+  }
+
+  /** Returns the first valid message, unless the broker must first confirm its start, or the last ack. */
   #take(): Message<T> | undefined {
+    if (this.#awaitsAck()) return undefined;
     const { changed } = this.#feed;
     for (let next; (next = this.#ready[0]);) {
       const { lease, attachment } = next;
@@ -197,6 +234,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
       changed.notify();
       if (!isValid) continue;
       if (this.#autoAck) this.#inHand = lease;
+      this.#watch.took(lease);
       return new Message(next, this.#backend.transport.readInteger, this.#dataType);
     }
     return undefined;
@@ -204,7 +242,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
 
   #canAdvance(): boolean {
     const next = this.#ready[0];
-    if (this.#error || !next) return !!this.#error;
+    if (this.#error || !next || this.#awaitsAck()) return !!this.#error;
     if (next.lease.hasEnded || next.lease.isFinishing) return true;
     return next.start === "unsent" ? !this.#unconfirmed : !next.start;
   }
@@ -220,6 +258,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   #ackInHand(): void {
     const lease = this.#inHand;
     this.#inHand = undefined;
+    if (lease?.message.awaits_start) this.#atRisk = lease;
     if (lease && !lease.isFinishing && !this.#error) void this.#ack(lease);
   }
 
@@ -246,6 +285,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   /** Waits for the acks under way, and releases the other messages without using an attempt. */
   async close(): Promise<void> {
     this.#error ??= new Closed("the subscription is closed");
+    this.#watch.stop();
     await this.#feed.close();
     this.#backend.consumers.delete(this);
   }

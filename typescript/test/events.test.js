@@ -279,6 +279,116 @@ test("autoAck acks each message that the loop has finished, and fails the one th
   await waiting;
 });
 
+test("autoAck passes on nothing until the ack of a retry is confirmed", async (t) => {
+  let held;
+  const holding = async (url, init) => {
+    if (url.endsWith("/settle") && init.body.includes('"ack"')) await held;
+    return fetch(url, init);
+  };
+  const client = connect(t, broker, { fetch: holding });
+  await prepare(client, "retried", { count: 1 });
+  await policy("retried", ...QUICK_RETRIES);
+  const messages = await client.subscribe("retried", "s", { autoAck: true });
+  await (await messages.receive()).nack("transient");
+  assert.equal((await messages.receive()).attempt, 2);
+  await client.publish("retried", "next");
+  let confirm;
+  held = new Promise((resolve) => (confirm = resolve));
+  await assert.rejects(messages.receive({ timeout: 0.5 }), TimeoutError).finally(confirm);
+  assert.equal((await messages.receive()).data, "next");
+});
+
+const SHORT_TIMEOUT = ["--ack-timeout-ms", "1000", "--max-redelivery-count", "100", ...QUICK_RETRIES];
+const departures = (client) => client.logged.filter((line) => line.startsWith("leaving the subscription"));
+
+for (const [type, ...flags] of [["shared", "--ordered"], ["key_shared"], ["failover"], ["exclusive"]]) {
+  test(`${type}: a loop that hangs makes way, and returns when it asks again`, async (t) => {
+    const client = connect(t, broker);
+    const topic = `hung-${type}`;
+    await prepare(client, topic, { type, flags });
+    await policy(topic, ...SHORT_TIMEOUT);
+    for (const number of range(5)) await client.publish(topic, number, { key: "k" });
+    const hung = await client.subscribe(topic, "s", { type: "keep" });
+    const { data, attempt } = await hung.receive();
+    await logs(client, /was not settled within the ack timeout/);
+    const healthy = await until(() => client.subscribe(topic, "s", { type: "keep" }).catch(() => undefined));
+    const attempts = new Map();
+    while (attempts.size < 5) {
+      const message = await healthy.receive({ timeout: 60 });
+      if (await message.ack()) attempts.set(message.data, message.attempt);
+    }
+    assert.ok(attempts.get(data) > attempt);
+    await healthy.close();
+    await client.publish(topic, "later", { key: "k" });
+    assert.deepEqual(await take(hung, 1), ["later"]);
+    assert.equal(departures(client).length, 1);
+  });
+}
+
+test("a consumer that does not ask gives up its buffer, unless it may be exclusive", async (t) => {
+  const client = connect(t, broker);
+  const open = async (topic, stored, type) => {
+    await prepare(client, topic, { type: stored, count: 3 });
+    await policy(topic, ...SHORT_TIMEOUT);
+    return client.subscribe(topic, "s", { type });
+  };
+  await open("idle-alone", "exclusive", "exclusive");
+  await open("idle-kept", "exclusive", "keep");
+  await open("idle-shared", "shared", "shared");
+  await logs(client, /idle-shared.*no message was asked for/);
+  assert.equal(departures(client).length, 1);
+  const message = await (await client.subscribe("idle-shared", "s")).receive({ timeout: 60 });
+  assert.deepEqual([message.data, message.attempt], [0, 1]);
+});
+
+test("a consumer that asks again without an ack stays attached", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "unacked", { count: 1 });
+  await policy("unacked", ...SHORT_TIMEOUT);
+  const messages = await client.subscribe("unacked", "s");
+  while ((await messages.receive({ timeout: 60 })).attempt < 3);
+  assert.deepEqual(departures(client), []);
+});
+
+test("a pattern misses nothing while its loop hangs", async (t) => {
+  const client = connect(t, broker);
+  const [old, live, added] = ["old", "live", "added"].map((name) => `/default/hung/${name}`);
+  await prepare(client, old, { count: 2 });
+  await policy(old, ...SHORT_TIMEOUT);
+  await topics("create", live, "--intent", "realtime");
+  const messages = await client.subscribe("/default/hung/*", "s", { start: "latest" });
+  await messages.receive();
+  await logs(client, /leaving the subscription/);
+  for (const topic of [old, live, added]) await client.publish(topic, topic);
+  await until(async () => /^\W*s\s/m.test(await topics("describe", added)));
+  const missing = new Set([0, 1, old, live, added]);
+  while (missing.size) missing.delete(...(await take(messages, 1)));
+});
+
+test("a worker on a pattern keeps its start after a pull that has missed a topic", async (t) => {
+  let misses = 1;
+  const missing = async (url, init) => {
+    if (!url.endsWith(":pull") || misses-- <= 0) return fetch(url, init);
+    return fetch(url.replace("missed", "nowhere"), init);
+  };
+  const client = connect(t, broker, { fetch: missing });
+  await client.publish("/default/missed/a", "old");
+  const { next } = await puppet(client, "/default/missed/*", { subscription: "late", start: "latest" });
+  await until(async () => /\blate\b/.test(await topics("describe", "/default/missed/a")));
+  await client.publish("/default/missed/a", "new");
+  assert.equal((await next()).data, "new");
+});
+
+test("a worker on a pattern without topics reads one that appears between two pulls", async (t) => {
+  let pulls = 0;
+  const between = async (url, init) => {
+    if (url.endsWith(":pull") && ++pulls === 2) await connect(t, broker).publish("/default/between/a", "first");
+    return fetch(url, init);
+  };
+  const { next } = await puppet(connect(t, broker, { fetch: between }), "/default/between/*", { start: "latest" });
+  assert.equal((await next()).data, "first");
+});
+
 test("a pattern reads a topic that appeared while it was away, but not what a branch has inherited", async (t) => {
   const client = connect(t, broker);
   await prepare(client, "source", { count: 2 });

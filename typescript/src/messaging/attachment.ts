@@ -31,6 +31,8 @@ export interface Owner {
   /** Aborted when the consumer gives up its last requests. */
   readonly closed: AbortSignal;
   readonly isStopped: boolean;
+  /** Whether the attachments to topics that store messages must detach for now. */
+  readonly isPaused: boolean;
   capacity(): number;
   deliver(lease: Lease, attachment: Attachment): void;
 }
@@ -52,6 +54,8 @@ interface Received {
 }
 
 export class Attachment {
+  /** Whether a delivery has shown that the topic stores its messages, so that detaching loses none. */
+  isStored = false;
   readonly #leases = new Set<Lease>();
   /** The stored messages that the application has not got, each with its position among those of this handle. */
   readonly #buffered = new Map<Lease, number>();
@@ -87,6 +91,8 @@ export class Attachment {
         const { messages } = await this.#receive({ received: this.#received, max }, WAIT_MS);
         if (this.owner.isStopped) continue;
         batch = messages.map((message) => this.#hold(message));
+        this.isStored ||= !!messages[0]?.receipt;
+        if (this.owner.isPaused) this.leaveIfStored();
         this.#releaseRecalled();
         await decodeTagged(this.owner.transport, messages, signal);
       }
@@ -105,6 +111,13 @@ export class Attachment {
       const lost = this.terms.keepsLeases ? [] : this.#leases;
       for (const lease of lost) if (lease.message.receipt && !lease.isFinishing) lease.end();
     }
+  }
+
+  /** Detaches, unless that could lose messages. Sends no release, so an attempt that has timed out stays counted. */
+  leaveIfStored(): void {
+    if (!this.isStored) return;
+    this.#end();
+    for (const lease of this.#leases) if (!lease.isFinishing) lease.end();
   }
 
   /** Returns whether a buffered message may still be passed on. */

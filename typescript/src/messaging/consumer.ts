@@ -55,6 +55,9 @@ export class Consumer implements Feed, Owner {
   readonly #closed = new AbortController();
   readonly closed: AbortSignal = this.#closed.signal;
   isStopped = false;
+  isPaused = false;
+  /** The latest attachment of each followed partition. */
+  readonly #attachments = new Map<string, Attachment>();
   /** The topics that are followed, and those of them that have not been attached yet. */
   readonly #followed = new Set<string>();
   readonly #joining = new Set<string>();
@@ -79,6 +82,22 @@ export class Consumer implements Feed, Owner {
 
   stop(): void {
     this.isStopped = true;
+    this.changed.notify();
+  }
+
+  /**
+   * Detaches from the topics that store messages, each as soon as it has delivered one, which releases their messages.
+   * A pattern's new topics are still subscribed to.
+   */
+  pause(): void {
+    this.isPaused = true;
+    for (const attachment of this.#attachments.values()) attachment.leaveIfStored();
+    this.changed.notify();
+  }
+
+  resume(): void {
+    if (!this.isPaused) return;
+    this.isPaused = false;
     this.changed.notify();
   }
 
@@ -118,6 +137,7 @@ export class Consumer implements Feed, Owner {
         this.receiver.fail(asError(error));
       }
     }
+    this.#attachments.delete(topic);
     this.#followed.delete(topic);
     this.#joining.delete(topic);
     this.changed.notify();
@@ -138,6 +158,10 @@ export class Consumer implements Feed, Owner {
   async #keepAttached(topic: string, start: Start): Promise<void> {
     let createsQueue = !!this.target.worker && topic === this.target.topic;
     for (let failures = 0; !this.isStopped;) {
+      if (this.isPaused && this.#attachments.get(topic)?.isStored) {
+        await this.changed.until(() => !this.isPaused || this.isStopped);
+        continue;
+      }
       try {
         const { handle, topics, warning, knows_starts = false } = await this.#attach(topic, start);
         if (warning) this.transport.logger.warn(warning);
@@ -207,6 +231,8 @@ export class Consumer implements Feed, Owner {
   #consume(topic: string, handle: string, knowsStarts: boolean): Promise<void> {
     const { type, worker } = this.target;
     const mayKeepOrder = type !== "shared" && type !== "key_shared";
-    return new Attachment(this, { topic, handle, knowsStarts, mayKeepOrder, keepsLeases: !!worker }).run();
+    const attachment = new Attachment(this, { topic, handle, knowsStarts, mayKeepOrder, keepsLeases: !!worker });
+    this.#attachments.set(topic, attachment);
+    return attachment.run();
   }
 }

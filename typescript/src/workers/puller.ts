@@ -101,8 +101,9 @@ export class Puller implements Feed {
   #next: Call | undefined;
   #request: { sentAt: number; waits: boolean; isInterrupted: boolean } | undefined;
   readonly #warnings: Warnings;
-  /** Where new subscriptions start, until all topics that existed at first have theirs. */
+  /** Where new subscriptions start. The broker does not apply it to the topics that are new to a pattern. */
   #position: string | undefined;
+  #hasListed = false;
   #pulling: Promise<void> | undefined;
 
   constructor(
@@ -223,6 +224,7 @@ export class Puller implements Feed {
   async #perform(call: Call): Promise<void> {
     let hasMore = false;
     try {
+      if (this.#needsListing()) await this.#dropPositionIfNoMatch();
       const { messages, ready = false } = await this.#post(call);
       hasMore = !this.#needsUpgrade() && (call.max ? messages.length >= call.max : ready);
       await this.#deliver(messages.map((message) => new Lease(message, this.settler, this.#ended)));
@@ -233,6 +235,29 @@ export class Puller implements Feed {
     } finally {
       this.intake.answered({ hasMore, isExact: this.#isExact });
     }
+  }
+
+  #needsListing(): boolean {
+    return !this.#hasListed && this.source.topic.includes("*") && !!this.#position && this.#position !== "earliest";
+  }
+
+  /**
+   * The broker tells a pattern's new topics by the age of its subscriptions. If nothing matches yet there is none, and
+   * the position would skip the messages of a topic that appears between two pulls.
+   */
+  async #dropPositionIfNoMatch(): Promise<void> {
+    const { topic, subscription, worker, type } = this.source;
+    const body = JSON.stringify({ subscription, consumer: worker, type });
+    try {
+      // Attaching to a pattern only lists its topics.
+      const limits = { signal: this.#abort.signal };
+      const { topics } = await this.transport.once<{ topics: string[] }>(topicPath(topic, "attach"), body, limits);
+      if (!topics.length) this.#position = undefined;
+    } catch (error) {
+      // The pull reports a refusal that matters.
+      if (!(error instanceof Refused)) throw error;
+    }
+    this.#hasListed = true;
   }
 
   async #post({ max, waits }: Call): Promise<Pulled> {
@@ -256,9 +281,6 @@ export class Puller implements Feed {
       );
       this.#warnings.log(pulled.warning);
       for (const text of pulled.left_out ?? []) this.#warnings.log(text);
-      // A pull that finds nothing has visited every topic. Later ones are new, and by default are read from their start.
-      const hasVisitedAll = !pulled.messages.length && !pulled.ready && !pulled.left_out;
-      if (hasVisitedAll && this.#position !== "earliest") this.#position = undefined;
       // Through a pattern or a partitioned topic, a pull sets the policy only where it gets messages.
       if (max) this.#hasSetPolicy = pulled.messages[0]?.id.startsWith(`${topic}@`) ?? false;
       this.#hasJoined = true;
