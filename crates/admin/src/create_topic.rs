@@ -120,6 +120,7 @@ pub(super) async fn with_intent(
                  audit_log or event_stream",
             ));
         }
+        configure.check_order()?;
         deps.catalog.view().check_level(&Command::new(configure.clone().into(), Clock::wall()))?;
     }
     let topics = create(deps, &caller, change).await?;

@@ -3,10 +3,57 @@
 //! The catalog does not store patterns. A consumer has followed one for as long as its subscription
 //! has existed on a matching topic, whether or not it was connected.
 
-use crate::{Catalog, Topic};
+use crate::change::{Change, Command};
+use crate::{Catalog, ORDER_LEVEL, Topic};
 use danube_core::{Offset, SubscriptionName, TopicId, TopicName, TopicPattern, WallMs};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of deleted subscriptions that a topic remembers; the oldest is forgotten first.
+const DELETED_SUBSCRIPTIONS_MAX: usize = 8;
+
+/// A subscription that was deleted while its topic kept another one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeletedSubscription {
+    name: SubscriptionName,
+    /// The topic's end offset at the deletion.
+    end: Offset,
+}
 
 impl Catalog {
+    /// Raises the format level of a command that deletes one of a topic's several subscriptions, so
+    /// that the topic remembers its end offset. This never raises the level of a cluster.
+    #[must_use]
+    pub fn with_subscription_ends(&self, mut command: Command) -> Command {
+        if self.level < ORDER_LEVEL
+            && self.accepts_level(ORDER_LEVEL)
+            && self.leaves_other_subscriptions(&command.change)
+        {
+            command.level = command.level.max(ORDER_LEVEL);
+        }
+        command
+    }
+
+    /// Returns whether `change` deletes a subscription of a topic that has had messages and has
+    /// another subscription.
+    fn leaves_other_subscriptions(&self, change: &Change) -> bool {
+        match change {
+            Change::DeleteSubscription(delete) => delete.ends.iter().any(|(name, end)| {
+                let Some(topic) = self.topic(name).filter(|_| *end > Offset(0)) else {
+                    return false;
+                };
+                let mut names = topic.subscriptions.keys();
+                !topic.is_for_export(&delete.subscription)
+                    && names.any(|name| *name != delete.subscription && !topic.is_for_export(name))
+            }),
+            Change::ApplySteps(apply) => {
+                let mut changes = apply.steps.iter().flat_map(|step| &step.changes);
+                changes.any(|change| self.leaves_other_subscriptions(change))
+            }
+            _ => false,
+        }
+    }
+
     /// Returns when `subscription` was first created on a topic that `pattern` selects and
     /// `is_visible` accepts. Takes time linear in the number of topics.
     pub fn pattern_followed_since(
@@ -40,9 +87,25 @@ impl Topic {
     }
 
     /// Returns where a pattern's subscription starts on a topic that is new to it. That skips what
-    /// a branch has inherited, and what was published before the last subscription was deleted.
-    pub fn start_as_new(&self) -> Offset {
+    /// a branch has inherited, and what was published before this subscription, or the topic's last
+    /// one, was deleted.
+    pub fn start_as_new(&self, subscription: &SubscriptionName) -> Offset {
         let inherited_end = self.branch_of.as_ref().map_or(Offset(0), |branch| branch.end);
-        inherited_end.max(self.unsubscribed_from)
+        let deleted = self.deleted_subscriptions.iter().find(|found| found.name == *subscription);
+        let deleted_at = deleted.map_or(Offset(0), |deleted| deleted.end);
+        inherited_end.max(self.unsubscribed_from).max(deleted_at)
+    }
+
+    /// Records that the subscription `name` was deleted when the topic ended at `end`.
+    pub(crate) fn remember_deletion(&mut self, name: &SubscriptionName, end: Offset) {
+        if end == Offset(0) {
+            return;
+        }
+        let deleted = &mut *self.deleted_subscriptions;
+        deleted.retain(|earlier| earlier.name != *name);
+        if deleted.len() >= DELETED_SUBSCRIPTIONS_MAX {
+            deleted.remove(0);
+        }
+        deleted.push(DeletedSubscription { name: name.clone(), end });
     }
 }

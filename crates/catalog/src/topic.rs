@@ -4,6 +4,7 @@
 //! Invariant: subscription IDs are never reused within a topic, and every collection here that
 //! clients can grow has a size limit.
 
+use super::pattern_start::DeletedSubscription;
 use super::subject::push_history;
 use super::{Catalog, IssuedToken, Map, Tombstones, TopicOverrides, Webhook};
 use danube_core::fault::{Fault, FaultKind};
@@ -88,10 +89,13 @@ pub struct Topic {
     /// published with no subscription.
     #[serde(rename = "unheard_from", default = "no_offset", skip_serializing_if = "is_no_offset")]
     pub unsubscribed_from: Offset,
+    /// The most recently deleted subscriptions, oldest first. Needs format level 22.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) deleted_subscriptions: LazyBox<Vec<DeletedSubscription>>,
     /// The source topic and branch point, if this topic is a branch (a fork of another topic).
     /// Needs format level 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub branch_of: Option<Branch>,
+    pub branch_of: Option<Box<Branch>>,
     /// The cancelled task trees, whose tasks are no longer started on this topic. Needs format
     /// level 13.
     #[serde(default, skip_serializing_if = "Tombstones::is_empty")]
@@ -182,8 +186,9 @@ impl Topic {
     }
 
     /// Returns whether the record needs format level 22.
-    pub(crate) fn has_order_or_filter(&self) -> bool {
+    pub(crate) fn needs_order_level(&self) -> bool {
         self.overrides.ordered.is_some()
+            || !self.deleted_subscriptions.is_empty()
             || self.subscriptions.values().any(Subscription::has_order_or_filter)
     }
 
@@ -257,6 +262,7 @@ impl Topic {
             first_offset: no_offset(),
             ids_from: no_offset(),
             unsubscribed_from: no_offset(),
+            deleted_subscriptions: LazyBox::default(),
             branch_of: None,
             cancelled: Tombstones::default(),
             restored_from: None,

@@ -472,7 +472,9 @@ impl Topics {
             else {
                 return Ok(());
             };
-            let Some(catalog::Branch { source, id: from, end }) = topic.branch_of.clone() else {
+            let Some(catalog::Branch { source, id: from, end }) =
+                topic.branch_of.as_deref().cloned()
+            else {
                 return Ok(());
             };
             // Initialize the source topic first: after a restore, it can itself be a branch that is

@@ -128,7 +128,7 @@ fn new_subscriptions(
         topic: name.clone(),
         subscription: subscription.clone(),
         kind: request.kind,
-        starts: BTreeMap::from([(name.clone(), topic.start_as_new())]),
+        starts: BTreeMap::from([(name.clone(), topic.start_as_new(subscription))]),
     })
     .collect()
 }

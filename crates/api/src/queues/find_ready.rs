@@ -206,7 +206,8 @@ impl Search<'_> {
         }
         let since = self.request.followed_since.map(WallMs);
         let view = self.deps.catalog.view();
-        view.topic(name)
-            .map_or(IfMissing::Fail, |topic| self.options.if_missing_on_match(topic, since))
+        view.topic(name).map_or(IfMissing::Fail, |topic| {
+            self.options.if_missing_on_match(topic, self.subscription, since)
+        })
     }
 }

@@ -32,13 +32,18 @@ impl SubscriptionOptions {
 
     /// Returns how to create the subscription on a topic of a pattern that the client has followed
     /// `since` that time.
-    pub(super) fn if_missing_on_match(self, topic: &Topic, since: Option<WallMs>) -> IfMissing {
+    pub(super) fn if_missing_on_match(
+        self,
+        topic: &Topic,
+        subscription: &SubscriptionName,
+        since: Option<WallMs>,
+    ) -> IfMissing {
         match self.start {
             None => IfMissing::CreateAtEarliest,
             Some(start) if start == Position::Earliest || !topic.is_new_since(since) => {
                 IfMissing::CreateAt(start)
             }
-            Some(_) => IfMissing::CreateAt(Position::Offset(topic.start_as_new())),
+            Some(_) => IfMissing::CreateAt(Position::Offset(topic.start_as_new(subscription))),
         }
     }
 

@@ -164,7 +164,7 @@ pub(super) async fn join(
     let kind = kept.unwrap_or(subscribe.kind);
     let new_start = record.filter(|_| is_new && stored.is_none()).map(|topic| match start {
         Some(Position::Earliest) => Offset(0),
-        _ => topic.start_as_new(),
+        _ => topic.start_as_new(&subscribe.subscription),
     });
     if let Some(start) = new_start.filter(|_| is_durable) {
         subscribe_to_new_topic(deps, &name, &subscribe.subscription, kind, start).await?;

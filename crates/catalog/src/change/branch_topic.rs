@@ -103,7 +103,8 @@ impl BranchTopic {
                 branch.overrides.schedule_creators.clear();
                 // New subscriptions skip the shared messages by default, so work is not repeated.
                 branch.unsubscribed_from = *end;
-                branch.branch_of = Some(Branch { source: from.clone(), id: topic.id, end: *end });
+                branch.branch_of =
+                    Some(Box::new(Branch { source: from.clone(), id: topic.id, end: *end }));
                 branch
             })?);
         }

@@ -20,6 +20,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "set, creating the dead-letter topic",
     "its own dead letters: invalid",
     "no remote storage: precondition",
+    "order of one partition: invalid",
+    "order set and cleared: invalid",
 ];
 
 /// Sets or clears setting overrides on a topic or all its partitions. Cleared settings fall back to
@@ -65,7 +67,30 @@ impl ConfigureTopic {
             || self.clear.iter().any(|name| name.strip_prefix("queue.") == Some(setting))
     }
 
+    /// Returns whether this change clears the setting `ordered`.
+    pub(super) fn clears_order(&self) -> bool {
+        self.clear.iter().any(|name| name.eq_ignore_ascii_case("ordered"))
+    }
+
+    /// Checks what this change does to the setting `ordered`.
+    ///
+    /// # Errors
+    /// `Invalid` if it both sets and clears it, or does either on one partition.
+    pub fn check_order(&self) -> Result<(), Fault> {
+        let sets_order = self.set.ordered.is_some();
+        if sets_order && self.clears_order() {
+            return Err(Fault::invalid("either set `ordered`, or unset it"));
+        }
+        match self.topic.partition() {
+            Some((base, _)) if sets_order || self.clears_order() => Err(Fault::invalid(format!(
+                "the setting `ordered` covers all partitions; name the topic `{base}`"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
+        self.check_order()?;
         let partitions = catalog.partitions(&self.topic);
         if partitions.is_empty() {
             return Err(Fault::not_found(format!("topic `{}` does not exist", self.topic)));

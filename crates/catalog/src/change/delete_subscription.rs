@@ -1,8 +1,8 @@
 //! Removes a subscription.
 
 use super::{Outcome, Stamp, TopicRef};
-use crate::Catalog;
 use crate::footprint::subscription_bytes;
+use crate::{Catalog, ORDER_LEVEL};
 use danube_core::fault::Fault;
 use danube_core::ids::Offset;
 use danube_core::name::{SubscriptionName, TopicName};
@@ -56,6 +56,7 @@ impl DeleteSubscription {
         }
         // A lone broker may stay at a lower level, but has no older replica that would disagree.
         let knows_exports = catalog.level >= EXPORT_LEVEL || catalog.brokers().count() <= 1;
+        let remembers_deletions = catalog.level >= ORDER_LEVEL;
         let mut deleted = Vec::new();
         for name in partitions {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
@@ -69,8 +70,12 @@ impl DeleteSubscription {
                 } else {
                     topic.subscriptions.is_empty()
                 };
-                if let Some(end) = self.ends.get(&name).filter(|_| was_last) {
-                    topic.unsubscribed_from = *end;
+                match self.ends.get(&name) {
+                    Some(end) if was_last => topic.unsubscribed_from = *end,
+                    Some(end) if remembers_deletions && !was_export => {
+                        topic.remember_deletion(&self.subscription, *end);
+                    }
+                    _ => {}
                 }
                 deleted.push((TopicRef { name: name.clone(), id: topic.id }, id));
                 catalog.footprints.resize_subscriptions(&name, bytes, 0);

@@ -339,14 +339,11 @@ impl Change {
     /// Returns whether a change of an earlier level carries the setting `ordered` or a filter.
     fn involves_order_or_filter(&self) -> bool {
         match self {
-            Change::ConfigureTopic(ConfigureTopic { set, clear, .. }) => {
-                set.ordered.is_some()
-                    || clear.iter().any(|name| name.eq_ignore_ascii_case("ordered"))
-            }
+            Change::ConfigureTopic(change) => change.set.ordered.is_some() || change.clears_order(),
             Change::SetTemplate(change) => change.template.overrides.ordered.is_some(),
             Change::SetWebhook(SetWebhook { create: Some(create), .. }) => !create.set.is_empty(),
             Change::RestoreTopics(RestoreTopics::Finish { content, .. }) => {
-                content.topics.values().any(crate::Topic::has_order_or_filter)
+                content.topics.values().any(crate::Topic::needs_order_level)
             }
             _ => false,
         }

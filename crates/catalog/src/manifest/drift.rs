@@ -55,13 +55,22 @@ pub fn drift(catalog: &Catalog, owner: Option<&str>) -> Vec<Drift> {
 fn compare(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> Option<DriftKind> {
     let Some(live) = fields(catalog, key) else { return Some(DriftKind::Missing) };
     let differing = record.fields.iter().filter(|(field, value)| !has_value(&live, field, value));
-    let changes: Vec<FieldChange> = differing
+    let mut changes: Vec<FieldChange> = differing
         .map(|(field, value)| FieldChange {
             field: field.clone(),
             old: Some(value.clone()),
             new: live.get(field).cloned(),
         })
         .collect();
+    if matches!(key, ObjectKey::Subscription(..)) {
+        // These decide what is delivered, and a subscription has them only while they are on.
+        for field in ["filter", "ordered"] {
+            if let Some(value) = live.get(field).filter(|_| !record.fields.contains_key(field)) {
+                let field = field.to_owned();
+                changes.push(FieldChange { field, old: None, new: Some(value.clone()) });
+            }
+        }
+    }
     (!changes.is_empty()).then_some(DriftKind::Changed(changes))
 }
 

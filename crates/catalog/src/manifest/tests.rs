@@ -880,3 +880,30 @@ fn a_changed_storage_secret_is_detected_but_never_shown() {
     apply(&mut catalog, "topics: []", &prune);
     assert_eq!(catalog.storage(), None);
 }
+
+#[test]
+fn a_plan_is_refused_until_the_cluster_has_its_level() {
+    let at = crate::BrokerAddresses {
+        broker: "http://a:6650".into(),
+        admin: "http://a:6650".into(),
+        http: "http://a:8080".into(),
+        raft: "a:7650".into(),
+        proxy: None,
+    };
+    let level = crate::ORDER_LEVEL - 1;
+    let register = crate::change::RegisterBroker { at, level, drained: false };
+    let command = Command::new(register.into(), WallMs(1)).from_node(danube_core::NodeId(7));
+    let mut catalog = Catalog::default();
+    catalog.apply(&command).expect("accepted");
+    for (setting, is_refused) in [
+        ("ordered: true", true),
+        ("subscriptions: [{name: s, ordered: true}]", true),
+        ("subscriptions: [{name: s, filter: {type: paid}}]", true),
+        ("subscriptions: [{name: s, ordered: false, filter: {}}]", false),
+    ] {
+        let text = format!("topics: [{{name: t, intent: event_stream, {setting}}}]\n");
+        let plan = plan_of(&catalog, &text, &PlanOptions::default());
+        assert_eq!(plan.is_refused(), is_refused, "{setting}");
+        assert_eq!(render(&plan).contains("cluster finalize-upgrade"), is_refused, "{setting}");
+    }
+}

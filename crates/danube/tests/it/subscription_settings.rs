@@ -2,6 +2,7 @@
 
 use crate::harness::{Node, Run, danube, danube_ok};
 use crate::puller::{ACK, Puller, ctl};
+use crate::support::cluster::Cluster;
 use crate::wire::Wire;
 use serde_json::{Value, json};
 
@@ -166,6 +167,15 @@ topics:
     for name in ["a", "b"] {
         assert_eq!(settings(&node, name), json!(["shared", null, null]));
     }
+    for (on, off, field) in
+        [("--filter type=paid", "--no-filter", "filter"), ("--ordered", "--no-ordered", "ordered")]
+    {
+        ctl(&node, &format!("topics create-subscription orders -s a {on}"));
+        let drift = run(&node, "drift");
+        assert!(drift.code == 1 && drift.stdout.contains(field), "undeclared: {drift:?}");
+        ctl(&node, &format!("topics create-subscription orders -s a {off}"));
+        ctl(&node, "drift");
+    }
 
     for bad in ["type=paid", "{type: []}", "{type: {a: b}}", "{type: [[a]]}", "{type: 'a,'}"] {
         let run =
@@ -188,4 +198,57 @@ fn a_restored_topic_has_its_order_and_filters() {
     ctl(&node, &format!("cluster backup --to {url}"));
     ctl(&node, &format!("topics restore old --from {url} --as orders"));
     assert_eq!(settings(&node, "a"), json!(["shared", true, ["type=paid"]]));
+}
+
+#[test]
+fn the_order_of_a_topic_covers_all_its_partitions() {
+    let node = Node::start();
+    ctl(&node, "topics create orders --intent event_stream --partitions 2 --ordered");
+    refused(&node, "topics configure orders-part-1 --unset ordered", "all partitions");
+    refused(&node, "topics configure orders-part-1 --ordered", "all partitions");
+    refused(&node, "topics configure orders --ordered --unset ordered", "either set");
+    assert!(ctl(&node, "topics describe orders-part-1").contains("Ordered: all"));
+}
+
+#[test]
+fn order_in_a_cluster_gets_a_warning_until_the_topic_is_replicated() {
+    const REMEDY: &str = "topics configure /default/orders --persistence replicated";
+    let asking = [
+        "topics create orders --intent event_stream --ordered",
+        "topics configure orders --ordered",
+        "topics create-subscription orders -s a --ordered",
+        "topics create-subscription orders -s b --type key_shared",
+    ];
+    let node = Node::start();
+    for line in asking {
+        let run = run(&node, line);
+        assert!(run.code == 0 && !run.stderr.contains("failover"), "{line}: {run:?}");
+    }
+    let cluster = Cluster::start();
+    let warns = |line: &str| {
+        let run = cluster.ctl(line);
+        assert_eq!(run.code, 0, "{line}: {run:?}");
+        run.stderr.contains(REMEDY)
+    };
+    for line in asking {
+        assert!(warns(line), "{line}");
+    }
+    assert!(!warns("topics create-subscription orders -s c"));
+    cluster.ok(REMEDY);
+    assert!(!warns(asking[1]) && !warns(asking[2]));
+}
+
+#[test]
+fn a_seek_to_one_offset_in_all_partitions_gets_a_warning() {
+    let node = Node::start();
+    ctl(&node, "topics create orders --intent event_stream --partitions 2");
+    ctl(&node, "topics create-subscription orders -s a");
+    for (target, warns) in [
+        ("orders --to offset:0", true),
+        ("orders --to earliest", false),
+        ("orders-part-1 --to offset:0", false),
+    ] {
+        let run = run(&node, &format!("topics seek {target} -s a --yes"));
+        assert_eq!((run.code, run.stderr.contains("orders-part-N")), (0, warns), "{run:?}");
+    }
 }

@@ -117,7 +117,7 @@ impl Output for Branched {
     fn text(&self) -> String {
         format!(
             "topic {} starts with the messages of {} up to offset {}; nothing was copied. To \
-             read it: danube consume --topic {} -s NAME --from earliest",
+             read it: danube consume --topic {} --subscription NAME --from earliest",
             self.topic, self.source, self.last_offset, self.topic
         )
     }

@@ -77,6 +77,9 @@ pub struct TopicConfigured {
     /// What clients must know about added partitions. Absent if none were added.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
+    /// What can still break the order, and the remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    order_note: Option<String>,
 }
 
 impl Operation for Configure {
@@ -129,10 +132,15 @@ impl Operation for Configure {
             )),
             _ => None,
         };
+        let mut order_note = None;
+        if change.ordered {
+            order_note = super::failover_order::warning(&topic, session).await;
+        }
         Ok(TopicConfigured {
             configured: response.topics,
             replication_pending: response.replication_pending,
             warning,
+            order_note,
         })
     }
 }
@@ -148,6 +156,6 @@ impl Output for TopicConfigured {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.warning.iter().cloned().collect()
+        self.warning.iter().chain(&self.order_note).cloned().collect()
     }
 }

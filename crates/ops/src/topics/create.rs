@@ -74,7 +74,7 @@ pub struct Created {
     /// Why the topic is not replicated, or not fully, although it stores messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     replication_warning: Option<String>,
-    /// For an audit log that is not ordered, how to keep the order of its entries.
+    /// What can still break the order of an audit log or an ordered topic, and the remedy.
     #[serde(skip_serializing_if = "Option::is_none")]
     order_note: Option<String>,
     #[serde(skip)]
@@ -115,11 +115,15 @@ impl Operation for Create {
             Some(_) => super::describe_topic(&topic, session).await.ok(),
             None => None,
         };
+        let order_note = match &described {
+            Some(_) if self.ordered => super::failover_order::warning(&topic, session).await,
+            described => described.as_ref().and_then(order_note),
+        };
         let response = outcome.unwrap_or_default();
         Ok(Created {
             created: response.topics,
             summary: described.as_ref().map(summary),
-            order_note: described.as_ref().and_then(order_note),
+            order_note,
             replication_warning: response.replication_warning,
             topic: topic.to_string(),
         })

@@ -12,7 +12,7 @@ use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::text::message;
-use danube_core::{AttributeFilter, Position};
+use danube_core::{AttributeFilter, Position, SubscriptionType};
 use danube_wire::proto::control::{
     CreateSubscriptionRequest, CreateSubscriptionResponse, NewSubscription, SetWebhookRequest,
     SubscriptionUpdate,
@@ -87,7 +87,7 @@ pub struct Created {
     /// The settings that an existing subscription has now; absent if none was changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     changed: Option<ChangedSettings>,
-    /// Options that had no effect, and why.
+    /// Options that had no effect, or a limited one, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -114,6 +114,8 @@ impl Operation for CreateSubscription {
         let r#type = self.r#type;
         let position = self.start.map(String::from);
         let ends_order = self.update.no_ordered;
+        let kind = r#type.as_deref().map(SubscriptionType::parse).transpose()?;
+        let wants_order = self.update.ordered || kind == Some(SubscriptionType::KeyShared);
         let set = self.update.parse()?;
         if set.is_some() {
             require_order_level(session, "a subscription's order or filter").await?;
@@ -160,6 +162,9 @@ impl Operation for CreateSubscription {
                 "it stays ordered because its topic is; to undo that: danube ctl topics configure \
                  {topic} --unset ordered"
             ));
+        }
+        if wants_order && (changed.is_some() || !topics.is_empty()) {
+            warnings.extend(super::failover_order::warning(&topic, session).await);
         }
         Ok(Created { subscription: subscription.to_string(), topics, changed, warnings })
     }

@@ -48,7 +48,14 @@ pub(super) fn rows() -> Vec<Row> {
     let mut malformed = both();
     let no_values = [("type".to_owned(), Default::default())];
     malformed.set.filter = Some(Arc::new(AttributeFilter(no_values.into())));
+    let set_order = |name, clear| {
+        let set = TopicOverrides { ordered: Some(true), ..TopicOverrides::default() };
+        Change::from(ConfigureTopic { topic: topic(name), set, clear })
+    };
+    let partitioned = vec![CreateTopic { partitions: Some(2), ..create(T) }.into()];
     vec![
+        ("order of one partition: invalid", partitioned, set_order("/default/t-part-1", vec![])),
+        ("order set and cleared: invalid", plain(), set_order(T, vec!["ordered".into()])),
         ("created", plain(), both().into()),
         ("changed", vec![create(T).into(), both().into()], update(Some(false), None).into()),
         ("unknown topic: not_found", vec![], both().into()),
@@ -153,4 +160,67 @@ fn the_stored_fields_are_pinned() {
     let record = &stored["subscriptions"]["s"];
     assert_eq!(record["ordered"], true);
     assert_eq!(record["filter"], serde_json::json!({"type": ["paid", "refunded"]}));
+}
+
+/// Creates the subscription `name`, and deletes it when the topic ends at `end`.
+fn subscribe_and_delete(catalog: &mut Catalog, node: danube_core::NodeId, name: &str, end: u64) {
+    let create = CreateSubscription {
+        topic: topic(T),
+        subscription: subscription(name),
+        kind: SubscriptionType::Shared,
+        starts: Default::default(),
+    };
+    let ends = [(topic(T), danube_core::Offset(end))].into();
+    let delete = DeleteSubscription { topic: topic(T), subscription: subscription(name), ends };
+    for change in [create.into(), delete.into()] {
+        let command = Command::new(change, WallMs(1)).from_node(node);
+        catalog.apply(&catalog.with_subscription_ends(command)).expect("accepted");
+    }
+}
+
+fn start_of_pattern(catalog: &Catalog, name: &str) -> u64 {
+    catalog.topic(&topic(T)).expect("it exists").start_as_new(&subscription(name)).0
+}
+
+#[test]
+fn a_pattern_starts_where_its_subscription_was_deleted() {
+    let node = danube_core::NodeId::STANDALONE;
+    let mut catalog = after(vec![create(T).into()]);
+    subscribe_and_delete(&mut catalog, node, "only", 1);
+    assert!(catalog.level() < ORDER_LEVEL, "the last subscription needs no record");
+    let other = CreateSubscription {
+        topic: topic(T),
+        subscription: subscription("other"),
+        kind: SubscriptionType::Shared,
+        starts: Default::default(),
+    };
+    catalog.apply(&Command::new(other.into(), WallMs(1))).expect("accepted");
+    for end in [5, 9] {
+        subscribe_and_delete(&mut catalog, node, "a", end);
+        assert_eq!((start_of_pattern(&catalog, "a"), start_of_pattern(&catalog, "b")), (end, 1));
+    }
+    let stored = serde_json::to_value(catalog.topic(&topic(T))).expect("plain data");
+    assert_eq!(stored["deleted_subscriptions"], serde_json::json!([{"name": "a", "end": 9}]));
+    assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog.clone()));
+    for end in 10..18 {
+        assert_eq!(start_of_pattern(&catalog, "a"), 9);
+        subscribe_and_delete(&mut catalog, node, &format!("later-{end}"), end);
+    }
+    assert_eq!(start_of_pattern(&catalog, "a"), 1, "only the latest are remembered");
+}
+
+#[test]
+fn a_cluster_remembers_no_deletion_before_its_upgrade() {
+    let mut catalog = brokers::three_brokers();
+    brokers::apply_from(&mut catalog, 7, create(T));
+    let other = CreateSubscription {
+        topic: topic(T),
+        subscription: subscription("other"),
+        kind: SubscriptionType::Shared,
+        starts: Default::default(),
+    };
+    brokers::apply_from(&mut catalog, 7, other);
+    subscribe_and_delete(&mut catalog, danube_core::NodeId(7), "a", 5);
+    assert!(catalog.level() < ORDER_LEVEL);
+    assert_eq!(start_of_pattern(&catalog, "a"), 0);
 }

@@ -275,6 +275,14 @@ impl<'a> Planner<'a> {
     fn apply_to_scratch(&mut self, step: &ApplyStep) -> Result<(), Fault> {
         let mut next = self.scratch.clone();
         for change in &step.changes {
+            if !next.accepts_level(change.level()) {
+                return Err(Fault::precondition(format!(
+                    "it needs format level {}, and the cluster is at level {}; once all brokers \
+                     run this version, raise it: danube ctl cluster finalize-upgrade",
+                    change.level(),
+                    next.level()
+                )));
+            }
             next.admit(change)?;
             change.apply(&mut next, Stamp::at(WallMs(0)))?;
         }
