@@ -4,6 +4,7 @@
 //! Invariant: only the current holder can extend a lease, never beyond the configured total, and an
 //! expired lease cannot be revived.
 
+use super::blame::Buffer;
 use super::event::{AttemptId, EventOutcome};
 use super::slot::{PULLED, SlotId, SlotState, StreamId};
 use super::{DeliveryEngine, EngineEffect};
@@ -39,6 +40,9 @@ impl DeliveryEngine {
             return EventOutcome::Stale;
         }
         if by_ms == 0 {
+            if self.buffer_of(id) == Buffer::Reporting {
+                self.restore_order_after_release();
+            }
             self.release_delivery(id, out);
             return EventOutcome::Applied;
         }

@@ -87,7 +87,7 @@ impl DeliveryEngine {
         }
     }
 
-    /// Keeps the send queue from overtaking a message that has timed out in the consumer's buffer,
+    /// Keeps the send queue from overtaking a message that has come back from a consumer's buffer,
     /// in the types that deliver in offset order.
     pub(super) fn restore_order_after_release(&mut self) {
         if matches!(self.config.kind, SubscriptionType::Exclusive | SubscriptionType::Failover) {
