@@ -126,6 +126,7 @@ class Consumers(BrokerCase):
     def test_a_pull_on_a_pattern_names_the_topics_that_refuse_it(self) -> None:
         held, ordered = f"{self.topic}/held", f"{self.topic}/ordered"
         self.create_stream(held)
+        self.create_stream(f"{self.topic}/free")
         self.broker.ctl("topics", "create", ordered, "--intent", "event_stream", "--ordered")
         handle = attach(self.api, held, type="exclusive")["handle"]
         self.api.headers["X-Danube-Runs-Workflows"] = "true"

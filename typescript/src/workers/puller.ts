@@ -18,6 +18,8 @@ import type { Settler } from "./settler.js";
 export const WAIT_MS = 20_000;
 /** A younger pull is not aborted: its response may be under way, and those messages would wait for their lease. */
 const ABORT_AGE_MS = 500;
+const LEFT_OUT = /topic `.*` is left out for now: .*/;
+const LEFT_OUT_RETRY_MS = 1_000;
 /** How long a stopping worker waits for its interrupted pull, before it aborts that. */
 const STOP_MS = 2_000;
 /**
@@ -285,6 +287,13 @@ export class Puller implements Feed {
       if (max) this.#hasSetPolicy = pulled.messages[0]?.id.startsWith(`${topic}@`) ?? false;
       this.#hasJoined = true;
       return pulled;
+    } catch (error) {
+      // A pull fails if all topics of its pattern refuse it. The worker waits for them as for any that is left out.
+      const leftOut = error instanceof Refused ? LEFT_OUT.exec(error.message)?.[0] : undefined;
+      if (leftOut === undefined || !topic.includes("*")) throw error;
+      this.#warnings.log(leftOut);
+      await sleep(LEFT_OUT_RETRY_MS, this.#abort.signal);
+      return { messages: [] };
     } finally {
       this.#request = undefined;
       this.changed.notify();

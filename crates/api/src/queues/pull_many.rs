@@ -127,8 +127,14 @@ async fn run(
     if let Some(pull) = in_progress {
         pull.answered();
     }
-    let warning = pull.notices.take_warning();
-    Ok(Pulled { warning, left_out: pull.notices.take_left_out(), ..response })
+    let left_out = pull.notices.take_left_out();
+    if let Some(first) = left_out.first().filter(|_| response.leases.is_empty()) {
+        let topics = pull.partitions(&deps.catalog.view())?;
+        if topics.values().map(Vec::len).sum::<usize>() <= left_out.len() {
+            return Err(Fault::precondition(first.clone()).into());
+        }
+    }
+    Ok(Pulled { warning: pull.notices.take_warning(), left_out, ..response })
 }
 
 struct ManyPull<'a> {

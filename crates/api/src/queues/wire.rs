@@ -303,20 +303,17 @@ pub(super) fn encode_settled(outcomes: Vec<Settled>) -> proto::SettleResponse {
     let mut response = proto::SettleResponse::default();
     response.outcomes.reserve_exact(outcomes.len());
     for (position, Settled { is_stale, lease_ms, refusal, warning }) in (0..).zip(outcomes) {
-        response.outcomes.push(proto::Settled {
-            is_stale,
-            lease_ms,
-            warning: warning.map(Into::into),
-        });
+        response.outcomes.push(proto::Settled { is_stale, lease_ms });
+        response.warnings.extend(warning.map(|warning| (position, warning.into())));
         response.refusals.extend(refusal.map(|refusal| (position, *refusal)));
     }
     response
 }
 
 pub(super) fn decode_settled(response: Response<Bytes>) -> Result<Vec<Settled>, Fault> {
-    let proto::SettleResponse { outcomes, mut refusals } = decode_message(response)?;
-    let decode = |(position, proto::Settled { is_stale, lease_ms, warning })| Settled {
-        warning: Option::map(warning, String::into_boxed_str),
+    let proto::SettleResponse { outcomes, mut refusals, mut warnings } = decode_message(response)?;
+    let decode = |(position, proto::Settled { is_stale, lease_ms })| Settled {
+        warning: warnings.remove(&position).map(String::into_boxed_str),
         is_stale,
         lease_ms,
         refusal: refusals.remove(&position).map(Box::new),
