@@ -4,21 +4,12 @@
 //! has existed on a matching topic, whether or not it was connected.
 
 use crate::change::{Change, Command};
+use crate::topic::DeletedSubscription;
 use crate::{Catalog, ORDER_LEVEL, Topic};
 use danube_core::{Offset, SubscriptionName, TopicId, TopicName, TopicPattern, WallMs};
-use serde::{Deserialize, Serialize};
 
 /// Maximum number of deleted subscriptions that a topic remembers; the oldest is forgotten first.
 const DELETED_SUBSCRIPTIONS_MAX: usize = 8;
-
-/// A subscription that was deleted while its topic kept another one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct DeletedSubscription {
-    name: SubscriptionName,
-    /// The topic's end offset at the deletion.
-    end: Offset,
-}
 
 impl Catalog {
     /// Raises the format level of a command that deletes one of a topic's several subscriptions, so

@@ -4,7 +4,6 @@
 //! Invariant: subscription IDs are never reused within a topic, and every collection here that
 //! clients can grow has a size limit.
 
-use super::pattern_start::DeletedSubscription;
 use super::subject::push_history;
 use super::{Catalog, IssuedToken, Map, Tombstones, TopicOverrides, Webhook};
 use danube_core::fault::{Fault, FaultKind};
@@ -565,6 +564,15 @@ pub struct TopicSchemaRecord {
     pub by: String,
     pub from: SchemaConfig,
     pub to: SchemaConfig,
+}
+
+/// A subscription that was deleted while its topic kept another one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeletedSubscription {
+    pub(crate) name: SubscriptionName,
+    /// The topic's end offset at the deletion.
+    pub(crate) end: Offset,
 }
 
 /// The catalog's record of a subscription on a topic.

@@ -131,7 +131,7 @@ async fn run(
     if let Some(first) = left_out.first().filter(|_| response.leases.is_empty()) {
         let topics = pull.partitions(&deps.catalog.view())?;
         if topics.values().map(Vec::len).sum::<usize>() <= left_out.len() {
-            return Err(Fault::precondition(first.clone()).into());
+            return Err(Fault::precondition(first.clone()));
         }
     }
     Ok(Pulled { warning: pull.notices.take_warning(), left_out, ..response })

@@ -17,14 +17,14 @@ async fn block(node: &Node, topic: &str, flags: &str, kind: &str) -> String {
     }
     let puller = Puller::connect(node).await;
     let leased = puller.take(topic, 1).await;
-    puller.settle(&leased, Action::Nack(Nack::default())).await.unwrap();
-    leased[0].id.as_ref().unwrap().topic.clone()
+    puller.settle(&leased, Action::Nack(Nack::default())).await.expect("settled");
+    leased[0].id.as_ref().expect("an ID").topic.clone()
 }
 
 fn holdup(node: &Node, topic: &str) -> String {
     let rows: Value =
-        serde_json::from_str(&ctl(node, &format!("topics why {topic} -o json"))).unwrap();
-    let holdup = rows.as_array().unwrap().iter().find_map(|row| row["holdup"].as_str());
+        serde_json::from_str(&ctl(node, &format!("topics why {topic} -o json"))).expect("JSON");
+    let holdup = rows.as_array().expect("rows").iter().find_map(|row| row["holdup"].as_str());
     holdup.unwrap_or_else(|| panic!("{rows}")).to_owned()
 }
 

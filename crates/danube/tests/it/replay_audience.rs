@@ -12,9 +12,9 @@ const ORDERS: &str = "/default/orders";
 /// Fails the next message of the subscription `workers`, and waits for its dead letter.
 async fn fail_next(puller: &Puller) {
     let leased = puller.take(ORDERS, 1).await;
-    puller.settle(&leased, Action::Nack(Nack::default())).await.unwrap();
+    puller.settle(&leased, Action::Nack(Nack::default())).await.expect("settled");
     let dead_letter = puller.take("/default/orders-dlq", 1).await;
-    let attributes = &dead_letter[0].message.as_ref().unwrap().attributes;
+    let attributes = &dead_letter[0].message.as_ref().expect("a message").attributes;
     assert!(!attributes.contains_key(REPLAYED_ONLY_FOR), "{attributes:?}");
 }
 

@@ -16,16 +16,16 @@ const ORDERS: &str = "/default/orders";
 struct Bus {
     node: Node,
     client: Client,
-    warnings: mpsc::UnboundedReceiver<String>,
+    warnings: mpsc::Receiver<String>,
 }
 
 impl Bus {
     fn start() -> Bus {
         let node = Node::start();
-        let (warn, warnings) = mpsc::unbounded_channel();
+        let (warn, warnings) = mpsc::channel(64);
         let client = Client::builder(&node.addresses().broker)
             .retry_pauses(Duration::from_millis(5), Duration::from_millis(100))
-            .on_warning(move |text| drop(warn.send(text.to_owned())));
+            .on_warning(move |text| drop(warn.try_send(text.to_owned())));
         let bus = Bus { client: client.build().expect("a URL"), node, warnings };
         bus.ctl("topics create orders --intent event_stream");
         bus
@@ -84,11 +84,12 @@ async fn a_worker_runs_on_any_type_and_by_default_keeps_key_shared() {
     ];
     for (number, (stored, choice, is_changed)) in cases.into_iter().enumerate() {
         bus.ctl(&format!("topics create-subscription orders -s s{number} --type {stored}"));
-        let (report, mut seen) = mpsc::unbounded_channel();
+        let (report, mut seen) = mpsc::channel(64);
         let builder = bus.client.worker(ORDERS, &format!("s{number}")).consumer(choice);
         let worker = builder.start(move |task: Task| {
             let key = task.key().unwrap_or_default();
-            drop(report.send(format!("{key} {} {}", task.producer_name(), task.publish_time_ms())));
+            let event = format!("{key} {} {}", task.producer_name(), task.publish_time_ms());
+            drop(report.try_send(event));
             async { Ok(Outcome::Done) }
         });
         let worker = worker.await.expect("started");

@@ -20,7 +20,7 @@ fn range(first: u64, count: u32) -> proto::Range {
 struct Scene {
     consumer: Arc<Consumer>,
     session: MockSession,
-    warnings: mpsc::UnboundedReceiver<String>,
+    warnings: mpsc::Receiver<String>,
     _broker: MockBroker,
 }
 
@@ -31,8 +31,8 @@ impl Scene {
 
     async fn with_broker_that_knows_starts(knows_starts: bool) -> Scene {
         let mut broker = MockBroker::start().await;
-        let (warn, warnings) = mpsc::unbounded_channel();
-        let client = broker.builder().on_warning(move |text| drop(warn.send(text.to_owned())));
+        let (warn, warnings) = mpsc::channel(64);
+        let client = broker.builder().on_warning(move |text| drop(warn.try_send(text.to_owned())));
         let builder = client.build().expect("a URL").consumer("/default/t", "s").keep_type();
         let subscribing = tokio::spawn(builder.ack_linger(Duration::from_secs(3_600)).subscribe());
         let mut session = broker.session().await;
@@ -43,7 +43,8 @@ impl Scene {
         let joined =
             proto::Joined { consumer, queue: 1, topic, knows_starts, ..Default::default() };
         session.respond(proto::BrokerFrame { joined: vec![joined], ..Default::default() }).await;
-        let consumer = wait_for("the consumer", subscribing).await.unwrap().expect("subscribed");
+        let subscribed = wait_for("the consumer", subscribing).await.expect("no panic");
+        let consumer = subscribed.expect("subscribed");
         Scene { consumer: Arc::new(consumer), session, warnings, _broker: broker }
     }
 

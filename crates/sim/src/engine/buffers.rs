@@ -208,7 +208,8 @@ impl History {
     /// engine must blame a message that such an application holds alone for a long time.
     fn finish_silent_work(&mut self) {
         let is_busy = |own: &Application| {
-            !own.reports_starts && !(own.buffer.is_empty() && own.unsent_acks.is_empty())
+            let is_idle = own.buffer.is_empty() && own.unsent_acks.is_empty();
+            !own.reports_starts && !is_idle
         };
         while let Some((&consumer, _)) = self.applications.iter().find(|(_, own)| is_busy(own)) {
             self.process_next(consumer);

@@ -128,7 +128,7 @@ impl StreamWorkload {
             let is_gap = self.rng.one_in(20);
             let is_excluded = self.excludes && self.rng.one_in(3);
             let task = TaskOptions { is_excluded, ..TaskOptions::default() };
-            self.driver.append([(!is_gap).then(|| Record { key, task })]);
+            self.driver.append([(!is_gap).then_some(Record { key, task })]);
         }
     }
 
