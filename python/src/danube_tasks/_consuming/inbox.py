@@ -241,12 +241,14 @@ class Inbox:
     def _recall(self, queue: Queue) -> None:
         """Gives back all that is buffered of a queue. After one delivery has expired, the others must not overtake its repeat."""
         dropped = self._drop_buffer(queue)
-        self.reporter.extend(dropped, 0, lambda deliveries, settled: None)
+        # Credit that arrived before the release would let later messages overtake these.
+        self.reporter.extend(dropped, 0, lambda released, settled: queue.make_room(len(released)))
         # The next delivery may be another queue's.
         self._backend.io.post(self._serve)
 
     def _left(self, queue: Queue) -> None:
-        self._drop_buffer(queue)
+        if dropped := self._drop_buffer(queue):
+            queue.make_room(len(dropped))
         for delivery in list(self._held.pop(queue, {}).values()):
             self._discard_repeat(delivery)
             self._end(delivery, State.LOST)
@@ -261,8 +263,6 @@ class Inbox:
         for delivery in dropped:
             self._discard_repeat(delivery)
             self._end(delivery, State.LOST)
-        if dropped:
-            queue.make_room(len(dropped))
         return dropped
 
     def _lose(self, delivery: Delivery) -> None:
