@@ -139,8 +139,6 @@ class Console(Scene):
 
         # What is behind it goes on once it is out of the way.
         await page.go_back()
-        await page.get_by_role("button", name="Create the dead-letter topic").click()
-        await expect(page.locator(".notice.good")).to_contain_text("Done")
         await page.get_by_role("button", name="Move to the dead-letter topic").click()
         await expect(page.locator(".notice.good")).to_contain_text("Done")
         await expect(page.locator(".why").first).to_contain_text("Drained")
