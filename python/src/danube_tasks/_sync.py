@@ -4,7 +4,6 @@ import asyncio
 import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
-from types import TracebackType
 from typing import Any, Self, Unpack
 
 from ._client import Client
@@ -44,10 +43,8 @@ class SyncSubscription:
         block(self._inner.__aenter__())
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None = None, error: BaseException | None = None, trace: TracebackType | None = None
-    ) -> None:
-        block(self._inner.__aexit__(kind, error, trace))
+    def __exit__(self, *exc_info: object) -> None:
+        block(self._inner.__aexit__(*exc_info))
 
     def __iter__(self) -> Self:
         return self
