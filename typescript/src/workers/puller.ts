@@ -292,6 +292,8 @@ export class Puller implements Feed {
       const leftOut = error instanceof Refused ? LEFT_OUT.exec(error.message)?.[0] : undefined;
       if (leftOut === undefined || !topic.includes("*")) throw error;
       this.#warnings.log(leftOut);
+      this.#hasJoined = true;
+      this.changed.notify();
       await sleep(LEFT_OUT_RETRY_MS, this.#abort.signal);
       return { messages: [] };
     } finally {
