@@ -150,6 +150,10 @@ class Definitions(Story):
         self.existing: set[str] = set()
         self.pattern = f"/{self.name}/agents/**"
         self.tool("create_namespace", namespace=self.name)
+        # Every story creates these, so that a single later toggle covers the deletion.
+        self.toggle_template()
+        self.toggle_namespace()
+        self.toggle_access()
 
     def toggle(self, name: str) -> bool:
         """Returns whether the object is to be created, and not deleted."""
