@@ -108,6 +108,7 @@ async fn unblock<C: RetryCalls>(
         subscription: task.subscription.clone(),
         plan: changed.plan,
         has_expired_steps: false,
+        other_subscriptions: Vec::new(),
     })
 }
 
@@ -122,9 +123,11 @@ async fn replay<C: RetryCalls>(
         from_start: request.from_start,
         from_step: request.from_step,
         new_keys: request.new_keys,
+        only_failed_subscription: request.only_failed_subscription,
         ..dead_letter
     };
-    let Some(replayed) = calls.replay(request).await?.letters.pop() else {
+    let mut response = calls.replay(request).await?;
+    let Some(replayed) = response.letters.pop() else {
         return Err(calls.refuse(match task.retried_as.as_str() {
             "" => RetryRefusal::RetriedOrDiscarded,
             retry => RetryRefusal::RetriedAs(retry.to_owned()),
@@ -138,6 +141,7 @@ async fn replay<C: RetryCalls>(
         subscription: task.subscription.clone(),
         plan: replayed.plan,
         has_expired_steps: replayed.has_expired_steps,
+        other_subscriptions: response.other_subscriptions,
     })
 }
 

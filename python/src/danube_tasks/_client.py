@@ -438,8 +438,11 @@ class Client:
         new_keys: Sequence[str] = (),
         again: bool = False,
         subscription: str = "",
+        only_failed_subscription: bool = False,
     ) -> Retried:
         """Runs a failed task again, by default from its failure. The steps in `new_keys` get new idempotency keys.
+
+        Every subscription of the topic gets the copy of a dead letter, unless `only_failed_subscription` is true.
 
         Raises `Refused` if it has not failed, or was retried before and `again` is false. After any other error, check the task.
         """
@@ -447,7 +450,8 @@ class Client:
             raise TypeError("`new_keys` takes a list of names")
         task = await self._id_of(task, self._timeout_s)
         options = {"from_step": from_step, "from_start": from_start, "new_keys": new_keys, "again": again}
-        request = {"task": task_id(task), "subscription": subscription or None, **options}
+        audience = {"subscription": subscription or None, "only_failed_subscription": only_failed_subscription}
+        request = {"task": task_id(task), **audience, **options}
         return await self._within("RetryTask", on_io(retry_task(self._backend().cluster, self._timeout_s, request), self._timeout_s))
 
     async def pause_queue(self, topic: str | Target[Any, Any], *, subscription: str = "") -> None:

@@ -16,6 +16,8 @@ export type RetryTaskOptions = Optional<{
   /** Retries even if the dead letter was already retried or discarded. */
   again: boolean;
   subscription: string;
+  /** Delivers the copy of a dead letter to no other subscription. By default every subscription of the topic gets it. */
+  onlyFailedSubscription: boolean;
 }>;
 
 /** What a retry does with a failed task. Each list of steps has the first 50 names. */
@@ -58,7 +60,7 @@ interface RetryResponse {
  * precedes it, to wait out any outage.
  */
 export async function retryTask(transport: Transport, task: string, options: RetryTaskOptions): Promise<Retried> {
-  checkNames(options, ["fromStep", "fromStart", "newKeys", "again", "subscription"]);
+  checkNames(options, ["fromStep", "fromStart", "newKeys", "again", "subscription", "onlyFailedSubscription"]);
   const { id } = await resolveTask(transport, task);
   if ((await listTasks(transport, { task: id })).is_truncated === undefined) {
     throw new Refused("the broker runs a version that lacks this call; upgrade it, or use `danube ctl`", "unsupported");
@@ -69,6 +71,8 @@ export async function retryTask(transport: Transport, task: string, options: Ret
     new_keys: options.newKeys,
     again: options.again,
     subscription: options.subscription || undefined,
+    // A broker of an earlier release refuses this field.
+    only_failed_subscription: options.onlyFailedSubscription || undefined,
   });
   let response: RetryResponse;
   try {

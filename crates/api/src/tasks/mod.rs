@@ -38,6 +38,7 @@ use crate::dispatch::{CallFuture, Dispatcher, Method, decode_message};
 use crate::{CallError, adapter, grpc_method, typed};
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_cluster::gateway::RoutedRequest;
+use danube_catalog::ORDER_LEVEL;
 use danube_core::Fault;
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
@@ -107,7 +108,12 @@ impl TaskService {
             {
                 return Ok(root);
             }
-            Ok(proto::ListTasksResponse { knows_retry_options, knows_paging: true, ..listed? })
+            Ok(proto::ListTasksResponse {
+                knows_retry_options,
+                knows_paging: true,
+                knows_only_failed_subscription: self.deps.catalog.view().accepts_level(ORDER_LEVEL),
+                ..listed?
+            })
         })
     }
 

@@ -15,7 +15,6 @@ use danube_wire::task_retry::{self, RetryCalls, RetryRefusal};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 
 /// Run a failed task again: a blocked one under its ID, a dead-lettered one as a new task that
 /// continues it
@@ -78,13 +77,9 @@ impl Operation for Retry {
             from_step: self.steps.from_step,
             new_keys: self.steps.new_key,
             again: self.again,
-        };
-        let calls = SessionRpcs {
-            session,
-            failure: format!("task `{id}` cannot be retried"),
             only_failed_subscription: self.only_failed_subscription,
-            other_subscriptions: OnceLock::new(),
         };
+        let calls = SessionRpcs { session, failure: format!("task `{id}` cannot be retried") };
         let retried = task_retry::retry(&calls, &id, found, request).await?;
         Ok(Retried {
             task: id.to_string(),
@@ -93,7 +88,7 @@ impl Operation for Retry {
             new_task: retried.new_task,
             has_expired_steps: retried.has_expired_steps,
             steps: retried.plan.map(RetriedSteps::from),
-            other_subscriptions: calls.other_subscriptions.into_inner().unwrap_or_default(),
+            other_subscriptions: retried.other_subscriptions.into_iter().collect(),
         })
     }
 }
@@ -102,9 +97,6 @@ struct SessionRpcs<'a> {
     session: &'a Session,
     /// The beginning of each error message.
     failure: String,
-    only_failed_subscription: bool,
-    /// The other subscriptions that get the copy, once it is published.
-    other_subscriptions: OnceLock<BTreeSet<String>>,
 }
 
 impl RetryCalls for SessionRpcs<'_> {
@@ -121,17 +113,8 @@ impl RetryCalls for SessionRpcs<'_> {
         request: ReplayDeadLettersRequest,
     ) -> Result<ReplayDeadLettersResponse, OpError> {
         let mut control = self.session.control().await?;
-        // The dry runs only search for the dead letter.
-        let publishes = !request.dry_run;
-        let only_failed_subscription = publishes && self.only_failed_subscription;
-        let request = ReplayDeadLettersRequest { only_failed_subscription, ..request };
         let response = call(control.replay_dead_letters(self.session.request(request))).await;
-        let response = response.map_err(|status| channel::error(&self.failure, &status))?;
-        if publishes {
-            self.other_subscriptions
-                .get_or_init(|| response.other_subscriptions.iter().cloned().collect());
-        }
-        Ok(response)
+        response.map_err(|status| channel::error(&self.failure, &status))
     }
 
     fn is_not_found(error: &OpError) -> bool {

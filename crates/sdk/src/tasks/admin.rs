@@ -2,7 +2,8 @@
 
 use super::proto;
 use crate::names::qualified;
-use crate::{Client, Error};
+use crate::{Client, Error, FaultKind};
+use danube_core::task::TaskId;
 use danube_wire::proto::task::task_admin_client::TaskAdminClient;
 use std::fmt::Display;
 use tonic::{Code, Status};
@@ -38,6 +39,13 @@ impl TaskRetry {
     /// Sets the subscription. The default is the first in which the task has failed.
     pub fn subscription(mut self, name: impl Into<String>) -> TaskRetry {
         self.0.subscription = Some(name.into());
+        self
+    }
+
+    /// Delivers the copy of a dead letter only to the subscription in which the task has failed.
+    /// By default every subscription of the topic gets it.
+    pub fn only_failed_subscription(mut self) -> TaskRetry {
+        self.0.only_failed_subscription = true;
         self
     }
 }
@@ -86,6 +94,9 @@ impl Client {
     /// because a repeat could run the task again: after a transient error, check the task.
     pub async fn retry(&self, task: impl Display, how: TaskRetry) -> Result<Retried, Error> {
         let id = self.resolve(task.to_string()).await?;
+        if how.0.only_failed_subscription {
+            self.check_only_failed_subscription(&id).await?;
+        }
         let request = proto::RetryTaskRequest { task: id.to_string(), ..how.0 };
         let retried = self
             .call_once(id.topic.as_str(), request, |channel, request| async move {
@@ -106,6 +117,22 @@ impl Client {
             has_expired_steps: retried.has_expired_steps,
             warnings: plan.warnings,
         })
+    }
+
+    /// Fails if the cluster may ignore [`TaskRetry::only_failed_subscription`].
+    async fn check_only_failed_subscription(&self, id: &TaskId) -> Result<(), Error> {
+        let request = proto::ListTasksRequest { task: id.to_string(), ..Default::default() };
+        let found = self
+            .call_with_retry(id.topic.as_str(), request, |mut tasks, request| async move {
+                tasks.list_tasks(request).await
+            })
+            .await?;
+        if found.knows_only_failed_subscription || found.tasks.is_empty() {
+            return Ok(());
+        }
+        let reason = "the broker cannot retry a task for one subscription only; upgrade it, and in \
+                      a cluster run `danube ctl cluster finalize-upgrade`";
+        Err(Error::refused(FaultKind::Unsupported, &format!("retry of `{id}`"), reason))
     }
 
     /// Stops the deliveries of a queue, or of one subscription. Running tasks continue, and new

@@ -22,6 +22,8 @@ pub(super) struct RetryRequest {
     again: Option<bool>,
     /// By default the first in which the task has failed.
     subscription: Option<String>,
+    /// Deliver the copy of a dead letter to no other subscription.
+    only_failed_subscription: Option<bool>,
 }
 
 /// What a retry does. Each list of steps has the first 50 names.
@@ -57,14 +59,15 @@ pub(super) struct PauseResponse {
 }
 
 pub(super) async fn retry(call: Call) -> Result<Response, Fault> {
-    let RetryRequest { from_step, from_start, new_keys, again, subscription } = call.body.json()?;
+    let body: RetryRequest = call.body.json()?;
     let request = proto::RetryTaskRequest {
         task: call.name,
-        subscription,
-        from_start: from_start.unwrap_or(false),
-        from_step,
-        new_keys: new_keys.unwrap_or_default(),
-        again: again.unwrap_or(false),
+        subscription: body.subscription,
+        from_start: body.from_start.unwrap_or(false),
+        from_step: body.from_step,
+        new_keys: body.new_keys.unwrap_or_default(),
+        again: body.again.unwrap_or(false),
+        only_failed_subscription: body.only_failed_subscription.unwrap_or(false),
     };
     let retried = call.backend.task_admin.retry_task(&call.credentials, request).await?;
     let plan = retried.plan.unwrap_or_default();

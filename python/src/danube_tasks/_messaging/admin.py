@@ -49,7 +49,11 @@ def schedule_of(listed: Any) -> ScheduleInfo:
 async def retry_task(cluster: Cluster, timeout_s: float, request: dict[str, Any]) -> Retried:
     """Sends `RetryTask` only once, because a repeat could run the task twice. A read-only call waits out any outage first."""
     task = request["task"]
-    await cluster.call(TASKS + "ListTasks", task=task)
+    found = await cluster.call(TASKS + "ListTasks", task=task)
+    if request["only_failed_subscription"] and found.tasks and not found.knows_only_failed_subscription:
+        raise Refused(
+            "`only_failed_subscription` needs a newer broker; upgrade it, and in a cluster run `danube ctl cluster finalize-upgrade`"
+        )
     try:
         with _needing_upgrade():
             response = await cluster.call_once(_TASK_ADMIN + "RetryTask", timeout_s, request)
