@@ -13,7 +13,9 @@ from unittest import mock
 
 from danube_tasks import Client, worker
 from danube_tasks._lease import Lease
+from danube_tasks._transport.io import on_io
 from danube_tasks._transport.outage import Retries
+from danube_tasks._workers.runner import Runner
 from danube_tasks.testing import local_broker
 
 HOME = Path(__file__).parents[1]
@@ -36,6 +38,19 @@ def frequent_renewals():
     """Makes workers renew every 50 ms, so that a test sees renewals of a lease that is too long to expire."""
     renew_within = Lease._renew_within
     return mock.patch.object(Lease, "_renew_within", lambda lease, left_ms: renew_within(lease, min(left_ms, 150)))
+
+
+def time_limits_wait_for(condition):
+    """Keeps a handler's time limit from passing until `condition` is true of its context."""
+    time_out = Runner._time_out
+
+    def postpone(runner, job, limit_s):
+        if condition(job.ctx):
+            time_out(runner, job, limit_s)
+        else:
+            job.timer = asyncio.get_running_loop().call_later(0.01, postpone, runner, job, limit_s)
+
+    return mock.patch.object(Runner, "_time_out", postpone)
 
 
 async def time_out_after(cause, call):
@@ -132,6 +147,16 @@ class Case(unittest.IsolatedAsyncioTestCase):
             while (info := await self.client.get(task)).state != state:
                 await asyncio.sleep(0.01)
         return info
+
+    async def expire_leases_of_the_dead(self):
+        """Ends the leases on `JOBS` early. The broker allows that only once it has noticed their worker's death."""
+        async with asyncio.timeout(PATIENCE_S):
+            while running := await self.client.tasks(JOBS, state="running"):
+                for task in running:
+                    message = {"topic_name": JOBS, "topic_offset": int(task.id.rpartition("@")[2])}
+                    fields = {"msg_id": message, "subscription_name": "workers", "extension_ms": 1}
+                    await on_io(self.client._backend().cluster.call("/danube.ConsumerService/ExtendVisibility", **fields))
+                await asyncio.sleep(0.01)
 
     def block_until_renewed(self, task):
         """Blocks the event loop until the broker has moved the end of the task's lease twice."""

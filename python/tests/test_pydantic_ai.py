@@ -310,7 +310,7 @@ killed = handler_of(
 
 class RealWorkers(Case):
     async def test_a_run_outlives_its_worker_and_waits_for_approval(self) -> None:
-        await self.queue("ack_timeout_ms: 2000, max_redelivery_count: 50")
+        await self.queue("ack_timeout_ms: 600000, max_redelivery_count: 50")
         task = await self.client.submit(JOBS, "go")
         paths = os.pathsep.join([str(Path(__file__).parent), *sys.path])
         environment = {**os.environ, "TOOL_KILLS": "1", "PYTHONPATH": paths}
@@ -318,8 +318,7 @@ class RealWorkers(Case):
         first = await asyncio.to_thread(subprocess.run, command, env=environment, capture_output=True, timeout=120)
         self.assertEqual(first.returncode, -signal.SIGKILL, first.stderr)
         self.assertEqual([entry.name for entry in await self.client.steps(task)], ["a/1/model"])
-        # Only the lease of the killed worker must be short.
-        await self.queue("ack_timeout_ms: 600000, max_redelivery_count: 50")
+        await self.expire_leases_of_the_dead()
         # A repeat of the first model call would change the result.
         killed_model.rounds = ([call("fatal", "x", n=7)],)
         async with self.client.working(killed), asyncio.timeout(120):

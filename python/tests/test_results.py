@@ -8,7 +8,7 @@ from typing import Any
 from unittest import mock
 
 from danube_tasks import Context, PermanentError, Refused, RequestFailed, ResultExpired, TaskFailed, Worker, worker
-from support import JOBS, PATIENCE_S, Case, done, frequent_renewals, soon
+from support import JOBS, PATIENCE_S, Case, done, frequent_renewals, soon, time_limits_wait_for
 from test_values import ORDER, Order
 
 
@@ -181,6 +181,7 @@ class Failures(ResultCase):
     async def test_a_time_limit_fails_the_attempt_and_frees_its_slot(self) -> None:
         release, contexts = threading.Event(), []
         self.addCleanup(release.set)
+        self.enterContext(time_limits_wait_for(lambda ctx: (ctx.id, ctx.attempt) in [(it.id, it.attempt) for it in contexts]))
 
         def hang(ctx: Context) -> None:
             contexts.append(ctx)

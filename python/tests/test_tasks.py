@@ -224,12 +224,11 @@ class Requests(Case):
             process = await asyncio.create_subprocess_exec(sys.executable, "-c", program)
             try:
                 await self.until(await self.client.submit("jobs", 0), "done")
-                if signal == 9:
-                    # Only the delivery that kills its worker needs a short lease.
-                    await self.queue("ack_timeout_ms: 2000, max_redelivery_count: 0")
-                return await self.client.request("jobs", signal)
+                reply = asyncio.create_task(self.client.request("jobs", signal, timeout=PATIENCE_S))
             finally:
                 self.assertEqual(await soon(process.wait()), code)
+            await self.expire_leases_of_the_dead()
+            return await reply
 
         self.assertEqual(await ask(15, 0), "finished")
         with self.assertRaises(ResponderLost):

@@ -11,7 +11,7 @@ from unittest import mock
 from danube_tasks import Context, PermanentError, Queue, Retry, StepFailed, StepRefused, TaskFailed, step, worker, workflow
 from danube_tasks._session import Queue as SessionQueue
 from danube_tasks.testing import TestContext
-from support import PATIENCE_S, Case, soon
+from support import PATIENCE_S, Case, soon, time_limits_wait_for
 
 
 @dataclass
@@ -194,9 +194,17 @@ class WithBroker(Case):
         self.assertEqual(entries, [("again", 1), ("step", 1), ("failed", 2)])
 
     async def test_a_step_may_have_a_longer_limit_than_its_workflow(self):
-        @workflow("jobs", timeout=0.5, retries=20, backoff=0.001)
+        has_begun = threading.Event()
+        self.enterContext(time_limits_wait_for(lambda ctx: has_begun.is_set()))
+
+        @step(timeout=PATIENCE_S)
+        async def slow():
+            has_begun.set()
+            return await asyncio.sleep(0.7, "done")
+
+        @workflow("jobs", timeout=0.5, retries=0)
         async def handler(ctx):
-            return await ctx.step("slow", step(timeout=PATIENCE_S)(asyncio.sleep), 0.7, "done")
+            return await ctx.step("slow", slow)
 
         await self.start(handler)
         self.assertEqual(await soon(self.client.result(await self.client.submit("jobs"))), "done")
