@@ -2,6 +2,7 @@
 //!
 //! Invariant: a new leader declares no broker dead before it has had time to hear from it.
 
+use crate::lease::is_unlimited;
 use danube_broker_node::{CatalogClient, mark_alive};
 use danube_catalog::change::{LoseBroker, Outcome, RemoveBroker};
 use danube_core::{Fault, NodeId};
@@ -9,18 +10,26 @@ use danube_protocol::detector::{CHECK_INTERVAL, Effect, Event, FailureDetector, 
 use std::collections::BTreeMap;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+/// What [`liveness`] keeps between checks.
+struct Observer {
+    /// When each half-removed broker was first found in that state.
+    removed_since: BTreeMap<NodeId, Instant>,
+    /// Whether a test has asked that only a broker that refuses connections is declared dead.
+    ignores_silence: bool,
+}
+
 /// Runs the failure detector. Never returns. `must_fail_over` tells whether this broker cannot
 /// serve its topics.
 pub async fn run(catalog: CatalogClient, must_fail_over: impl Fn() -> bool) {
     let mut detector = FailureDetector::new(catalog.node());
-    let mut removed_since = BTreeMap::new();
+    let mut observer =
+        Observer { removed_since: BTreeMap::new(), ignores_silence: is_unlimited().await };
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let must_fail_over = must_fail_over();
-        if let Err(fault) = check(&mut detector, &mut removed_since, &catalog, must_fail_over).await
-        {
+        if let Err(fault) = check(&mut detector, &mut observer, &catalog, must_fail_over).await {
             tracing::debug!(%fault, "cannot determine which brokers are unreachable at the moment");
         }
     }
@@ -28,7 +37,7 @@ pub async fn run(catalog: CatalogClient, must_fail_over: impl Fn() -> bool) {
 
 async fn check(
     detector: &mut FailureDetector,
-    removed_since: &mut BTreeMap<NodeId, Instant>,
+    observer: &mut Observer,
     catalog: &CatalogClient,
     must_fail_over: bool,
 ) -> Result<(), Fault> {
@@ -43,7 +52,7 @@ async fn check(
                 if confirm {
                     meta.catch_up().await?;
                 }
-                members = liveness(catalog, removed_since).await?;
+                members = liveness(catalog, observer).await?;
                 Event::Liveness(&members)
             }
             Effect::DeclareDead(broker) => {
@@ -78,18 +87,22 @@ async fn check(
 /// gets no new lease, and counts as silent since it was first found in this state.
 async fn liveness(
     catalog: &CatalogClient,
-    removed_since: &mut BTreeMap<NodeId, Instant>,
+    observer: &mut Observer,
 ) -> Result<Vec<Liveness>, Fault> {
+    let Observer { removed_since, ignores_silence } = observer;
     // Read the catalog before the Raft membership, so that every broker in this view has been a
     // Raft member.
     let view = catalog.view();
     let Some(members) = catalog.meta().members_if_leader().await? else { return Ok(Vec::new()) };
     let mut all: Vec<_> = members
         .iter()
-        .map(|member| Liveness {
-            node: member.node,
-            silent_ms: member.silent_ms,
-            refused_connections: member.refused_connections,
+        .map(|member| {
+            let is_excused = *ignores_silence && member.refused_connections == 0;
+            Liveness {
+                node: member.node,
+                silent_ms: if is_excused { 0 } else { member.silent_ms },
+                refused_connections: member.refused_connections,
+            }
         })
         .collect();
     let brokers = view.brokers().map(|(broker, _)| broker);

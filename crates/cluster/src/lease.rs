@@ -5,7 +5,7 @@
 //! lease is held. Without it those deliveries wait: no stream ends, no delivery attempt is counted,
 //! and no publish is rejected.
 
-use danube_broker_node::CatalogClient;
+use danube_broker_node::{CatalogClient, fault_points};
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::cluster_hooks::BrokerLease;
 use danube_catalog::change::TASKS_LEVEL;
@@ -57,6 +57,12 @@ impl BrokerLease for Lease {
     }
 }
 
+/// Returns whether a test has switched off the heartbeat timeout, and with it the expiry of leases,
+/// so that a broker that gets too little CPU keeps its topics.
+pub(crate) async fn is_unlimited() -> bool {
+    fault_points::injected("liveness.unlimited").await.is_some()
+}
+
 async fn request_lease(meta: &Meta) -> Option<u64> {
     // Until an upgrade is finalized, the leader may run a version that grants no leases.
     if meta.view().level() < TASKS_LEVEL {
@@ -69,11 +75,13 @@ async fn request_lease(meta: &Meta) -> Option<u64> {
 impl Lease {
     /// Renews the lease periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
+        let extra_ms = if is_unlimited().await { u64::MAX } else { 0 };
         let mut was_held = true;
         loop {
             let tick = self.clock.now();
             let wall = Clock::wall();
             if let Some(ms) = request_lease(self.catalog.meta()).await {
+                let ms = ms.saturating_add(extra_ms);
                 self.until_tick.store(tick.0.saturating_add(ms), Release);
                 self.until_wall.store(wall.0.saturating_add(ms), Release);
             }

@@ -251,6 +251,9 @@ class Client:
             # The connection has timed out, so the request was not sent.
             if message.startswith("no broker answers at") and "TLS handshake timeout" in message:
                 raise Unavailable(message)
+            # The catalog's leader has changed. Over gRPC and HTTP, the status says so.
+            if "the change may still happen" in message:
+                raise Unavailable(message)
             raise Refused("failed", message)
         self.note_success(f"tool {name}", result["structuredContent"])
         return result["structuredContent"]

@@ -82,6 +82,11 @@ class Standalone(Deployment):
 class Cluster(Deployment):
     def __init__(self, succeeded: set[str], **config: Any) -> None:
         super().__init__("cluster", 3, succeeded, storage={"journal_file_bytes": JOURNAL_FILE_BYTES}, **config)
+        for broker in self.brokers:
+            # No disturbance silences a broker, so one that is silent only lacks CPU.
+            fault_points = broker.home / "fault-points"
+            fault_points.write_text("liveness.unlimited=return\n")
+            broker.environment["FAULT_POINTS_FILE"] = str(fault_points)
         self.raft = {broker: free_address() for broker in self.brokers}
         self.ids: dict[Broker, int] = {}
         self.serial = itertools.count()
