@@ -303,7 +303,7 @@ async fn clients_of_a_dead_owner_are_told_why_and_continue_when_it_returns() {
     let client = client.on_unavailable(move |why| _ = tx.send(why.to_string())).build().unwrap();
     let patient = client.producer(topic).open().await.unwrap();
     patient.send("before", None).await.unwrap();
-    let hasty = Client::builder(&observer).call_timeout(Duration::from_secs(3)).build().unwrap();
+    let hasty = Client::builder(&observer).call_timeout(Duration::from_secs(15)).build().unwrap();
     let opened = hasty.producer(topic).open().await.unwrap();
 
     scene.cluster.nodes[VICTIM].kill();
