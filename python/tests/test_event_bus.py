@@ -8,22 +8,31 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 import unittest
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
+from unittest import mock
 
 from danube_tasks import Client, Context, DanubeError, Refused, SyncClient, worker, workflow
+from danube_tasks._consuming.delivery import State
+from danube_tasks._consuming.inbox import Inbox
 from danube_tasks._processes.pool import Pool
 from danube_tasks._workers.runner import Runner
 from danube_tasks._workers.slots import Slots
 from danube_tasks.testing import TestContext
 from support import PATIENCE_S, Case, soon
 
+# The ack timeout of a subscription, unless its test gives it another.
+ACK_TIMEOUT_S = 600
+
 CRASHING_LOOP = """
 import os, signal, sys
 from danube_tasks import SyncClient
 
+# A shell starts a background job with this signal ignored.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 url, death, acks = sys.argv[1:]
 with SyncClient(url) as client, client.subscribe("orders", "billing", type="keep", auto_ack=acks == "auto") as events:
     for event in events:
@@ -47,14 +56,40 @@ class Recorder(logging.Handler):
         self.lines.append(record.getMessage())
 
 
+class LoopClock:
+    """The clock by which loops measure their ack timeouts. They check it every 20 ms, and a test can move it forward."""
+
+    def __init__(self, test: unittest.TestCase) -> None:
+        self._ahead_s = 0
+        for module in ("attention", "inbox", "reporter"):
+            test.enterContext(mock.patch(f"danube_tasks._consuming.{module}.time", self))
+        renew_within = Inbox._renew_within
+        test.enterContext(mock.patch.object(Inbox, "_renew_within", lambda inbox, delay: renew_within(inbox, min(delay, 0.02))))
+
+    def monotonic(self) -> float:
+        return time.monotonic() + self._ahead_s
+
+    def pass_ack_timeout(self) -> None:
+        self._ahead_s += ACK_TIMEOUT_S
+
+
 class EventCase(Case):
-    async def stream(self, count: int, kind: str = "shared", policy: str = "", topic: str = "orders") -> None:
+    def setUp(self) -> None:
+        # A consumer that gave up waiting for its goodbye could still hold the subscription when the next one joins.
+        self.enterContext(mock.patch("danube_tasks._consumer.GOODBYE_S", PATIENCE_S))
+
+    async def stream(
+        self, count: int, kind: str = "shared", policy: str = "", topic: str = "orders", ack_timeout_s: float = ACK_TIMEOUT_S
+    ) -> None:
         """Creates a topic with the subscription `billing`, and publishes the numbers below `count`."""
         await self.broker.ctl("topics", "create", topic, "--intent", "event_stream")
         await self.broker.ctl("topics", "create-subscription", topic, "-s", "billing", "--type", kind)
-        settings = ("--base-redelivery-delay-ms", "1", *policy.split())
+        settings = ("--base-redelivery-delay-ms", "1", "--ack-timeout-ms", str(round(1000 * ack_timeout_s)), *policy.split())
         await self.broker.ctl("topics", "set-failure-policy", topic, "--subscription", "billing", *settings)
         await asyncio.gather(*(self.client.publish(topic, number, key=f"k{number}") for number in range(count)))
+
+    async def relax(self, topic: str = "orders") -> None:
+        await self.broker.ctl("topics", "set-failure-policy", topic, "-s", "billing", "--ack-timeout-ms", f"{ACK_TIMEOUT_S}s")
 
     def warnings(self) -> list[str]:
         logger, recorder = logging.getLogger("danube_tasks"), Recorder()
@@ -284,24 +319,24 @@ class Blame(EventCase):
             self.assertEqual(attempts, [1, 1])
 
     async def test_a_buffered_message_outlasts_its_ack_timeout(self) -> None:
-        await self.stream(5, "exclusive", "--ack-timeout-ms 300 --max-redelivery-count 0")
+        await self.stream(5, "exclusive", "--max-redelivery-count 0", ack_timeout_s=0.3)
         async with self.client.subscribe("orders", "billing", type="keep") as messages:
             await asyncio.sleep(1)
-            await self.broker.ctl("topics", "set-failure-policy", "orders", "-s", "billing", "--ack-timeout-ms", "600000")
+            await self.relax()
             for number in range(5):
                 message = await soon(messages.receive())
                 self.assertEqual((message.data, message.attempt, await message.ack()), (number, 1, True))
 
     async def read_after_a_freeze(self, prefetch: int) -> list[int]:
         """Stops the I/O thread until the buffered messages have expired, and then returns all that the loop gets."""
-        await self.stream(40, "exclusive", "--ack-timeout-ms 300")
+        await self.stream(40, "exclusive", ack_timeout_s=0.3)
         async with self.client.subscribe("orders", "billing", type="keep", prefetch=prefetch) as messages:
             await self.eventually(lambda: messages._inbox._ready)
             thawed = threading.Event()
             self.addCleanup(thawed.set)
             self.client._backend().io.post(thawed.wait)
             await asyncio.sleep(0.7)
-            await self.broker.ctl("topics", "set-failure-policy", "orders", "-s", "billing", "--ack-timeout-ms", "600000")
+            await self.relax()
             await asyncio.sleep(0.4)
             thawed.set()
             seen = []
@@ -321,8 +356,21 @@ class Blame(EventCase):
 
 
 class Hangs(EventCase):
-    async def relax(self, topic: str = "orders") -> None:
-        await self.broker.ctl("topics", "set-failure-policy", topic, "-s", "billing", "--ack-timeout-ms", "600000")
+    async def expire(self, message: Any) -> None:
+        """Makes the broker time out a message in hand, and waits until its loop has heard of that."""
+        reporter, delivery = message._subscription._inbox.reporter, message._delivery
+        self.client._backend().io.post(reporter.flush)
+        self.client._backend().io.post(reporter.extend, [delivery], 1, lambda deliveries, settled: None)
+        await self.eventually(lambda: delivery.state is State.LOST)
+
+    async def stay_away(self, loop: Any, clock: LoopClock | None) -> None:
+        """Waits until a loop has left its subscription."""
+        async with asyncio.timeout(PATIENCE_S):
+            while loop._inbox.queues():
+                # The confirmation of a start gives its message a new ack timeout, so one step may not be enough.
+                if clock and not loop._inbox.attention.is_absent:
+                    clock.pass_ack_timeout()
+                await asyncio.sleep(0.05)
 
     async def drain(self, loop: Any, count: int) -> list[tuple[Any, int]]:
         seen = []
@@ -332,13 +380,18 @@ class Hangs(EventCase):
             seen.append((message.data, message.attempt))
         return sorted(seen)
 
-    async def abandon(self, topic: str, kind: str, asked: str, holds: bool) -> None:
-        """Lets a loop stop reading, with or without a message in hand. Another gets all messages, and then the first is back."""
+    async def abandon(self, topic: str, kind: str, asked: str, clock: LoopClock | None, is_broker_first: bool = False) -> None:
+        """Lets a loop stop reading. Another gets all messages, and then the first is back.
+
+        With a clock, the loop has a message in hand. Without one it never asks, so a short ack timeout can do no harm.
+        """
         warnings = self.warnings()
-        await self.stream(5, kind, "--ack-timeout-ms 500", topic)
+        await self.stream(5, kind, topic=topic, ack_timeout_s=ACK_TIMEOUT_S if clock else 0.5)
         async with self.client.subscribe(topic, "billing", type=asked) as hung:
-            held = await soon(hung.receive()) if holds else None
-            await self.eventually(lambda: warnings and not hung._inbox.queues())
+            held = await soon(hung.receive()) if clock else None
+            if is_broker_first:
+                await self.expire(held)
+            await self.stay_away(hung, clock)
             await self.relax(topic)
             async with self.client.subscribe(topic, "billing", type=asked) as healthy:
                 expected = [(number, 2 if held and number == held.data else 1) for number in range(5)]
@@ -351,17 +404,19 @@ class Hangs(EventCase):
         self.assertIn("leaves the subscription `billing`", warning)
 
     async def test_a_loop_that_hangs_on_a_message_leaves_until_it_is_back(self) -> None:
+        clock = LoopClock(self)
         for kind in ("shared", "key_shared", "failover", "exclusive"):
-            await self.abandon(kind, kind, "keep", holds=True)
+            await self.abandon(kind, kind, "keep", clock)
+            await self.abandon(f"{kind}-expired", kind, "keep", clock, is_broker_first=True)
 
     async def test_so_does_one_that_leaves_its_buffer_unread(self) -> None:
         for kind, asked in (("shared", "shared"), ("key_shared", "keep"), ("failover", "keep")):
-            await self.abandon(kind, kind, asked, holds=False)
+            await self.abandon(kind, kind, asked, clock=None)
 
     async def test_an_unread_buffer_does_not_cost_an_exclusive_loop_its_place(self) -> None:
         warnings = self.warnings()
         for asked in ("exclusive", "keep"):
-            await self.stream(2, "exclusive", "--ack-timeout-ms 300", asked)
+            await self.stream(2, "exclusive", topic=asked, ack_timeout_s=0.3)
             async with self.client.subscribe(asked, "billing", type=asked):
                 await asyncio.sleep(1)
                 with self.assertRaisesRegex(Refused, "is Exclusive"):
@@ -369,19 +424,27 @@ class Hangs(EventCase):
         self.assertEqual(warnings, [])
 
     async def test_a_loop_that_never_acks_but_keeps_asking_stays(self) -> None:
-        warnings = self.warnings()
-        await self.stream(1, "shared", "--ack-timeout-ms 500")
+        warnings, clock = self.warnings(), LoopClock(self)
+        await self.stream(1)
         async with self.client.subscribe("orders", "billing") as loop:
-            self.assertEqual([(await soon(loop.receive())).attempt for _ in range(3)], [1, 2, 3])
+            messages = [await soon(loop.receive())]
+            for _ in range(2):
+                asking = asyncio.create_task(loop.receive())
+                await asyncio.sleep(0)
+                clock.pass_ack_timeout()
+                await asyncio.sleep(0.1)
+                await self.expire(messages[-1])
+                messages.append(await soon(asking))
+        self.assertEqual([message.attempt for message in messages], [1, 2, 3])
         self.assertEqual(warnings, [])
 
     async def test_a_pattern_misses_nothing_while_its_loop_is_away(self) -> None:
-        warnings = self.warnings()
-        await self.stream(1, "shared", "--ack-timeout-ms 500", "/default/ann/orders")
+        warnings, clock = self.warnings(), LoopClock(self)
+        await self.stream(1, topic="/default/ann/orders")
         async with self.client.subscribe("/default/*/orders", "billing", start="latest", auto_ack=True) as loop:
             await soon(loop.receive())
-            await self.eventually(lambda: warnings and not loop._inbox.queues())
-            await self.relax("/default/ann/orders")
+            await self.stay_away(loop, clock)
+            self.assertIn("leaves the subscription `billing`", "".join(warnings))
             await self.client.publish("/default/ann/orders", 1)
             await self.client.publish("/default/bob/orders", 2)
             self.assertEqual(await self.drain(loop, 3), [(0, 2), (1, 1), (2, 1)])
@@ -498,6 +561,26 @@ class AutomaticAcks(EventCase):
         self.assertEqual(seen, [(0, 1), (1, 1), (1, 2), (2, 1)])
 
 
+class Retries(EventCase):
+    async def test_a_retry_can_go_only_to_the_subscription_that_failed(self) -> None:
+        await self.stream(0, policy="--max-redelivery-count 0")
+        billing = await self.enterAsyncContext(self.client.subscribe("orders", "billing"))
+        shipping = await self.enterAsyncContext(self.client.subscribe("orders", "shipping", type="exclusive"))
+        for data in ("only billing", "both"):
+            await self.client.publish("orders", data)
+            await (await soon(shipping.receive())).ack()
+            await (await soon(billing.receive())).nack()
+        async with self.client.subscribe("orders-dlq", "reader", start="earliest") as letters:
+            for _ in range(2):
+                await soon(letters.receive())
+        retried = await self.client.retry("orders@0", only_failed_subscription=True)
+        self.assertEqual((retried.subscription, retried.warnings), ("billing", ()))
+        [warning] = (await self.client.retry("orders@1")).warnings
+        self.assertIn("it also goes to `shipping`", warning)
+        self.assertEqual([(await soon(billing.receive())).data for _ in range(2)], ["only billing", "both"])
+        self.assertEqual((await soon(shipping.receive())).data, "both")
+
+
 class Patterns(EventCase):
     async def test_a_topic_that_is_left_out_is_reported_once_and_joined_later(self) -> None:
         warnings = self.warnings()
@@ -509,6 +592,8 @@ class Patterns(EventCase):
         ):
             handled = await self.handled("/default/*/orders", type="keep")
             loop = await self.enterAsyncContext(self.client.subscribe("/default/*/refunds", "billing", type="keep"))
+            await self.eventually(lambda: "".join(warnings).count("left out") >= 2)
+            # Further tries to join must not repeat the report.
             await asyncio.sleep(1)
         for number in range(2):
             for topic in ("orders", "refunds"):
