@@ -299,17 +299,43 @@ test("autoAck passes on nothing until the ack of a retry is confirmed", async (t
 });
 
 const SHORT_TIMEOUT = ["--ack-timeout-ms", "1000", "--max-redelivery-count", "100", ...QUICK_RETRIES];
+const LONG_TIMEOUT_MS = 600_000;
+const relax = (topic) => policy(topic, "--ack-timeout-ms", String(LONG_TIMEOUT_MS), ...QUICK_RETRIES);
 const departures = (client) => client.logged.filter((line) => line.startsWith("leaving the subscription"));
+
+/** Returns a client, and a function that lets the long ack timeout of its first message in hand pass. */
+function hangingClient(t) {
+  let expire;
+  let isRepeated = false;
+  const watching = async (url, init) => {
+    const response = await fetch(url, init);
+    const text = await response.text();
+    const receipt = url.endsWith("/settle") && JSON.parse(init.body).start?.[0];
+    const body = JSON.stringify({ extend: [{ receipt, lease_ms: 1 }] });
+    if (receipt) expire ??= async () => (await fetch(url, { ...init, body, signal: t.signal })).text();
+    isRepeated ||= text.includes('"attempt":2');
+    return new Response(text, response);
+  };
+  const timeOut = async () => {
+    await until(() => expire);
+    await expire();
+    await until(() => isRepeated);
+    const now = performance.now.bind(performance);
+    t.mock.method(performance, "now", () => now() + LONG_TIMEOUT_MS);
+  };
+  return { client: connect(t, broker, { fetch: watching }), timeOut };
+}
 
 for (const [type, ...flags] of [["shared", "--ordered"], ["key_shared"], ["failover"], ["exclusive"]]) {
   test(`${type}: a loop that hangs makes way, and returns when it asks again`, async (t) => {
-    const client = connect(t, broker);
+    const { client, timeOut } = hangingClient(t);
     const topic = `hung-${type}`;
     await prepare(client, topic, { type, flags });
-    await policy(topic, ...SHORT_TIMEOUT);
+    await relax(topic);
     for (const number of range(5)) await client.publish(topic, number, { key: "k" });
     const hung = await client.subscribe(topic, "s", { type: "keep" });
     const { data, attempt } = await hung.receive();
+    await timeOut();
     await logs(client, /was not settled within the ack timeout/);
     const healthy = await until(() => client.subscribe(topic, "s", { type: "keep" }).catch(() => undefined));
     const attempts = new Map();
@@ -337,6 +363,9 @@ test("a consumer that does not ask gives up its buffer, unless it may be exclusi
   await open("idle-shared", "shared", "shared");
   await logs(client, /idle-shared.*no message was asked for/);
   assert.equal(departures(client).length, 1);
+  await relax("idle-shared");
+  const described = async () => JSON.parse(await topics("describe", "idle-shared", "--output", "json"));
+  await until(async () => !(await described()).subscriptions[0].consumers.some(({ connected }) => connected));
   const message = await (await client.subscribe("idle-shared", "s")).receive({ timeout: 60 });
   assert.deepEqual([message.data, message.attempt], [0, 1]);
 });
@@ -363,6 +392,25 @@ test("a pattern misses nothing while its loop hangs", async (t) => {
   await until(async () => /^\W*s\s/m.test(await topics("describe", added)));
   const missing = new Set([0, 1, old, live, added]);
   while (missing.size) missing.delete(...(await take(messages, 1)));
+});
+
+test("a retry can go only to the subscription that failed", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "replayed");
+  await policy("replayed", "--max-redelivery-count", "0");
+  const failing = await client.subscribe("replayed", "s");
+  const other = await client.subscribe("replayed", "other", { type: "exclusive" });
+  for (const data of ["only s", "both"]) {
+    await client.publish("replayed", data);
+    await take(other, 1);
+    await (await failing.receive()).nack("not yet fixed");
+  }
+  await take(await client.subscribe("replayed-dlq", "s", { start: "earliest" }), 2);
+  const narrow = await client.retry("replayed@0", { onlyFailedSubscription: true });
+  assert.deepEqual([narrow.subscription, narrow.warnings], ["s", []]);
+  assert.match((await client.retry("replayed@1")).warnings.join(), /it also goes to `other`/);
+  assert.deepEqual(await take(failing, 2), ["only s", "both"]);
+  assert.deepEqual(await take(other, 1), ["both"]);
 });
 
 test("a worker on a pattern keeps its start after a pull that has missed a topic", async (t) => {
