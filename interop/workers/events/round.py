@@ -19,8 +19,9 @@ from .plan import BATCH_SIZE, BATCHES, KEYS, Event, Plan, Subscription, Versions
 from .site import Site
 
 PARTITIONS = 3
-#: A dead handler keeps its events this long. A loop loses them with its connection, so its ack timeout is long.
-HANDLER_LEASE_S = 3
+#: A dead handler keeps its events this long. A live one must not lose them on a busy machine, because that uses attempts.
+HANDLER_LEASE_S = 15
+#: A loop loses its events with its connection.
 LOOP_ACK_TIMEOUT_S = 600
 ROUND_LIMIT_S = 3 * PATIENCE_S
 LULL_S = 0.25
