@@ -430,9 +430,9 @@ class Hangs(EventCase):
             messages = [await soon(loop.receive())]
             for _ in range(2):
                 asking = asyncio.create_task(loop.receive())
-                await asyncio.sleep(0)
-                clock.pass_ack_timeout()
-                await asyncio.sleep(0.1)
+                for _ in range(4):
+                    await asyncio.sleep(0.05)
+                    clock.pass_ack_timeout()
                 await self.expire(messages[-1])
                 messages.append(await soon(asking))
         self.assertEqual([message.attempt for message in messages], [1, 2, 3])
