@@ -278,7 +278,14 @@ impl ConsumerSet {
     }
 
     fn next_in_turn(&mut self, has_capacity: impl Fn(ConsumerId) -> bool) -> ConsumerPick {
-        let free = self.in_turn().find(|(_, consumer)| has_capacity(*consumer));
+        // The usual single consumer needs no search for its turn.
+        let free = if self.open_by_position.len() == 1 {
+            let only = self.open_by_position.first_key_value();
+            only.map(|(position, consumer)| (*position, *consumer))
+                .filter(|(_, consumer)| has_capacity(*consumer))
+        } else {
+            self.in_turn().find(|(_, consumer)| has_capacity(*consumer))
+        };
         if let Some((position, consumer)) = free {
             self.served = Some(position);
             return ConsumerPick::To(consumer);
