@@ -107,7 +107,6 @@ impl DeliveryEngine {
 
     /// Queues a task that is on hold for a delivery that rechecks its workflow code, if one is due.
     /// Returns whether the task was queued.
-    #[inline]
     pub(super) fn queue_recheck(&mut self, task: Offset) -> bool {
         let until = self.hold(task).and_then(|_| self.progress.tasks().parked(task)?.until);
         let Some(until) = until.filter(|until| *until <= self.clock.wall()) else { return false };

@@ -280,7 +280,7 @@ impl ConsumerSet {
     fn next_in_turn(&mut self, has_capacity: impl Fn(ConsumerId) -> bool) -> ConsumerPick {
         // The usual single consumer needs no search for its turn.
         let free = if self.open_by_position.len() == 1 {
-            let only = self.open_by_position.first_key_value();
+            let only = self.open_by_position.iter().next();
             only.map(|(position, consumer)| (*position, *consumer))
                 .filter(|(_, consumer)| has_capacity(*consumer))
         } else {

@@ -247,7 +247,6 @@ impl DeliveryEngine {
     /// Tells the dispatcher whether a task resumes an attempt after a wait. Such a task has already
     /// been charged to its rate limit.
     #[inline]
-    #[inline]
     pub(super) fn mark_continuation(&mut self, id: SlotId) {
         if let Dispatcher::Fair(dispatcher) = &mut self.dispatcher
             && let Some(log) = self.progress.tasks().logs.get(self.slots.get(id).offset)
