@@ -16,7 +16,7 @@ import { startWatchdog } from "./processes/watchdog.js";
 import { runUntilSignal, SIGNALS } from "./run.js";
 import { VERSION } from "./transport/identity.js";
 import { millis } from "./values/duration.js";
-import { escapeControls } from "./values/escaping.js";
+import { escapeLines } from "./values/escaping.js";
 import { worker, type Worker } from "./worker.js";
 import { Working } from "./workers/group.js";
 
@@ -51,7 +51,7 @@ async function work(command: Command): Promise<void> {
 /** Sets the exit code. An unexpected error is thrown again, so that Node.js prints its stack. */
 function reportError(error: unknown): void {
   if (!(error instanceof UsageError || error instanceof DanubeError)) throw error;
-  console.error(`error: ${escapeControls(error.message)}`);
+  console.error(`error: ${escapeLines(error.message)}`);
   process.exitCode = error instanceof UsageError ? 2 : 1;
 }
 

@@ -50,12 +50,12 @@ import { hasEnded, infoOf, resultOf, type TaskInfo } from "./task.js";
 import { onAbort } from "./transport/async.js";
 import { baseUrl } from "./transport/brokers.js";
 import { events, type EventsOptions } from "./transport/events.js";
-import type { Logger, Settings, Token } from "./transport/transport.js";
+import { type Logger, logOf } from "./transport/log.js";
+import type { Settings, Token } from "./transport/transport.js";
 import type { NewSignal } from "./transport/wire.js";
 import { bounded } from "./values/checkpoint.js";
 import { convert, type DataType, encodeLabelled, textOf, toBase64 } from "./values/codec.js";
 import { type Duration, millis } from "./values/duration.js";
-import { escapeControls } from "./values/escaping.js";
 import { parseTask, topicName, topicOf, topicPath } from "./values/names.js";
 import {
   type Attributes,
@@ -68,6 +68,7 @@ import {
   PREFIX,
   type SubmitOptions,
 } from "./values/options.js";
+import type { SchemaVersion } from "./values/schema-options.js";
 import type { Worker } from "./worker.js";
 import { waitForTask } from "./workers/dispatcher.js";
 import { type Workers, Working } from "./workers/group.js";
@@ -97,9 +98,14 @@ export type ResultOptions<R = unknown> = Optional<{
   signal: AbortSignal;
 }>;
 
-export type PublishOptions = Optional<{ key: string; attributes: Attributes; schema: string }>;
+export type PublishOptions = Optional<{
+  key: string;
+  attributes: Attributes;
+  schema: string;
+  schemaVersion: SchemaVersion;
+}>;
 
-export type ScheduleOptions = Omit<Options, "delay" | "at" | "schema"> &
+export type ScheduleOptions = Omit<Options, "delay" | "at" | "schema" | "schemaVersion"> &
   Optional<{ cron: string; timezone: string; every: Duration }>;
 
 /** The options of a signal that may start its task. Those shared with `submit` apply only if it does start one. */
@@ -110,21 +116,6 @@ const DEFAULT_LOGGER: Logger = {
   warn: (message) => console.warn(`danube-tasks: ${message}`),
   error: (message) => console.error(`danube-tasks: ${message}`),
 };
-
-/**
- * Wraps a logger so that it prints messages literally. Given a second argument, `console` and pino treat the message as
- * a format string, and would garble a quoted `%d0`.
- */
-function keepingText(logger: Logger): Logger {
-  const at =
-    (level: keyof Logger): Logger["info"] =>
-    (text, fields) => {
-      const message = escapeControls(text);
-      if (!fields || (logger[level].length < 2 && message.includes("%"))) logger[level](message);
-      else logger[level](message, fields);
-    };
-  return { info: at("info"), warn: at("warn"), error: at("error") };
-}
 
 /** Submits tasks and runs workers. It connects on first use, and batches concurrent calls. */
 export class Client implements AsyncDisposable {
@@ -143,7 +134,7 @@ export class Client implements AsyncDisposable {
       .split(",")
       .map((address) => baseUrl(address, Boolean(token || ca)));
     const timeoutMs = millis(timeout);
-    this.#settings = { urls, discover, ca, token, timeoutMs, fetch, logger: keepingText(logger), bigints };
+    this.#settings = { urls, discover, ca, token, timeoutMs, fetch, logger: logOf(logger), bigints };
     this.#backend = new Backend(this.#settings);
   }
 
@@ -193,12 +184,12 @@ export class Client implements AsyncDisposable {
 
   /** Publishes a message to a topic of any kind, and returns its id. `key` is the routing key. */
   async publish(topic: string, data?: unknown, options: PublishOptions = {}): Promise<string> {
-    checkNames(options, ["key", "attributes", "schema"]);
+    checkNames(options, ["key", "attributes", "schema", "schemaVersion"]);
     const name = topicName(topic);
-    return sending("publish", name, data, options, ({ key, schema, ...rest }) => {
+    return sending("publish", name, data, options, ({ key, ...rest }) => {
       checkText("key", key ?? "");
-      const draft = draftOf(data, attributesOf(rest), key, false);
-      return this.#backend.encoder.send(name, draft, { schema, create_as: "reliable" });
+      const draft = draftOf(data, attributesOf(rest), key, rest);
+      return this.#backend.encoder.send(name, draft, { create_as: "reliable" });
     });
   }
 
@@ -358,7 +349,7 @@ export class Client implements AsyncDisposable {
     if (`${PREFIX}deliver-at-ms` in attributes) throw new Refused("a schedule takes no `delay` or `at`");
     if (`${PREFIX}expires-at-ms` in attributes) throw new Refused("a schedule takes no `expires`");
     const message = scheduledText(data, attributes);
-    if (options.schema || (await this.#backend.encoder.isEnforced(topic)))
+    if (options.schema || options.schemaVersion || (await this.#backend.encoder.isEnforced(topic)))
       throw new Refused("a scheduled message cannot have a schema; use a queue that does not enforce one");
     await this.#backend.configure(topic, "schedule", {
       name,

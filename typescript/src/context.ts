@@ -23,7 +23,15 @@ import { type Duration, millis } from "./values/duration.js";
 import type { IntegerReader } from "./values/json.js";
 import { baseName, topicName } from "./values/names.js";
 import { FIRST_TASK, TASK_NAME } from "./values/naming.js";
-import { checkNames, type Optional, type Options, PREFIX, type SubmitOptions } from "./values/options.js";
+import {
+  checkNames,
+  type ChildOptions,
+  type Optional,
+  type Options,
+  PREFIX,
+  type SubmitOptions,
+} from "./values/options.js";
+import { PREDECESSOR_VERSION } from "./values/schema-options.js";
 
 export type ParkOptions = Optional<{ checkpoint: unknown; timeout: Duration; default: unknown; yesOrNo: boolean }>;
 
@@ -393,7 +401,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
     const queue = new Queue(baseName(this.topic), { dataType: this.dataType });
     const encodeSuccessor = ({ host }: StepRun) => {
       if (isRequest(this.attributes)) throw new StepRefused("continue", "Invalid", "a request cannot continue");
-      return runAsTask(this, () => host.encodeChild({ topic: resolve(queue, data, {}), data, options: {} }, {}));
+      // The data has the handler's type, and so the version as which this task was read.
+      const options: ChildOptions = { [PREDECESSOR_VERSION]: this.readerVersion ?? null };
+      return runAsTask(this, () => host.encodeChild({ topic: resolve(queue, data, {}), data, options: {} }, options));
     };
     return this.#durable(({ continuation, run }) =>
       continuation.continueWith(queue.topic, () => encodeSuccessor(run)),

@@ -57,8 +57,17 @@ export class StoredMessage<T = unknown> {
 
   /** The payload, decoded by its schema or content type. Throws `InvalidPayload`. */
   get data(): T {
-    this.#decoded ??= { data: convert(valueOf(this.#stored, this.#readInteger), this.#dataType) };
+    this.#decoded ??= { data: this.#convert(valueOf(this.#stored, this.#readInteger)) };
     return this.#decoded.data;
+  }
+
+  /**
+   * The version as which the data was read, if the reader has chosen one and the message has a schema.
+   * @internal
+   */
+  get readerVersion(): number | undefined {
+    const version = this.#stored.decoded?.readerVersion;
+    return version === "latest" ? undefined : version;
   }
 
   /** @internal */
@@ -72,12 +81,20 @@ export class StoredMessage<T = unknown> {
     this.#decoded = undefined;
     return this.data;
   }
+
+  #convert(value: unknown): T {
+    const { decoded, schema_version } = this.#stored;
+    if (!this.#dataType || !decoded || decoded.readerVersion !== undefined) return convert(value, this.#dataType);
+    const writer = schema_version ? `version ${schema_version}` : "a version";
+    return convert(value, this.#dataType, `it has ${writer} of its schema, and \`readerVersion\` reads it as another`);
+  }
 }
 
 function valueOf(stored: Stored, readInteger: IntegerReader): unknown {
   const label = contentTypeOf(stored.attributes);
-  const { contentType = label, json, error } = stored.decoded ?? {};
+  const { contentType = label, json, error, readerVersion } = stored.decoded ?? {};
   if (!error) return json === undefined ? decode(stored, contentType, readInteger) : parseTyped(json);
+  if (readerVersion !== undefined) throw error;
   // The upstream clients send JSON documents under Avro schemas, and JSON is readable without access to its schema.
   if (label !== JSON_TYPE && !/^\s*[{[]/.test(stored.text ?? "")) throw error;
   try {

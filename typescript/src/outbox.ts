@@ -16,6 +16,7 @@ import {
   PREFIX,
   type SubmitOptions as Options,
 } from "./values/options.js";
+import { schemaChoiceOf } from "./values/schema-options.js";
 
 /** One connection, such as a `Client` of `pg`. `query` resolves to `{ rows }`, or to the rows. */
 export interface Database {
@@ -38,6 +39,8 @@ const LOOKUP = "SELECT task, error FROM danube_outbox WHERE ticket = $1::text::u
  * names refuses the row and keeps it.
  */
 const NAMED_TASK = `${PREFIX}named-task`;
+/** The attribute that chooses a version of the schema. Its value is an object for the same reason. */
+const SCHEMA_VERSION = `${PREFIX}schema-version`;
 
 const WARNED_MAX = 1_024;
 /** The tickets for which this process has already warned that the outbox has no row. */
@@ -74,7 +77,12 @@ async function insert(db: Database, topic: string, data: unknown, given: Options
   checkText("`schema`", subject);
   storedLength("`schema`", subject);
   const ticket = crypto.randomUUID();
-  const members = taskName === undefined ? attributes : { ...attributes, [NAMED_TASK]: { name: taskName, restart } };
+  const { pinned, minimum } = schemaChoiceOf(options);
+  const members = {
+    ...attributes,
+    ...(taskName !== undefined && { [NAMED_TASK]: { name: taskName, restart } }),
+    ...((pinned ?? minimum) !== undefined && { [SCHEMA_VERSION]: { pinned, minimum } }),
+  };
   await run(db, INSERT, [ticket, topic, JSON.stringify(members), toBase64(payload), subject || null, String(track)]);
   return ticket;
 }

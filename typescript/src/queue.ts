@@ -113,7 +113,7 @@ export function nameOf(target: Named): string {
 export function resolve(target: Named, data: unknown, options: Options | undefined): string {
   const topic = nameOf(target);
   // Skip the type check for data with a schema, because only the broker knows how that converts the value.
-  if (typeof target === "string" || !target.dataType || options?.schema) return topic;
+  if (typeof target === "string" || !target.dataType || options?.schema || options?.schemaVersion) return topic;
   const attributes = { ...options?.attributes };
   try {
     convertExactly(decode(encodeLabelled(data, attributes), contentTypeOf(attributes), BigInt), target.dataType);

@@ -5,6 +5,7 @@ import { StoredMessage } from "./message.js";
 import type { Attachment } from "./messaging/attachment.js";
 import type { Backend } from "./messaging/backend.js";
 import { Consumer } from "./messaging/consumer.js";
+import { Decoder } from "./messaging/decoder.js";
 import { StallWatch } from "./messaging/stall-watch.js";
 import { nextTurn } from "./transport/async.js";
 import { REASON_LEN_MAX } from "./transport/wire.js";
@@ -13,6 +14,7 @@ import { type Duration, millis, type Time } from "./values/duration.js";
 import type { IntegerReader } from "./values/json.js";
 import { uniqueName } from "./values/names.js";
 import { checkNames, checkWhole, type Optional } from "./values/options.js";
+import type { ReaderVersion } from "./values/schema-options.js";
 import { subscribingOf, type SubscriptionType } from "./values/subscribing.js";
 import { LEASES_MAX } from "./worker.js";
 import type { Lease } from "./workers/lease.js";
@@ -27,6 +29,8 @@ export type SubscribeOptions<T = unknown> = Optional<{
   /** Where a new subscription starts: "earliest", "latest", an offset or a time. */
   start: number | Time;
   dataType: DataType<T>;
+  /** The version of their schema as which messages are read. The default is the one that wrote each. */
+  readerVersion: ReaderVersion;
   /** The number of buffered messages. The default is 100. */
   prefetch: number;
   /** Patterns of the routing keys that this consumer accepts, such as "eu-*". Needs the type "key_shared". */
@@ -127,7 +131,8 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
         this.#pause();
       },
     });
-    this.#feed = new Consumer(backend.transport, backend.settler, target, {
+    const decoder = new Decoder(backend.transport, options.readerVersion);
+    this.#feed = new Consumer(backend.transport, backend.settler, decoder, target, {
       // Refilling at half keeps the pulls large.
       capacity: () => (this.#ready.length > prefetch / 2 ? 0 : prefetch - this.#ready.length),
       deliver: (lease, attachment) => {
@@ -148,7 +153,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     name: string,
     options: SubscribeOptions<T>,
   ): Promise<Subscription<T>> {
-    checkNames(options, ["type", "start", "dataType", "prefetch", "keyFilters", "autoAck"]);
+    checkNames(options, ["type", "start", "dataType", "readerVersion", "prefetch", "keyFilters", "autoAck"]);
     const opened = new Subscription(backend, topic, name, options);
     backend.consumers.add(opened);
     try {

@@ -10,6 +10,7 @@ import { checkDataType, type DataType } from "./values/codec.js";
 import type { Duration, Time } from "./values/duration.js";
 import { topicName } from "./values/names.js";
 import { checkNames, checkWhole, type Optional } from "./values/options.js";
+import { checkReaderVersion, type ReaderVersion } from "./values/schema-options.js";
 import { subscribingOf, type SubscriptionType } from "./values/subscribing.js";
 
 /** The broker's limit on the leases of a subscription. */
@@ -31,6 +32,8 @@ type TaskOptions<T = unknown> = Optional<{
   storeResult: boolean;
   /** Checks the data before the handler runs. A mismatch fails the task without a retry. */
   dataType: DataType<T>;
+  /** The version of their schema as which tasks are read. The default is the one that wrote each. */
+  readerVersion: ReaderVersion;
 }>;
 
 type EventOptions = Optional<{
@@ -169,10 +172,12 @@ function checkOptions(options: WorkerOptions): void {
     "lease",
     "storeResult",
     "dataType",
+    "readerVersion",
   ]);
   checkWhole("concurrency", options.concurrency ?? 1, 1, LEASES_MAX);
   subscribingOf(options);
   checkTryOptions(options);
   checkDataType(options.dataType);
+  checkReaderVersion(options.readerVersion);
   checkPositive("lease", options.lease);
 }

@@ -6,11 +6,22 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { declarationFacts, packageFacts, REQUIRES } from "./facts.js";
 
+const OPTIONS = /Optional<\{ (.*); \}>/;
+
+/** Returns whether a fact that spells out a type of options is the recorded one, but for further options. */
+function addsOptions(recorded, fact) {
+  const optionsOf = (text) => OPTIONS.exec(text)?.[1].split("; ");
+  if (!optionsOf(recorded) || !optionsOf(fact)) return false;
+  if (recorded.replace(OPTIONS, "") !== fact.replace(OPTIONS, "")) return false;
+  return optionsOf(recorded).every((option) => optionsOf(fact).includes(option));
+}
+
 /** Returns the recorded facts that are gone, and the new requirements of recorded items. */
 function breaks(recorded, current) {
   const itemOf = (fact) => fact.split(" ")[0];
   const items = new Set(recorded.map(itemOf));
-  const lost = recorded.filter((fact) => !fact.includes(REQUIRES) && !current.includes(fact));
+  const holds = (fact) => current.includes(fact) || current.some((other) => addsOptions(fact, other));
+  const lost = recorded.filter((fact) => !fact.includes(REQUIRES) && !holds(fact));
   const required = current.filter(
     (fact) => fact.includes(REQUIRES) && items.has(itemOf(fact)) && !recorded.includes(fact),
   );
@@ -45,5 +56,19 @@ test("removals and changes are breaks, and additions are not", () => {
     ["n: 1", "n: 1; m: 2", false],
   ]) {
     assert.equal(breaks(recorded, factsOf(source.replace(before, after))).length > 0, isBreak, after);
+  }
+});
+
+test("options that a fact spells out may be added, but not removed or changed", () => {
+  const recorded = "C.submit(1) type DataAnd<T, Optional<{ key: string; cost: number; }>>";
+  for (const [before, after, isBreak] of [
+    ["cost: number;", "cost: number; rate: string;", false],
+    ["key: string; ", "", true],
+    ["cost: number", "cost: string", true],
+    ["DataAnd<T,", "DataAnd<R,", true],
+    ["Optional<", "Required<", true],
+    ["submit(1)", "submit(2)", true],
+  ]) {
+    assert.equal(breaks([recorded], [recorded.replace(before, after)]).length > 0, isBreak, `${before} -> ${after}`);
   }
 });

@@ -26,7 +26,7 @@ async function mocked(t, queues, answer = () => undefined) {
   const sent = [];
   let isReady = false;
   const mock = async (url, { body }) => {
-    if (url.endsWith(":schema")) return Response.json(fault("not_found"), { status: 404 });
+    if (url.endsWith(":schema?for=producer")) return Response.json(fault("not_found"), { status: 404 });
     const isShared = url.endsWith("/v1/publish");
     const entries = isShared ? JSON.parse(body).entries : [{ topic: url.slice(0, -6), batch: JSON.parse(body) }];
     const request = entries.map(({ topic, batch }) => `${topic.split("/").pop()}@${batch.sequence}`).join(" ");

@@ -47,6 +47,13 @@ await client.submit(new Queue<null>("nothing"));
 await client.schedule(emails, "daily", { to: "a" }, { every: "1d" });
 await client.unschedule(emails, "daily");
 await client.cancel(task);
+await client.submit(emails, { to: "a" }, { schemaVersion: ">=2" });
+await client.publish("orders", 1, { schemaVersion: 1 });
+// @ts-expect-error
+await client.submit(emails, { to: "a" }, { schemaVersion: "latest" });
+worker(emails, { readerVersion: "latest" }, (ctx) => ({ host: ctx.data.to }));
+// @ts-expect-error
+await client.subscribe("orders", "billing", { readerVersion: ">=2" });
 
 // @ts-expect-error
 await client.submit(send, { host: "a" });

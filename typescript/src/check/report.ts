@@ -1,5 +1,7 @@
 // Groups and counts the findings of a check, in bounded memory. The Python package prints the same text.
 
+import { escapeControls } from "../values/escaping.js";
+
 /**
  * Limits the reasons listed per kind of finding. Step names that contain a task's data give each task its own reason.
  */
@@ -69,7 +71,7 @@ export class Report {
     }
     if (this.gap !== undefined) lines.push(`  incomplete: ${this.gap}`);
     // Remove control characters, because step names and error messages may quote a task's data.
-    return lines.map((line) => line.replace(/\p{Cc}+/gu, " ")).join("\n");
+    return lines.map((line) => escapeControls(line.replace(/\p{Cc}+/gu, " "))).join("\n");
   }
 
   #groupOf({ kind, reason, detail = "" }: Finding): Group {

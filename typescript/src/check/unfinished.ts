@@ -1,7 +1,7 @@
 // Reads the unfinished tasks of a worker from the broker. At most one page and one long log are in memory.
 
 import { DanubeError, Refused } from "../errors.js";
-import { decodeTagged } from "../messaging/registry.js";
+import { Decoder } from "../messaging/decoder.js";
 import { queryOf, readPage } from "../messaging/task-steps.js";
 import type { Transport } from "../transport/transport.js";
 import type { LogEntry, Stored } from "../transport/wire.js";
@@ -30,8 +30,10 @@ export type Unfinished = ExportedTask & { now: number };
 
 /** Yields up to `size` tasks at a time. A task whose step log is too long for the broker's page gets its own batch. */
 export async function* batches(transport: Transport, worker: Worker, size: number): AsyncGenerator<Unfinished[]> {
+  const decoder = new Decoder(transport, worker.readerVersion);
   for await (const { tasks, now } of pages(transport, worker)) {
-    await decodeTagged(transport, tasks, AbortSignal.timeout(DECODE_MS));
+    await decoder.checkBroker(undefined);
+    await decoder.decode(tasks, AbortSignal.timeout(DECODE_MS));
     const batch: Unfinished[] = [];
     for (const task of tasks) {
       if (task.entries.length >= task.len) {

@@ -2,7 +2,7 @@
 
 import { writeSync } from "node:fs";
 import { startThread } from "../processes/thread.js";
-import type { Logger } from "../transport/transport.js";
+import type { Log } from "../transport/log.js";
 
 export const TICK_MS = 250;
 
@@ -13,7 +13,7 @@ export interface WatchdogData {
 }
 
 /** Starts a thread that ends the process if a handler blocks the event loop, because no timer can fire then. */
-export function failIfBlocked(timeoutMs: number, logger: Logger): void {
+export function failIfBlocked(timeoutMs: number, logger: Log): void {
   const heartbeat = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   setInterval(() => Atomics.add(heartbeat, 0, 1), TICK_MS).unref();
   const data: WatchdogData = { heartbeat, timeoutMs };

@@ -11,7 +11,7 @@ import { topicPath } from "../values/names.js";
 import { Lease } from "../workers/lease.js";
 import { CLOSE_MS, WAIT_MS } from "../workers/puller.js";
 import type { Settler } from "../workers/settler.js";
-import { decodeTagged } from "./registry.js";
+import type { Decoder } from "./decoder.js";
 
 /**
  * How long a full receiver has no request under way. Only through a request does the broker notice a crash at once, and
@@ -23,6 +23,7 @@ const PAUSE_MS = 10;
 export interface Owner {
   readonly transport: Transport;
   readonly settler: Settler;
+  readonly decoder: Decoder;
   /** The leases of all the consumer's attachments. */
   readonly leases: Set<Lease>;
   readonly changed: Condition;
@@ -94,7 +95,7 @@ export class Attachment {
         this.isStored ||= !!messages[0]?.receipt;
         if (this.owner.isPaused) this.leaveIfStored();
         this.#releaseRecalled();
-        await decodeTagged(this.owner.transport, messages, signal);
+        await this.owner.decoder.decode(messages, signal);
       }
     } catch (error) {
       if (signal.aborted) await this.#detach();

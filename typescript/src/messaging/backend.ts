@@ -49,13 +49,12 @@ export class Backend {
   }
 
   async #start(topic: string, data: unknown, options: ChildOptions, start: Start): Promise<string> {
+    const draft = draftOfTask(data, options);
+    const message = await this.encoder.encode(topic, draft);
     try {
-      const message = await this.encoder.encode(topic, draftOfTask(data, options), options.schema);
       return await this.#starter.start(topic, message, start);
     } catch (error) {
-      // The schema may have changed.
-      if (error instanceof Refused) this.encoder.forgetSchema(topic, options.schema);
-      throw error;
+      throw this.encoder.noteFailure(topic, draft, error);
     }
   }
 
@@ -63,8 +62,7 @@ export class Backend {
   prepare(topic: string, data: unknown, options: ChildOptions, mustStore = true): (limits?: Limits) => Promise<string> {
     const name = topicName(topic);
     const draft = draftOfTask(data, options);
-    const send = (limits?: Limits) =>
-      this.encoder.send(name, draft, { must_store: mustStore, schema: options.schema }, limits);
+    const send = (limits?: Limits) => this.encoder.send(name, draft, { must_store: mustStore }, limits);
     if (options.expires == null || this.#enforcesExpires) return send;
     return async (limits = {}) => {
       const probe =

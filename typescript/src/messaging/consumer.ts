@@ -15,6 +15,7 @@ import type { Lease } from "../workers/lease.js";
 import { CLOSE_MS, type Feed, type Receiver, workerHeaders } from "../workers/puller.js";
 import type { Settler } from "../workers/settler.js";
 import { Attachment, type Owner } from "./attachment.js";
+import type { Decoder } from "./decoder.js";
 
 /** The interval at which added partitions, a pattern's new topics and those that were left out are looked for. */
 const REFRESH_MS = 2_000;
@@ -68,6 +69,7 @@ export class Consumer implements Feed, Owner {
   constructor(
     readonly transport: Transport,
     readonly settler: Settler,
+    readonly decoder: Decoder,
     private readonly target: Target,
     private readonly receiver: AttachedReceiver,
   ) {
@@ -163,6 +165,7 @@ export class Consumer implements Feed, Owner {
         continue;
       }
       try {
+        await this.decoder.checkBroker(this.closed);
         const { handle, topics, warning, knows_starts = false } = await this.#attach(topic, start);
         if (warning) this.transport.logger.warn(warning);
         for (const part of topics) if (!this.#followed.has(part)) void this.#follow(part, { position: start.position });

@@ -3,14 +3,17 @@
 import { Refused, Unavailable } from "../errors.js";
 import { backoffMs, type Deferred, nextTurn, sleep } from "../transport/async.js";
 import { BATCH_MAX } from "../transport/batch.js";
+import { concernsSchema } from "../transport/reasons.js";
 import type { Limits, Transport } from "../transport/transport.js";
-import type { Body, NewMessage, TopicSchema } from "../transport/wire.js";
-import { CONTENT_TYPE, encodeLabelled, exceeds, PAYLOAD_TYPE } from "../values/codec.js";
-import { topicPath } from "../values/names.js";
+import type { NewMessage } from "../transport/wire.js";
+import { encodeLabelled } from "../values/codec.js";
 import { type Attributes, attributesOf, type ChildOptions, INHERITED, PREFIX } from "../values/options.js";
-import { isBinary, mark, unmark } from "../values/typed-json.js";
-import { MESSAGE_LEN_MAX, type Publisher } from "./publisher.js";
-import { CACHED_MAX, contentTypeFor, convertAll, type Converted } from "./registry.js";
+import { type SchemaChoice, schemaChoiceOf, type SchemaOptions } from "../values/schema-options.js";
+import { mark } from "../values/typed-json.js";
+import type { Publisher } from "./publisher.js";
+import { CACHED_MAX } from "./registry.js";
+import { schemaOfTopic, selectSchema } from "./schema-lookup.js";
+import { SchemaWriter, unmarked } from "./schema-writer.js";
 
 /** The age at which a topic's schema is looked up again. */
 const REFRESH_MS = 60_000;
@@ -21,9 +24,10 @@ const REQUESTS_MAX = 16;
 export interface Draft {
   message: NewMessage;
   isTask: boolean;
+  choice: SchemaChoice;
 }
 
-type SendOptions = Parameters<Publisher["send"]>[2];
+type SendOptions = Omit<Parameters<Publisher["send"]>[2], "schema">;
 
 interface Entry extends Draft {
   send(message: NewMessage): void;
@@ -32,22 +36,25 @@ interface Entry extends Draft {
 
 interface Route {
   topic: string;
-  subject: string | undefined;
-  schema?: TopicSchema | undefined;
+  choice: SchemaChoice;
+  /** Absent if no schema applies. */
+  writer?: SchemaWriter | undefined;
   refreshAt: number;
-  hasWarned?: boolean;
+  /** Whether the broker has refused to tell this client the topic's subject. */
+  isDenied?: boolean;
   /** The entries stay here until they are passed on, so that no later message overtakes them. */
   waiting: Entry[];
 }
 
-export function draftOf(data: unknown, attributes: Attributes, key: string | undefined, isTask: boolean): Draft {
-  return { message: { ...encodeLabelled(data, attributes, mark), attributes, key }, isTask };
+export function draftOf(data: unknown, attributes: Attributes, key: string | undefined, options: SchemaOptions): Draft {
+  const message = { ...encodeLabelled(data, attributes, mark), attributes, key };
+  return { message, isTask: false, choice: schemaChoiceOf(options) };
 }
 
 export function draftOfTask(data: unknown, options: ChildOptions): Draft {
   const own = attributesOf(options);
   const attributes = options[INHERITED] ? { ...options[INHERITED], ...own } : own;
-  return draftOf(data, attributes, own[`${PREFIX}fairness-key`], true);
+  return { ...draftOf(data, attributes, own[`${PREFIX}fairness-key`], options), isTask: true };
 }
 
 export class Encoder {
@@ -61,21 +68,20 @@ export class Encoder {
   ) {}
 
   /** Returns the message's id once it is stored. */
-  send(topic: string, draft: Draft, options: SendOptions, limits: Limits = {}): Promise<string> {
-    const route = this.#route(topic, options.schema);
+  send(topic: string, draft: Draft, given: SendOptions, limits: Limits = {}): Promise<string> {
+    const route = this.#route(topic, draft.choice);
+    const options = { ...given, schema: draft.choice.subject };
     const stored = isPlain(route, draft)
       ? this.publisher.send(topic, unmarked(draft.message), options, limits)
       : this.#enqueue(route, draft, options, limits);
     return stored.catch((error: unknown) => {
-      // The schema may have changed.
-      if (error instanceof Refused) route.refreshAt = 0;
-      throw error;
+      throw this.noteFailure(topic, draft, error);
     });
   }
 
   /** Returns the message that `send` would publish. */
-  async encode(topic: string, draft: Draft, subject: string | undefined): Promise<NewMessage> {
-    const route = this.#route(topic, subject);
+  async encode(topic: string, draft: Draft): Promise<NewMessage> {
+    const route = this.#route(topic, draft.choice);
     if (isPlain(route, draft)) return unmarked(draft.message);
     let encoded = draft.message;
     const sent = this.transport.defer<string>(`the encoding of a task for ${topic}`);
@@ -84,34 +90,42 @@ export class Encoder {
       sent.resolve("");
     };
     if (route.waiting.push({ ...draft, send, sent }) === 1) void this.#drain(route);
-    await sent.promise;
+    await sent.promise.catch((error: unknown) => {
+      throw this.noteFailure(topic, draft, error);
+    });
     return encoded;
   }
 
-  /** Has the next message look up the schema again. */
-  forgetSchema(topic: string, subject: string | undefined): void {
-    this.#route(topic, subject).refreshAt = 0;
+  /** Returns the error to throw for a failed message. After a refusal, the next message looks up the schema again. */
+  noteFailure(topic: string, { choice }: Draft, error: unknown): unknown {
+    if (!(error instanceof Refused)) return error;
+    const route = this.#route(topic, choice);
+    route.refreshAt = 0;
+    if (!route.isDenied || !concernsSchema(error)) return error;
+    const remedy = "this broker tells a topic's subject only with `ManageSchema`, so name it with the option `schema`";
+    return new Refused(`${error.message}; ${remedy}`, error.kind, error.reason);
   }
 
   /** Returns false also if this client may not read the topic's setting. */
   async isEnforced(topic: string): Promise<boolean> {
     try {
-      return (await this.transport.call<TopicSchema>(topicPath(topic, "schema"))).is_enforced === true;
+      return (await schemaOfTopic(topic, (path) => this.transport.call(path))).is_enforced === true;
     } catch (error) {
       if (error instanceof Refused) return false;
       throw error;
     }
   }
 
-  #route(topic: string, subject: string | undefined): Route {
-    const key = `${subject ?? ""} ${topic}`;
+  #route(topic: string, choice: SchemaChoice): Route {
+    const { subject = "", pinned = "", minimum = "", isSuccessor = false } = choice;
+    const key = `${pinned} ${minimum} ${Number(isSuccessor)} ${subject} ${topic}`;
     let route = this.#routes.get(key);
     if (route) return route;
     for (const [other, { waiting }] of this.#routes) {
       if (this.#routes.size < CACHED_MAX) break;
       if (!waiting.length) this.#routes.delete(other);
     }
-    this.#routes.set(key, (route = { topic, subject, refreshAt: 0, waiting: [] }));
+    this.#routes.set(key, (route = { topic, choice, refreshAt: 0, waiting: [] }));
     return route;
   }
 
@@ -143,16 +157,13 @@ export class Encoder {
 
   async #forward(route: Route, batch: Entry[]): Promise<void> {
     if (batch.length && performance.now() >= route.refreshAt) await this.#lookUp(route);
-    const { schema } = route;
-    const encoded =
-      schema &&
-      (await this.#encode(
-        schema,
-        batch.filter((entry) => applies(schema, entry)),
-      ));
+    const { writer } = route;
+    const written = await writer?.write(batch.filter((entry) => applies(writer, entry)).map(({ message }) => message));
     for (const entry of batch.filter(isPending)) {
       try {
-        entry.send(this.#tagged(route, entry.message, encoded?.get(entry)));
+        const message = written?.get(entry.message) ?? unmarked(entry.message);
+        if (message instanceof Error) throw message;
+        entry.send(message);
       } catch (error) {
         entry.sent.reject(error);
       }
@@ -160,77 +171,25 @@ export class Encoder {
   }
 
   async #lookUp(route: Route): Promise<void> {
-    const query = route.subject ? `?subject=${encodeURIComponent(route.subject)}` : "";
-    let keepMs = REFRESH_MS;
-    try {
-      route.schema = await this.transport.once<TopicSchema>(topicPath(route.topic, "schema") + query, undefined);
-    } catch (error) {
-      if (route.subject || !(error instanceof Refused)) throw error;
-      route.schema = undefined;
-      // Each denial is audited.
-      if (error.kind === "denied") keepMs = Infinity;
-    }
-    route.refreshAt = performance.now() + keepMs;
-  }
-
-  /** Bytes count as encoded. They are checked here only if the broker will not refuse them. */
-  async #encode(schema: TopicSchema, entries: Entry[]): Promise<Map<Entry, Converted>> {
-    const outputs = new Map<Entry, Converted>();
-    const inputs = { encode: new Map<Entry, Body>(), decode: new Map<Entry, Body>() };
-    const checksBytes = schema.is_enforced === false && !["bytes", "number"].includes(schema.type);
-    for (const entry of entries) {
-      try {
-        const body = unmarked(entry.message, schema.type);
-        // The publisher refuses it. JSON can be longer than its binary encoding.
-        if (exceeds(body, (isBinary(schema.type) ? 2 : 1) * MESSAGE_LEN_MAX)) outputs.set(entry, body);
-        else if (body.text !== undefined) inputs.encode.set(entry, body);
-        else if (checksBytes) inputs.decode.set(entry, body);
-        else outputs.set(entry, body);
-      } catch (error) {
-        entry.sent.reject(error);
-      }
-    }
-    for (const action of ["encode", "decode"] as const) {
-      const { results } = await convertAll(this.transport, action, schema, [...inputs[action].values()]);
-      [...inputs[action]].forEach(([entry, body], index) => {
-        const result = results[index] ?? {};
-        outputs.set(entry, action === "encode" || result.error ? result : body);
-      });
-    }
-    return outputs;
-  }
-
-  #tagged(route: Route, message: NewMessage, encoded: Converted | undefined): NewMessage {
-    const { topic, schema } = route;
-    if (schema && encoded && !encoded.error) {
-      const label = PAYLOAD_TYPE in message.attributes ? PAYLOAD_TYPE : CONTENT_TYPE;
-      const attributes = { ...message.attributes, [label]: contentTypeFor(schema.type) };
-      const { schema_id, schema_version } = schema;
-      return { ...encoded, key: message.key, attributes, schema_id, schema_version };
-    }
-    if (encoded?.error) {
-      if (schema?.is_enforced !== false)
-        throw new Refused(`${topic}: ${encoded.error.message}`, "invalid", encoded.error.reason);
-      const reason = JSON.stringify(encoded.error.message);
-      if (!route.hasWarned)
-        this.transport.logger.warn(`${topic} does not enforce its schema, so a message is sent without it: ${reason}`);
-      route.hasWarned = true;
-    }
-    return unmarked(message);
+    const { topic, choice, writer } = route;
+    const found = await selectSchema(this.transport, topic, choice);
+    route.isDenied = found instanceof Refused && found.kind === "denied";
+    // Each denial is audited.
+    route.refreshAt = route.isDenied ? Infinity : performance.now() + REFRESH_MS;
+    if (found instanceof Refused) route.writer = undefined;
+    // A writer limits its warnings and searches, so it is kept while its schema applies.
+    else if (JSON.stringify(found) !== JSON.stringify(writer?.schema))
+      route.writer = new SchemaWriter(this.transport, topic, choice, found);
   }
 }
 
 function isPlain(route: Route, draft: Draft): boolean {
-  return !route.waiting.length && performance.now() < route.refreshAt && !applies(route.schema, draft);
+  return !route.waiting.length && performance.now() < route.refreshAt && !applies(route.writer, draft);
 }
 
-/** Workers expect JSON on a queue that does not enforce its schema, unless the task names a subject. */
-function applies(schema: TopicSchema | undefined, { isTask }: Draft): boolean {
-  return !!schema && (schema.is_enforced !== false || !isTask);
-}
-
-function unmarked(message: NewMessage, schemaType?: string): NewMessage {
-  return message.text === undefined ? message : { ...message, text: unmark(message.text, schemaType) };
+/** Workers expect JSON on a queue that does not enforce its schema, unless the task asks for the schema. */
+function applies(writer: SchemaWriter | undefined, { isTask }: Draft): boolean {
+  return !!writer && (writer.schema.isRequired || !isTask);
 }
 
 function isPending({ sent }: Entry): boolean {

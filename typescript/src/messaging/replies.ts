@@ -12,6 +12,7 @@ import type { Lease } from "../workers/lease.js";
 import type { Receiver } from "../workers/puller.js";
 import type { Settler } from "../workers/settler.js";
 import { Consumer } from "./consumer.js";
+import { Decoder } from "./decoder.js";
 
 export const CORRELATION_ID = `${PREFIX}correlation-id`;
 /** How long the subscription outlasts its last request. It keeps the process alive meanwhile. */
@@ -47,7 +48,8 @@ export class Replies {
       create_as: "non_reliable",
     } as const;
     const listener = new Listener(
-      (receiver) => new Consumer(this.transport, this.settler, target, receiver),
+      (receiver) =>
+        new Consumer(this.transport, this.settler, new Decoder(this.transport, undefined), target, receiver),
       () => this.#listeners.delete(topic),
     );
     this.#listeners.set(topic, listener);

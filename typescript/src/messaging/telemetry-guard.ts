@@ -1,6 +1,6 @@
 // Keeps the errors of a telemetry SDK, and of the application's plug-ins for it, away from tasks and submits.
 
-import { escapeControls } from "../values/escaping.js";
+import { escapeLines } from "../values/escaping.js";
 
 export class TelemetryGuard {
   #hasWarned = false;
@@ -50,7 +50,7 @@ export class TelemetryGuard {
     if (this.#hasWarned) return;
     this.#hasWarned = true;
     try {
-      const cause = escapeControls((error instanceof Error && error.stack) || String(error));
+      const cause = escapeLines((error instanceof Error && error.stack) || String(error));
       console.warn(`danube-tasks: ${this.sdkName} has failed; tasks continue, and this is logged once: ${cause}`);
     } catch {
       // Even the warning can throw, because the failing SDK may have instrumented the console.

@@ -5,7 +5,7 @@ import { once } from "node:events";
 import type { Duplex } from "node:stream";
 import { asError } from "../errors.js";
 import { after, afterReading, Deferred, onAbort } from "../transport/async.js";
-import type { Logger } from "../transport/transport.js";
+import type { Log } from "../transport/log.js";
 import type { Failure } from "../transport/wire.js";
 import type { Verdict } from "../workers/attempt.js";
 import type { Job } from "../workers/executor.js";
@@ -57,7 +57,7 @@ export class Subprocess {
   #killedFor: Failure | undefined;
 
   /** Rejects if the system cannot create the process. */
-  static async start(launch: Launch, limits: PoolLimits, logger: Logger): Promise<Subprocess> {
+  static async start(launch: Launch, limits: PoolLimits, logger: Log): Promise<Subprocess> {
     // Give the child a free debugger port, because the supervisor uses the configured one.
     const isInspected = [...launch.nodeOptions, launch.env.NODE_OPTIONS].join(" ").includes("--inspect");
     const nodeOptions = isInspected ? [...launch.nodeOptions, "--inspect-port=0"] : launch.nodeOptions;
@@ -70,7 +70,7 @@ export class Subprocess {
     child: ChildProcess,
     readonly pid: number,
     private readonly limits: PoolLimits,
-    private readonly logger: Logger,
+    private readonly logger: Log,
   ) {
     const socket = child.stdio[CHANNEL_DESCRIPTOR] as Duplex;
     this.#channel = new Channel(socket, (message) => this.#receive(message));

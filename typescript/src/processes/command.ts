@@ -4,9 +4,8 @@ import { readFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { Client } from "../client.js";
 import { asError } from "../errors.js";
-import type { Logger } from "../transport/transport.js";
+import { type Log, logOf } from "../transport/log.js";
 import { millis } from "../values/duration.js";
-import { escapeControls } from "../values/escaping.js";
 import { checkWhole } from "../values/options.js";
 
 export const HELP = `Usage: danube-tasks worker [OPTIONS] FILE...
@@ -133,15 +132,15 @@ export function parseCommand(args: string[]): Command | "help" | "version" {
   };
 }
 
-export function loggerOf(command: Pick<Command, "logLevel">, write = (line: string) => console.error(line)): Logger {
+export function loggerOf(command: Pick<Command, "logLevel">, write = (line: string) => console.error(line)): Log {
   const at = (level: string) => (message: string) => {
     if (LEVELS.indexOf(level) >= command.logLevel)
-      write(`${new Date().toISOString()} ${level.toUpperCase()} ${escapeControls(message)}`);
+      write(`${new Date().toISOString()} ${level.toUpperCase()} ${message}`);
   };
-  return { info: at("info"), warn: at("warning"), error: at("error") };
+  return logOf({ info: at("info"), warn: at("warning"), error: at("error") });
 }
 
-export function clientOf({ url, ca, tokenFile, bigints }: Command, logger: Logger): Client {
+export function clientOf({ url, ca, tokenFile, bigints }: Command, logger: Log): Client {
   const token = tokenFile ? () => readFileSync(tokenFile, "utf8") : process.env.DANUBE_TOKEN;
   if (typeof token === "function" && !checkUsage(token).trim()) throw new UsageError("the token file is empty");
   return checkUsage(() => new Client(url, { token, ca, logger, bigints }));

@@ -3,7 +3,7 @@
 // The command cannot wait for Node.js to emit `beforeExit`, because an open connection pool would prevent that.
 
 import { sleep } from "../transport/async.js";
-import type { Logger } from "../transport/transport.js";
+import type { Log } from "../transport/log.js";
 import { failureOf, reasonOf } from "../workers/outcome.js";
 
 const POLL_MS = 20;
@@ -20,7 +20,7 @@ const OVERTIME_TICKS = 10;
 const BACKGROUND_POLLS = 50;
 
 /** Calls each `beforeExit` listener once, and waits for them until 2 s after the shutdown's grace period ends. */
-export async function runExitHooks(logger: Logger, hasGrace: () => boolean): Promise<void> {
+export async function runExitHooks(logger: Log, hasGrace: () => boolean): Promise<void> {
   if (!process.listenerCount("beforeExit")) return;
   // Preserve the workers' exit code, even if a `beforeExit` listener calls `process.exit` with another.
   const code = process.exitCode ?? 0;
@@ -45,7 +45,7 @@ export async function runExitHooks(logger: Logger, hasGrace: () => boolean): Pro
   logger.warn("exiting although a beforeExit listener has left a timer or a connection; only its promise is awaited");
 }
 
-async function callHook(listener: (code: number) => unknown, logger: Logger): Promise<void> {
+async function callHook(listener: (code: number) => unknown, logger: Log): Promise<void> {
   try {
     await listener.call(process, Number(process.exitCode ?? 0));
   } catch (error) {

@@ -1,23 +1,33 @@
-// Keeps the control characters of an error that ends the process from reaching the terminal.
+// Keeps the text of an error that ends the process from controlling the terminal, or starting a line of the log.
 
 import { inspect } from "node:util";
-import { escapeControls } from "../values/escaping.js";
+import { causesOf } from "../errors.js";
+import { escapeControls, escapeLines } from "../values/escaping.js";
 import { onFatalError } from "../workers/strays.js";
 
 /**
- * Prints fatal errors with their control characters escaped. An error without any is left to Node.js, which adds the
- * line of source.
+ * Prints fatal errors with their control characters escaped. An error without any, and without a line feed in a
+ * message, is left to Node.js, which adds the line of source.
  */
 export function escapeFatalErrors(): void {
   onFatalError((error) => {
     const text = describe(error);
-    const escaped = escapeControls(text);
-    if (escaped === text) return;
+    const hasControls = text.split("\n").some((line) => escapeControls(line) !== line);
+    if (!hasControls && !hasLineFeed(error)) return;
     process.once("uncaughtException", () => {
-      console.error(escaped);
+      console.error(escapeLines(text));
       process.exit(1);
     });
   });
+}
+
+function hasLineFeed(error: unknown): boolean {
+  try {
+    const messages = causesOf(error).map((each) => (each instanceof Error ? each.name + each.message : each));
+    return messages.some((message) => typeof message === "string" && message.includes("\n"));
+  } catch {
+    return false;
+  }
 }
 
 function describe(error: unknown): string {

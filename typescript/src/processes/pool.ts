@@ -5,7 +5,7 @@
 
 import { asError } from "../errors.js";
 import { Condition, Deferred, onAbort, sleep } from "../transport/async.js";
-import type { Logger } from "../transport/transport.js";
+import type { Log } from "../transport/log.js";
 import { millis } from "../values/duration.js";
 import type { Worker } from "../worker.js";
 import type { Verdict } from "../workers/attempt.js";
@@ -63,7 +63,7 @@ export class Pool implements Executor {
     private readonly limits: PoolLimits,
     private readonly launch: Launch,
     private readonly workers: readonly Worker[],
-    private readonly logger: Logger,
+    private readonly logger: Log,
     private readonly graceMs: number,
   ) {
     this.size = limits.processes;

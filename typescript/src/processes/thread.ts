@@ -2,10 +2,10 @@
 
 import { Worker as Thread } from "node:worker_threads";
 import { asError } from "../errors.js";
-import type { Logger } from "../transport/transport.js";
+import type { Log } from "../transport/log.js";
 
 /** Runs a module of this folder in a thread that does not keep the process alive. A failure is only logged. */
-export function startThread(name: string, data: unknown, logger: Logger): Thread | undefined {
+export function startThread(name: string, data: unknown, logger: Log): Thread | undefined {
   const warn = (error: unknown) => {
     logger.warn(`a handler that blocks the event loop can delay a shutdown: ${name} failed: ${asError(error).message}`);
   };

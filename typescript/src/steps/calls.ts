@@ -168,7 +168,7 @@ export class Steps {
       if (ending.status === "fulfilled") return;
       const failure = failureOf(ending.reason);
       const reason = JSON.stringify(reasonOf(failure));
-      this.run.host.warn(`the replay of task ${this.run.owner.id} failed: ${reason}${framesOf(failure)}`);
+      this.run.host.warn(`the replay of task ${this.run.owner.id} failed: ${reason}`, framesOf(failure));
     }
   }
 

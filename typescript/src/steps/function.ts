@@ -171,7 +171,8 @@ export class StepFunctions {
         return { entry: { tag: "step", ...storedFailure({ type, message, traceback, tries: number }) }, cause };
       run.host.warn(
         `step ${JSON.stringify(name)} of task ${run.owner.id} failed at try ${number}, ` +
-          `and is tried again in ${ms / 1000} s: ${JSON.stringify(reasonOf(failure))}${framesOf(failure)}`,
+          `and is tried again in ${ms / 1000} s: ${JSON.stringify(reasonOf(failure))}`,
+        framesOf(failure),
       );
       return { entry: { tag: "try", value: encode({ type, message, traceback, try: number, ms }) } };
     }

@@ -24,7 +24,7 @@ export interface StepHost {
   read(after: number, signal: AbortSignal): Promise<LogPage>;
   /** Returns a child as the message that the broker is to publish. `options` include its place in the tree. */
   encodeChild(child: Submitted, options: Options): Promise<NewMessage>;
-  warn(message: string): void;
+  warn(message: string, frames?: string[]): void;
   /** Set only under `danube-tasks check`, where an unrecorded step blocks for ever instead of running its function. */
   dryRun?: {
     diverged(reason: string): void;
@@ -55,7 +55,7 @@ export function brokerHost(client: Client, delivery: Delivery, subscription: str
       const name = topicName(topic);
       let encoded!: NewMessage;
       const encode = async (final: Options) => {
-        encoded = await encoder.encode(name, draftOfTask(data, final), final.schema);
+        encoded = await encoder.encode(name, draftOfTask(data, final));
       };
       // Only a workflow's children get Sentry's trace attributes. Those could push the children of existing plain
       // workers over the size limits of the topic, the ack and the step log.
@@ -63,6 +63,6 @@ export function brokerHost(client: Client, delivery: Delivery, subscription: str
       await sending("submit", name, data, options, encode, mayGrow);
       return encoded;
     },
-    warn: (text) => transport.logger.warn(text, logFields(message)),
+    warn: (text, frames) => transport.logger.warn(text, logFields(message), frames),
   };
 }

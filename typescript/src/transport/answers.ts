@@ -31,6 +31,7 @@ const FORMS: Record<string, (answer: Fields) => boolean> = {
   publish: ({ entries }) => isListOf(entries, (each) => hasResults(each) || !!faultOf(each)),
   pull: hasMessages,
   receive: hasMessages,
+  resolve: ({ task, first_task }) => typeof task === "string" && typeof first_task === "string",
   results: ({ tasks, unknown }) => isListOf(tasks) && Array.isArray(unknown),
   resume: ({ subscriptions }) => Array.isArray(subscriptions),
   retry: ({ new_task, warnings }) => typeof new_task === "string" && Array.isArray(warnings),

@@ -2,10 +2,11 @@
 
 import { Unavailable } from "../errors.js";
 import { StoredMessage } from "../message.js";
-import { decodeTagged } from "../messaging/registry.js";
+import { Decoder } from "../messaging/decoder.js";
 import { checkDataType, type DataType } from "../values/codec.js";
 import { topicPath } from "../values/names.js";
 import { checkNames, type Optional } from "../values/options.js";
+import type { ReaderVersion } from "../values/schema-options.js";
 import type { HttpResponse } from "./answers.js";
 import { after, backoffMs, onAbort, sleep } from "./async.js";
 import { errorOf, type Transport } from "./transport.js";
@@ -18,6 +19,8 @@ export type EventsOptions<T = unknown> = Optional<{
   /** The first offset. The default is "latest". */
   from: "earliest" | "latest" | number;
   dataType: DataType<T>;
+  /** The version of their schema as which messages are read. The default is the one that wrote each. */
+  readerVersion: ReaderVersion;
   /** Ends the iteration. */
   signal: AbortSignal;
 }>;
@@ -27,13 +30,15 @@ export async function* events<T>(
   topic: string,
   options: EventsOptions<T>,
 ): AsyncGenerator<StoredMessage<T>, void> {
-  checkNames(options, ["from", "dataType", "signal"]);
+  checkNames(options, ["from", "dataType", "readerVersion", "signal"]);
   checkDataType(options.dataType);
   const { signal, dataType } = options;
+  const decoder = new Decoder(transport, options.readerVersion);
   const hasEnded = () => transport.closed.aborted || signal?.aborted;
   let from = options.from ?? "latest";
   for (let failures = 0; !hasEnded();) {
     try {
+      await decoder.checkBroker(signal);
       const path = `${topicPath(topic, "events")}?from=${encodeURIComponent(from)}`;
       const response = await transport.exchange(path, undefined, { signal }, (response) => response);
       for await (const { id, event, data } of fieldsOf(response, [signal, transport.closed])) {
@@ -49,7 +54,7 @@ export async function* events<T>(
         if (id) from = Number(id) + 1;
         if (event) continue;
         const stored = JSON.parse(data) as Stored;
-        await decodeTagged(transport, [stored], signal);
+        await decoder.decode([stored], signal);
         if (hasEnded()) return;
         yield new StoredMessage(stored, transport.readInteger, dataType);
       }

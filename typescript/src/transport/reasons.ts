@@ -35,3 +35,17 @@ export function brokerLacks(feature: keyof typeof LACKING, error: unknown): bool
 export function lacksConsumerOptions(error: unknown): boolean {
   return error instanceof Refused && error.kind === "invalid" && /unknown (field `|variant `keep`)/.test(error.message);
 }
+
+/** Returns whether an earlier release has refused a query parameter that it does not know. */
+export function lacksQueryParameter(error: unknown): boolean {
+  return error instanceof Refused && error.kind === "invalid" && error.message.includes("unknown query parameter");
+}
+
+export function lacksReaderVersion(error: unknown): boolean {
+  return error instanceof Refused && error.message.includes("unknown field `reader_version`");
+}
+
+/** Returns whether a topic has refused a message for its schema, which has no code of its own. */
+export function concernsSchema(error: Refused): boolean {
+  return error.kind === "invalid" && /\bschema\b/.test(error.message);
+}

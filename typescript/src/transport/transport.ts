@@ -9,6 +9,7 @@ import { BatchSize } from "./batch.js";
 import { Brokers } from "./brokers.js";
 import { Connections } from "./connections.js";
 import { processHeader } from "./identity.js";
+import type { Log } from "./log.js";
 import { netInPlaceOfFetch } from "./plain-fetch.js";
 import { reasonCode } from "./reasons.js";
 import type { Send } from "./tls.js";
@@ -20,11 +21,6 @@ export const RESPONSE_MS = 20_000;
 const WARNING_MS = 30_000;
 const TRANSIENT = ["retry", "internal"];
 
-/** A logger, such as `console`. A message about a task comes with `fields`. */
-export type Logger = Record<
-  "info" | "warn" | "error",
-  (message: string, fields?: { taskId: string; taskAttempt: number }) => void
->;
 export type Token = string | (() => string | Promise<string>);
 export type Limits = Optional<{ timeoutMs: number; signal: AbortSignal }>;
 /** The limits of one request, and further headers. */
@@ -44,7 +40,7 @@ export interface Settings {
   token: Token | undefined;
   timeoutMs: number;
   fetch: typeof fetch | undefined;
-  logger: Logger;
+  logger: Log;
   bigints: boolean | undefined;
 }
 
@@ -69,7 +65,7 @@ export function isUnsent(error: unknown): boolean {
 }
 
 export class Transport {
-  readonly logger: Logger;
+  readonly logger: Log;
   readonly timeoutMs: number;
   readonly readInteger: IntegerReader;
   /** The last transient failure, which a timeout reports as its cause. */

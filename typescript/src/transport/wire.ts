@@ -2,6 +2,7 @@
 
 import type { TaskError } from "../errors.js";
 import type { Attributes } from "../values/options.js";
+import type { ReaderVersion } from "../values/schema-options.js";
 
 export const REASON_LEN_MAX = 1024;
 export const NO_WORKFLOWS = "the broker does not know workflows; upgrade it, and finalize the upgrade of a cluster";
@@ -30,6 +31,7 @@ export interface SchemaTag {
 }
 
 export interface TopicSchema extends Required<SchemaTag> {
+  subject: string;
   type: string;
   /** Absent if the lookup named a subject. */
   is_enforced?: boolean;
@@ -40,12 +42,21 @@ export interface NewMessage extends Body, SchemaTag {
   attributes: Attributes;
 }
 
+export interface Decoded {
+  contentType?: string;
+  /** Typed JSON. */
+  json?: string | undefined;
+  error?: Error | undefined;
+  /** The version that the reader has asked for. It is a number unless the schema could not be fetched. */
+  readerVersion?: ReaderVersion | undefined;
+}
+
 export interface Stored extends NewMessage {
   id: string;
   publish_time: number;
   producer_name?: string;
-  /** Added by this package to a message that names a schema. `json` is typed JSON. */
-  decoded?: { contentType?: string; json?: string | undefined; error?: Error | undefined };
+  /** Added by this package to a message that names a schema. */
+  decoded?: Decoded;
   checkpoint?: string;
   answer?: string;
   idempotency_key?: string;

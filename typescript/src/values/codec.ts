@@ -198,23 +198,25 @@ function decodeUnlabelled(body: Body, readInteger: IntegerReader): unknown {
   }
 }
 
-/** Converts a received value. A type that refuses a `bigint` gets the nearest `number`. */
-export function convert<T>(value: unknown, type: DataType<T> | undefined): T {
+/** Converts a received value. A type that refuses a `bigint` gets the nearest `number`. An error includes the `hint`. */
+export function convert<T>(value: unknown, type: DataType<T> | undefined, hint?: string): T {
   try {
-    return convertExactly(value, type);
+    return convertExactly(value, type, hint);
   } catch (error) {
     const nearest = rounded(value);
     if (nearest === undefined) throw error;
-    return convertExactly(nearest, type);
+    return convertExactly(nearest, type, hint);
   }
 }
 
-export function convertExactly<T>(value: unknown, type: DataType<T> | undefined): T {
+export function convertExactly<T>(value: unknown, type: DataType<T> | undefined, hint?: string): T {
   if (!type) return value as T;
   try {
     return "parse" in type ? type.parse(value) : type(value);
   } catch (error) {
-    throw new InvalidPayload(`the data does not have the requested type: ${asError(error).message}`, { cause: error });
+    // The hint comes first, because a validator's message can be so long that logs cut it.
+    const problem = `the data does not have the requested type${hint ? ` (${hint})` : ""}`;
+    throw new InvalidPayload(`${problem}: ${asError(error).message}`, { cause: error });
   }
 }
 

@@ -1,6 +1,7 @@
 // Checks options, and converts those of a task to the attributes that any client could set.
 
 import { type Duration, expiryMs, millis, storedRate, type Time, unixMs } from "./duration.js";
+import { schemaChoiceOf, type SchemaOptions, type SchemaVersion } from "./schema-options.js";
 
 export const PREFIX = "x-danube-";
 
@@ -29,8 +30,10 @@ export type Options = Optional<{
   /** The tree with which the task is cancelled. */
   root: string;
   attributes: Attributes;
-  /** The subject whose latest version the data follows. */
+  /** The subject that the data follows. The default is the topic's. */
   schema: string;
+  /** The version of that subject, or a minimum such as ">=2". The default is the latest. */
+  schemaVersion: SchemaVersion;
 }>;
 
 export type SubmitOptions = Options &
@@ -46,7 +49,7 @@ export type SubmitOptions = Options &
  * attributes override them, and an inherited fairness key does not choose the partition.
  */
 export const INHERITED = Symbol("inherited attributes");
-export type ChildOptions = Options & { [INHERITED]?: Attributes };
+export type ChildOptions = Options & SchemaOptions & { [INHERITED]?: Attributes };
 
 const CONVERSIONS: Record<string, [attribute: string, convert: (value: never) => string | number]> = {
   key: ["fairness-key", String],
@@ -63,7 +66,7 @@ const CONVERSIONS: Record<string, [attribute: string, convert: (value: never) =>
   dedupWindow: ["dedup-window-ms", millis],
   root: ["root-msg-id", String],
 };
-export const OPTION_NAMES = [...Object.keys(CONVERSIONS), "attributes", "schema"];
+export const OPTION_NAMES = [...Object.keys(CONVERSIONS), "attributes", "schema", "schemaVersion"];
 
 export function choice(value: unknown): string {
   return String(value).trim().toLowerCase().replace(/[- ]/g, "_");
@@ -96,6 +99,7 @@ export function checkUnnamed(options: Options): void {
 
 export function attributesOf(options: Options): Attributes {
   checkUnnamed(options);
+  schemaChoiceOf(options);
   const attributes = { ...options.attributes };
   for (const [option, value] of Object.entries<unknown>(options)) {
     const [name, convert] = CONVERSIONS[option] ?? [];

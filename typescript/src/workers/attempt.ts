@@ -4,12 +4,12 @@ import type { Context } from "../context.js";
 import { logFields, runAsTask } from "../current.js";
 import { asError, type Parked } from "../errors.js";
 import type { Outcome } from "../messaging/requests.js";
-import type { Logger } from "../transport/transport.js";
+import type { Log } from "../transport/log.js";
 import type { Actions } from "../transport/wire.js";
 import { toBase64 } from "../values/codec.js";
 import type { Worker } from "../worker.js";
 import { callHandler, reportFailure } from "./call.js";
-import { failureOf, reasonOf } from "./outcome.js";
+import { failureOf, framesOf, reasonOf } from "./outcome.js";
 import { onStrayError } from "./strays.js";
 
 /** How an attempt is to be settled. `park` overrides the outcome. A failure has been reported already. */
@@ -21,7 +21,7 @@ export type Verdict = Outcome & { park?: Actions["park"] | undefined; record?: A
  * A stray error (one that escapes the handler, as from a timer) ends the attempt at once and aborts its signal, because
  * the handler may be waiting for the callback that has thrown.
  */
-export function attempt(worker: Worker, ctx: Context, logger: Logger): Promise<Verdict | undefined> {
+export function attempt(worker: Worker, ctx: Context, logger: Log): Promise<Verdict | undefined> {
   return new Promise((resolve) => {
     let hasEnded = false;
     const end = (outcome: Outcome) => {
@@ -60,13 +60,13 @@ function parkFields({ reason, timeoutMs, defaultAnswer, yesOrNo, wait, isHold }:
   return { reason, timeout_ms: timeoutMs, default_answer: toBase64(defaultAnswer), ...question };
 }
 
-function logLateError(logger: Logger, ctx: Context, error: unknown): void {
+function logLateError(logger: Log, ctx: Context, error: unknown): void {
   const failure = failureOf(error);
   // The message may quote a task's data, so it is escaped.
-  const frames = failure.traceback.match(/\n {4}at \P{Cc}*/gu)?.join("") ?? "";
   const reason = JSON.stringify(reasonOf(failure));
   logger.error(
-    `task ${ctx.id} left an unhandled error after attempt ${ctx.attempt} had ended: ${reason}${frames}`,
+    `task ${ctx.id} left an unhandled error after attempt ${ctx.attempt} had ended: ${reason}`,
     logFields(ctx),
+    framesOf({ ...failure, isRetry: false }),
   );
 }

@@ -7,7 +7,7 @@ import { inProcessSpan } from "../messaging/tracing.js";
 import { handlerMiddleware } from "../middleware.js";
 import { sentry } from "../sentry.js";
 import { afterReading, Deferred } from "../transport/async.js";
-import type { Logger } from "../transport/transport.js";
+import type { Log } from "../transport/log.js";
 import type { Failure } from "../transport/wire.js";
 import type { Worker } from "../worker.js";
 import { framesOf, reasonOf } from "./outcome.js";
@@ -32,7 +32,7 @@ export function callHandler(worker: Worker, ctx: Context): Promise<unknown> {
 }
 
 /** Logs a failed attempt, and reports a final one to Sentry. Call it once per attempt. */
-export function reportFailure(logger: Logger, ctx: Context, failure: Failure, thrown?: unknown): void {
+export function reportFailure(logger: Log, ctx: Context, failure: Failure, thrown?: unknown): void {
   const reporter = sentry;
   const log = () => logFailure(logger, ctx, failure);
   const report = () => {
@@ -46,17 +46,17 @@ export function reportFailure(logger: Logger, ctx: Context, failure: Failure, th
   }
 }
 
-function logFailure(logger: Logger, ctx: Context, failure: Failure): void {
+function logFailure(logger: Log, ctx: Context, failure: Failure): void {
   const suffix = failure.permanent ? ", and will not be retried" : "";
   // The message may quote a task's data, so it is escaped.
   const reason = JSON.stringify(reasonOf(failure));
   const frames = framesOf(failure);
   const level = failure.isRetry && !ctx.isLastAttempt ? "warn" : "error";
-  logger[level](`task ${ctx.id} failed at attempt ${ctx.attempt}${suffix}: ${reason}${frames}`, logFields(ctx));
+  logger[level](`task ${ctx.id} failed at attempt ${ctx.attempt}${suffix}: ${reason}`, logFields(ctx), frames);
 }
 
 /** Waits a few seconds at most, until reports, spans, metrics and logs are sent. Call it before the process exits. */
-export async function flushReports(logger: Logger): Promise<void> {
+export async function flushReports(logger: Log): Promise<void> {
   const flushEvents = async () => sentry?.sdk.flush(FLUSH_MS);
   const isInTime = new Deferred<boolean>();
   isInTime.onEnd(afterReading(FLUSH_MS, () => isInTime.resolve(false)));

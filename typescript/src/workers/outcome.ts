@@ -49,8 +49,8 @@ export function reasonOf({ type, message }: TaskError): string {
 }
 
 /** Returns the frames of a failure for a log line. They leave out its message, which may quote a task's data. */
-export function framesOf({ isRetry, traceback }: Failure): string {
-  return isRetry ? "" : (traceback.match(/\n {4}at \P{Cc}*/gu)?.join("") ?? "");
+export function framesOf({ isRetry, traceback }: Failure): string[] {
+  return isRetry ? [] : traceback.split("\n").slice(1).filter(isFrame);
 }
 
 /** Describes any thrown value. An `AggregateError` is permanent if one of its errors is, and has their longest delay. */
@@ -97,11 +97,27 @@ function stacksOf(error: Partial<Error>, causesMax = 8): string[] {
 function applicationStack(error: Partial<Error>): string {
   const { stack } = error;
   if (typeof stack !== "string") return "";
-  const isFrame = (line: string) => line.startsWith("    at ");
   const isOwn = (line: string) =>
     /[( ]node:|\(<anonymous>\)$/.test(line) || (!!OWN_FOLDER && line.includes(OWN_FOLDER));
-  const kept = stack.split("\n").filter((line) => !isFrame(line) || !isOwn(line));
-  return kept.some(isFrame) || error instanceof DanubeError ? kept.join("\n") : stack;
+  const lines = indentQuotedFrames(stack.split("\n"), error.message);
+  const kept = lines.filter((line) => !isFrame(line) || !isOwn(line));
+  return (kept.some(isFrame) || error instanceof DanubeError ? kept : lines).join("\n");
+}
+
+/** Indents the lines of an error's message that look like frames, so that they are not taken for its own. */
+function indentQuotedFrames(lines: string[], message: unknown): string[] {
+  const quoted = typeof message === "string" ? message.split("\n").slice(1).filter(isFrame) : [];
+  let next = 0;
+  return lines.map((line) => {
+    // The application may have added text to the message since the stack was captured.
+    if (!isFrame(line) || !quoted[next]?.startsWith(line)) return line;
+    next++;
+    return `  ${line}`;
+  });
+}
+
+function isFrame(line: string): boolean {
+  return line.startsWith("    at ");
 }
 
 function ownStack(): string {

@@ -1,7 +1,7 @@
 // Warns once if all slots of a worker wait for tasks of its own queue, which is a deadlock without another worker.
 
 import { after } from "../transport/async.js";
-import type { Logger } from "../transport/transport.js";
+import type { Log } from "../transport/log.js";
 import { baseName, parseTaskId } from "../values/names.js";
 import type { Lease } from "./lease.js";
 
@@ -14,7 +14,7 @@ export class OwnWaits {
 
   constructor(
     private readonly slots: number,
-    private readonly logger: Logger,
+    private readonly logger: Log,
   ) {}
 
   readonly update = (lease: Lease): void => {

@@ -1,7 +1,7 @@
 // Pulls from one subscription when the scheduler allows, retries through outages, and owns the leases.
 
 import { asError, Refused, Unavailable } from "../errors.js";
-import { decodeTagged } from "../messaging/registry.js";
+import type { Decoder } from "../messaging/decoder.js";
 import { after, backoffMs, BLOCKED_MS, CATCH_UP_MS, Condition, nextTurn, sleep } from "../transport/async.js";
 import { BATCH_MAX } from "../transport/batch.js";
 import { lacksConsumerOptions } from "../transport/reasons.js";
@@ -111,6 +111,7 @@ export class Puller implements Feed {
   constructor(
     private readonly transport: Transport,
     private readonly settler: Settler,
+    private readonly decoder: Decoder,
     private readonly source: Source,
     private readonly intake: Intake,
   ) {
@@ -226,6 +227,7 @@ export class Puller implements Feed {
   async #perform(call: Call): Promise<void> {
     let hasMore = false;
     try {
+      await this.decoder.checkBroker(this.#abort.signal);
       if (this.#needsListing()) await this.#dropPositionIfNoMatch();
       const { messages, ready = false } = await this.#post(call);
       hasMore = !this.#needsUpgrade() && (call.max ? messages.length >= call.max : ready);
@@ -311,7 +313,7 @@ export class Puller implements Feed {
     }
     const messages = batch.map(({ message }) => message);
     for (const message of messages) message.isFromOldBroker = this.#isOldBroker;
-    await decodeTagged(this.transport, messages, this.#abort.signal);
+    await this.decoder.decode(messages, this.#abort.signal);
     // A task that must run alone comes first, so that it need not wait for the rest of its batch.
     batch.sort((a, b) => Number(!a.message.runs_alone) - Number(!b.message.runs_alone));
     let pausedAt = performance.now();

@@ -8,10 +8,11 @@ import { logFields } from "../current.js";
 import { asError, Refused, StepRefused, TimeoutError } from "../errors.js";
 import type { Backend } from "../messaging/backend.js";
 import { Consumer } from "../messaging/consumer.js";
+import { Decoder } from "../messaging/decoder.js";
 import { isRequest, reply, REPLY_AS_RESULT } from "../messaging/requests.js";
 import { TooLarge } from "../transport/answers.js";
 import { after } from "../transport/async.js";
-import type { Logger } from "../transport/transport.js";
+import type { Log } from "../transport/log.js";
 import type { Actions, Content } from "../transport/wire.js";
 import { millis } from "../values/duration.js";
 import { uniqueName } from "../values/names.js";
@@ -41,7 +42,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
   readonly #puller: Puller;
   #feed: Feed;
   #fallback: Feed | undefined;
-  readonly #logger: Logger;
+  readonly #logger: Log;
   readonly #timeoutMs: number;
   #running = 0;
   readonly #workflows = new Set<Context>();
@@ -68,16 +69,17 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const subscribing = subscribingOf(worker.options);
     const { type = "shared" } = subscribing;
     const { transport, settler } = backend;
+    const decoder = new Decoder(transport, worker.readerVersion);
     this.source = { topic, subscription, worker: name, ...subscribing, retries, backoff_ms, lease_ms, isWorkflow };
-    this.#puller = new Puller(transport, settler, this.source, this);
+    this.#puller = new Puller(transport, settler, decoder, this.source, this);
     const target = { topic, subscription, consumer: name, ...subscribing, type };
     // All pulls count as one consumer, so they can serve neither filters nor a type that selects one consumer.
     if (subscribing.key_filters || (type !== "shared" && type !== "key_shared")) {
       const asWorker = { concurrency: this.concurrency, retries, backoff_ms, lease_ms, isWorkflow };
-      this.#feed = new Consumer(transport, settler, { ...target, worker: asWorker }, this);
+      this.#feed = new Consumer(transport, settler, decoder, { ...target, worker: asWorker }, this);
     } else {
       this.#feed = this.#puller;
-      this.#fallback = new Consumer(transport, settler, target, this);
+      this.#fallback = new Consumer(transport, settler, decoder, target, this);
     }
     addWorker(this, { concurrency: this.concurrency, isPooled: !!executor });
   }

@@ -1,0 +1,116 @@
+// Has the broker decode the messages of one reader, such as a subscription or a worker, by their schemas.
+
+import { DanubeError, InvalidPayload, Refused, Unavailable } from "../errors.js";
+import { backoffMs, sleep } from "../transport/async.js";
+import { groupBy } from "../transport/batch.js";
+import { lacksReaderVersion } from "../transport/reasons.js";
+import type { Transport } from "../transport/transport.js";
+import type { Stored } from "../transport/wire.js";
+import { checkReaderVersion, type ReaderVersion } from "../values/schema-options.js";
+import { isBinary } from "../values/typed-json.js";
+import { CACHED_MAX, contentTypeFor, convertAll, type Converted, type Conversions, isCheckable } from "./registry.js";
+
+export class Decoder {
+  readonly #wanted: ReaderVersion | undefined;
+  /** The version as which each schema id is read. The first conversion settles what "latest" means. */
+  readonly #versions = new Map<number, number>();
+  /** The types of the writers' versions, by schema id and version. */
+  readonly #types = new Map<string, string>();
+  #hasCheckedBroker = false;
+
+  constructor(
+    private readonly transport: Transport,
+    readerVersion: ReaderVersion | undefined,
+  ) {
+    checkReaderVersion(readerVersion);
+    this.#wanted = readerVersion ?? undefined;
+  }
+
+  /** Refuses a broker that is too old for `readerVersion`, before any task is taken. Throws `Unavailable` in an outage. */
+  async checkBroker(signal: AbortSignal | undefined): Promise<void> {
+    if (this.#wanted === undefined || this.#hasCheckedBroker) return;
+    try {
+      // Every broker refuses a request without payloads before it checks a permission. An old one names the field.
+      const body = JSON.stringify({ schema_id: 1, reader_version: this.#wanted, payloads: [] });
+      await this.transport.once("/v1/decode", body, { signal });
+    } catch (error) {
+      if (lacksReaderVersion(error))
+        throw new Refused("the broker does not know `readerVersion`; upgrade it", "unsupported");
+      if (!(error instanceof Refused)) throw error;
+    }
+    this.#hasCheckedBroker = true;
+  }
+
+  /** Fills `decoded` of the messages that name a schema. It waits out outages, and never throws. */
+  async decode(messages: Stored[], signal: AbortSignal | undefined): Promise<void> {
+    const tagged = messages.filter(({ schema_id }) => schema_id !== undefined);
+    for (const group of groupBy(tagged, (each) => [each.schema_id, each.schema_version].join()).values()) {
+      for (let failures = 0; ; failures++) {
+        try {
+          await this.#decodeGroup(group, signal);
+        } catch (cause) {
+          if (cause instanceof Unavailable) {
+            await sleep(backoffMs(failures), signal);
+            continue;
+          }
+          const error = this.#fetchError(group[0]?.schema_id, cause);
+          for (const message of group) message.decoded = { error, readerVersion: this.#wanted };
+        }
+        break;
+      }
+    }
+  }
+
+  /** A missing permission or version is not the fault of the payload, so the task may be retried. */
+  #fetchError(id: number | undefined, cause: unknown): DanubeError {
+    const reason = cause instanceof Refused ? cause.message : "the request was aborted";
+    const option = this.#wanted === undefined ? "" : ` for \`readerVersion\` ${this.#wanted}`;
+    return new DanubeError(`cannot fetch schema ${String(id)}${option}: ${reason}`, { cause });
+  }
+
+  async #decodeGroup(group: Stored[], signal: AbortSignal | undefined): Promise<void> {
+    const { type, results, reader_version } = await (this.#wanted === undefined
+      ? this.#asWritten(group, signal)
+      : this.#asWanted(group, signal));
+    const isChecked = this.#wanted === undefined ? isBinary(type) : isCheckable(type);
+    group.forEach((message, index) => {
+      const { text, error }: Converted = (isChecked && results[index]) || {};
+      message.decoded = {
+        contentType: contentTypeFor(type),
+        json: isBinary(type) ? text : undefined,
+        error: error && new (error.isFromProxy ? DanubeError : InvalidPayload)(error.message),
+        readerVersion: reader_version,
+      };
+    });
+  }
+
+  /** Only Avro and Protobuf need the broker, once the type is known. */
+  async #asWritten(group: Stored[], signal: AbortSignal | undefined): Promise<Conversions> {
+    const { schema_id = 0, schema_version = 0 } = group[0] ?? {};
+    const key = `${schema_id} ${schema_version}`;
+    const type = this.#types.get(key);
+    if (type && !isBinary(type)) return { type, results: [] };
+    const converted = await convertAll(this.transport, "decode", { schema_id, schema_version }, group, signal);
+    remember(this.#types, key, converted.type);
+    return converted;
+  }
+
+  async #asWanted(group: Stored[], signal: AbortSignal | undefined): Promise<Conversions> {
+    const { schema_id = 0, schema_version = 0 } = group[0] ?? {};
+    const versions = { schema_id, schema_version, reader_version: this.#versions.get(schema_id) ?? this.#wanted };
+    const converted = await convertAll(this.transport, "decode", versions, group, signal);
+    const used = converted.reader_version;
+    const settled = this.#versions.get(schema_id);
+    // Another partition may have settled "latest" meanwhile, and on another version.
+    if (versions.reader_version === "latest" && settled !== undefined && settled !== used)
+      return this.#asWanted(group, signal);
+    if (used !== undefined) remember(this.#versions, schema_id, used);
+    return converted;
+  }
+}
+
+/** Adds an entry to a cache. Beyond `CACHED_MAX`, the oldest is forgotten. */
+function remember<Key, Value>(cache: Map<Key, Value>, key: Key, value: Value): void {
+  const [oldest = key] = cache.set(key, value).keys();
+  if (cache.size > CACHED_MAX) cache.delete(oldest);
+}

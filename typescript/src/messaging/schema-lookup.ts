@@ -1,0 +1,62 @@
+// Finds the version of a schema with which a producer encodes.
+
+import { Refused } from "../errors.js";
+import { lacksQueryParameter } from "../transport/reasons.js";
+import type { Transport } from "../transport/transport.js";
+import type { SchemaTag, TopicSchema } from "../transport/wire.js";
+import { topicPath } from "../values/names.js";
+import type { SchemaChoice } from "../values/schema-options.js";
+import { convertAll } from "./registry.js";
+
+export interface SelectedSchema extends Required<SchemaTag> {
+  type: string;
+  /** Whether the topic enforces the schema or the call has asked for it, so that a mismatch is refused. */
+  isRequired: boolean;
+}
+
+/** Gets a topic's schema, as far as a producer may know it. An older broker tells it only to a holder of `ManageSchema`. */
+export async function schemaOfTopic(topic: string, get: (path: string) => Promise<TopicSchema>): Promise<TopicSchema> {
+  const path = topicPath(topic, "schema");
+  try {
+    return await get(`${path}?for=producer`);
+  } catch (error) {
+    if (!lacksQueryParameter(error)) throw error;
+    return get(path);
+  }
+}
+
+/**
+ * Returns the schema that applies to a call. If the call asks for none and the topic tells of none, returns the broker's
+ * refusal. Throws `Unavailable` if it may be retried.
+ */
+export async function selectSchema(
+  transport: Transport,
+  topic: string,
+  choice: SchemaChoice,
+): Promise<SelectedSchema | Refused> {
+  const { subject, pinned, minimum, isSuccessor } = choice;
+  const isAskedFor = !!subject || (!isSuccessor && (pinned ?? minimum) !== undefined);
+  const get = (path: string) => transport.once<TopicSchema>(path, undefined);
+  let latest: TopicSchema;
+  try {
+    latest = await (subject
+      ? get(`${topicPath(topic, "schema")}?subject=${encodeURIComponent(subject)}`)
+      : schemaOfTopic(topic, get));
+  } catch (error) {
+    if (subject || !(error instanceof Refused)) throw error;
+    if (!isAskedFor) return error;
+    if (error.kind !== "not_found" && error.kind !== "denied") throw error;
+    const problem = `\`schemaVersion\` needs a subject, and this client finds none for ${topic}`;
+    throw new Refused(`${problem}; name it with \`schema\`: ${error.message}`, error.kind, error.reason);
+  }
+  const { schema_id, schema_version, type } = latest;
+  if (minimum !== undefined && schema_version < minimum) {
+    const problem = `\`schemaVersion\` is ">=${minimum}", but the latest version of \`${latest.subject}\` is ${schema_version}`;
+    throw new Refused(`${topic}: ${problem}`, "precondition");
+  }
+  const selected = { schema_id, schema_version, type, isRequired: isAskedFor || latest.is_enforced !== false };
+  if (pinned === undefined || pinned === schema_version || !selected.isRequired) return selected;
+  // A conversion shows on a broker of any release that the version exists, and its type, which may not be the latest's.
+  const converted = await convertAll(transport, "encode", { schema_id, schema_version: pinned }, [{ text: "" }]);
+  return { ...selected, schema_version: pinned, type: converted.type };
+}
