@@ -5,7 +5,8 @@
 //! corpus.
 
 use crate::{
-    Compatibility, CompatibilityLevels, NoReferences, PayloadLimits, Schema, SchemaType, check,
+    AvroJson, Compatibility, CompatibilityLevels, NoReferences, PayloadLimits, Schema, SchemaType,
+    check,
 };
 
 /// Low validation limits that keep each fuzz input fast.
@@ -103,5 +104,8 @@ pub fn pair(bytes: &[u8]) {
                 .iter()
                 .any(|verdict| verdict.breaks.iter().any(|found| found.rule == "undecided"))
     );
+    for payload in [b"".as_slice(), b"\x00", b"\x02\x02\x00", b"\x02\x02\x02\x00\x00"] {
+        let _ = new.decode_from(&old, payload, AvroJson::Natural, &LIMITS);
+    }
     let _ = full.breaks.iter().map(ToString::to_string).count();
 }

@@ -213,6 +213,16 @@ impl Schema {
         }
     }
 
+    /// Returns the first value of a valid Avro datum that is outside the range of its logical type,
+    /// such as a time of 34 hours. Some readers cannot decode such a payload.
+    pub fn first_out_of_range(
+        &self,
+        payload: &[u8],
+        limits: &PayloadLimits,
+    ) -> Option<PayloadFault> {
+        self.avro_types()?.first_out_of_range(payload, limits)
+    }
+
     /// Decodes a payload to JSON; the inverse of [`Schema::encode`]. An Avro payload must be a bare
     /// datum written with exactly this schema.
     ///
@@ -237,7 +247,7 @@ impl Schema {
         limits: &PayloadLimits,
     ) -> Result<serde_json::Value, PayloadFault> {
         match &self.body {
-            SchemaBody::Avro(avro) => avro.decode(payload, form, limits),
+            SchemaBody::Avro(avro) => avro.decode(None, payload, form, limits),
             SchemaBody::Protobuf(protobuf) => protobuf.decode(payload, limits),
             SchemaBody::Json(_) => {
                 self.validate(payload, limits).map_err(first)?;
@@ -265,10 +275,57 @@ impl Schema {
         limits: &PayloadLimits,
     ) -> Result<serde_json::Value, PayloadFault> {
         match &self.body {
-            SchemaBody::Avro(avro) => avro.decode_typed(payload, limits),
+            SchemaBody::Avro(avro) => avro.decode_typed(None, payload, limits),
             SchemaBody::Protobuf(protobuf) => protobuf.decode_typed(payload, limits),
             _ => self.decode(payload, limits).map(crate::typed::escape),
         }
+    }
+
+    /// Decodes a payload that was written with `writer`, with this schema as the reader's.
+    ///
+    /// Avro data is resolved as its specification says. Any other payload is decoded as if it had
+    /// been written with this schema, so a JSON document is validated and gets no defaults.
+    ///
+    /// # Errors
+    /// Fails if the schemas have different types, or if this schema cannot read the payload.
+    pub fn decode_from(
+        &self,
+        writer: &Schema,
+        payload: &[u8],
+        form: AvroJson,
+        limits: &PayloadLimits,
+    ) -> Result<serde_json::Value, PayloadFault> {
+        match self.avro_writer(writer)? {
+            Some(writer) => writer.decode(self.avro_types(), payload, form, limits),
+            None => self.decode_as(payload, form, limits),
+        }
+    }
+
+    /// Decodes a payload like [`Schema::decode_from`], to the JSON of [`Schema::decode_typed`].
+    ///
+    /// # Errors
+    /// Those of [`Schema::decode_from`].
+    pub fn decode_typed_from(
+        &self,
+        writer: &Schema,
+        payload: &[u8],
+        limits: &PayloadLimits,
+    ) -> Result<serde_json::Value, PayloadFault> {
+        match self.avro_writer(writer)? {
+            Some(writer) => writer.decode_typed(self.avro_types(), payload, limits),
+            None => self.decode_typed(payload, limits),
+        }
+    }
+
+    /// Returns the types of `writer` if its payloads need Avro's resolution to this schema.
+    fn avro_writer<'a>(&self, writer: &'a Schema) -> Result<Option<&'a AvroSchema>, PayloadFault> {
+        if writer.kind != self.kind {
+            let why =
+                format!("was written as {}, which cannot be read as {}", writer.kind, self.kind);
+            return Err(PayloadFault::new("", why));
+        }
+        // A container file has its own writer's schema, so equal versions are resolved too.
+        Ok(writer.avro_types())
     }
 
     /// Records the incompatibilities between this version and `new`, in the direction that

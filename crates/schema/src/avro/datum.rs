@@ -1,6 +1,6 @@
 //! Validates one Avro binary datum without building a value from it.
 
-use super::{AvroKind, AvroSchema, TypeId};
+use super::{AvroKind, AvroSchema, LogicalType, TypeId};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 
@@ -18,12 +18,24 @@ pub(super) fn validate(
     }
 }
 
+/// Returns the first value of a valid datum that is outside the range of its logical type.
+pub(super) fn first_out_of_range(
+    schema: &AvroSchema,
+    payload: &[u8],
+    limits: &PayloadLimits,
+) -> Option<PayloadFault> {
+    let mut walk = DatumCursor { checks_ranges: true, ..DatumCursor::new(schema, payload, limits) };
+    walk.root().err().filter(|_| validate(schema, payload, limits).is_ok())
+}
+
 /// A read position in an Avro payload, with the remaining work and depth budgets.
 pub(super) struct DatumCursor<'a> {
     schema: &'a AvroSchema,
     pub(super) rest: &'a [u8],
     pub(super) work_left: u64,
     depth_left: u32,
+    /// Whether a value outside the range of its logical type is a fault.
+    checks_ranges: bool,
 }
 
 impl<'a> DatumCursor<'a> {
@@ -37,6 +49,7 @@ impl<'a> DatumCursor<'a> {
             rest: payload,
             work_left: limits.work_max,
             depth_left: limits.depth_max,
+            checks_ranges: false,
         }
     }
 
@@ -50,42 +63,28 @@ impl<'a> DatumCursor<'a> {
         })
     }
 
-    fn datum(&mut self, of: TypeId) -> Result<(), PayloadFault> {
+    pub(super) fn datum(&mut self, of: TypeId) -> Result<(), PayloadFault> {
         self.spend()?;
-        match &self.schema.type_of(of).kind {
+        let of = self.schema.type_of(of);
+        let logical = of.logical.filter(|_| self.checks_ranges);
+        match &of.kind {
             AvroKind::Null => Ok(()),
             AvroKind::Boolean => self.boolean().map(drop),
-            AvroKind::Int => self.int().map(drop),
-            AvroKind::Long => self.long().map(drop),
+            AvroKind::Int => check_number(logical, self.int()?.into()),
+            AvroKind::Long => check_number(logical, self.long()?),
             AvroKind::Float => self.take(4).map(drop),
             AvroKind::Double => self.take(8).map(drop),
-            AvroKind::Bytes => self.bytes().map(drop),
+            AvroKind::Bytes => check_bytes(logical, self.bytes()?),
             AvroKind::String => {
-                let text = self.bytes()?;
-                std::str::from_utf8(text)
-                    .map(drop)
-                    .map_err(|_| PayloadFault::new("", "string is not UTF-8"))
+                let text = std::str::from_utf8(self.bytes()?)
+                    .map_err(|_| PayloadFault::new("", "string is not UTF-8"))?;
+                logical.map_or(Ok(()), |logical| logical.check_text(text))
             }
-            AvroKind::Fixed { size, .. } => self.take(*size).map(drop),
-            AvroKind::Enum { symbols, .. } => {
-                let at = self.int()?;
-                match usize::try_from(at) {
-                    Ok(at) if at < symbols.len() => Ok(()),
-                    _ => Err(PayloadFault::new(
-                        "",
-                        format!("enum index `{at}` is not below {}", symbols.len()),
-                    )),
-                }
-            }
+            AvroKind::Fixed { size, .. } => check_bytes(logical, self.take(*size)?),
+            AvroKind::Enum { symbols, .. } => self.symbol_index(symbols).map(drop),
             AvroKind::Union(branches) => {
-                let at = self.long()?;
-                match usize::try_from(at).ok().and_then(|at| branches.get(at)) {
-                    Some(branch) => self.nested_datum(*branch),
-                    None => Err(PayloadFault::new(
-                        "",
-                        format!("union index `{at}` is not below {}", branches.len()),
-                    )),
-                }
+                let branch = self.branch(branches)?;
+                self.nested_datum(branch)
             }
             AvroKind::Array(items) => self.blocks(|walk| {
                 walk.nested_datum(*items).map_err(|fault| fault.with_path_prefix("[]"))
@@ -108,7 +107,7 @@ impl<'a> DatumCursor<'a> {
         }
     }
 
-    fn nested_datum(&mut self, of: TypeId) -> Result<(), PayloadFault> {
+    pub(super) fn nested_datum(&mut self, of: TypeId) -> Result<(), PayloadFault> {
         self.enter()?;
         let done = self.datum(of);
         self.leave();
@@ -118,7 +117,11 @@ impl<'a> DatumCursor<'a> {
     /// Counts one value against the payload's validation step limit; fails when the limit is
     /// reached.
     pub(super) fn spend(&mut self) -> Result<(), PayloadFault> {
-        self.work_left = self.work_left.checked_sub(1).ok_or_else(|| {
+        self.spend_many(1)
+    }
+
+    pub(super) fn spend_many(&mut self, steps: usize) -> Result<(), PayloadFault> {
+        self.work_left = self.work_left.checked_sub(steps as u64).ok_or_else(|| {
             PayloadFault::new("", "takes more work to check than the limit allows")
         })?;
         Ok(())
@@ -144,6 +147,32 @@ impl<'a> DatumCursor<'a> {
             1 => Ok(true),
             byte => Err(PayloadFault::new("", format!("boolean is `{byte}`, not 0 or 1"))),
         }
+    }
+
+    /// Reads an enum value as an index into `symbols`.
+    pub(super) fn symbol_index(&mut self, symbols: &[String]) -> Result<usize, PayloadFault> {
+        let at = self.int()?;
+        usize::try_from(at).ok().filter(|at| *at < symbols.len()).ok_or_else(|| {
+            PayloadFault::new("", format!("enum index `{at}` is not below {}", symbols.len()))
+        })
+    }
+
+    /// Reads the index of a union value, and returns the type of that branch.
+    pub(super) fn branch(&mut self, branches: &[TypeId]) -> Result<TypeId, PayloadFault> {
+        let at = self.long()?;
+        usize::try_from(at).ok().and_then(|at| branches.get(at)).copied().ok_or_else(|| {
+            PayloadFault::new("", format!("union index `{at}` is not below {}", branches.len()))
+        })
+    }
+
+    /// Reads the header of a block of an array or map, and returns its number of items. The
+    /// optional byte size is ignored, because it is needed only to skip the block.
+    pub(super) fn block_count(&mut self) -> Result<u64, PayloadFault> {
+        let count = self.long()?;
+        if count < 0 {
+            self.long()?;
+        }
+        Ok(count.unsigned_abs())
     }
 
     /// Reads the blocks of an Avro array or map up to the terminating empty block. The step limit
@@ -203,6 +232,14 @@ impl<'a> DatumCursor<'a> {
     pub(super) fn long(&mut self) -> Result<i64, PayloadFault> {
         read_long(&mut self.rest)
     }
+}
+
+fn check_number(logical: Option<LogicalType>, number: i64) -> Result<(), PayloadFault> {
+    logical.map_or(Ok(()), |logical| logical.check_number(number))
+}
+
+fn check_bytes(logical: Option<LogicalType>, bytes: &[u8]) -> Result<(), PayloadFault> {
+    logical.map_or(Ok(()), |logical| logical.check_bytes(bytes))
 }
 
 /// Reads a zigzag varint from the front of `bytes`.

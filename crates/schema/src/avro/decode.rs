@@ -1,12 +1,14 @@
-//! Decodes one Avro binary datum to JSON, using the schema it was written with.
+//! Decodes one Avro binary datum to JSON, using the schema it was written with or a reader's.
 //!
 //! [`AvroJson`] selects the form of logical types and unions. Other bytes and fixed values become
 //! strings of the characters U+0000 to U+00FF, and non-finite floats become `NaN`, `Infinity` and
 //! `-Infinity` strings.
 //!
-//! Invariant: the size of the output for a bare datum is at most proportional to its length.
+//! Invariant: the size of the output for a bare datum is at most proportional to its length, apart
+//! from a reader's defaults, which the limit on unpacked bytes bounds.
 
 use super::datum::DatumCursor;
+use super::transcode::Transcoder;
 use super::{AvroJson, AvroKind, AvroSchema, LogicalType, TypeId, container};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
@@ -16,6 +18,8 @@ use serde_json::{Map, Value};
 /// Decoding may produce one JSON value per payload byte, plus this many. The limit stops a payload
 /// that declares a huge number of zero-byte values, such as nulls in an array.
 const FREE_VALUES_MAX: u64 = 100_000;
+/// A reader's defaults and unions may multiply the number of values by this much.
+const READER_VALUES_FACTOR: u64 = 8;
 /// Maximum number of values in typed JSON. A record takes several hundred bytes of memory, and a
 /// compressed container of a few kilobytes can hold millions.
 const TYPED_VALUES_MAX: u64 = 400_000;
@@ -23,23 +27,27 @@ const TYPED_VALUES_MAX: u64 = 400_000;
 /// against the limit on decoded values.
 const TEXT_LEN_PER_VALUE: usize = 256;
 
+/// Decodes a datum that was written with `schema`, as a value of `reader` if that is given.
 pub(super) fn decode(
     schema: &AvroSchema,
+    reader: Option<&AvroSchema>,
     payload: &[u8],
     form: AvroJson,
     limits: &PayloadLimits,
 ) -> Result<Value, PayloadFault> {
-    bare_datum(schema, payload, form, false, limits)
+    bare_datum(schema, payload, Output { reader, form, is_typed: false }, limits)
 }
 
 /// Decodes a datum or a container file to typed JSON.
 pub(super) fn decode_typed(
     schema: &AvroSchema,
+    reader: Option<&AvroSchema>,
     payload: &[u8],
     limits: &PayloadLimits,
 ) -> Result<Value, PayloadFault> {
     let limits = &PayloadLimits { work_max: limits.work_max.min(TYPED_VALUES_MAX), ..*limits };
-    let bare = || bare_datum(schema, payload, AvroJson::Natural, true, limits);
+    let output = Output { reader, form: AvroJson::Natural, is_typed: true };
+    let bare = || bare_datum(schema, payload, output, limits);
     if !payload.starts_with(container::MAGIC) {
         return bare();
     }
@@ -47,36 +55,84 @@ pub(super) fn decode_typed(
         return bare().map_err(|_| fault);
     }
     let mut records = Vec::new();
+    let mut unpacked_len_max = limits.unpacked_len_max;
     container::read(schema, payload, limits, |schema, count, data, limits| {
-        let walk = DatumCursor::new(schema, data, limits);
-        let mut reader = DatumDecoder { walk, schema, form: AvroJson::Natural, is_typed: true };
-        for _ in 0..count {
-            records.push(reader.datum(schema.root)?);
-        }
-        Ok(reader.walk.work_left)
+        let limits = PayloadLimits { unpacked_len_max, ..*limits };
+        let decoded = datums(schema, data, count, output, &limits)?;
+        records.extend(decoded.values);
+        unpacked_len_max = unpacked_len_max.saturating_sub(decoded.rewritten_len);
+        Ok(decoded.work_left)
     })?;
     Ok(if records.len() == 1 { records.remove(0) } else { Value::Array(records) })
+}
+
+/// The JSON to decode a datum to.
+#[derive(Clone, Copy)]
+struct Output<'a> {
+    reader: Option<&'a AvroSchema>,
+    form: AvroJson,
+    is_typed: bool,
 }
 
 fn bare_datum(
     schema: &AvroSchema,
     payload: &[u8],
-    form: AvroJson,
-    is_typed: bool,
+    output: Output<'_>,
     limits: &PayloadLimits,
 ) -> Result<Value, PayloadFault> {
-    let paid = FREE_VALUES_MAX.saturating_add(payload.len() as u64);
+    let factor = if output.reader.is_some() { READER_VALUES_FACTOR } else { 1 };
+    let paid = FREE_VALUES_MAX.saturating_add(payload.len() as u64).saturating_mul(factor);
     let limits = PayloadLimits { work_max: limits.work_max.min(paid), ..*limits };
-    let mut reader =
-        DatumDecoder { walk: DatumCursor::new(schema, payload, &limits), schema, form, is_typed };
-    let value = reader.datum(schema.root)?;
-    match reader.walk.rest.len() {
-        0 => Ok(value),
+    let mut decoded = datums(schema, payload, 1, output, &limits)?;
+    match decoded.unread_len {
+        0 => Ok(decoded.values.remove(0)),
         _ if payload.starts_with(container::MAGIC) => {
             Err(PayloadFault::new("", "is an Avro container file, not a datum"))
         }
         left => Err(PayloadFault::new("", format!("{left} bytes are left over after the datum"))),
     }
+}
+
+struct DecodedDatums {
+    values: Vec<Value>,
+    /// Number of bytes that follow the last datum.
+    unread_len: usize,
+    /// Size in bytes of the datums in the reader's schema; 0 without a reader.
+    rewritten_len: usize,
+    work_left: u64,
+}
+
+/// Decodes `count` consecutive datums that were written with `schema`.
+fn datums(
+    schema: &AvroSchema,
+    data: &[u8],
+    count: i64,
+    output: Output<'_>,
+    limits: &PayloadLimits,
+) -> Result<DecodedDatums, PayloadFault> {
+    if let Some(reader) = output.reader {
+        let mut transcoder = Transcoder::new(reader, schema, data, limits);
+        for _ in 0..count {
+            transcoder.root()?;
+        }
+        let output = Output { reader: None, ..output };
+        let decoded = datums(reader, &transcoder.out, count, output, limits)?;
+        return Ok(DecodedDatums {
+            values: decoded.values,
+            unread_len: transcoder.walk.rest.len(),
+            rewritten_len: transcoder.out.len(),
+            work_left: decoded.work_left.min(transcoder.walk.work_left),
+        });
+    }
+    let walk = DatumCursor::new(schema, data, limits);
+    let mut decoder = DatumDecoder { walk, schema, form: output.form, is_typed: output.is_typed };
+    let values = (0..count).map(|_| decoder.datum(schema.root)).collect::<Result<_, _>>()?;
+    Ok(DecodedDatums {
+        values,
+        unread_len: decoder.walk.rest.len(),
+        rewritten_len: 0,
+        work_left: decoder.walk.work_left,
+    })
 }
 
 struct DatumDecoder<'a> {
@@ -131,25 +187,15 @@ impl DatumDecoder<'_> {
                 self.walk.take(*size).and_then(|bytes| binary(self, bytes))?
             }
             AvroKind::Enum { symbols, .. } => {
-                let at = self.walk.int()?;
-                let symbol = usize::try_from(at).ok().and_then(|at| symbols.get(at));
-                let symbol = symbol.ok_or_else(|| {
-                    let why = format!("enum index `{at}` is not below {}", symbols.len());
-                    PayloadFault::new("", why)
-                })?;
+                let symbol = &symbols[self.walk.symbol_index(symbols)?];
                 self.charge_text(symbol)?;
                 symbol.as_str().into()
             }
             AvroKind::Union(branches) => {
-                let at = self.walk.long()?;
-                let branch = usize::try_from(at).ok().and_then(|at| branches.get(at));
-                let branch = branch.ok_or_else(|| {
-                    let why = format!("union index `{at}` is not below {}", branches.len());
-                    PayloadFault::new("", why)
-                })?;
-                let value = self.nested_datum(*branch)?;
+                let branch = self.walk.branch(branches)?;
+                let value = self.nested_datum(branch)?;
                 if self.form == AvroJson::Spec && !value.is_null() {
-                    let name = schema.branch_name(*branch);
+                    let name = schema.branch_name(branch);
                     self.charge_text(name)?;
                     Value::Object(Map::from_iter([(name.to_owned(), value)]))
                 } else {
@@ -201,7 +247,7 @@ impl DatumDecoder<'_> {
     /// Counts output text that does not come from the payload, such as field names, against the
     /// limit on decoded values.
     fn charge_text(&mut self, text: &str) -> Result<(), PayloadFault> {
-        (0..text.len() / TEXT_LEN_PER_VALUE).try_for_each(|_| self.walk.spend())
+        self.walk.spend_many(text.len() / TEXT_LEN_PER_VALUE)
     }
 
     fn nested_datum(&mut self, of: TypeId) -> Result<Value, PayloadFault> {
@@ -211,21 +257,17 @@ impl DatumDecoder<'_> {
         value
     }
 
-    /// Reads the blocks of an Avro array or map up to the terminating empty block. A block's
-    /// optional byte size is ignored, because it is needed only to skip the block.
+    /// Reads the blocks of an Avro array or map up to the terminating empty block.
     fn blocks(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<(), PayloadFault>,
     ) -> Result<(), PayloadFault> {
         loop {
-            let count = self.walk.long()?;
+            let count = self.walk.block_count()?;
             if count == 0 {
                 return Ok(());
             }
-            if count < 0 {
-                self.walk.long()?;
-            }
-            for _ in 0..count.unsigned_abs() {
+            for _ in 0..count {
                 item(self)?;
             }
         }

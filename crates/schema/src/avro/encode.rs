@@ -23,19 +23,26 @@ pub(super) fn encode(
     limits: &PayloadLimits,
 ) -> Result<Vec<u8>, PayloadFault> {
     let write = |converts| {
-        let mut writer = DatumEncoder {
-            schema,
-            form,
-            converts,
-            is_probing: false,
-            out: Vec::new(),
-            len_max: limits.unpacked_len_max,
-            work_left: limits.work_max,
-            depth_left: limits.depth_max,
-        };
+        let mut writer = DatumEncoder { converts, ..DatumEncoder::new(schema, form, limits) };
         writer.datum(schema.root, value).map(|()| writer.out)
     };
     write(false).or_else(|_| write(true))
+}
+
+/// Encodes the default of a field of type `of`, and subtracts its steps from `work_left`.
+pub(super) fn encode_default(
+    schema: &AvroSchema,
+    of: TypeId,
+    default: &Value,
+    limits: &PayloadLimits,
+    work_left: &mut u64,
+) -> Result<Vec<u8>, PayloadFault> {
+    let limits = PayloadLimits { work_max: *work_left, ..*limits };
+    let mut writer =
+        DatumEncoder { converts: true, ..DatumEncoder::new(schema, AvroJson::Underlying, &limits) };
+    writer.default(of, default)?;
+    *work_left = writer.work_left;
+    Ok(writer.out)
 }
 
 struct DatumEncoder<'a> {
@@ -47,6 +54,9 @@ struct DatumEncoder<'a> {
     /// True while the encoder is testing which union branch accepts a value. Errors are expected
     /// then, so their text is not built.
     is_probing: bool,
+    /// True within a field's default, where a union value never names its branch and a record's
+    /// unknown keys are ignored.
+    is_default: bool,
     out: Vec<u8>,
     /// Maximum output size in bytes. Field defaults can make the datum much longer than the input.
     len_max: usize,
@@ -57,7 +67,21 @@ struct DatumEncoder<'a> {
 
 type EncodeResult = Result<(), PayloadFault>;
 
-impl DatumEncoder<'_> {
+impl<'a> DatumEncoder<'a> {
+    fn new(schema: &'a AvroSchema, form: AvroJson, limits: &PayloadLimits) -> DatumEncoder<'a> {
+        DatumEncoder {
+            schema,
+            form,
+            converts: false,
+            is_probing: false,
+            is_default: false,
+            out: Vec::new(),
+            len_max: limits.unpacked_len_max,
+            work_left: limits.work_max,
+            depth_left: limits.depth_max,
+        }
+    }
+
     fn datum(&mut self, of: TypeId, value: &Value) -> EncodeResult {
         let work_left = self.work_left.checked_sub(1).filter(|_| self.out.len() <= self.len_max);
         self.work_left = work_left.ok_or_else(|| {
@@ -140,6 +164,7 @@ impl DatumEncoder<'_> {
     ) -> Result<Option<Vec<u8>>, PayloadFault> {
         // Unlike a string, this form cannot be taken for a union's `string` or for a logical type.
         if self.converts
+            && !self.is_default
             && let Some((typed::BYTES, Value::String(text))) =
                 value.as_object().and_then(single_entry)
         {
@@ -185,7 +210,9 @@ impl DatumEncoder<'_> {
     /// it. Returns `None` if no branch does.
     fn union(&mut self, branches: &[TypeId], value: &Value) -> Option<()> {
         let schema = self.schema;
-        if let Some((name, inner)) = value.as_object().and_then(single_entry) {
+        if !self.is_default
+            && let Some((name, inner)) = value.as_object().and_then(single_entry)
+        {
             let named = |branch: &&TypeId| schema.branch_name(**branch) == name;
             let at = branches.iter().position(|branch| named(&branch));
             if let Some(at) = at
@@ -249,27 +276,32 @@ impl DatumEncoder<'_> {
         };
         let under =
             |field: &str, fault: PayloadFault| fault.with_path_prefix(field).with_path_prefix(".");
-        let unknown_field =
-            entries.keys().find(|key| fields.iter().all(|field| field.name != **key));
-        if let Some(unknown) = unknown_field {
+        let is_unknown = |key: &&String| fields.iter().all(|field| field.name != **key);
+        if !self.is_default
+            && let Some(unknown) = entries.keys().find(is_unknown)
+        {
             let why = format!("record {} has no field `{}`", name.full, excerpt(unknown));
             return Err(PayloadFault::new("", why));
         }
         for field in fields {
             let written = match (entries.get(&field.name), &field.default) {
                 (Some(value), _) => self.nested_datum(field.of, value),
-                (None, Some(default)) => {
-                    // A default is written in the schema as its underlying type.
-                    let form = std::mem::replace(&mut self.form, AvroJson::Underlying);
-                    let written = self.nested_datum(field.of, default);
-                    self.form = form;
-                    written
-                }
+                (None, Some(default)) => self.default(field.of, default),
                 (None, None) => Err(PayloadFault::new("", "is missing and has no default")),
             };
             written.map_err(|fault| under(&field.name, fault))?;
         }
         Ok(())
+    }
+
+    fn default(&mut self, of: TypeId, default: &Value) -> EncodeResult {
+        // A default is written in the schema as its underlying type.
+        let form = std::mem::replace(&mut self.form, AvroJson::Underlying);
+        let was_default = std::mem::replace(&mut self.is_default, true);
+        let written = self.nested_datum(of, default);
+        self.form = form;
+        self.is_default = was_default;
+        written
     }
 
     fn bytes(&mut self, bytes: &[u8]) {
@@ -278,12 +310,16 @@ impl DatumEncoder<'_> {
     }
 
     fn len(&mut self, len: usize) {
-        self.long(i64::try_from(len).expect("an in-memory length fits in i64"));
+        write_len(&mut self.out, len);
     }
 
     fn long(&mut self, number: i64) {
         write_long(&mut self.out, number);
     }
+}
+
+pub(super) fn write_len(out: &mut Vec<u8>, len: usize) {
+    write_long(out, i64::try_from(len).expect("an in-memory length fits in i64"));
 }
 
 /// Appends a number in zigzag encoding: seven bits to a byte, the lowest first.

@@ -7,6 +7,7 @@
 
 pub(super) mod decimal;
 mod duration;
+mod range;
 mod time;
 
 use super::{AvroKind, Decimal};
@@ -110,6 +111,22 @@ impl LogicalType {
             }
             LogicalType::LocalTimestamp(unit) => time::show_datetime(number, unit),
             _ => None,
+        }
+    }
+
+    /// Converts a count of this type's unit to the unit of `reader`, so that it stays the same
+    /// time. Other numbers are unchanged. Returns `None` if the result does not fit a `long`.
+    pub(super) fn convert_unit(self, number: i64, reader: LogicalType) -> Option<i64> {
+        use LogicalType::{Date, LocalTimestamp, Time, Timestamp};
+        match (self, reader) {
+            (Time(from), Time(to))
+            | (Timestamp(from) | LocalTimestamp(from), Timestamp(to) | LocalTimestamp(to)) => {
+                to.count(i128::from(number) * from.nanos())
+            }
+            (Date, Timestamp(to) | LocalTimestamp(to)) => {
+                to.count(i128::from(number) * time::NANOS_PER_DAY)
+            }
+            _ => Some(number),
         }
     }
 

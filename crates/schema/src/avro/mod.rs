@@ -12,6 +12,7 @@ mod encode;
 mod logical;
 mod parse;
 mod resolve;
+mod transcode;
 
 pub use logical::{AvroJson, LogicalType};
 
@@ -81,7 +82,7 @@ pub struct AvroField {
     pub name: String,
     aliases: Vec<String>,
     pub of: TypeId,
-    default: Option<serde_json::Value>,
+    pub(crate) default: Option<serde_json::Value>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,22 +135,32 @@ impl AvroSchema {
         encode::encode(self, value, form, limits)
     }
 
-    /// Decodes one Avro binary datum to a JSON value.
+    /// Decodes one Avro binary datum to a JSON value, resolved to `reader` if that is given.
     pub(crate) fn decode(
         &self,
+        reader: Option<&AvroSchema>,
         payload: &[u8],
         form: AvroJson,
         limits: &PayloadLimits,
     ) -> Result<serde_json::Value, PayloadFault> {
-        decode::decode(self, payload, form, limits)
+        decode::decode(self, reader, payload, form, limits)
     }
 
     pub(crate) fn decode_typed(
         &self,
+        reader: Option<&AvroSchema>,
         payload: &[u8],
         limits: &PayloadLimits,
     ) -> Result<serde_json::Value, PayloadFault> {
-        decode::decode_typed(self, payload, limits)
+        decode::decode_typed(self, reader, payload, limits)
+    }
+
+    pub(crate) fn first_out_of_range(
+        &self,
+        payload: &[u8],
+        limits: &PayloadLimits,
+    ) -> Option<PayloadFault> {
+        self.has_logical_types().then(|| datum::first_out_of_range(self, payload, limits))?
     }
 
     pub(crate) fn has_logical_types(&self) -> bool {

@@ -4,8 +4,9 @@
 //! Each pair of types is visited once. A pair reached again through recursion is assumed to match,
 //! because the first visit finds any mismatch.
 
-use super::{AvroField, AvroKind, AvroName, AvroSchema, TypeId, simple};
+use super::{AvroField, AvroKind, AvroName, AvroSchema, AvroType, TypeId, simple};
 use crate::verdict::Findings;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum steps in one schema comparison, counting type pairs, fields, symbols and path bytes.
@@ -88,25 +89,12 @@ impl<'a> Resolver<'a, '_> {
     /// compares the two.
     fn union_of_reader(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
         let AvroKind::Union(branches) = &self.reader.type_of(reader_id).kind else { return };
-        let aliases = |of: &TypeId| match &self.reader.type_of(*of).kind {
-            AvroKind::Record { name, .. }
-            | AvroKind::Enum { name, .. }
-            | AvroKind::Fixed { name, .. } => name.aliases.len(),
-            _ => 0,
-        };
-        if !self.spend(branches.len() + branches.iter().map(aliases).sum::<usize>(), path) {
+        if !self.spend(match_cost(self.reader, reader_id), path) {
             return;
         }
-        let mut best: Option<(MatchQuality, TypeId)> = None;
-        for branch in branches {
-            if let Some(found) = fit(self.reader, *branch, self.writer, writer_id)
-                && best.as_ref().is_none_or(|(fit, _)| found > *fit)
-            {
-                best = Some((found, *branch));
-            }
-        }
-        match best {
-            Some((_, branch)) => {
+        match best_branch(self.reader, branches, self.writer, writer_id) {
+            Some(at) => {
+                let branch = branches[at];
                 if self.seen.insert((branch, writer_id)) {
                     self.compare_members(branch, writer_id, path);
                 }
@@ -131,19 +119,10 @@ impl<'a> Resolver<'a, '_> {
         let writers = self.writer;
         let reader = readers.type_of(reader_id);
         let writer = writers.type_of(writer_id);
-        let members = |kind: &AvroKind| match kind {
-            AvroKind::Record { fields, .. } => {
-                fields.iter().map(|field| 1 + field.aliases.len()).sum()
-            }
-            AvroKind::Enum { symbols, .. } => symbols.len(),
-            _ => 0,
-        };
-        if !self.spend(members(&reader.kind) + members(&writer.kind), path) {
+        if !self.spend(member_count(&reader.kind) + member_count(&writer.kind), path) {
             return;
         }
-        if let (Some(reader_side), Some(writer_side)) = (reader.decimal, writer.decimal)
-            && reader_side != writer_side
-        {
+        if decimals_differ(reader, writer) {
             self.findings.report_reader_writer(
                 path,
                 "decimal_changed",
@@ -202,17 +181,13 @@ impl<'a> Resolver<'a, '_> {
         path: &str,
     ) {
         let here = if path.is_empty() { name.simple() } else { path };
-        let by_name: BTreeMap<&String, &AvroField> =
-            writer_side.iter().map(|field| (&field.name, field)).collect();
-        for field in reader_side {
+        for (field, written) in reader_side.iter().zip(written_fields(reader_side, writer_side)) {
             if !self.spend(0, here) {
                 return;
             }
             let path = format!("{here}.{}", field.name);
-            let written =
-                [&field.name].into_iter().chain(&field.aliases).find_map(|name| by_name.get(name));
             match written {
-                Some(written) => self.pair(field.of, written.of, &path),
+                Some(written) => self.pair(field.of, writer_side[written].of, &path),
                 None if field.default.is_some() => {}
                 None => {
                     let label = self.reader.label(field.of);
@@ -259,6 +234,67 @@ impl<'a> Resolver<'a, '_> {
         let writer_side = writers.label(writer_id);
         self.findings.report_reader_writer(path, rule, reader_side, writer_side, why, None);
     }
+}
+
+/// Returns the number of steps that it takes to match a type's name, members or branches.
+pub(super) fn match_cost(schema: &AvroSchema, of: TypeId) -> usize {
+    let alias_count = |of: TypeId| match &schema.type_of(of).kind {
+        AvroKind::Record { name, .. }
+        | AvroKind::Enum { name, .. }
+        | AvroKind::Fixed { name, .. } => name.aliases.len(),
+        _ => 0,
+    };
+    match &schema.type_of(of).kind {
+        AvroKind::Union(branches) => branches.iter().map(|branch| 1 + alias_count(*branch)).sum(),
+        kind => alias_count(of) + member_count(kind),
+    }
+}
+
+fn member_count(kind: &AvroKind) -> usize {
+    match kind {
+        AvroKind::Record { fields, .. } => fields.iter().map(|field| 1 + field.aliases.len()).sum(),
+        AvroKind::Enum { symbols, .. } => symbols.len(),
+        _ => 0,
+    }
+}
+
+/// Returns the index of the first of the reader's `branches` that matches the writer's type best.
+pub(super) fn best_branch(
+    readers: &AvroSchema,
+    branches: &[TypeId],
+    writers: &AvroSchema,
+    writer: TypeId,
+) -> Option<usize> {
+    let rated = branches.iter().enumerate().filter_map(|(at, branch)| {
+        fit(readers, *branch, writers, writer).map(|quality| (Reverse(quality), at))
+    });
+    rated.min().map(|(_, at)| at)
+}
+
+/// Returns, for each of the reader's fields, the index of the writer's field that has its name, or
+/// else one of its aliases.
+pub(super) fn written_fields(reader: &[AvroField], writer: &[AvroField]) -> Vec<Option<usize>> {
+    let by_name: BTreeMap<&String, usize> =
+        writer.iter().map(|field| &field.name).zip(0..).collect();
+    let written = |field: &AvroField| {
+        [&field.name].into_iter().chain(&field.aliases).find_map(|name| by_name.get(name).copied())
+    };
+    reader.iter().map(written).collect()
+}
+
+/// Returns whether two types that are not unions match, without examining their members.
+pub(super) fn can_match(
+    readers: &AvroSchema,
+    reader: TypeId,
+    writers: &AvroSchema,
+    writer: TypeId,
+) -> bool {
+    fit(readers, reader, writers, writer).is_some()
+        && !decimals_differ(readers.type_of(reader), writers.type_of(writer))
+}
+
+fn decimals_differ(reader: &AvroType, writer: &AvroType) -> bool {
+    reader.decimal.zip(writer.decimal).is_some_and(|(reader, writer)| reader != writer)
 }
 
 /// Rates how well an Avro writer type matches a reader type by kind and name alone, without

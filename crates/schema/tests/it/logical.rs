@@ -222,3 +222,51 @@ fn a_value_without_a_natural_form_is_shown_as_its_underlying_type() {
         assert_eq!(decode(&definition, &payload, AvroJson::Natural), value);
     }
 }
+
+#[test]
+fn a_value_outside_its_logical_range_is_encoded_and_reported() {
+    let limits = PayloadLimits::default();
+    let report = |definition: &Value, value: &Value| {
+        let schema = avro(definition);
+        let payload = schema.encode_as(value, AvroJson::Underlying, &limits).expect("fits");
+        assert_eq!(decode(definition, &payload, AvroJson::Underlying), *value);
+        schema.first_out_of_range(&payload, &limits).map(|fault| fault.to_string())
+    };
+    let first_second = -62_135_596_800_i64;
+    let end_second = 253_402_300_800_i64;
+    for (definition, range) in [
+        (logical("int", "time-millis"), 0..86_400_000),
+        (logical("long", "time-micros"), 0..86_400_000_000),
+        (logical("int", "date"), -719_162..2_932_897),
+        (logical("long", "timestamp-millis"), first_second * 1_000..end_second * 1_000),
+        (logical("long", "local-timestamp-millis"), first_second * 1_000..end_second * 1_000),
+        (logical("long", "timestamp-micros"), first_second * 1_000_000..end_second * 1_000_000),
+    ] {
+        for inside in [range.start, range.end - 1] {
+            assert_eq!(report(&definition, &j!(inside)), None, "{definition}");
+        }
+        for outside in [range.start - 1, range.end] {
+            let text = report(&definition, &j!(outside)).expect("is outside");
+            assert!(text.contains(&format!("`{outside}` is outside")), "{text}");
+        }
+    }
+    assert_eq!(report(&logical("long", "timestamp-nanos"), &j!(i64::MIN)), None);
+    assert_eq!(report(&decimal(), &j!("\u{4}â")), None);
+    for (definition, value, expected) in [
+        (decimal(), "\u{7f}ÿÿÿ", "more than 8 digits"),
+        (fixed(4, "decimal"), "\u{7f}ÿÿÿ", "more than 8 digits"),
+        (logical("bytes", "big-decimal"), "x", "followed by a scale"),
+        (logical("string", "uuid"), "order-7", "`order-7` is not a UUID"),
+    ] {
+        let text = report(&definition, &j!(value)).expect("is outside");
+        assert!(text.contains(expected), "{text}");
+    }
+    let days = j!({"type": "array", "items": ["null", logical("int", "date")]});
+    let record = j!({"type": "record", "name": "R", "fields": [{"name": "at", "type": days}]});
+    assert_eq!(
+        report(&record, &j!({"at": [null, 20_260_301]})).expect("is outside"),
+        "payload at `R.at[]`: `20260301` is outside the years 1 to 9999, so some readers cannot \
+         decode it; give a date such as \"2026-03-01\""
+    );
+    assert_eq!(avro(&record).first_out_of_range(b"\x02", &limits), None, "not a datum");
+}

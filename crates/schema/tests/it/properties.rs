@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use serde_json::{Map, Value, json as j};
 
-fn config(cases: u32) -> ProptestConfig {
+pub(crate) fn config(cases: u32) -> ProptestConfig {
     ProptestConfig {
         cases,
         failure_persistence: None,
@@ -329,7 +329,10 @@ fn mutate_avro(mut old: Value, other: &Value, how: usize) -> Value {
 }
 
 /// Generates a value of the Avro type `of`. `draws(n)` supplies a random number below `n`.
-fn avro_value(of: &Value, draws: &mut dyn FnMut(usize) -> usize) -> apache_avro::types::Value {
+pub(crate) fn avro_value(
+    of: &Value,
+    draws: &mut dyn FnMut(usize) -> usize,
+) -> apache_avro::types::Value {
     use apache_avro::types::Value as V;
     match of {
         Value::Array(branches) => {

@@ -10,7 +10,7 @@ use jiff::fmt::temporal::Pieces;
 
 const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
-const NANOS_PER_DAY: i128 = 86_400 * NANOS_PER_SECOND;
+pub(super) const NANOS_PER_DAY: i128 = 86_400 * NANOS_PER_SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeUnit {
@@ -20,7 +20,7 @@ pub enum TimeUnit {
 }
 
 impl TimeUnit {
-    fn nanos(self) -> i128 {
+    pub(super) fn nanos(self) -> i128 {
         match self {
             TimeUnit::Millis => 1_000_000,
             TimeUnit::Micros => 1_000,
@@ -28,7 +28,7 @@ impl TimeUnit {
         }
     }
 
-    fn count(self, nanos: i128) -> Option<i64> {
+    pub(super) fn count(self, nanos: i128) -> Option<i64> {
         nanos.div_euclid(self.nanos()).try_into().ok()
     }
 }
@@ -74,6 +74,12 @@ pub(super) fn show_time(count: i64, unit: TimeUnit) -> Option<String> {
 
 pub(super) fn show_datetime(count: i64, unit: TimeUnit) -> Option<String> {
     Some(after_epoch(i128::from(count) * unit.nanos())?.to_string())
+}
+
+/// Returns whether the time `nanos` after the Unix epoch is within the years 1 to 9999, which are
+/// those of Python's `datetime` and of SQL.
+pub(super) fn is_in_common_years(nanos: i128) -> bool {
+    after_epoch(nanos).is_some_and(|at| at.year() >= 1)
 }
 
 /// Returns the date and time `nanos` after the Unix epoch, or `None` outside the years 0 to 9999.
