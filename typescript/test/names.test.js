@@ -52,7 +52,7 @@ test("the classes, members and arguments of Python exist in camel case", () => {
   });
   assert.ok(expected.index.includes("Client.submit(dedup_window)"));
   // Python refuses these options too, and here no handler runs in a thread.
-  const refused = ["delay", "at", "schema"].map((option) => `Client.schedule(${option})`);
+  const refused = ["delay", "at", "schema", "schema_version"].map((option) => `Client.schedule(${option})`);
   refused.push("Context.defer(delay)", "Context.defer(expires)");
   const blocking = ["", "(worker)", "(replay)"].map((argument) => `TestContext.run_sync${argument}`);
   assert.deepEqual(missing, [...refused, "Worker.is_blocking", ...blocking]);

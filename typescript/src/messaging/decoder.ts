@@ -8,7 +8,15 @@ import type { Transport } from "../transport/transport.js";
 import type { Stored } from "../transport/wire.js";
 import { checkReaderVersion, type ReaderVersion } from "../values/schema-options.js";
 import { isBinary } from "../values/typed-json.js";
-import { CACHED_MAX, contentTypeFor, convertAll, type Converted, type Conversions, isCheckable } from "./registry.js";
+import {
+  CACHED_MAX,
+  contentTypeFor,
+  convertAll,
+  type Converted,
+  type Conversions,
+  decodeAllowingJson,
+  isCheckable,
+} from "./registry.js";
 
 export class Decoder {
   readonly #wanted: ReaderVersion | undefined;
@@ -98,7 +106,7 @@ export class Decoder {
   async #asWanted(group: Stored[], signal: AbortSignal | undefined): Promise<Conversions> {
     const { schema_id = 0, schema_version = 0 } = group[0] ?? {};
     const versions = { schema_id, schema_version, reader_version: this.#versions.get(schema_id) ?? this.#wanted };
-    const converted = await convertAll(this.transport, "decode", versions, group, signal);
+    const converted = await decodeAllowingJson(this.transport, versions, group, signal);
     const used = converted.reader_version;
     const settled = this.#versions.get(schema_id);
     // Another partition may have settled "latest" meanwhile, and on another version.

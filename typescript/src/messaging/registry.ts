@@ -4,7 +4,7 @@ import { TooLarge } from "../transport/answers.js";
 import { jsonArray } from "../transport/batch.js";
 import type { Transport } from "../transport/transport.js";
 import type { Body, Fault, SchemaTag } from "../transport/wire.js";
-import { BINARY_TYPE, JSON_TYPE } from "../values/codec.js";
+import { BINARY_TYPE, bytesOf, JSON_TYPE } from "../values/codec.js";
 import type { ReaderVersion } from "../values/schema-options.js";
 
 export const CACHED_MAX = 1_024;
@@ -62,4 +62,39 @@ export async function convertAll(
   if (all.type || !items.length) return all;
   // A proxy has refused every payload as too large, so ask for the schema's type with an empty one.
   return { ...(await convertAll(transport, conversion, versions, [{ text: "" }], signal)), results: all.results };
+}
+
+/** Decodes like `convertAll`, but also takes the JSON documents that the upstream clients send under Avro schemas. */
+export async function decodeAllowingJson(
+  transport: Transport,
+  versions: Versions,
+  payloads: Body[],
+  signal?: AbortSignal,
+): Promise<Conversions> {
+  const all = await convertAll(transport, "decode", versions, payloads, signal);
+  if (all.type !== "avro") return all;
+  const documents = [...payloads.entries()].filter(([index, body]) => all.results[index]?.error && mayBeJson(body));
+  const writer = { ...versions, reader_version: undefined };
+  const encoded = await convertAll(
+    transport,
+    "encode",
+    writer,
+    documents.map(([, body]) => body),
+    signal,
+  );
+  const matching = documents.filter((_, position) => !encoded.results[position]?.error);
+  const reader = { ...versions, reader_version: all.reader_version };
+  const decoded = await convertAll(
+    transport,
+    "decode",
+    reader,
+    encoded.results.filter(({ error }) => !error),
+    signal,
+  );
+  for (const [position, [index]] of matching.entries()) all.results[index] = decoded.results[position] ?? {};
+  return all;
+}
+
+function mayBeJson(body: Body): boolean {
+  return /^\s*[{[]/.test(body.text ?? new TextDecoder().decode(bytesOf(body)));
 }

@@ -8,7 +8,14 @@ import type { SchemaChoice } from "../values/schema-options.js";
 import { isBinary, unmark } from "../values/typed-json.js";
 import { OlderVersions } from "./older-versions.js";
 import { MESSAGE_LEN_MAX } from "./publisher.js";
-import { contentTypeFor, type Conversion, convertAll, type Converted, isCheckable } from "./registry.js";
+import {
+  contentTypeFor,
+  type Conversion,
+  convertAll,
+  type Converted,
+  decodeAllowingJson,
+  isCheckable,
+} from "./registry.js";
 import type { SelectedSchema } from "./schema-lookup.js";
 
 /** The shortest interval between two warnings of each kind. */
@@ -83,7 +90,11 @@ export class SchemaWriter {
   /** Has the broker decode bytes, which count as encoded. */
   async #check(items: Item[]): Promise<void> {
     if (!isCheckable(this.schema.type)) return;
-    const { results } = await convertAll(this.transport, "decode", this.schema, items.map(bodyOf));
+    const payloads = items.map(bodyOf);
+    // JSON under an Avro schema is readable, but is better sent without the schema where the topic allows that.
+    const { results } = await (this.schema.isRequired
+      ? decodeAllowingJson(this.transport, this.schema, payloads)
+      : convertAll(this.transport, "decode", this.schema, payloads));
     for (const [index, item] of items.entries()) {
       const error = results[index]?.error;
       // Bytes that are too large for a proxy are refused when they are published.

@@ -1,0 +1,89 @@
+// On a secured broker, the built-in roles are enough for schemas, and leave no denial in the audit log.
+
+import assert from "node:assert/strict";
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { worker, workflow } from "danube-tasks";
+import { localBroker } from "danube-tasks/testing";
+import { connect, range, until } from "./support.js";
+
+writeFileSync("secured.yaml", "auth: { mode: auto-tls }\n");
+const broker = await localBroker("--config-file", "secured.yaml");
+after(() => broker.close());
+const ca = join(broker.dataDir, "tls/ca.pem");
+const adminToken = readFileSync(join(broker.dataDir, "tls/bootstrap_admin.token"), "utf8").trim();
+const ctl = (...words) => broker.ctl(...words, "--ca", ca, "--token", adminToken);
+
+async function connectAs(t, name, ...roles) {
+  const principal = ["--principal-type", "service_account", "--principal-name", name];
+  const scope = ["--scope", "namespace", "--resource", "default"];
+  await ctl("security", "bindings", "create", name, ...principal, "--roles", roles.join(), ...scope);
+  const token = (await ctl("security", "tokens", "issue", "--subject", name)).trim();
+  return connect(t, broker, { ca, token });
+}
+
+/** Returns the audit log's denials of a principal. Entries are written in order, so it waits for a later one. */
+async function denialsOf(t, name) {
+  const client = await connectAs(t, `after-${name}`, "consumer");
+  await assert.rejects(client.publish("forbidden", 1), { kind: "denied" });
+  const denials = async () => {
+    const lines = (await ctl("security", "audit", "tail", "-n", "500", "-o", "jsonl")).split("\n");
+    return lines.filter((line) => line.includes("denied"));
+  };
+  await until(async () => (await denials()).some((line) => line.includes(`after-${name}`)));
+  return (await denials()).filter((line) => line.includes(`service_account:${name}`));
+}
+
+async function register(subject, ...fields) {
+  const definition = JSON.stringify({ type: "record", name: "Order", fields });
+  await ctl("schemas", "register", subject, "--schema-type", "avro", "--schema", definition);
+}
+
+async function createQueue(name, ...policy) {
+  await register(name, { name: "id", type: "long" }, { name: "coupon", type: "string" });
+  await ctl("topics", "create", name, "--intent", "task_queue", "--schema-subject", name);
+  await ctl("topics", "set-validation-policy", name, "--policy", ...policy);
+}
+
+test("a producer and a consumer use an enforced schema without a denial", async (t) => {
+  await createQueue("orders", "enforce", "--enable-payload-validation");
+  const shop = await connectAs(t, "shop", "producer");
+  const billing = await connectAs(t, "billing", "consumer");
+  const order = { id: 1, coupon: "A" };
+  await shop.publish("orders", order);
+  await register("orders", { name: "id", type: "long" });
+  await shop.submit("orders", order, { schemaVersion: 1 });
+  await shop.close();
+  await assert.rejects(shop.publish("orders", order), /`schemaVersion: 1`/);
+  const messages = await billing.subscribe("orders", "billing", { start: "earliest", readerVersion: "latest" });
+  for (const offset of range(2)) {
+    const message = await messages.receive();
+    assert.deepEqual([message.offset, message.schemaVersion, message.data], [offset, 1, { id: 1 }]);
+  }
+  assert.deepEqual([await denialsOf(t, "shop"), await denialsOf(t, "billing")], [[], []]);
+});
+
+test("under warn a producer still sends JSON, unless it names the subject", async (t) => {
+  await createQueue("lax", "warn");
+  const client = await connectAs(t, "lax", "producer", "consumer");
+  const order = { id: 1, coupon: "A" };
+  const messages = await client.subscribe("lax", "all");
+  await client.publish("lax", order);
+  await assert.rejects(client.publish("lax", order, { schemaVersion: 1 }), /name it with `schema`/);
+  await client.publish("lax", order, { schema: "lax", schemaVersion: 1 });
+  const [json, avro] = [await messages.receive(), await messages.receive()];
+  assert.deepEqual([json.schemaVersion, Buffer.from(json.payload).toString()], [undefined, JSON.stringify(order)]);
+  assert.deepEqual([avro.schemaVersion, avro.data], [1, order]);
+  assert.deepEqual(await denialsOf(t, "lax"), []);
+});
+
+test("workflows that spawn and continue without a schema leave no denial", async (t) => {
+  const client = await connectAs(t, "flows", "producer", "consumer");
+  const parent = workflow("parents", async (ctx) =>
+    ctx.data ? ctx.join(await ctx.spawn("child", "children", 1)) : ctx.continueWith(true),
+  );
+  await client.working([parent, worker("children", (ctx) => ctx.data + 1)]);
+  assert.equal(await client.result(await client.submit(parent, false)), 2);
+  assert.deepEqual(await denialsOf(t, "flows"), []);
+});

@@ -1,0 +1,377 @@
+// Producers and readers choose their version of a schema, so that registering another one stops neither.
+
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { test } from "node:test";
+import { named, worker, workflow } from "danube-tasks";
+import * as outbox from "danube-tasks/outbox";
+import { TestContext } from "danube-tasks/testing";
+import { CLI, connect, launch, range, sharedBroker, until, untilState } from "./support.js";
+
+const broker = await sharedBroker();
+const ENFORCE = ["enforce", "--enable-payload-validation"];
+const ID = { name: "id", type: "long" };
+const COUPON = { name: "coupon", type: "string" };
+const NAME = { name: "name", type: "string" };
+/** The successor of `[ID, NAME]`. */
+const RENAMED = [
+  ID,
+  { name: "customer", type: "string", aliases: ["name"] },
+  { name: "currency", type: "string", default: "EUR" },
+];
+const ANN = { id: 1, name: "Ann" };
+const RESOLVED = { id: 1, customer: "Ann", currency: "EUR" };
+const optional = (name) => ({ name, type: "int", default: 0 });
+
+/** Registers the fields of an Avro record, or a JSON Schema. */
+function register(subject, definition) {
+  const isAvro = Array.isArray(definition);
+  const text = JSON.stringify(isAvro ? { type: "record", name: "Order", fields: definition } : definition);
+  return broker.ctl("schemas", "register", subject, "--schema-type", isAvro ? "avro" : "json_schema", "--schema", text);
+}
+
+async function createQueue(name, definition, policy = ENFORCE, ...flags) {
+  await register(name, definition);
+  await broker.ctl("topics", "create", name, "--intent", "task_queue", "--schema-subject", name, ...flags);
+  await broker.ctl("topics", "set-validation-policy", name, "--policy", ...policy);
+}
+
+/** Returns the schema version and the data of a topic's first messages. */
+async function stored(client, topic, count, options = {}) {
+  const found = [];
+  for await (const { schemaVersion, data } of client.events(topic, { from: "earliest", ...options }))
+    if (found.push([schemaVersion, data]) === count) break;
+  return found;
+}
+
+/** Refuses what version 0.3.0 does not know, in its words. */
+function asOldBroker(url, init) {
+  const refuse = (message) =>
+    Response.json({ error: { kind: "invalid", message, reason: "invalid" } }, { status: 400 });
+  if (/:schema\?.*\b(for|version)=/.test(url)) return refuse("unknown query parameter; this route takes `subject`");
+  if (url.endsWith("/decode") && "reader_version" in JSON.parse(init.body))
+    return refuse("unknown field `reader_version`, expected one of `schema_id`, `schema_version`, `payloads`");
+  return fetch(url, init);
+}
+
+test("every call that takes a schema can pin its version, also on an older broker", async (t) => {
+  await createQueue("pinned", [ID, COUPON]);
+  await register("pinned", [ID]);
+  const order = { id: 1, coupon: "A" };
+  const seen = [];
+  await connect(t, broker).working(worker("pinned", (ctx) => void seen.push([ctx.schemaVersion, ctx.data])));
+  for (const [round, [options, clientOptions]] of [
+    [{ schemaVersion: 1 }, {}],
+    [{ schemaVersion: 1, schema: "pinned" }, {}],
+    [{ schemaVersion: 1 }, { fetch: asOldBroker }],
+  ].entries()) {
+    const client = connect(t, broker, clientOptions);
+    await client.publish("pinned", order, options);
+    await client.submit("pinned", order, options);
+    await client.submit("pinned", order, { ...options, taskName: `named-${round}` });
+    await client.signal(named("pinned", `signalled-${round}`), "go", 1, { ...options, start: order });
+    await client.request("pinned", order, options);
+    const parent = workflow(`parents-${round}`, async (ctx) => {
+      await ctx.submit("pinned", order, options);
+      await ctx.spawn("one", "pinned", order, options);
+      await ctx.spawnMany("many", "pinned", [order], options);
+      await ctx.defer("later", "pinned", order, options);
+      await ctx.submitWithAck("pinned", order, options);
+    });
+    await client.working(parent);
+    await client.result(await client.submit(parent));
+  }
+  await until(() => seen.length >= 30);
+  assert.deepEqual(seen, Array(30).fill([1, order]));
+});
+
+test("a pinned version and its readers keep their type when a later version has another", async (t) => {
+  const client = connect(t, broker);
+  await createQueue("retyped", { type: "object" });
+  await broker.ctl("schemas", "set-compatibility", "retyped", "--mode", "none");
+  await register("retyped", [ID]);
+  for (const schemaVersion of [1, 2]) await client.publish("retyped", { id: 1 }, { schemaVersion });
+  const messages = await client.subscribe("retyped", "all", { start: "earliest" });
+  for (const contentType of ["application/json", "application/octet-stream"]) {
+    const { attributes, data } = await messages.receive();
+    assert.deepEqual([attributes["content-type"], data], [contentType, { id: 1 }]);
+  }
+});
+
+test("an outbox row carries the chosen version", async () => {
+  const members = [];
+  const db = { query: async (_, values) => members.push(JSON.parse(values[2])["x-danube-schema-version"]) };
+  for (const schemaVersion of [undefined, 1, ">=2"]) await outbox.submit(db, "orders", ANN, { schemaVersion });
+  await assert.rejects(outbox.submit(db, "orders", ANN, { schemaVersion: 0 }), RangeError);
+  assert.deepEqual(members, [undefined, { pinned: 1 }, { minimum: 2 }]);
+});
+
+test("a minimum selects the latest version, and a version or subject that is missing is an error", async (t) => {
+  const client = connect(t, broker);
+  await createQueue("minimum", [ID, COUPON], ["warn"]);
+  await assert.rejects(
+    client.submit("minimum", { id: 1 }, { schemaVersion: ">=2" }),
+    /latest version of `minimum` is 1/,
+  );
+  await register("minimum", [ID]);
+  for (const schemaVersion of [">=2", ">=1"]) await client.submit("minimum", { id: 1 }, { schemaVersion });
+  await assert.rejects(client.publish("minimum", { id: 1 }, { schemaVersion: 1 }), /does not match version 1/);
+  for (const data of [{ id: 1 }, Uint8Array.of(2)])
+    await assert.rejects(client.publish("minimum", data, { schemaVersion: 3 }), /has no version `3`/);
+  await client.publish("minimum", { id: 2, coupon: "B" }, { schemaVersion: 1 });
+  assert.deepEqual(await stored(client, "minimum", 3), [
+    [2, { id: 1 }],
+    [2, { id: 1 }],
+    [1, { id: 2, coupon: "B" }],
+  ]);
+  await client.submit("untyped", 1);
+  for (const topic of ["untyped", "absent"])
+    await assert.rejects(client.submit(topic, 1, { schemaVersion: 1 }), /needs a subject.*name it with `schema`/);
+  await assert.rejects(client.schedule("minimum", "tick", 1, { every: 1, schemaVersion: 1 }), /cannot have a schema/);
+});
+
+test("malformed versions are refused before anything is sent", async (t) => {
+  const client = connect(t, broker, { fetch: () => assert.fail("a request was sent") });
+  for (const version of [0, -1, 1.5, NaN, 2 ** 32, "1", "", ">=0", ">= 1", ">1", "newest", true, [">=1"]]) {
+    await assert.rejects(client.publish("any", 1, { schemaVersion: version }), RangeError);
+    await assert.rejects(client.submit("any", 1, { schemaVersion: version }), RangeError);
+    await assert.rejects(async () => new TestContext(1).submit("any", 1, { schemaVersion: version }), RangeError);
+    await assert.rejects(client.subscribe("any", "all", { readerVersion: version }), RangeError);
+    await assert.rejects(client.events("any", { readerVersion: version }).next(), RangeError);
+    assert.throws(() => worker("any", { readerVersion: version }, () => 1), RangeError);
+  }
+});
+
+test("a refusal or a warning names the newest older version that fits", async (t) => {
+  const client = connect(t, broker);
+  for (const [topic, policy] of [
+    ["strict", ENFORCE],
+    ["lenient", ["warn"]],
+  ]) {
+    await createQueue(topic, [ID, COUPON], policy);
+    for (const fields of [[ID, COUPON, optional("a")], [ID, optional("b")], [ID]]) await register(topic, fields);
+    await broker.ctl("schemas", "delete", topic, "--version", "3", "--confirm");
+  }
+  const remedy = /does not match version 4.*; it matches version 2, which the option `schemaVersion: 2` selects/;
+  const order = { id: 1, coupon: "A" };
+  await Promise.all([
+    assert.rejects(client.publish("strict", order), { name: "Refused", message: remedy }),
+    assert.rejects(client.publish("strict", { ...order, id: "x" }), ({ message }) => !message.includes("matches")),
+  ]);
+  await assert.rejects(client.submit("strict", order, { schemaVersion: ">=2" }), remedy);
+  await assert.rejects(
+    client.submit("strict", order, { schemaVersion: ">=3" }),
+    (error) => !remedy.test(error.message),
+  );
+  for (const id of range(3)) await client.publish("lenient", { ...order, id });
+  assert.equal(client.logged.length, 1);
+  assert.match(client.logged[0], remedy);
+});
+
+test("a producer that is refused again and again tries only the version that it has found", async (t) => {
+  const now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  const versions = [];
+  const counting = (url, init) => {
+    if (url.endsWith("/encode")) versions.push(JSON.parse(init.body).schema_version);
+    return fetch(url, init);
+  };
+  const client = connect(t, broker, { fetch: counting });
+  await createQueue("stubborn", [ID, COUPON]);
+  for (const name of ["a", "b", "c"]) await register("stubborn", [ID, optional(name)]);
+  for (const id of range(6)) await assert.rejects(client.publish("stubborn", { id, coupon: "A" }), /schemaVersion: 1/);
+  assert.deepEqual(versions, [...Array(4).fill([4, 3, 2, 1]), [4, 1], [4, 1]].flat());
+});
+
+test("bytes that do not match a required schema are stored unchanged, with a warning", async (t) => {
+  await createQueue("named", [ID, NAME], ["none"]);
+  await createQueue("unchecked", [ID, NAME], ["enforce"]);
+  for (const [topic, options] of [
+    ["named", { schema: "named" }],
+    ["unchecked", {}],
+  ]) {
+    const client = connect(t, broker);
+    const messages = await client.subscribe(topic, "all");
+    for (const [text, warnings] of [
+      ["\x02\x06Ann", 0],
+      ["7,Ann", 1],
+    ]) {
+      await client.publish(topic, Buffer.from(text), options);
+      const { schemaVersion, payload } = await messages.receive();
+      assert.deepEqual([schemaVersion, Buffer.from(payload).toString(), client.logged.length], [1, text, warnings]);
+    }
+    assert.match(client.logged[0], /are sent unchanged, but readers may fail.*does not match version 1/);
+  }
+});
+
+test("a value outside the range of its logical type is stored, with one warning a minute", async (t) => {
+  let now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  const client = connect(t, broker);
+  await createQueue("times", [{ name: "at", type: { type: "int", logicalType: "time-millis" } }]);
+  for (const [at, pauseMs, warnings] of [
+    [1000, 0, 0],
+    [123_000_000, 0, 1],
+    [123_000_001, 59_000, 1],
+    [123_000_002, 2_000, 2],
+  ]) {
+    now += pauseMs;
+    await client.publish("times", { at });
+    assert.equal(client.logged.length, warnings);
+  }
+  assert.match(client.logged[0], /^\/default\/times: .*123000000/);
+  assert.equal((await client.tasks("times")).length, 4);
+});
+
+test("every kind of reader resolves old data by its version", async (t) => {
+  const client = connect(t, broker);
+  await createQueue("renamed", [ID, NAME]);
+  await client.submit("renamed", ANN);
+  await register("renamed", RENAMED);
+  for (const [readerVersion, data] of [
+    [undefined, ANN],
+    [1, ANN],
+    [2, RESOLVED],
+    ["latest", RESOLVED],
+  ]) {
+    const options = { start: "earliest", readerVersion };
+    const message = await (await client.subscribe("renamed", `loop-${readerVersion}`, options)).receive();
+    assert.deepEqual([message.schemaVersion, message.data], [1, data]);
+    assert.deepEqual(await stored(client, "renamed", 1, { readerVersion }), [[1, data]]);
+    for (const [define, type] of [
+      [worker, "shared"],
+      [worker, "exclusive"],
+      [workflow, "shared"],
+    ]) {
+      const subscription = `${define.name}-${type}-${readerVersion}`;
+      const seen = [];
+      await client.working(define("renamed", { ...options, type, subscription }, (ctx) => void seen.push(ctx.data)));
+      assert.deepEqual(await until(() => seen[0]), data, subscription);
+    }
+  }
+  await client.submit("schemaless", ANN);
+  assert.deepEqual(await stored(client, "schemaless", 1, { readerVersion: 7 }), [[undefined, ANN]]);
+  const missing = { name: "DanubeError", message: /for `readerVersion` 7: .*no version `7`/ };
+  await assert.rejects(stored(client, "renamed", 1, { readerVersion: 7 }), missing);
+});
+
+test('"latest" stays the same for a subscription, on all its partitions', async (t) => {
+  const client = connect(t, broker);
+  await createQueue("moving", [ID], ENFORCE, "--partitions", "2");
+  const messages = await client.subscribe("moving", "all", { readerVersion: "latest" });
+  await register("moving", [ID, optional("a")]);
+  await client.publish("moving", { id: 0 }, { schemaVersion: 1 });
+  assert.deepEqual((await messages.receive()).data, { id: 0, a: 0 });
+  await register("moving", [ID, optional("a"), optional("b")]);
+  const partitions = new Set();
+  for (let id = 1; partitions.size < 2; id++) {
+    await client.publish("moving", { id, a: 1, b: 2 }, { schemaVersion: 3, key: `key-${id}` });
+    const { topic, data } = await messages.receive();
+    partitions.add(topic);
+    assert.deepEqual(data, { id, a: 1 });
+  }
+});
+
+test("a JSON document under an Avro schema, as the upstream clients send it, is resolved too", async (t) => {
+  const client = connect(t, broker);
+  await createQueue("upstream", [ID, NAME], ["enforce"]);
+  await client.publish("upstream", Buffer.from(JSON.stringify(ANN)));
+  await register("upstream", RENAMED);
+  assert.deepEqual(await stored(client, "upstream", 1, { readerVersion: 2 }), [[1, RESOLVED]]);
+  assert.deepEqual(client.logged, []);
+});
+
+test("JSON is checked against the reader's version, and arrives unchanged", async (t) => {
+  const client = connect(t, broker);
+  const object = (properties) => ({ type: "object", properties, additionalProperties: false });
+  await createQueue("json", object({ $id: { type: "integer" } }));
+  await register("json", object({ $id: { type: "integer" }, note: { type: "string", default: "none" } }));
+  await client.publish("json", { $id: 1 }, { schemaVersion: 1 });
+  await client.publish("json", { $id: 2, note: "new" }, { schemaVersion: 2 });
+  assert.deepEqual(await stored(client, "json", 2, { readerVersion: 2 }), [
+    [1, { $id: 1 }],
+    [2, { $id: 2, note: "new" }],
+  ]);
+  await assert.rejects(stored(client, "json", 2, { readerVersion: 1 }), { name: "InvalidPayload", message: /note/ });
+});
+
+test("the error for data that does not fit a type names readerVersion, where that can help", async (t) => {
+  const client = connect(t, broker);
+  await createQueue("unfit", [ID, NAME]);
+  await client.submit("unfit", ANN);
+  await client.submit("unfit-json", ANN);
+  const dataType = (data) => data.customer ?? assert.fail("no customer");
+  for (const [topic, readerVersion, message] of [
+    ["unfit", undefined, /version 1 of its schema, and `readerVersion` reads it as another\): no customer/],
+    ["unfit", 1, /requested type: no customer/],
+    ["unfit-json", undefined, /requested type: no customer/],
+  ])
+    await assert.rejects(stored(client, topic, 1, { dataType, readerVersion }), { name: "InvalidPayload", message });
+});
+
+test("child processes and the check read as the workflow's version", async (t) => {
+  const client = connect(t, broker);
+  await createQueue("deployed", [ID, NAME]);
+  const task = await client.submit("deployed", ANN);
+  await register("deployed", RENAMED);
+  const define = (options) =>
+    writeFileSync(
+      "deployed.mjs",
+      `import { workflow } from "danube-tasks";
+      const dataType = (data) => (data.customer.length, data);
+      export default workflow("deployed", { dataType, ${options} }, async (ctx) => {
+        await ctx.step("greet", () => ctx.data.customer);
+        await ctx.wait("go");
+        return ctx.data;
+      });`,
+    );
+  const check = () => launch(t, [CLI, "check", "deployed.mjs", "--url", broker.url]).ended;
+  define('readerVersion: "latest"');
+  launch(t, [CLI, "worker", "deployed.mjs", "--url", broker.url, "--processes", "1", "--concurrency", "1"]);
+  await untilState(client, task, "parked");
+  assert.match((await check()).output, /passed: 1 task/);
+  define("");
+  assert.match((await check()).output, /would fail with InvalidPayload.*\n.*`readerVersion`/);
+  await client.signal(task, "go");
+  assert.deepEqual(await client.result(task), RESOLVED);
+});
+
+test("a successor is written with the version as which its predecessor was read", async (t) => {
+  const client = connect(t, broker);
+  const handler = (ctx) => (ctx.data.id ? ctx.schemaVersion : ctx.continueWith({ ...ctx.data, id: 1 }));
+  const run = async (topic, policy, readerVersion) => {
+    await createQueue(topic, [ID, COUPON], policy);
+    await register(topic, [ID]);
+    await client.working(workflow(topic, { readerVersion, retries: 0 }, handler));
+    return client.result(await client.submit(topic, { id: 0, coupon: "A" }, { schemaVersion: 1 }));
+  };
+  assert.equal(await run("chain", ENFORCE, 1), 1);
+  assert.equal(await run("json-chain", ["warn"], 1), null);
+  await assert.rejects(run("broken-chain", ENFORCE, undefined), /the worker's option `readerVersion: 1` selects/);
+});
+
+test("an older broker encodes by the topic's schema, and refuses a reader's version before any delivery", async (t) => {
+  const client = connect(t, broker, { fetch: asOldBroker });
+  await createQueue("old", [ID]);
+  const task = await client.submit("old", { id: 1 });
+  await assert.rejects(client.schedule("old", "tick", { id: 1 }, { every: 1 }), /cannot have a schema/);
+  const refusal = { kind: "unsupported", message: /does not know `readerVersion`/ };
+  await assert.rejects(client.subscribe("old", "all", { readerVersion: 1 }), refusal);
+  await assert.rejects(stored(client, "old", 1, { readerVersion: 1 }), refusal);
+  for (const type of ["shared", "exclusive"])
+    await assert.rejects(client.serve(worker("old", { type, readerVersion: 1 }, () => 1)), refusal);
+  assert.equal((await client.get(task)).attempts, 0);
+  assert.deepEqual(await stored(client, "old", 1), [[1, { id: 1 }]]);
+});
+
+test("if an older broker denies the lookup, a refusal names the permission and the option", async (t) => {
+  const denied = () => Response.json({ error: { kind: "denied", message: "no" } }, { status: 403 });
+  const client = connect(t, broker, {
+    fetch: (url, init) => (url.endsWith(":schema") ? denied() : asOldBroker(url, init)),
+  });
+  await createQueue("hidden", [ID]);
+  for (const options of [{}, { taskName: "first" }])
+    await assert.rejects(client.submit("hidden", { id: 1 }, options), /`ManageSchema`.* the option `schema`$/);
+  await client.submit("hidden", { id: 1 }, { schema: "hidden" });
+  assert.deepEqual(await stored(client, "hidden", 1), [[1, { id: 1 }]]);
+});
