@@ -120,6 +120,13 @@ impl Client {
         self.cluster.schema_of_subject(subject, version).await
     }
 
+    /// Returns a few versions below `latest`, newest first and not below `lowest`, so that a
+    /// refusal can name one that fits.
+    #[doc(hidden)]
+    pub async fn older_schemas(&self, latest: &Schema, lowest: u32) -> Vec<Arc<Schema>> {
+        self.cluster.older_schemas(latest, lowest).await
+    }
+
     /// Opens a plain tonic channel with this library's default connection settings.
     ///
     /// # Errors

@@ -117,7 +117,11 @@ impl Schema {
     /// ```
     pub fn decode<T: DeserializeOwned>(&self, payload: &[u8]) -> Result<T, Error> {
         let of = || self.to_string();
-        self.codec.decode(payload).map_err(|why| Error::Payload { of: of(), doing: "read", why })
+        self.codec.decode(None, payload).map_err(|why| Error::Payload {
+            of: of(),
+            doing: "read",
+            why,
+        })
     }
 
     /// Checks that `payload` matches the schema. If this crate is built without the `schemas`
@@ -135,6 +139,20 @@ impl Schema {
     pub fn validate(&self, payload: &[u8]) -> Result<(), Error> {
         let of = || self.to_string();
         self.codec.validate(payload).map_err(|why| Error::Payload { of: of(), doing: "read", why })
+    }
+
+    /// Describes the first value of an Avro payload that is outside the range of its logical type,
+    /// such as a time of 34 hours. Such a payload is valid, but some readers cannot decode it.
+    ///
+    /// ```no_run
+    /// # fn example(schema: &danube_sdk::Schema, payload: &[u8]) {
+    /// if let Some(warning) = schema.range_warning(payload) {
+    ///     eprintln!("{warning}");
+    /// }
+    /// # }
+    /// ```
+    pub fn range_warning(&self, payload: &[u8]) -> Option<String> {
+        self.codec.range_warning(payload)
     }
 
     /// Validates a payload in the client before publishing. A mismatch gives `FaultKind::Invalid`,
@@ -190,7 +208,32 @@ impl Schema {
         payload: &[u8],
         form: crate::AvroJson,
     ) -> Result<T, Error> {
-        let decoded = self.codec.decode_as(payload, form);
+        let decoded = self.codec.decode_as(None, payload, form);
+        decoded.map_err(|why| Error::Payload { of: self.to_string(), doing: "read", why })
+    }
+
+    /// Decodes a payload that was written with `writer` like [`decode_as`](Self::decode_as), with
+    /// this schema as the [reader version](crate::ConsumerBuilder::reader_version).
+    ///
+    /// # Errors
+    /// Returns [`Error::Payload`] with the location and cause of the mismatch.
+    ///
+    /// ```no_run
+    /// # async fn example(client: danube_sdk::Client, old: &[u8]) -> Result<(), danube_sdk::Error> {
+    /// let writer = client.schema(17, 1).await?;
+    /// let reader = client.schema(17, 2).await?;
+    /// let new: serde_json::Value = reader.decode_from(&writer, old, Default::default())?;
+    /// # let _ = new;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn decode_from<T: DeserializeOwned>(
+        &self,
+        writer: &Schema,
+        payload: &[u8],
+        form: crate::AvroJson,
+    ) -> Result<T, Error> {
+        let decoded = self.codec.decode_as(Some(&writer.codec), payload, form);
         decoded.map_err(|why| Error::Payload { of: self.to_string(), doing: "read", why })
     }
 }
@@ -225,10 +268,32 @@ pub(crate) fn read<T: DeserializeOwned>(
     payload: &[u8],
 ) -> Result<T, Error> {
     let read = match schema {
-        Some(schema) => schema.codec.decode(payload),
+        Some(schema) => schema.codec.decode(None, payload).map_err(|why| {
+            if !schema.codec.is_decodable(payload) {
+                return why;
+            }
+            format!(
+                "{why}; if the type is that of another version, set \
+                 `ConsumerBuilder::reader_version`"
+            )
+        }),
         None => read_json(payload),
     };
     read.map_err(|why| Error::Payload { of: describe_target(topic, schema), doing: "read", why })
+}
+
+/// Decodes a payload that was written with `writer`, as `reader` reads it.
+pub(crate) fn read_from<T: DeserializeOwned>(
+    topic: &str,
+    reader: &Schema,
+    writer: &Schema,
+    payload: &[u8],
+) -> Result<T, Error> {
+    reader.codec.decode(Some(&writer.codec), payload).map_err(|why| Error::Payload {
+        of: describe_target(topic, Some(writer)),
+        doing: "read",
+        why: format!("with reader version {}: {why}", reader.version),
+    })
 }
 
 fn describe_target(topic: &str, schema: Option<&Schema>) -> String {

@@ -1,14 +1,14 @@
 //! Typed producers and consumers, which serialize values with serde.
 //!
 //! A producer encodes values with its schema. A consumer validates and decodes each message with
-//! the schema version recorded in that message. Without a schema, values are JSON. A message that
-//! fails to decode can still be acked or nacked.
+//! the schema version recorded in that message, and its reader version if it has one. Without a
+//! schema, values are JSON. A message that fails to decode can still be acked or nacked.
 
 use crate::consumer::Consumer;
 use crate::error::Error;
 use crate::message::{MessageId, NewMessage};
 use crate::producer::Producer;
-use crate::schema::{self, Schema};
+use crate::schema::Schema;
 use crate::session::consumer::{Ack, Message};
 use crate::session::producer::Receipt;
 use serde::Serialize;
@@ -118,7 +118,7 @@ impl<T: Serialize> TypedProducer<T> {
         customize: impl FnOnce(NewMessage) -> NewMessage,
     ) -> Result<Receipt, Error> {
         let schema = self.producer.schema().await?;
-        let payload = schema::write(self.producer.topic(), schema.as_deref(), value)?;
+        let payload = self.producer.encode(schema.as_deref(), value).await?;
         let message = customize(NewMessage::new(payload));
         // Pin the version used for encoding, in case the producer reattaches with a newer one.
         let message = match &schema {
@@ -278,7 +278,7 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
         let (schema, value) = match self.consumer.schema_of(&message).await {
             Err(error) => (None, Err(error)),
             Ok(schema) => {
-                let read = schema::read(message.topic(), schema.as_deref(), &message.payload());
+                let read = self.consumer.reader.decode(&message, schema.as_deref()).await;
                 (schema, read)
             }
         };

@@ -3,6 +3,7 @@
 use super::Consumer;
 use crate::error::Error;
 use crate::names::{qualified, unique_name};
+use crate::reader::{PayloadReader, ReaderVersion};
 use crate::session::cluster::{ClusterConnections, is_pattern};
 use crate::session::consumer::{ConsumerSpec, ConsumerSupervisor, WorkerLeases};
 use crate::session::growth::FollowedTopic;
@@ -119,6 +120,7 @@ pub struct ConsumerBuilder {
     ack_linger: Duration,
     leases: Option<Arc<WorkerLeases>>,
     retry: Option<RetryPolicy>,
+    pub(crate) reader: Arc<PayloadReader>,
 }
 
 impl ConsumerBuilder {
@@ -128,6 +130,7 @@ impl ConsumerBuilder {
         subscription: &str,
     ) -> ConsumerBuilder {
         ConsumerBuilder {
+            reader: Arc::new(PayloadReader::new(Arc::clone(&cluster), None)),
             cluster,
             topics: vec![topic.to_owned()],
             subscription: subscription.to_owned(),
@@ -249,6 +252,18 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Sets the schema version that [`Consumer::typed`] and [`Task::value`](crate::Task::value)
+    /// read each message as: a number or [`ReaderVersion::Latest`], of the message's own subject.
+    /// By default, it is the version that wrote the message.
+    ///
+    /// Avro data is resolved as its specification says, with defaults, aliases and promotions. A
+    /// JSON document is validated against this version and is not changed. Protobuf is decoded with
+    /// this version's message type. Raw payloads, and messages without a schema, are unaffected.
+    pub fn reader_version(mut self, version: impl Into<ReaderVersion>) -> ConsumerBuilder {
+        self.reader = Arc::new(PayloadReader::new(Arc::clone(&self.cluster), Some(version.into())));
+        self
+    }
+
     /// Configures the consumer for a task worker that runs up to `concurrency` tasks at once.
     /// Deliveries bypass the prefetch buffer and go to `leases`, which starts a task for each.
     pub(crate) fn for_worker(
@@ -335,14 +350,14 @@ impl ConsumerBuilder {
         let task = Some(tokio::spawn(Arc::clone(&supervisor).run(followed.clone())));
         // Build the consumer before waiting: if one topic fails, dropping the consumer unsubscribes
         // from the other topics.
-        let consumer = Consumer { topic, supervisor, task, cluster: self.cluster };
+        let consumer = Consumer { topic, supervisor, task, reader: self.reader };
         let closed = |_| Error::Closed { who: operation.clone() };
         for result in try_join_all(subscribed).await.map_err(closed)? {
             result?;
         }
         // A partition that was added during this call has not inherited a new subscription.
         for topic in followed {
-            if let Some(partitions) = topic.look_up_growth(&consumer.cluster).await {
+            if let Some(partitions) = topic.look_up_growth(&self.cluster).await {
                 consumer.supervisor.join_missing(&partitions);
             }
         }

@@ -10,8 +10,8 @@ mod builder;
 pub use builder::{ConsumerBuilder, Position};
 
 use crate::error::Error;
+use crate::reader::PayloadReader;
 use crate::schema::Schema;
-use crate::session::cluster::ClusterConnections;
 use crate::session::consumer::{
     Ack, ConsumerSupervisor, DeliveryQueue, DeliveryRanges, Extension, Message, ReplySource,
     SettleTicket,
@@ -49,7 +49,7 @@ pub struct Consumer {
     topic: String,
     supervisor: Arc<ConsumerSupervisor>,
     task: Option<tokio::task::JoinHandle<()>>,
-    cluster: Arc<ClusterConnections>,
+    pub(crate) reader: Arc<PayloadReader>,
 }
 
 impl Consumer {
@@ -231,10 +231,7 @@ impl Consumer {
     /// # }
     /// ```
     pub async fn schema_of(&self, message: &Message) -> Result<Option<Arc<Schema>>, Error> {
-        match message.schema_id().zip(message.schema_version()) {
-            Some((id, version)) => self.cluster.schema(id, version).await.map(Some),
-            None => Ok(None),
-        }
+        self.reader.schema_of(message).await
     }
 
     /// Returns the topic name or pattern that the consumer subscribes to. If it has several, they

@@ -1,6 +1,7 @@
 //! Producer configuration and the open call.
 
 use super::Producer;
+use super::encoding::EncodingState;
 use super::partitions::{PartitionOpener, PartitionSet};
 use crate::error::Error;
 use crate::names::unique_name;
@@ -249,6 +250,7 @@ impl ProducerBuilder {
             partitions,
             round_robin: AtomicUsize::new(0),
             validates: AtomicBool::new(validates),
+            encoding: EncodingState::new(self.schema.as_ref()),
         };
         // Fetch the schema now, so that the first publish does not wait for the registry.
         producer.schema_to_check().await;

@@ -4,6 +4,7 @@
 //! that are not yet acknowledged.
 
 mod builder;
+mod encoding;
 mod partitions;
 
 pub use builder::{ProducerBuilder, SchemaChoice};
@@ -17,6 +18,7 @@ use crate::trace_context;
 use danube_core::WallMs;
 use danube_core::ids::partition_of;
 use danube_wire::stream::Message;
+use encoding::EncodingState;
 use futures::future::join_all;
 use partitions::PartitionSet;
 use std::sync::Arc;
@@ -35,6 +37,7 @@ pub struct Producer {
     round_robin: AtomicUsize,
     /// Whether the producer validates each payload against its schema before publishing.
     validates: AtomicBool,
+    encoding: EncodingState,
     /// The task that opens added partitions.
     follower: Option<tokio::task::JoinHandle<()>>,
 }
@@ -67,7 +70,7 @@ impl Producer {
         if self.validates()
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
-            schema.validate_for_publish(&self.topic, payload.as_ref())?;
+            self.check(&schema, payload.as_ref()).await?;
         }
         let mut attributes: Vec<_> = attributes.into_iter().flatten().collect();
         trace_context::inject(&mut attributes);
@@ -121,7 +124,7 @@ impl Producer {
             && !message.is_encoded()
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
-            schema.validate_for_publish(&self.topic, message.payload())?;
+            self.check(&schema, message.payload()).await?;
         }
         message.join_current_trace();
         let message = message.to_wire();
@@ -156,11 +159,13 @@ impl Producer {
         if self.validates()
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
-            let valid = messages.iter().take_while(|message| {
-                refusal = schema.validate_for_publish(&self.topic, message.payload()).err();
-                refusal.is_none()
-            });
-            messages.truncate(valid.count());
+            for (index, message) in messages.iter().enumerate() {
+                if let Err(error) = self.check(&schema, message.payload()).await {
+                    refusal = Some(error);
+                    messages.truncate(index);
+                    break;
+                }
+            }
         }
         messages.iter_mut().for_each(NewMessage::join_current_trace);
         let mut receipts = Receipts::default();

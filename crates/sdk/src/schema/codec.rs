@@ -68,15 +68,26 @@ impl Codec {
         }
     }
 
-    pub(super) fn decode<T: DeserializeOwned>(&self, payload: &[u8]) -> Result<T, String> {
-        let schema = self.schema()?;
-        if !schema.has_logical_types() {
-            return self.decode_as(payload, AvroJson::Natural);
+    pub(super) fn range_warning(&self, payload: &[u8]) -> Option<String> {
+        let fault = self.0.as_ref().ok()?.first_out_of_range(payload, &PayloadLimits::default())?;
+        Some(fault.to_string())
+    }
+
+    /// Returns whether a payload can be decoded to some type.
+    pub(super) fn is_decodable(&self, payload: &[u8]) -> bool {
+        self.value(None, payload, AvroJson::Natural).is_ok()
+    }
+
+    /// Decodes a payload that was written with `writer`, or else with this schema.
+    pub(super) fn decode<T: DeserializeOwned>(
+        &self,
+        writer: Option<&Codec>,
+        payload: &[u8],
+    ) -> Result<T, String> {
+        if !self.schema()?.has_logical_types() {
+            return self.decode_as(writer, payload, AvroJson::Natural);
         }
-        let value = |form| {
-            let value = schema.decode_as(payload, form, &PayloadLimits::default());
-            value.map_err(|fault| fault.to_string())
-        };
+        let value = |form| self.value(writer, payload, form);
         let natural = value(AvroJson::Natural)?;
         let underlying = value(AvroJson::Underlying)?;
         T::deserialize(ByType { natural: &natural, underlying: &underlying })
@@ -87,22 +98,33 @@ impl Codec {
 
     pub(super) fn decode_as<T: DeserializeOwned>(
         &self,
+        writer: Option<&Codec>,
         payload: &[u8],
         form: AvroJson,
     ) -> Result<T, String> {
         let schema = self.schema()?;
-        let limits = PayloadLimits::default();
-        match schema.kind() {
-            SchemaType::JsonSchema => {
-                schema.validate(payload, &limits).map_err(|faults| summarize_faults(&faults))?;
-                read_json(payload)
-            }
-            _ => {
-                let value =
-                    schema.decode_as(payload, form, &limits).map_err(|fault| fault.to_string())?;
-                serde_json::from_value(value).map_err(|error| error.to_string())
-            }
+        let written = writer.unwrap_or(self).schema()?;
+        if schema.kind() == SchemaType::JsonSchema && written.kind() == SchemaType::JsonSchema {
+            self.validate(payload)?;
+            return read_json(payload);
         }
+        serde_json::from_value(self.value(writer, payload, form)?)
+            .map_err(|error| error.to_string())
+    }
+
+    fn value(
+        &self,
+        writer: Option<&Codec>,
+        payload: &[u8],
+        form: AvroJson,
+    ) -> Result<serde_json::Value, String> {
+        let schema = self.schema()?;
+        let limits = PayloadLimits::default();
+        let value = match writer {
+            Some(writer) => schema.decode_from(writer.schema()?, payload, form, &limits),
+            None => schema.decode_as(payload, form, &limits),
+        };
+        value.map_err(|fault| fault.to_string())
     }
 }
 

@@ -32,7 +32,22 @@ impl Codec {
         }
     }
 
-    pub(super) fn decode<T: DeserializeOwned>(&self, payload: &[u8]) -> Result<T, String> {
+    pub(super) fn range_warning(&self, _payload: &[u8]) -> Option<String> {
+        None
+    }
+
+    pub(super) fn is_decodable(&self, payload: &[u8]) -> bool {
+        self.decode::<serde::de::IgnoredAny>(None, payload).is_ok()
+    }
+
+    pub(super) fn decode<T: DeserializeOwned>(
+        &self,
+        writer: Option<&Codec>,
+        payload: &[u8],
+    ) -> Result<T, String> {
+        if writer.is_some() {
+            return Err("a reader version requires the `schemas` feature of danube-sdk".to_owned());
+        }
         match self.0.as_str() {
             "json_schema" => read_json(payload),
             _ => Err(self.unknown()),

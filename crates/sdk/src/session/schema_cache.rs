@@ -4,6 +4,7 @@
 use crate::error::Error;
 use crate::schema::Schema;
 use crate::session::cluster::ClusterConnections;
+use danube_core::FaultKind;
 use danube_wire::proto::stream::GetSchemaRequest;
 use danube_wire::proto::stream::get_schema_request::Which;
 use danube_wire::proto::stream::schemas_client::SchemasClient;
@@ -13,6 +14,9 @@ use std::sync::Arc;
 
 /// Maximum number of cached schema versions. The cache is cleared when it is full.
 const CACHED_SCHEMAS_MAX: usize = 4_096;
+
+/// Maximum number of older versions that are tried on data that the latest version refuses.
+const OLDER_VERSIONS_MAX: usize = 10;
 
 /// Schemas fetched from the registry, keyed by id and version.
 #[derive(Debug, Default)]
@@ -39,6 +43,20 @@ impl ClusterConnections {
         version: Option<u32>,
     ) -> Result<Arc<Schema>, Error> {
         self.fetch_schema(Which::Subject(subject.to_owned()), version).await
+    }
+
+    /// Returns the versions just below `latest`, newest first and not below `lowest`. Deleted
+    /// versions are left out, and any other failure ends the list.
+    pub(crate) async fn older_schemas(&self, latest: &Schema, lowest: u32) -> Vec<Arc<Schema>> {
+        let mut older = Vec::new();
+        for version in (lowest.max(1)..latest.version()).rev().take(OLDER_VERSIONS_MAX) {
+            match self.schema(latest.id(), version).await {
+                Ok(schema) => older.push(schema),
+                Err(Error::Refused { kind: FaultKind::NotFound, .. }) => {}
+                Err(_) => break,
+            }
+        }
+        older
     }
 
     async fn fetch_schema(&self, which: Which, version: Option<u32>) -> Result<Arc<Schema>, Error> {

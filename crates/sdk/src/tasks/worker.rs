@@ -9,6 +9,7 @@ use super::result::TaskResult;
 use super::steps::{ParentEnd, Step, StepLog};
 use crate::message::millis;
 use crate::names::qualified;
+use crate::reader::PayloadReader;
 use crate::session::consumer::{Admission, Intake, TaskCommand, TaskLease, WorkerLeases};
 use crate::task_error::TaskError;
 use crate::{Client, Consumer, ConsumerBuilder, Error, FaultKind, Message, MessageId, NewMessage};
@@ -23,6 +24,7 @@ use danube_wire::record::header;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::error::Error as StdError;
 use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
@@ -118,6 +120,7 @@ pub struct Task {
 #[derive(Debug)]
 struct TaskState {
     subscription: Arc<str>,
+    reader: Arc<PayloadReader>,
     result: Mutex<Option<TaskResult>>,
     writer: tokio::sync::Mutex<LogWriter>,
 }
@@ -139,6 +142,16 @@ impl Task {
     /// Returns the [name](crate::TaskName) under which the task was started.
     pub fn task_name(&self) -> Option<&str> {
         self.attribute(header::TASK_NAME)
+    }
+
+    /// Decodes the payload with its schema and the worker's
+    /// [reader version](ConsumerBuilder::reader_version), or as JSON if it has no schema.
+    ///
+    /// # Errors
+    /// Returns [`Error::Payload`], or the error from fetching a schema.
+    pub async fn value<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        let writer = self.state.reader.schema_of(self).await?;
+        self.state.reader.decode(self, writer.as_deref()).await
     }
 
     /// Returns whether the task will not be retried if this attempt fails. That is always true in a
@@ -502,8 +515,9 @@ impl WorkerBuilder {
         self
     }
 
-    /// Customizes the worker's consumer, for example its name, additional topics or subscription
-    /// type. Without a type, it keeps a key-shared subscription, and makes any other shared.
+    /// Customizes the worker's consumer, for example its name, additional topics, reader version
+    /// or subscription type. Without a type, it keeps a key-shared subscription, and makes any
+    /// other shared.
     pub fn consumer(
         mut self,
         set: impl FnOnce(ConsumerBuilder) -> ConsumerBuilder,
@@ -531,9 +545,11 @@ impl WorkerBuilder {
         let busy = Arc::new(RwLock::new(()));
         let shared = Arc::clone(&busy);
         let work = Arc::new(work);
+        let reader = Arc::clone(&consumer.reader);
         let leases = WorkerLeases::new(Intake::new(concurrency), move |lease, admission| {
             let state = Arc::new(TaskState {
                 subscription: Arc::clone(&subscription),
+                reader: Arc::clone(&reader),
                 result: Mutex::default(),
                 writer: tokio::sync::Mutex::default(),
             });
