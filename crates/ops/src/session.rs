@@ -5,6 +5,7 @@
 
 use crate::channel;
 use crate::error::{ErrorKind, OpError};
+use danube_catalog::access::Permission;
 use danube_wire::connect::{self, Channel, Credentials, Token};
 use danube_wire::proto::control::WhoAmIRequest;
 use danube_wire::proto::control::control_client::ControlClient;
@@ -169,6 +170,19 @@ impl Session {
     pub async fn security(&self) -> Result<SecurityAdminClient, OpError> {
         let client = SecurityAdminClient::new(self.channel().await?);
         Ok(client.max_decoding_message_size(RESPONSE_LEN_MAX))
+    }
+
+    /// Returns whether the caller is known to have `permission` on no resource. An optional call
+    /// that needs it is then left out, because the audit log would record its denial.
+    pub(crate) async fn lacks_everywhere(&self, permission: Permission) -> bool {
+        let Ok(mut control) = self.control().await else { return false };
+        let response = channel::call(control.who_am_i(self.request(WhoAmIRequest {}))).await;
+        response.is_ok_and(|caller| {
+            let mut granted = caller.grants.iter().flat_map(|grant| &grant.permissions);
+            caller.principal.is_some()
+                && !caller.may_do_everything
+                && !granted.any(|name| name == permission.as_str())
+        })
     }
 }
 

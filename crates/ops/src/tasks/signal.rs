@@ -81,18 +81,20 @@ impl Operation for Signal {
                 signal: Some(signal),
                 ..Default::default()
             };
-            let started = start(session, Publish::plain(&named.queue, payload), request).await?;
+            let (started, warnings) =
+                start(session, Publish::plain(&named.queue, payload), request).await?;
             return Ok(SentSignal {
                 task: started.task,
                 signal: self.name,
                 is_new: started.is_new,
+                warnings,
             });
         }
         let task = task.to_string();
         let request = SignalTaskRequest { task: task.clone(), ..signal };
         let response = call(session.tasks().await?.signal_task(session.request(request))).await;
         response.map_err(|status| log_error("the signal cannot be sent", &status))?;
-        Ok(SentSignal { task, signal: self.name, is_new: false })
+        Ok(SentSignal { task, signal: self.name, is_new: false, warnings: Vec::new() })
     }
 }
 
@@ -123,12 +125,18 @@ pub struct SentSignal {
     /// Whether the signal has started the task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_new: bool,
+    #[serde(skip)]
+    warnings: Vec<String>,
 }
 
 impl Output for SentSignal {
     fn text(&self) -> String {
         let new = if self.is_new { "the new task " } else { "" };
         format!("sent signal `{}` to {new}{}", one_line(&self.signal), one_line(&self.task))
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.warnings.clone()
     }
 }
 

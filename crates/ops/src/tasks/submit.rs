@@ -61,13 +61,12 @@ impl Operation for Submit {
             publish.attribute.retain(|pair| pair.key != attribute::EXPIRES_AT);
             publish.attribute.push(KeyValueArg { key: attribute::EXPIRES_AT.into(), value });
         }
-        let warnings = publish.warnings()?;
         let mut is_new = None;
-        let id = if let Some(task_name) = task_name {
+        let (id, warnings) = if let Some(task_name) = task_name {
             let request = StartTaskRequest { task_name, restart, ..Default::default() };
-            let started = start(session, publish, request).await?;
+            let (started, warnings) = start(session, publish, request).await?;
             is_new = Some(started.is_new);
-            started.task.parse()?
+            (started.task.parse()?, warnings)
         } else {
             send(session, publish).await?
         };
@@ -106,13 +105,13 @@ async fn prepare(session: &Session, publish: &mut Publish) -> Result<Destination
     Ok(queue)
 }
 
-/// Publishes a task without a name.
-async fn send(session: &Session, mut publish: Publish) -> Result<TaskId, OpError> {
+/// Publishes a task without a name. Returns its id, and the warnings about its message.
+async fn send(session: &Session, mut publish: Publish) -> Result<(TaskId, Vec<String>), OpError> {
     let topic = publish.check()?;
     let queue = prepare(session, &mut publish).await?;
     let published = publish.send(queue, session).await?;
     match published.task {
-        Some(task) => Ok(task.parse()?),
+        Some(task) => Ok((task.parse()?, published.warnings)),
         None if published.survives == crate::topics::SURVIVES_NOTHING => Err(keeps_nothing(&topic)),
         None => {
             let why = format!("the task was published to `{topic}`, but the broker returned no ID");
@@ -122,21 +121,24 @@ async fn send(session: &Session, mut publish: Publish) -> Result<TaskId, OpError
 }
 
 /// Sends the `StartTask` request for a named task, with the topic and the message of `publish`.
+/// Returns the response, and the warnings about the message.
 pub(super) async fn start(
     session: &Session,
     mut publish: Publish,
     request: StartTaskRequest,
-) -> Result<StartTaskResponse, OpError> {
+) -> Result<(StartTaskResponse, Vec<String>), OpError> {
     let topic = publish.check()?;
     let queue = prepare(session, &mut publish).await?;
+    let encoded = publish.encode(&queue).await?;
     let request = StartTaskRequest {
         topic: topic.to_string(),
-        message: Some(publish.encode(&queue).await?),
+        message: Some(encoded.message),
         request_id: random_id(),
         ..request
     };
     let started = call(session.tasks().await?.start_task(session.request(request))).await;
-    started.map_err(|status| log_error(&format!("no named task can start on `{topic}`"), &status))
+    let context = format!("no named task can start on `{topic}`");
+    Ok((started.map_err(|status| log_error(&context, &status))?, encoded.warnings))
 }
 
 /// Returns a random deduplication ID, so that a request takes effect once even if a broker forwards

@@ -4,6 +4,7 @@
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::session::Session;
+use danube_catalog::access::Permission;
 use danube_core::SchemaType;
 use danube_schema::{AvroJson, PayloadLimits, Schema};
 use danube_wire::connect::Channel;
@@ -15,6 +16,9 @@ use danube_wire::proto::stream::schemas_client::SchemasClient;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tonic::Code;
+
+/// Maximum number of older versions that are tried on a message that the latest version refuses.
+const OLDER_VERSIONS_MAX: usize = 10;
 
 /// A connection to the client endpoint of the broker that owns a topic.
 pub(super) struct ClientPort {
@@ -30,6 +34,9 @@ impl ClientPort {
         session: &Session,
         context: &str,
     ) -> Result<ClientPort, OpError> {
+        if session.lacks_everywhere(Permission::ManageBroker).await {
+            return ClientPort::of_session(session).await;
+        }
         let owner = topic.partitions.first().map(|first| &first.broker_id);
         let mut brokers = session.brokers().await?;
         let list = call(brokers.list_brokers(Empty {})).await;
@@ -73,13 +80,30 @@ impl ClientPort {
                 .map_err(|error| OpError::refused(format!("{context}: {error}")))?;
         Ok(Codec { id: found.schema_id, version: found.version, subject: found.subject, schema })
     }
+
+    /// Returns the newest version below `latest` that accepts `text`.
+    pub(super) async fn older_version_for(
+        &self,
+        latest: &Codec,
+        text: &str,
+        form: AvroJson,
+    ) -> Option<u32> {
+        for version in (1..latest.version).rev().take(OLDER_VERSIONS_MAX) {
+            match self.codec(Which::SchemaId(latest.id), Some(version)).await {
+                Ok(older) if older.encode(text, form).is_ok() => return Some(version),
+                Err(error) if !error.not_found => return None,
+                _ => {}
+            }
+        }
+        None
+    }
 }
 
 /// Encodes and decodes payloads with one registered schema version.
 pub(super) struct Codec {
     pub(super) id: u64,
     pub(super) version: u32,
-    subject: String,
+    pub(super) subject: String,
     schema: Schema,
 }
 
@@ -104,6 +128,12 @@ impl Codec {
                 faults.join("; ")
             ))
         })
+    }
+
+    /// Describes the first value of `payload` that is outside the range of its logical type.
+    pub(super) fn range_warning(&self, payload: &[u8]) -> Option<String> {
+        let fault = self.schema.first_out_of_range(payload, &PayloadLimits::default())?;
+        Some(fault.to_string())
     }
 
     pub(super) fn decode(&self, payload: &[u8], form: AvroJson) -> Option<Value> {

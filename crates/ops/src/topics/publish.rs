@@ -3,14 +3,14 @@
 //! It needs only `Lookup` and `Produce`. A caller that may also describe the topic learns
 //! what the message survives.
 
-use super::codec::{ClientPort, avro_json};
+use super::codec::{ClientPort, Codec, avro_json};
 use crate::args::{KeyValueArg, TopicArg, pairs};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::{attributes, choices, flags};
-use danube_catalog::access::{self, Effect};
+use danube_catalog::access::{self, Effect, Permission};
 use danube_core::quantity::finite_duration_ms;
 use danube_core::task::TaskId;
 use danube_core::task::attribute::DELIVER_AT;
@@ -57,6 +57,16 @@ pub struct Publish {
     /// JSON form in which --message gives an Avro value [default: natural]
     #[arg(long, value_name = "FORM", value_parser = choices::avro_json())]
     avro_json: Option<String>,
+    /// Whether the message comes from an operation that has none of these options.
+    #[arg(skip)]
+    is_plain: bool,
+}
+
+/// A message that is ready to be sent.
+pub(crate) struct Encoded {
+    pub(crate) message: stream::Message,
+    /// Attributes and values that look mistaken.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The result of publishing a message.
@@ -71,7 +81,7 @@ pub struct Published {
     bytes: u64,
     /// The failures that the published message survives.
     pub(crate) survives: String,
-    /// Attributes that were published as given, but look mistaken.
+    /// Attributes and values that were published as given, but look mistaken.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }
@@ -103,6 +113,7 @@ impl Publish {
             schema_subject: None,
             schema_version: None,
             avro_json: None,
+            is_plain: true,
         }
     }
 
@@ -117,29 +128,26 @@ impl Publish {
         Ok(self.delay.as_deref().map(finite_duration_ms).transpose()?)
     }
 
-    /// Describes the attributes that look mistaken.
-    pub(crate) fn warnings(&self) -> Result<Vec<String>, OpError> {
-        Ok(attributes::warnings(&attributes::converted(pairs(&self.attribute)?)?))
-    }
-
-    pub(crate) async fn encode(self, to: &Destination) -> Result<stream::Message, OpError> {
+    pub(crate) async fn encode(self, to: &Destination) -> Result<Encoded, OpError> {
         let delay_ms = self.delay_ms()?;
         let mut attributes = attributes::converted(pairs(&self.attribute)?)?;
-        let codec = match self.schema_subject.or_else(|| to.enforced_subject.clone()) {
+        let mut warnings = attributes::warnings(&attributes);
+        let codec = match self.schema_subject.as_ref().or(to.enforced_subject.as_ref()) {
             Some(subject) => {
-                let subject = Which::Subject(SubjectName::parse(&subject)?.to_string());
+                let subject = Which::Subject(SubjectName::parse(subject)?.to_string());
                 Some(to.port.codec(subject, self.schema_version).await?)
             }
             None => None,
         };
         let payload = match &codec {
-            Some(codec) => codec.encode(&self.message, avro_json(self.avro_json.as_deref())?)?,
+            Some(codec) => self.payload(codec, &to.port).await?,
             None => self.message.into_bytes(),
         };
+        warnings.extend(codec.as_ref().and_then(|codec| codec.range_warning(&payload)));
         let now = flags::now().0;
         let due = delay_ms.map(|ms| u128::from(now) + u128::from(ms));
         attributes.extend(due.map(|due| (DELIVER_AT.to_owned(), due.to_string())));
-        Ok(stream::Message {
+        let message = stream::Message {
             payload: payload.into(),
             schema_id: codec.as_ref().map(|codec| codec.id),
             schema_version: codec.as_ref().map(|codec| codec.version),
@@ -147,7 +155,23 @@ impl Publish {
             attributes,
             routing_key: self.key,
             producer_name: PRODUCER.to_owned(),
-        })
+        };
+        Ok(Encoded { message, warnings })
+    }
+
+    /// Encodes the message. A refusal by the latest version names an older version that fits.
+    async fn payload(&self, codec: &Codec, port: &ClientPort) -> Result<Vec<u8>, OpError> {
+        let form = avro_json(self.avro_json.as_deref())?;
+        let mut encoded = codec.encode(&self.message, form);
+        if let Err(error) = &mut encoded
+            && self.schema_version.is_none()
+            && let Some(version) = port.older_version_for(codec, &self.message, form).await
+        {
+            error.message = format!("{}; it fits version {version}", error.message);
+            let flags = format!("--schema-subject {} --schema-version {version}", codec.subject);
+            error.help = (!self.is_plain).then(|| format!("to use that version, add {flags}"));
+        }
+        encoded
     }
 
     pub(crate) async fn send(
@@ -156,10 +180,9 @@ impl Publish {
         session: &Session,
     ) -> Result<Published, OpError> {
         let topic = self.topic.name()?;
-        let warnings = self.warnings()?;
         let context = error_context(&topic);
         let partition = choose_partition(&topic, &destination.partitions, self.key.as_deref())?;
-        let encoded = self.encode(&destination).await?;
+        let Encoded { message: encoded, warnings } = self.encode(&destination).await?;
         let Destination { port, survives, .. } = destination;
         let ClientPort { channel, address } = port;
         let mut producers = ProducerServiceClient::new(channel);
@@ -225,6 +248,9 @@ pub(crate) struct Destination {
 impl Destination {
     pub(crate) async fn find(topic: &TopicName, session: &Session) -> Result<Destination, OpError> {
         let context = &error_context(topic);
+        if session.lacks_everywhere(Permission::ManageTopic).await {
+            return Destination::discover(topic, session, context).await;
+        }
         let request = DescribeTopicRequest { name: topic.to_string() };
         let described = match call(session.control().await?.describe_topic(request)).await {
             Err(status)
