@@ -10,13 +10,15 @@ import type { ReaderVersion } from "../values/schema-options.js";
 export const CACHED_MAX = 1_024;
 
 export type Conversion = "encode" | "decode";
-export type Converted = Body & { error?: Fault & { isFromProxy?: boolean }; warning?: string };
+export type Converted = Body & { error?: Fault & { isFromProxy?: boolean } };
 
 export interface Conversions {
   type: string;
   /** The version as which the payloads were decoded, if the request has asked for one. */
   reader_version?: number | undefined;
   results: Converted[];
+  /** The first encoded value that some readers cannot decode. */
+  warning?: string | undefined;
 }
 
 type Versions = SchemaTag & { reader_version?: ReaderVersion | undefined };
@@ -52,6 +54,7 @@ export async function convertAll(
       const converted = await transport.once<Conversions>(`/v1/${conversion}`, body, { signal });
       all.type = converted.type;
       all.reader_version = converted.reader_version;
+      all.warning ??= converted.warning;
       all.results.push(...converted.results);
     } catch (error) {
       if (!(error instanceof TooLarge)) throw error;

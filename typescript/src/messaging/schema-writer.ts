@@ -78,12 +78,12 @@ export class SchemaWriter {
   }
 
   async #encode(items: Item[]): Promise<void> {
-    const { results } = await convertAll(this.transport, "encode", this.schema, items.map(bodyOf));
+    const { results, warning } = await convertAll(this.transport, "encode", this.schema, items.map(bodyOf));
+    if (warning) this.#warn("value", `${this.topic}: ${warning}`);
     for (const [index, item] of items.entries()) {
-      const { error, warning, ...body } = results[index] ?? {};
+      const { error, ...body } = results[index] ?? {};
       if (error) item.fault = error;
       else item.body = body;
-      if (warning) this.#warn("value", `${this.topic}: ${warning}`);
     }
   }
 
