@@ -20,6 +20,7 @@ mod schema;
 mod typed;
 mod utf16;
 mod verdict;
+mod writers;
 
 pub use avro::{AvroJson, AvroKind, AvroSchema, LogicalType};
 pub use compatibility::check;
@@ -38,6 +39,7 @@ pub use references::{NoReferences, References};
 pub use schema::Schema;
 pub use utf16::utf16_to_utf8;
 pub use verdict::{Break, Direction, Verdict, Warning};
+pub use writers::refusal_of_values;
 
 #[cfg(test)]
 use test_limit as _;

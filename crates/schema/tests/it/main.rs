@@ -13,6 +13,8 @@ mod logical;
 mod pairs;
 mod payloads;
 mod properties;
+mod readers;
+mod writers;
 
 use danube_schema::{
     Compatibility, CompatibilityLevels, JsonLevel, NoReferences, ProtobufLevel, Schema, SchemaType,
