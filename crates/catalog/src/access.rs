@@ -182,6 +182,7 @@ pub const CALLS: &[Access] = &[
     row("/danube.task.v1.Tasks/ResumeTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/SignalTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/StartTask", Produce, Topic, Write),
+    // `ResolveTask` also accepts every other permission that some call on a task's id needs.
     row("/danube.task.v1.Tasks/ResolveTask", Produce, Topic, Read),
     // `ReadSteps` and `ExportTasks` also accept the permission `ReadPayload`.
     row("/danube.task.v1.Tasks/ReadSteps", Consume, Topic, Read),
@@ -335,6 +336,8 @@ pub const CALLS: &[Access] = &[
     row("/danube.stream.v1.Stream/Publish", Lookup, Topic, Write),
     row("/danube.stream.v1.Stream/Consume", Lookup, Topic, Write),
     row("/danube.stream.v1.Schemas/GetSchema", Lookup, Subject, Read),
+    // This also accepts the permission `ManageSchema`.
+    row("/danube.stream.v1.Schemas/GetTopicSchema", Produce, Topic, Read),
 ];
 
 /// The authorization rule for the Prometheus endpoint. Metrics reveal topic names, so it needs

@@ -8,10 +8,10 @@ use danube_catalog::change::{
 };
 use danube_catalog::{Catalog, Subject, Topic};
 use danube_core::name::ProducerName;
-use danube_core::{Fault, SubjectName, TopicName};
+use danube_core::{Fault, SubjectName, TopicName, ValidationPolicy};
 use danube_keys::TokenClaims;
 use danube_wire::proto::danube::schema_reference::VersionRef;
-use danube_wire::proto::danube_schema as proto;
+use danube_wire::proto::{danube_schema as proto, stream};
 
 pub async fn configure(
     schemas: &Schemas,
@@ -70,19 +70,51 @@ pub async fn get(
     let name = TopicName::parse(&request.topic_name)?;
     let view = schemas.catalog.view();
     let partitions = schemas.catalog.partitions(&name)?;
-    let topics = partitions.iter().filter_map(|partition| view.topic(partition));
-    let found = topics.filter_map(|topic| Some((topic, topic.schema_subject.as_deref()?))).next();
-    let (topic, subject) = found.ok_or_else(|| {
-        Fault::not_found(format!(
-            "topic `{name}` has no schema subject; give it one with `topics configure-schema`"
-        ))
-    })?;
+    let (topic, subject) =
+        first_with_subject(&view, &partitions).ok_or_else(|| no_subject(&name))?;
     Ok(proto::GetTopicSchemaConfigResponse {
         schema_subject: subject.to_owned(),
         validation_policy: topic.schema.validation_policy.to_string(),
         enable_payload_validation: topic.schema.enable_payload_validation,
         schema_id: view.subject(subject).map_or(0, |record| record.id.0),
     })
+}
+
+/// Returns the subject that a producer encodes the topic's messages with, or an empty one.
+///
+/// Unless the topic enforces it, only a caller that may [`get`] the settings learns the subject.
+/// Other producers send messages without a schema there, and their consumers rely on that.
+pub async fn get_for_producer(
+    schemas: &Schemas,
+    caller: Caller,
+    request: stream::GetTopicSchemaRequest,
+) -> Result<stream::GetTopicSchemaResponse, Fault> {
+    let name = TopicName::parse(&request.topic)?;
+    let view = schemas.catalog.view();
+    let Some((topic, subject)) = first_with_subject(&view, &view.partitions(&name)) else {
+        return Ok(stream::GetTopicSchemaResponse::default());
+    };
+    let is_enforced = topic.schema.validation_policy == ValidationPolicy::Enforce;
+    if !is_enforced && !caller.may_manage_schema(&schemas.access, &view, &name) {
+        return Ok(stream::GetTopicSchemaResponse::default());
+    }
+    Ok(stream::GetTopicSchemaResponse { subject: subject.to_owned(), is_enforced })
+}
+
+/// Returns the first of a topic's partitions that has a schema subject, with that subject.
+fn first_with_subject<'a>(
+    catalog: &'a Catalog,
+    partitions: &[TopicName],
+) -> Option<(&'a Topic, &'a str)> {
+    let mut topics = partitions.iter().filter_map(|partition| catalog.topic(partition));
+    topics.find_map(|topic| Some((topic, topic.schema_subject.as_deref()?)))
+}
+
+/// Returns the error for a request for the schema of a topic that has none.
+pub fn no_subject(topic: &TopicName) -> Fault {
+    Fault::not_found(format!(
+        "topic `{topic}` has no schema subject; give it one with `topics configure-schema`"
+    ))
 }
 
 /// Returns the schema subject of `topic`, if it has one that is registered.

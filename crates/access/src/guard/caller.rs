@@ -145,6 +145,18 @@ impl Caller {
         })
     }
 
+    /// Returns whether the caller may read and change the schema settings of `topic`.
+    pub fn may_manage_schema(
+        &self,
+        control: &AccessControl,
+        view: &Catalog,
+        topic: &TopicName,
+    ) -> bool {
+        self.claims.as_ref().is_none_or(|claims| {
+            control.may(view, claims, Permission::ManageSchema, &AuthResource::Topic(topic.clone()))
+        })
+    }
+
     /// Returns whether a response may reveal what `cluster status` shows.
     pub fn may_manage_cluster(&self, control: &AccessControl, view: &Catalog) -> bool {
         self.claims.as_ref().is_none_or(|claims| {

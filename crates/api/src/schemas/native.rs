@@ -3,6 +3,7 @@
 use crate::dispatch::Dispatcher;
 use crate::{adapter, typed};
 use danube_broker_registry::native::get;
+use danube_broker_registry::topic_config::get_for_producer;
 use danube_wire::proto::stream as proto;
 use danube_wire::proto::stream::schemas_server::Schemas;
 use std::sync::Arc;
@@ -30,7 +31,12 @@ impl NativeSchemas {
         "Schemas", get_schema, proto::GetSchemaRequest => proto::GetSchemaResponse,
         |deps, _, request| get(deps, request)
     );
+    typed!(
+        "Schemas", get_topic_schema, proto::GetTopicSchemaRequest => proto::GetTopicSchemaResponse,
+        |deps, caller, request| get_for_producer(deps, caller, request)
+    );
 }
 impl Schemas for NativeSchemas {
     adapter!(get_schema, proto::GetSchemaRequest => proto::GetSchemaResponse);
+    adapter!(get_topic_schema, proto::GetTopicSchemaRequest => proto::GetTopicSchemaResponse);
 }

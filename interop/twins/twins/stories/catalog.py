@@ -82,6 +82,7 @@ class Schemas(TopicStory):
     @operation(2)
     def observe(self) -> None:
         self.get(f"/topics{self.topic}:schema")
+        self.get(f"/topics{self.topic}:schema?for=producer")
         self.read_rpc("SchemaRegistry/ListVersions", subject=self.name)
         self.read_rpc("SchemaRegistry/GetLatestSchema", subject=self.name)
         self.read_rpc("SchemaRegistry/GetTopicSchemaConfig", topic_name=self.topic)
