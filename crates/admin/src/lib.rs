@@ -549,7 +549,7 @@ impl Control for Admin {
         schemas: schema::control::check,
         control::CheckSchemaRequest => control::CheckSchemaResponse
     );
-    unary!(
+    unary_with_caller!(
         "Control",
         describe_subject,
         schemas: schema::control::describe,

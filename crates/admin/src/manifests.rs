@@ -53,7 +53,8 @@ pub(super) async fn drift(
             change: found.last.map(|line| line.change),
         }
     });
-    Ok(control::ListDriftResponse { drift: drift.collect() })
+    let warnings = manifest::reverted_schemas(&view, request.owner.as_deref());
+    Ok(control::ListDriftResponse { drift: drift.collect(), warnings })
 }
 
 /// Converts a field of a plan or of drift for the wire, without the credentials of endpoints.

@@ -1,13 +1,14 @@
 //! Dry-run schema compatibility checks. `CheckCompatibility` reports violations as text; the native
 //! `CheckSchema` reports them as structured data.
 
-use crate::Schemas;
-use crate::verdict::{SchemaCheckInput, SchemaCheckResult, check_definition};
+use crate::verdict::{SchemaCheckInput, check_definition};
+use crate::{Schemas, producers};
 use danube_broker_access::guard::Caller;
 use danube_core::schema::{JsonLevel, ProtobufLevel};
 use danube_core::{Compatibility, CompatibilityLevels, Fault, SubjectName};
 use danube_schema::{Break, Direction, Warning};
 use danube_wire::proto::{control, danube_schema as proto};
+use std::sync::Arc;
 
 pub async fn call(
     schemas: &Schemas,
@@ -22,7 +23,9 @@ pub async fn call(
         levels: None,
         author: caller.restricted_principal(&schemas.access),
     };
-    let result = run_check(schemas, &caller, input).await?;
+    let view = schemas.catalog.view();
+    let result =
+        schemas.work(&caller, move |compiled| check_definition(compiled, &view, input)).await?;
     Ok(proto::CheckCompatibilityResponse {
         is_compatible: result.verdict.is_compatible(),
         errors: result.verdict.breaks.iter().map(ToString::to_string).collect(),
@@ -46,15 +49,25 @@ pub async fn native(
         levels.protobuf = level.parse::<ProtobufLevel>()?;
     }
     let input = SchemaCheckInput {
-        subject,
+        subject: subject.clone(),
         schema_type: request.schema_type.parse()?,
         definition: request.schema_definition,
         mode: mode(request.compatibility_mode.as_deref())?,
         levels: Some(levels),
         author: caller.restricted_principal(&schemas.access),
     };
-    let result = run_check(schemas, &caller, input).await?;
+    let access = Arc::clone(&schemas.access);
+    let author = caller.clone();
+    let checked = schemas.work(&caller, move |compiled| {
+        let result = check_definition(compiled, &view, input)?;
+        let stopped = producers::stopped_by(compiled, &view, &subject, &result, |topic| {
+            author.may_manage_schema(&access, &view, topic)
+        });
+        Ok((result, stopped))
+    });
+    let (result, stopped_producers) = checked.await?;
     Ok(control::CheckSchemaResponse {
+        stopped_producers,
         compatible: result.verdict.is_compatible(),
         truncated: result.verdict.truncated,
         fingerprint: result.schema.fingerprint().as_str().to_owned(),
@@ -66,15 +79,6 @@ pub async fn native(
         breaks: result.verdict.breaks.into_iter().map(break_to_proto).collect(),
         warnings: result.verdict.warnings.into_iter().map(warning_to_proto).collect(),
     })
-}
-
-async fn run_check(
-    schemas: &Schemas,
-    caller: &Caller,
-    input: SchemaCheckInput,
-) -> Result<SchemaCheckResult, Fault> {
-    let view = schemas.catalog.view();
-    schemas.work(caller, move |compiled| check_definition(compiled, &view, input)).await
 }
 
 /// Parses a compatibility mode. Absent or empty text yields `None`, which selects the subject's

@@ -66,12 +66,20 @@ async fn propose(
 
 pub async fn describe(
     schemas: &Schemas,
+    caller: Caller,
     request: control::DescribeSubjectRequest,
 ) -> Result<control::DescribeSubjectResponse, Fault> {
     let view = schemas.catalog.view();
     let subject = existing(view.subject(&request.subject), &request.subject)?;
     let (_, latest) = subject.latest().expect("a visible subject has at least one version");
     let topics = view.topics_of_subject(&request.subject).map(ToString::to_string).collect();
+    let storing_topics = if request.with_storing_topics {
+        view.topics_storing(&request.subject, |topic| {
+            caller.may_manage_schema(&schemas.access, &view, topic)
+        })
+    } else {
+        Vec::new()
+    };
     Ok(control::DescribeSubjectResponse {
         schema_id: subject.id.0,
         schema_type: latest.schema_type.to_string(),
@@ -80,6 +88,7 @@ pub async fn describe(
         protobuf_level: subject.levels.protobuf.to_string(),
         versions: subject.versions.keys().copied().collect(),
         topics,
+        storing_topics,
         subject: request.subject,
     })
 }

@@ -20,6 +20,7 @@ pub mod get;
 mod history;
 mod infer;
 pub mod native;
+mod producers;
 mod references;
 pub mod register;
 mod schemas;

@@ -5,6 +5,7 @@
 
 use crate::Schemas;
 use crate::cache::SchemaCache;
+use crate::producers;
 use crate::verdict::{SchemaCheckInput, SchemaCheckResult, check_definition};
 use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
@@ -12,6 +13,7 @@ use danube_catalog::ObjectKey;
 use danube_catalog::change::{LABEL_LEN_MAX, Outcome, RegisterSchema};
 use danube_catalog::manifest::{self, Manifest, Plan, PlanOptions};
 use danube_catalog::manifest::{SchemaFacts, SchemaSource};
+use danube_catalog::schema_warnings::stopped_producers;
 use danube_core::{Compatibility, Fault, FaultKind, SubjectName};
 use danube_schema::Verdict;
 use danube_wire::proto::danube_schema as proto;
@@ -123,7 +125,13 @@ pub(crate) fn facts(
     };
     let result = check_definition(compiled, catalog, input)?;
     if result.verdict.is_compatible() {
+        let stopped = match result.same {
+            Some(_) => None,
+            None => producers::stopped_by(compiled, catalog, subject, &result, |_| true),
+        };
         Ok(SchemaFacts {
+            producer_warning: stopped
+                .map(|stopped| stopped_producers(stopped.version, &stopped.why, &stopped.topics)),
             fingerprint: result.schema.fingerprint().as_str().to_owned(),
             references: result.references,
             expects: result.revision,

@@ -1,6 +1,7 @@
 //! Detects drift: differences between the catalog and the last applied manifests.
 
 use super::plan::FieldChange;
+use super::revert;
 use crate::object_fields::{dead_letter_topics, fields, has_value};
 use crate::{AppliedRecord, Catalog, ObjectKey, TrailEntry};
 use danube_core::name::{NamespaceName, TopicName};
@@ -52,9 +53,34 @@ pub fn drift(catalog: &Catalog, owner: Option<&str>) -> Vec<Drift> {
     found
 }
 
+/// Returns a warning for each subject whose applied manifest declares an earlier version than the
+/// latest. That is not drift, because applying the manifest again would change nothing.
+pub fn reverted_schemas(catalog: &Catalog, owner: Option<&str>) -> Vec<String> {
+    let owners = catalog.owners().filter(|(name, _)| owner.is_none_or(|owner| owner == *name));
+    let warnings = owners.flat_map(|(_, objects)| objects.iter()).filter_map(|(key, record)| {
+        let ObjectKey::Schema(subject) = key else { return None };
+        let warning = revert::warning(catalog, subject, revert::recorded_version(&record.fields)?)?;
+        Some(format!("schema `{subject}`: {warning}"))
+    });
+    warnings.collect()
+}
+
+/// Returns whether a manifest had reverted a subject to a version that has since become its latest.
+fn is_revert_complete(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> bool {
+    let ObjectKey::Schema(name) = key else { return false };
+    let latest = catalog.subject(name.as_str()).and_then(|subject| subject.latest());
+    latest.is_some_and(|(number, _)| revert::recorded_version(&record.fields) == Some(number))
+}
+
 fn compare(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> Option<DriftKind> {
     let Some(live) = fields(catalog, key) else { return Some(DriftKind::Missing) };
-    let differing = record.fields.iter().filter(|(field, value)| !has_value(&live, field, value));
+    let is_compared = |field: &str| match field {
+        revert::VERSION_FIELD => false,
+        "fingerprint" => !is_revert_complete(catalog, key, record),
+        _ => true,
+    };
+    let compared = record.fields.iter().filter(|(field, _)| is_compared(field));
+    let differing = compared.filter(|(field, value)| !has_value(&live, field, value));
     let mut changes: Vec<FieldChange> = differing
         .map(|(field, value)| FieldChange {
             field: field.clone(),

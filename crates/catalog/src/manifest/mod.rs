@@ -14,13 +14,14 @@ mod json_schema;
 mod node;
 mod plan;
 mod read;
+mod revert;
 #[cfg(test)]
 mod tests;
 
 pub use crate::object_fields::{fields, revision};
 pub use danube_core::quantity::{duration_ms, lifetime_s, size};
 pub use declare::{DeclaredObject, MANIFEST_LEN_MAX, Manifest, PROBLEMS_MAX, SchemaSource};
-pub use drift::{Drift, DriftKind, drift};
+pub use drift::{Drift, DriftKind, drift, reverted_schemas};
 pub use export::export;
 pub use json_schema::json_schema;
 pub use node::{Node, NodeValue, SourceLocation};

@@ -11,6 +11,7 @@ mod security;
 mod subscription;
 mod template;
 mod topic;
+mod weakening;
 
 use self::planner::Planner;
 use super::{Manifest, SchemaSource, SourceLocation};
@@ -200,6 +201,8 @@ pub struct SchemaFacts {
     pub expects: u64,
     /// Whether an equivalent version, not necessarily the latest, is already registered.
     pub is_known: bool,
+    /// The warning about the producers that registering the schema stops, if it stops any.
+    pub producer_warning: Option<String>,
 }
 
 /// Callback that parses a declared schema and checks its compatibility, or fails if it cannot be

@@ -24,6 +24,8 @@ pub struct ListDrift {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Drifts {
     drift: Vec<Drift>,
+    #[serde(skip)]
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -68,7 +70,7 @@ impl Operation for ListDrift {
             changed_by: found.changed_by,
             change: found.change,
         });
-        Ok(Drifts { drift: drift.collect() })
+        Ok(Drifts { drift: drift.collect(), warnings: response.warnings })
     }
 }
 
@@ -91,6 +93,10 @@ impl Output for Drifts {
         } else {
             lines.join("\n")
         }
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.warnings.iter().map(|warning| format!("warning: {warning}")).collect()
     }
 
     fn refused(&self) -> Option<String> {

@@ -293,7 +293,9 @@ impl Output for Plan {
     fn text(&self) -> String {
         let mut text = String::new();
         for item in &self.items {
-            if !(self.is_diff && item.action == "unchanged") {
+            // An unchanged schema has a warning if it is not its subject's latest version.
+            let is_reverted = item.kind == "schema" && !item.warnings.is_empty();
+            if !self.is_diff || item.action != "unchanged" || is_reverted {
                 item.lines(&mut text);
             }
         }

@@ -8,6 +8,7 @@ use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view;
 use danube_catalog::access::{self, Effect};
+use danube_catalog::schema_warnings;
 use danube_core::Compatibility;
 use danube_core::schema::{JsonLevel, ProtobufLevel};
 use danube_wire::proto::control::{CheckSchemaRequest, CheckSchemaResponse, SchemaBreak};
@@ -51,6 +52,8 @@ pub struct CompatibilityReport {
     /// Whether more problems were found than are listed.
     truncated: bool,
     fingerprint: String,
+    #[serde(skip)]
+    producer_warning: Option<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -111,8 +114,10 @@ impl Operation for Check {
 
 impl CompatibilityReport {
     fn from_proto(subject: String, wire: CheckSchemaResponse) -> CompatibilityReport {
+        let producer_warning = producer_warning(&subject, &wire, wire.same_as.is_none());
         CompatibilityReport {
             subject,
+            producer_warning,
             compatible: wire.compatible,
             mode: wire.compatibility_mode,
             json_level: wire.json_level,
@@ -148,6 +153,22 @@ impl CompatibilityReport {
         let word = if self.compatible { "compatible" } else { "INCOMPATIBLE" };
         format!("{word}: {subject} ({against}), mode {}", self.mode)
     }
+}
+
+/// Returns the warning about what a checked definition means for producers without a pinned
+/// version: a new version may stop them, and an earlier one does not reach them.
+pub(super) fn producer_warning(
+    subject: &str,
+    checked: &CheckSchemaResponse,
+    is_new_version: bool,
+) -> Option<String> {
+    let warning = if is_new_version {
+        let stopped = checked.stopped_producers.as_ref()?;
+        schema_warnings::stopped_producers(stopped.version, &stopped.why, &stopped.topics)
+    } else {
+        schema_warnings::not_latest(subject, checked.same_as?, &checked.versions)?
+    };
+    Some(format!("warning: {warning}"))
 }
 
 impl From<SchemaBreak> for Incompatibility {
@@ -214,11 +235,9 @@ impl Output for CompatibilityReport {
     }
 
     fn notes(&self) -> Vec<String> {
-        if self.truncated {
-            vec!["more problems were found than are listed; fix these first".to_owned()]
-        } else {
-            Vec::new()
-        }
+        let truncated = "more problems were found than are listed; fix these first";
+        let truncated = self.truncated.then(|| truncated.to_owned());
+        truncated.into_iter().chain(self.producer_warning.clone()).collect()
     }
 
     fn refused(&self) -> Option<String> {

@@ -6,20 +6,24 @@ use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
-use danube_wire::proto::control::DeleteSubjectRequest;
+use danube_catalog::schema_warnings::unreadable_messages;
+use danube_core::SubjectName;
+use danube_wire::proto::control::{
+    DeleteSubjectRequest, DescribeSubjectRequest, DescribeSubjectResponse,
+};
 use danube_wire::proto::danube_schema::DeleteSchemaVersionRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Delete one or all versions of a subject; messages that use a deleted version then count as
-/// having an unknown schema
+/// Delete one or all versions of a subject; stored messages that use a deleted version become
+/// unreadable
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     #[command(flatten)]
     subject: SubjectArg,
     #[command(flatten)]
     what: VersionSelector,
-    /// Confirm the deletion (required)
+    /// Confirm the deletion (required); without it, the error names the affected topics
     #[arg(short = 'y', long, visible_alias = "yes")]
     confirm: bool,
 }
@@ -40,6 +44,8 @@ struct VersionSelector {
 pub struct Deleted {
     subject: String,
     versions: Vec<u32>,
+    #[serde(skip)]
+    consequences: Vec<String>,
 }
 
 impl Operation for Delete {
@@ -53,10 +59,12 @@ impl Operation for Delete {
 
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {
         let subject = self.subject.name()?;
+        let consequences = consequences(self.what.version, describe(&subject, session).await);
         if !self.confirm {
             return Err(OpError::usage(format!(
                 "deleting from subject `{subject}` cannot be undone"
             ))
+            .details(&consequences)
             .help("give --confirm to proceed"));
         }
         let context = format!("failed to delete from subject `{subject}`");
@@ -77,13 +85,42 @@ impl Operation for Delete {
             }
             _ => return Err(OpError::usage("give either --version or --all")),
         };
-        Ok(Deleted { subject: subject.to_string(), versions })
+        Ok(Deleted { subject: subject.to_string(), versions, consequences })
     }
+}
+
+/// Describes the subject. Returns `None` on an error, which the deletion then reports.
+async fn describe(subject: &SubjectName, session: &Session) -> Option<DescribeSubjectResponse> {
+    let request =
+        DescribeSubjectRequest { subject: subject.to_string(), with_storing_topics: true };
+    let mut control = session.control().await.ok()?;
+    call(control.describe_subject(request)).await.ok()
+}
+
+/// Says what deleting one version, or all if `version` is `None`, does to messages and producers.
+fn consequences(version: Option<u32>, subject: Option<DescribeSubjectResponse>) -> Vec<String> {
+    let subject = subject.unwrap_or_default();
+    // Brokers before 0.4.0 list only the topics that use the subject now.
+    let topics =
+        if subject.storing_topics.is_empty() { &subject.topics } else { &subject.storing_topics };
+    let mut consequences = vec![format!("warning: {}", unreadable_messages(version, topics))];
+    if let [.., previous, latest] = subject.versions.as_slice()
+        && version == Some(*latest)
+    {
+        consequences.push(format!(
+            "version {previous} becomes the latest, which producers without a pinned version use"
+        ));
+    }
+    consequences
 }
 
 impl Output for Deleted {
     fn text(&self) -> String {
         let versions: Vec<String> = self.versions.iter().map(u32::to_string).collect();
         format!("Deleted: {} version {}", self.subject, versions.join(", "))
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.consequences.clone()
     }
 }

@@ -42,7 +42,8 @@ impl Operation for GetCompatibility {
     async fn run(self, session: &Session) -> Result<SubjectCompatibility, OpError> {
         let subject = self.subject.name()?;
         let mut control = session.control().await?;
-        let request = DescribeSubjectRequest { subject: subject.to_string() };
+        let request =
+            DescribeSubjectRequest { subject: subject.to_string(), with_storing_topics: false };
         let wire = call(control.describe_subject(request)).await.map_err(|status| {
             channel::error(&format!("subject `{subject}` cannot be described"), &status)
         })?;

@@ -1,11 +1,13 @@
 //! `schemas register`: adds a schema version.
 
+use super::check::producer_warning;
 use super::definition::{DefinitionArg, SubjectArg};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
+use danube_wire::proto::control::CheckSchemaRequest;
 use danube_wire::proto::danube_schema::RegisterSchemaRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -35,6 +37,8 @@ pub struct Registered {
     /// False if an equivalent definition was already registered.
     is_new_version: bool,
     fingerprint: String,
+    #[serde(skip)]
+    producer_warning: Option<String>,
 }
 
 impl Operation for Register {
@@ -49,6 +53,12 @@ impl Operation for Register {
     async fn run(self, session: &Session) -> Result<Registered, OpError> {
         let subject = self.subject.name()?;
         let (schema_type, definition) = self.definition.read()?;
+        let check = CheckSchemaRequest {
+            subject: subject.to_string(),
+            schema_type: schema_type.to_string(),
+            schema_definition: definition.clone(),
+            ..CheckSchemaRequest::default()
+        };
         let request = session.request(RegisterSchemaRequest {
             subject: subject.to_string(),
             schema_type: schema_type.to_string(),
@@ -61,7 +71,9 @@ impl Operation for Register {
         let response = call(schemas.register_schema(request)).await.map_err(|status| {
             channel::error(&format!("failed to register a version of subject `{subject}`"), &status)
         })?;
+        let warning = fetch_warning(session, check, response.is_new_version).await;
         Ok(Registered {
+            producer_warning: warning.unwrap_or_else(|error| Some(format!("warning: {error}"))),
             subject: subject.to_string(),
             schema_id: response.schema_id,
             version: response.version,
@@ -69,6 +81,21 @@ impl Operation for Register {
             fingerprint: response.fingerprint,
         })
     }
+}
+
+/// Checks the registered definition for its effect on producers, which the response of the
+/// compatible API has no field for.
+async fn fetch_warning(
+    session: &Session,
+    request: CheckSchemaRequest,
+    is_new_version: bool,
+) -> Result<Option<String>, OpError> {
+    let subject = request.subject.clone();
+    let mut control = session.control().await?;
+    let checked = call(control.check_schema(request)).await.map_err(|status| {
+        channel::error("the version's effect on producers cannot be checked", &status)
+    })?;
+    Ok(producer_warning(&subject, &checked, is_new_version))
 }
 
 impl Output for Registered {
@@ -80,13 +107,12 @@ impl Output for Registered {
     }
 
     fn notes(&self) -> Vec<String> {
-        if self.is_new_version {
-            Vec::new()
-        } else {
-            vec![format!(
+        let equivalent = (!self.is_new_version).then(|| {
+            format!(
                 "the definition is equivalent to version {}; no new version was created",
                 self.version
-            )]
-        }
+            )
+        });
+        equivalent.into_iter().chain(self.producer_warning.clone()).collect()
     }
 }

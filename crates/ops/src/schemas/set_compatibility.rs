@@ -8,9 +8,10 @@ use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
-use danube_core::Compatibility;
+use danube_catalog::{CompatibilitySettings, schema_warnings};
 use danube_core::schema::{JsonLevel, ProtobufLevel};
-use danube_wire::proto::control::SetCompatibilityRequest;
+use danube_core::{Compatibility, CompatibilityLevels};
+use danube_wire::proto::control::{DescribeSubjectRequest, SetCompatibilityRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -44,6 +45,8 @@ pub struct CompatibilityUpdated {
     compatibility_mode: String,
     json_level: String,
     protobuf_level: String,
+    #[serde(skip)]
+    previous: Option<CompatibilitySettings>,
 }
 
 impl Operation for SetCompatibility {
@@ -70,6 +73,10 @@ impl Operation for SetCompatibility {
             protobuf_level: protobuf.map(|level| level.to_string()),
         });
         let mut control = session.control().await?;
+        let describe =
+            DescribeSubjectRequest { subject: subject.to_string(), with_storing_topics: false };
+        // If the subject cannot be described, the change reports the reason.
+        let previous = call(control.describe_subject(describe)).await.ok();
         let wire = call(control.set_compatibility(request)).await.map_err(|status| {
             channel::error(&format!("compatibility of `{subject}` cannot be set"), &status)
         })?;
@@ -78,14 +85,36 @@ impl Operation for SetCompatibility {
             compatibility_mode: wire.compatibility_mode,
             json_level: wire.json_level,
             protobuf_level: wire.protobuf_level,
+            previous: previous.and_then(|previous| {
+                settings(
+                    &previous.compatibility_mode,
+                    &previous.json_level,
+                    &previous.protobuf_level,
+                )
+            }),
         })
     }
 }
 
+fn settings(mode: &str, json: &str, protobuf: &str) -> Option<CompatibilitySettings> {
+    let levels = CompatibilityLevels { json: json.parse().ok()?, protobuf: protobuf.parse().ok()? };
+    Some(CompatibilitySettings { mode: mode.parse().ok()?, levels })
+}
+
 impl Output for CompatibilityUpdated {
     fn text(&self) -> String {
-        let CompatibilityUpdated { subject, compatibility_mode, json_level, protobuf_level } = self;
+        let CompatibilityUpdated {
+            subject, compatibility_mode, json_level, protobuf_level, ..
+        } = self;
         let mode = with_level(compatibility_mode, None, json_level, protobuf_level);
         format!("Subject: {subject}\nCompatibility: {mode}")
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let current = settings(&self.compatibility_mode, &self.json_level, &self.protobuf_level);
+        let change = self.previous.zip(current);
+        let warning =
+            change.and_then(|(old, new)| schema_warnings::weakened_compatibility(old, new));
+        warning.map(|warning| format!("warning: {warning}")).into_iter().collect()
     }
 }

@@ -6,8 +6,11 @@ use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
-use danube_core::TopicPattern;
-use danube_wire::proto::control::DeleteTemplateRequest;
+use danube_catalog::schema_warnings::deleted_template;
+use danube_core::{TopicPattern, ValidationPolicy};
+use danube_wire::proto::control::{
+    DeleteTemplateRequest, ListTemplatesRequest, ListTemplatesResponse,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -24,6 +27,9 @@ pub struct Delete {
 pub struct Deleted {
     #[schemars(with = "String")]
     deleted: TopicPattern,
+    /// The validation policy that the template gave its topics, if it had a schema.
+    #[serde(skip)]
+    policy: Option<ValidationPolicy>,
 }
 
 impl Operation for Delete {
@@ -45,16 +51,28 @@ impl Operation for Delete {
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {
         let pattern = topic_pattern(&self.pattern)?;
         let mut control = session.control().await?;
+        let list = ListTemplatesRequest { pattern: Some(pattern.to_string()) };
+        // If the template cannot be read, the deletion reports the reason.
+        let listed = call(control.list_templates(list)).await.ok();
         let request = DeleteTemplateRequest { pattern: pattern.to_string() };
         call(control.delete_template(session.request(request))).await.map_err(|status| {
             channel::error(&format!("template `{pattern}` cannot be deleted"), &status)
         })?;
-        Ok(Deleted { deleted: pattern })
+        Ok(Deleted { deleted: pattern, policy: listed.as_ref().and_then(validation_policy) })
     }
+}
+
+fn validation_policy(listed: &ListTemplatesResponse) -> Option<ValidationPolicy> {
+    serde_json::from_str(listed.templates.first()?.fields.get("schema.validation")?).ok()
 }
 
 impl Output for Deleted {
     fn text(&self) -> String {
         format!("deleted template {}", self.deleted)
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let warning = self.policy.and_then(deleted_template);
+        warning.map(|warning| format!("warning: {warning}")).into_iter().collect()
     }
 }

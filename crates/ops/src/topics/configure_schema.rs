@@ -1,6 +1,7 @@
 //! `topics configure-schema`: sets a topic's schema subject and validation policy.
 
-use super::get_schema_config::{TopicSchemaSettings, ValidationPolicyArg};
+use super::get_schema_config::ValidationPolicyArg;
+use super::schema_change::TopicSchemaChange;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -33,7 +34,7 @@ pub struct ConfigureSchema {
 }
 
 impl Operation for ConfigureSchema {
-    type Output = TopicSchemaSettings;
+    type Output = TopicSchemaChange;
     const SPEC: Spec = Spec {
         path: ("topics", "configure-schema"),
         access: access::of("/danube_schema.SchemaRegistry/ConfigureTopicSchema"),
@@ -41,7 +42,7 @@ impl Operation for ConfigureSchema {
         example: "/default/orders --subject orders-value --validation-policy enforce",
     };
 
-    async fn run(self, session: &Session) -> Result<TopicSchemaSettings, OpError> {
+    async fn run(self, session: &Session) -> Result<TopicSchemaChange, OpError> {
         let topic = self.topic.name()?;
         let subject = SubjectName::parse(&self.subject)?;
         let request = session.request(ConfigureTopicSchemaRequest {
@@ -51,9 +52,12 @@ impl Operation for ConfigureSchema {
             enable_payload_validation: self.enable_payload_validation,
         });
         let mut schemas = session.schemas().await?;
-        call(schemas.configure_topic_schema(request)).await.map_err(|status| {
-            channel::error(&format!("schema of topic `{topic}` cannot be set"), &status)
-        })?;
-        super::get_schema_config::fetch_schema_settings(&topic, session).await
+        let change = async {
+            call(schemas.configure_topic_schema(request)).await.map_err(|status| {
+                channel::error(&format!("schema of topic `{topic}` cannot be set"), &status)
+            })?;
+            Ok(())
+        };
+        TopicSchemaChange::of(&topic, session, change).await
     }
 }

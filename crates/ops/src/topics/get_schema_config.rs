@@ -43,14 +43,14 @@ impl ValidationPolicyArg {
 }
 
 /// A topic's schema subject and validation settings.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct TopicSchemaSettings {
-    topic: String,
-    schema_subject: String,
+    pub(super) topic: String,
+    pub(super) schema_subject: String,
     /// The subject's schema ID; 0 if the subject is not registered.
     schema_id: u64,
-    validation_policy: String,
-    enable_payload_validation: bool,
+    pub(super) validation_policy: String,
+    pub(super) enable_payload_validation: bool,
 }
 
 impl Operation for GetSchemaConfig {
@@ -86,6 +86,10 @@ pub(super) async fn fetch_schema_settings(
     })
 }
 
+pub(super) fn on_or_off(flag: bool) -> &'static str {
+    if flag { "on" } else { "off" }
+}
+
 impl Output for TopicSchemaSettings {
     fn text(&self) -> String {
         format!(
@@ -95,7 +99,7 @@ impl Output for TopicSchemaSettings {
             self.schema_subject,
             self.schema_id,
             self.validation_policy,
-            if self.enable_payload_validation { "on" } else { "off" }
+            on_or_off(self.enable_payload_validation)
         )
     }
 

@@ -24,6 +24,7 @@ mod publish;
 mod purge;
 mod replay_dlq;
 mod restore;
+mod schema_change;
 mod seek;
 mod set_dispatch_config;
 mod set_failure_policy;

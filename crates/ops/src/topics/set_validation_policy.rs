@@ -1,6 +1,7 @@
 //! `topics set-validation-policy`: sets how a topic handles messages that do not match its schema.
 
-use super::get_schema_config::{TopicSchemaSettings, ValidationPolicyArg};
+use super::get_schema_config::ValidationPolicyArg;
+use super::schema_change::TopicSchemaChange;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -24,7 +25,7 @@ pub struct SetValidationPolicy {
 }
 
 impl Operation for SetValidationPolicy {
-    type Output = TopicSchemaSettings;
+    type Output = TopicSchemaChange;
     const SPEC: Spec = Spec {
         path: ("topics", "set-validation-policy"),
         access: access::of("/danube_schema.SchemaRegistry/UpdateTopicValidationPolicy"),
@@ -32,7 +33,7 @@ impl Operation for SetValidationPolicy {
         example: "/default/orders --policy warn --enable-payload-validation",
     };
 
-    async fn run(self, session: &Session) -> Result<TopicSchemaSettings, OpError> {
+    async fn run(self, session: &Session) -> Result<TopicSchemaChange, OpError> {
         let topic = self.topic.name()?;
         let request = session.request(UpdateTopicValidationPolicyRequest {
             topic_name: topic.to_string(),
@@ -40,9 +41,15 @@ impl Operation for SetValidationPolicy {
             enable_payload_validation: self.enable_payload_validation,
         });
         let mut schemas = session.schemas().await?;
-        call(schemas.update_topic_validation_policy(request)).await.map_err(|status| {
-            channel::error(&format!("validation policy of topic `{topic}` cannot be set"), &status)
-        })?;
-        super::get_schema_config::fetch_schema_settings(&topic, session).await
+        let change = async {
+            call(schemas.update_topic_validation_policy(request)).await.map_err(|status| {
+                channel::error(
+                    &format!("validation policy of topic `{topic}` cannot be set"),
+                    &status,
+                )
+            })?;
+            Ok(())
+        };
+        TopicSchemaChange::of(&topic, session, change).await
     }
 }

@@ -4,14 +4,14 @@
 
 use super::{
     Action, FieldChange, PlanItem, PlanOptions, SchemaFacts, SchemaResolver, namespace, reclaim,
-    schema, security, subscription, template, topic,
+    schema, security, subscription, template, topic, weakening,
 };
 use crate::change::{
     ApplyStep, Change, ConfigureLoadManager, ConfigureStorage, ConfigureWriteBuffer, DeleteBinding,
     DeleteNamespace, DeleteRole, DeleteSchema, DeleteSubscription, DeleteTemplate, DeleteTopic,
     RemoveBroker, RevokeSubject, Stamp,
 };
-use crate::manifest::DeclaredObject;
+use crate::manifest::{DeclaredObject, revert};
 use crate::object_fields::{fields, first, has_value, policy_fields, revision};
 use crate::security::BUILT_IN_ROLES;
 use crate::{BUILT_IN_NAMESPACES, Catalog, Fields, LoadManager, ObjectKey, is_audit_topic};
@@ -35,6 +35,12 @@ pub(super) struct Planner<'a> {
 pub(super) struct PlannedChanges {
     pub(super) changes: Vec<Change>,
     pub(super) warnings: Vec<String>,
+}
+
+/// A declared schema that is an earlier version of its subject.
+struct RevertedSchema {
+    version: u32,
+    warning: String,
 }
 
 /// The difference between an object's current and declared state.
@@ -128,6 +134,12 @@ impl<'a> Planner<'a> {
             record.map(|record| &record.fields),
         );
         let reclaimed = reclaim::fields(&self.scratch, &mut difference, &self.options.super_admins);
+        let reverted = facts.as_ref().and_then(|facts| self.reverted(declared, facts));
+        if let Some(reverted) = &reverted
+            && self.scratch.accepts_level(revert::VERSION_FIELD_LEVEL)
+        {
+            difference.wanted.insert(revert::VERSION_FIELD.to_owned(), reverted.version.into());
+        }
         let is_recorded = record.is_some_and(|record| record.fields == difference.wanted);
         let mut action = match (&difference.live, difference.changes.is_empty()) {
             (None, _) => Action::Create,
@@ -151,8 +163,10 @@ impl<'a> Planner<'a> {
             changes: planned.changes,
             record: Some(wanted),
         });
+        let mut warnings = [planned.warnings, reclaimed].concat();
+        warnings.extend(reverted.map(|reverted| reverted.warning));
         if let Some(step) = &step {
-            self.apply_to_scratch(step)?;
+            warnings.extend(self.apply_to_scratch(step)?);
         }
         Ok(PlanItem {
             action,
@@ -160,10 +174,19 @@ impl<'a> Planner<'a> {
             at: Some(declared.at.clone()),
             fields: changes,
             why: String::new(),
-            warnings: [planned.warnings, reclaimed].concat(),
+            warnings,
             start: declared.start.filter(|_| live.is_none()),
             step,
         })
+    }
+
+    /// Returns the version that a declared schema is registered as, unless that is the latest.
+    fn reverted(&self, declared: &DeclaredObject, facts: &SchemaFacts) -> Option<RevertedSchema> {
+        let ObjectKey::Schema(name) = &declared.key else { return None };
+        let schema_type = declared.schema.as_ref()?.schema_type;
+        let subject = self.scratch.subject(name.as_str())?;
+        let version = subject.find_version(schema_type, &facts.fingerprint)?;
+        Some(RevertedSchema { version, warning: revert::warning(&self.scratch, name, version)? })
     }
 
     /// Returns the changes that bring an object to its declared state, or an error if that is
@@ -271,8 +294,9 @@ impl<'a> Planner<'a> {
         items
     }
 
-    /// Applies a step's changes atomically to the scratch catalog.
-    fn apply_to_scratch(&mut self, step: &ApplyStep) -> Result<(), Fault> {
+    /// Applies a step's changes atomically to the scratch catalog. Returns a warning if they weaken
+    /// a check or make messages unreadable.
+    fn apply_to_scratch(&mut self, step: &ApplyStep) -> Result<Option<String>, Fault> {
         let mut next = self.scratch.clone();
         for change in &step.changes {
             if !next.accepts_level(change.level()) {
@@ -286,8 +310,9 @@ impl<'a> Planner<'a> {
             next.admit(change)?;
             change.apply(&mut next, Stamp::at(WallMs(0)))?;
         }
+        let warning = weakening::warning(&self.scratch, &next, &step.object);
         self.scratch = next;
-        Ok(())
+        Ok(warning)
     }
 
     pub(super) fn prune(&mut self, key: ObjectKey) -> PlanItem {
@@ -312,18 +337,19 @@ impl<'a> Planner<'a> {
             record: None,
         });
         let step = step.and_then(|step| match self.apply_to_scratch(&step) {
-            Ok(()) => Ok(step),
+            Ok(warning) => Ok((step, warning)),
             Err(fault) => Err(fault.message),
         });
+        let weakening = step.as_ref().ok().and_then(|(_, warning)| warning.clone());
         let (action, why, step) = match step {
-            Ok(step) if is_built_in => (Action::Unchanged, String::new(), Some(step)),
-            Ok(step) => (Action::Prune, String::new(), Some(step)),
+            Ok((step, _)) if is_built_in => (Action::Unchanged, String::new(), Some(step)),
+            Ok((step, _)) => (Action::Prune, String::new(), Some(step)),
             Err(why) => (Action::Blocked, why, None),
         };
         let warnings = match &step {
             Some(_) if is_built_in => vec!["it is built in and is not deleted".to_owned()],
             Some(step) if step.changes.is_empty() => vec!["it was already deleted".to_owned()],
-            _ => Vec::new(),
+            _ => weakening.into_iter().collect(),
         };
         PlanItem {
             action,
