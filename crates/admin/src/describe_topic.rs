@@ -83,6 +83,7 @@ pub(super) async fn native(
         }),
         pause: view.pause(&name).map(crate::pause::to_proto),
         is_ordered: first.overrides.ordered == Some(true),
+        has_names: first.has_names,
         unheard: UnsubscribedOutcome::of(&view, &name, first)
             .map(|outcome| outcome.describe(&name)),
     };

@@ -87,8 +87,9 @@ pub use broker::{
 };
 pub use cancellations::OUTCOMES_LEVEL;
 pub use companions::{
-    Companion, DEAD_LETTERS_KEPT_MS, KEPT_BY_DEFAULT_MS, RESULTS_LEVEL, STEPS_LEVEL,
-    TASK_EVENTS_LEVEL, WORKFLOWS_LEVEL, finished_kept_ms, history_topic, is_companion_topic,
+    Companion, DEAD_LETTERS_KEPT_MS, KEPT_BY_DEFAULT_MS, RELEASE_NAMES_LEVEL, RESULTS_LEVEL,
+    STEPS_LEVEL, TASK_EVENTS_LEVEL, WORKFLOWS_LEVEL, finished_kept_ms, history_topic,
+    is_companion_topic,
 };
 pub use deleted_queues::QUEUE_ENDS_LEVEL;
 pub use diagnosis::{Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus};
@@ -113,8 +114,8 @@ pub use subject::{
 pub use template::{TEMPLATES_MAX, Template};
 pub use tombstones::{TOMBSTONES_MAX, Tombstone, Tombstones};
 pub use topic::{
-    Branch, CONSUMERS_MAX, Consumer, Failover, FormerIds, POLICIES_AHEAD_MAX, SchemaConfig,
-    Subscription, Topic, TopicSchema, TopicSchemaRecord, UndoneFailures,
+    Branch, CONSUMERS_MAX, Consumer, Failover, FormerIds, NAMES_LIMIT_ENDS, POLICIES_AHEAD_MAX,
+    SchemaConfig, Subscription, Topic, TopicSchema, TopicSchemaRecord, UndoneFailures,
 };
 pub use topic_restore::{RunningRestore, TOPIC_RESTORE_LEVEL, TopicRestores};
 pub use topic_role::TopicRole;

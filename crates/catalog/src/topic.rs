@@ -25,6 +25,9 @@ pub const CONSUMERS_MAX: usize = 256;
 /// Maximum number of failure policies per topic that are set for subscriptions that do not exist
 /// yet.
 pub const POLICIES_AHEAD_MAX: usize = 256;
+/// The sentence that tells a user when the limits of a queue with named or continued tasks end.
+pub const NAMES_LIMIT_ENDS: &str = "This ends once all such tasks have been finished for \
+     keep_finished, which `topics configure --queue keep_finished=DURATION` sets";
 
 /// The name and ID of a topic or topic partition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -107,6 +110,11 @@ pub struct Topic {
     /// format level 21.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_names: bool,
+    /// Whether the owner has found that this partition keeps no named or continued task. Once all
+    /// partitions of the queue have this flag, they lose it together with `has_names`. Needs format
+    /// level 22.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) names_released: bool,
     /// The ID that the next new subscription will get.
     pub(crate) next_subscription: SubscriptionId,
 }
@@ -187,6 +195,7 @@ impl Topic {
     /// Returns whether the record needs format level 22.
     pub(crate) fn needs_order_level(&self) -> bool {
         self.overrides.ordered.is_some()
+            || self.names_released
             || !self.deleted_subscriptions.is_empty()
             || self.subscriptions.values().any(Subscription::has_order_or_filter)
     }
@@ -194,6 +203,12 @@ impl Topic {
     /// Returns the subscriptions that run the topic's tasks, which are all but those of exporters.
     pub(crate) fn runners(&self) -> impl Iterator<Item = (&SubscriptionName, &Subscription)> {
         self.subscriptions.iter().filter(|(name, _)| !name.is_export())
+    }
+
+    /// Returns whether this partition may store a named or continued task without a catalog change.
+    /// Its queue keeps [`has_names`](Self::has_names) until the partition's owner releases it.
+    pub fn holds_names(&self) -> bool {
+        self.has_names && !self.names_released
     }
 
     /// Returns the only subscription that may run the queue's tasks, if the queue has sessions
@@ -214,7 +229,8 @@ impl Topic {
         {
             return Err(Fault::precondition(format!(
                 "queue `{topic}` has named or continued tasks, which only one subscription can \
-                 run; use `{runner}` instead of `{name}`, or read the topic without a subscription"
+                 run; use `{runner}` instead of `{name}`, or read the topic without a \
+                 subscription. {NAMES_LIMIT_ENDS}"
             )));
         }
         Ok(())
@@ -266,6 +282,7 @@ impl Topic {
             cancelled: Tombstones::default(),
             restored_from: None,
             has_names: false,
+            names_released: false,
             next_subscription: SubscriptionId(1),
         }
     }

@@ -257,6 +257,7 @@ impl Topics {
                 completions: CompletionTasks::start(),
                 spawn_board: SpawnBoard::default(),
                 sweeps: Default::default(),
+                mark_locks: Default::default(),
                 last_retries: Arc::default(),
             }),
             table: Table::new(),

@@ -10,7 +10,7 @@ use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::Resource;
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::sessions::{Signal, Start, Starter};
+use danube_broker_topics::topic::sessions::{SessionPermit, Signal, Start, Starter};
 use danube_broker_topics::topic::{Candidate, TopicHandle};
 use danube_core::delivery::task_log::ENTRY_NAME_LEN_MAX;
 use danube_core::session::{Ask, Decision};
@@ -117,13 +117,13 @@ pub(super) async fn call(
     }
     let stored = to_stored(message.clone(), Clock::wall().0);
     queue.message_rules().admit(Candidate::Decoded(&stored))?;
-    deps.topics.admit_name(&queue, &named.name).await?;
+    let permit = deps.topics.admit_name(&queue, &named.name).await?;
     let ask = match signal {
         Some(_) => Ask::SignalWithStart,
         None => Ask::Submit { restart: request.restart },
     };
     let request = request_hash(&request.request_id);
-    Starting { deps, caller, queue, named, message, signal, request }.run(ask).await
+    Starting { deps, caller, queue, permit, named, message, signal, request }.run(ask).await
 }
 
 /// A request that its queue has admitted.
@@ -131,6 +131,7 @@ struct Starting<'a> {
     deps: &'a TaskDeps,
     caller: Caller,
     queue: TopicHandle,
+    permit: SessionPermit,
     named: NamedTask,
     message: Message,
     signal: Option<Signal>,
@@ -193,7 +194,7 @@ impl Starting<'_> {
         }
         log.extend(self.signal.as_ref().map(Signal::starting_entry));
         let start = Start {
-            by: Starter::Client(&self.caller.holder()),
+            by: Starter::Client(&self.caller.holder(), &self.permit),
             message: to_stored(self.message.clone(), now),
             replaces: found.latest,
             request: self.request,

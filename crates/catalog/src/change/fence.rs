@@ -5,7 +5,7 @@
 //! once a newer one is granted. The proposer takes a new incarnation to settle the outcome, and
 //! also when it restarts.
 
-use super::{Change, Command, UnusedTopic};
+use super::{Change, Command, UnusedTopic, UpdateQueue};
 use crate::Catalog;
 use danube_core::fault::Fault;
 use danube_core::ids::Incarnation;
@@ -54,13 +54,15 @@ impl Command {
 }
 
 impl Change {
-    /// Returns whether the change would discard newer messages if it were applied late.
+    /// Returns whether the change would discard newer messages, or leave newer named tasks
+    /// unprotected, if it were applied late.
     pub fn needs_fence(&self) -> bool {
         match self {
             Change::DeleteTopic(_)
             | Change::DeleteSubscription(_)
             | Change::ExpireTopics(_)
-            | Change::ForgetTails(_) => true,
+            | Change::ForgetTails(_)
+            | Change::UpdateQueue(UpdateQueue::ReleaseNames { .. }) => true,
             Change::ApplySteps(apply) => {
                 apply.steps.iter().flat_map(|step| &step.changes).any(Change::needs_fence)
             }

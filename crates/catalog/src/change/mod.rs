@@ -487,6 +487,7 @@ impl Change {
                 | UpdateQueue::KeepRetries { .. },
             ) => crate::STEPS_LEVEL,
             Change::UpdateQueue(UpdateQueue::KeepNames { .. }) => crate::WORKFLOWS_LEVEL,
+            Change::UpdateQueue(UpdateQueue::ReleaseNames { .. }) => crate::RELEASE_NAMES_LEVEL,
             Change::UpdateQueue(_) => crate::RESULTS_LEVEL,
             Change::SetWebhook(SetWebhook {
                 set: Some(WebhookUpdate { seed: Some(_), .. }),

@@ -879,6 +879,7 @@ fn samples() -> Vec<Change> {
     .chain([names::sample()])
     .chain(units::samples())
     .chain(order::samples())
+    .chain([names::release(1, 1)])
     .collect()
 }
 

@@ -2,9 +2,9 @@
 //! topics, and setting the workers' subscription and retry policy.
 
 use super::{Outcome, Stamp, TopicRef};
-use crate::{Catalog, Companion, ObjectKey, Topic, is_companion_topic};
+use crate::{Catalog, Companion, NAMES_LIMIT_ENDS, ObjectKey, Topic, is_companion_topic};
 use danube_core::fault::Fault;
-use danube_core::ids::{Offset, TopicId};
+use danube_core::ids::{Epoch, Offset, TopicId};
 use danube_core::intent::Delivery;
 use danube_core::name::{SubscriptionName, TopicName};
 use danube_core::policy::{FailurePolicy, SubscriptionType};
@@ -30,9 +30,12 @@ pub enum UpdateQueue {
     /// Creates the topic that archives the retries of child tasks in a queue or partition, unless
     /// it exists.
     KeepRetries { topic: TopicId },
-    /// Marks all partitions of a queue as having sessions, before the queue gets its first named or
-    /// continued task.
+    /// Marks all partitions of a queue as having sessions, before the partition `topic` gets a named
+    /// or continued task that it does not [hold the mark](Topic::holds_names) for.
     KeepNames { topic: TopicId },
+    /// Records that the owner of `epoch` has found no named or continued task in a partition. The
+    /// release of the last partition removes the queue's mark.
+    ReleaseNames { topic: TopicId, epoch: Epoch },
     /// Applies `retry` to a subscription's failure policy, unless an operator has set that policy.
     Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
     /// Creates a `Shared` subscription. An existing one keeps its type.
@@ -76,11 +79,31 @@ impl Catalog {
     pub(crate) fn check_partitions_may_change(&self, base: &TopicName) -> Result<(), Fault> {
         if self.first_partition(base).is_some_and(|first| first.has_names) {
             return Err(Fault::precondition(format!(
-                "the partitions of queue `{base}` cannot change: it has had named or continued \
-                 tasks, and a name selects its partition; create another queue for new names"
+                "the partitions of queue `{base}` cannot change: it has named or continued \
+                 tasks, and a name selects its partition. {NAMES_LIMIT_ENDS}"
             )));
         }
         Ok(())
+    }
+
+    /// Applies [`UpdateQueue::ReleaseNames`]. It has no effect if the partition has got another
+    /// owner since `epoch`, because that owner may have stored a named task.
+    fn release_names(&mut self, name: &TopicName, epoch: Epoch) {
+        let Some(record) = self.topic_mut(name) else { return };
+        if record.epoch != epoch || !record.has_names {
+            return;
+        }
+        record.names_released = true;
+        let partitions = self.partitions(&name.base());
+        if partitions.iter().filter_map(|name| self.topic(name)).any(Topic::holds_names) {
+            return;
+        }
+        for partition in &partitions {
+            if let Some(record) = self.topic_mut(partition) {
+                record.has_names = false;
+                record.names_released = false;
+            }
+        }
     }
 
     /// Returns whether an operator or a manifest has set a subscription's failure policy.
@@ -146,6 +169,7 @@ impl UpdateQueue {
         | UpdateQueue::KeepDeadSteps { topic: id }
         | UpdateQueue::KeepRetries { topic: id }
         | UpdateQueue::KeepNames { topic: id }
+        | UpdateQueue::ReleaseNames { topic: id, .. }
         | UpdateQueue::Retry { topic: id, .. }
         | UpdateQueue::Subscribe { topic: id, .. }) = *self;
         let found = catalog
@@ -190,9 +214,11 @@ impl UpdateQueue {
                 for partition in catalog.partitions(&name.base()) {
                     if let Some(record) = catalog.topic_mut(&partition) {
                         record.has_names = true;
+                        record.names_released &= record.id != id;
                     }
                 }
             }
+            UpdateQueue::ReleaseNames { epoch, .. } => catalog.release_names(&name, *epoch),
             UpdateQueue::Subscribe { subscription, start, .. } => {
                 let mut topics = Vec::new();
                 let queue = catalog.topic(&name).expect("it was found by its ID");

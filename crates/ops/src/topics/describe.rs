@@ -9,6 +9,7 @@ use crate::operation::{self, Operation, Spec};
 use crate::replication_status::TopicReplication;
 use crate::session::Session;
 use crate::view::Table;
+use danube_catalog::NAMES_LIMIT_ENDS;
 use danube_catalog::access::{self, Effect};
 use danube_core::intent::Persistence;
 use danube_wire::proto::control;
@@ -53,6 +54,10 @@ pub struct DescribedTopic {
     /// Present and true if the topic makes every subscription ordered.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     ordered: bool,
+    /// Present and true while the topic keeps named or continued tasks. It then has only one
+    /// subscription, and its partitions cannot change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_named_tasks: bool,
     schema_subject: Option<String>,
     schema_id: Option<u64>,
     schema_version: Option<u32>,
@@ -191,6 +196,7 @@ impl From<control::DescribeTopicResponse> for DescribedTopic {
             wal_sync_mode: wire.wal_sync_mode,
             persistence: wire.persistence,
             ordered: wire.is_ordered,
+            has_named_tasks: wire.has_names,
             schema_subject: wire.schema_subject,
             schema_id: wire.schema_id,
             schema_version: wire.schema_version,
@@ -328,6 +334,10 @@ fn text(topic: &DescribedTopic) -> String {
     }
     if topic.ordered {
         lines.push("Ordered: all subscriptions".into());
+    }
+    if topic.has_named_tasks {
+        lines.push("Named or continued tasks: one subscription, and fixed partitions".into());
+        lines.push(format!("  {NAMES_LIMIT_ENDS}"));
     }
     lines.extend(topic.template.iter().map(|pattern| format!("Template: {pattern}")));
     lines.extend(topic.branch_of.iter().map(|source| format!("Branch of: {source}")));

@@ -1,5 +1,6 @@
 //! The broker services that a topic actor depends on.
 
+use super::sessions::MarkLocks;
 use super::{
     CompletionTasks, KeptMemory, PublishPacing, ReadyQueue, TopicHandle, TopicIdentity,
     VolatileOffsets,
@@ -104,6 +105,7 @@ pub(crate) struct TopicDeps {
     pub(crate) completions: CompletionTasks,
     pub(crate) spawn_board: SpawnBoard,
     pub(crate) sweeps: Agendas,
+    pub(crate) mark_locks: MarkLocks,
     pub(crate) last_retries: Arc<super::last_retries::LastRetries>,
 }
 

@@ -461,7 +461,7 @@ impl TopicHandle {
         &self,
         subscription: SubscriptionName,
         mut settlements: Vec<ClientSettlement>,
-        done: SettleCallback,
+        mut done: SettleCallback,
     ) -> Result<(), Fault> {
         if let Err(fault) = settlement::check(&settlements) {
             done(Err(fault));
@@ -474,11 +474,20 @@ impl TopicHandle {
             done(Err(fault));
             return Ok(());
         }
-        if any_inherits(&settlements)
-            && let Err(fault) = Box::pin(self.add_inherited(&subscription, &mut settlements)).await
-        {
-            done(Err(fault));
-            return Ok(());
+        if any_inherits(&settlements) {
+            match self.add_inherited(&subscription, &mut settlements).await {
+                Ok(None) => {}
+                Ok(Some(permit)) => {
+                    done = Box::new(move |outcomes| {
+                        drop(permit);
+                        done(outcomes);
+                    });
+                }
+                Err(fault) => {
+                    done(Err(fault));
+                    return Ok(());
+                }
+            }
         }
         self.send(TopicMessage::Settle { subscription, settlements, done }).await
     }

@@ -3,6 +3,7 @@
 //! memory.
 
 use super::TopicHandle;
+use super::sessions::SessionPermit;
 use super::settlement::{ClientDisposition, ClientSettlement};
 use crate::scan;
 use crate::task_logs::LogReader;
@@ -25,12 +26,12 @@ pub(super) fn any_inherits(settlements: &[ClientSettlement]) -> bool {
 
 impl TopicHandle {
     /// Completes the step log entries in `settlements` that spawn tasks, by adding the values that
-    /// those tasks inherit from their parent.
+    /// those tasks inherit from their parent. Returns a permit if one of them is a successor.
     pub(super) fn add_inherited<'a>(
         &'a self,
         subscription: &'a SubscriptionName,
         settlements: &'a mut [ClientSettlement],
-    ) -> BoxFuture<'a, Result<(), Fault>> {
+    ) -> BoxFuture<'a, Result<Option<SessionPermit>, Fault>> {
         Box::pin(async move {
             let mut by_task: BTreeMap<Offset, Vec<&mut StoredStep>> = BTreeMap::new();
             for settlement in &mut *settlements {

@@ -1,4 +1,5 @@
-//! Frees the names of tasks that have been finished for `keep_finished`.
+//! Frees the names of tasks that have been finished for `keep_finished`, and releases the
+//! partition's mark in the catalog after the last one.
 //!
 //! The sweep reads the queue's log directly, so an idle queue is loaded only when an entry of its
 //! name table changes.
@@ -6,8 +7,11 @@
 use super::Topics;
 use super::step_sweep::{DueQueue, next_review};
 use crate::sweep_agenda::FollowUp;
-use crate::topic::sessions::EntryChange;
+use crate::topic::sessions::{self, EntryChange};
+use danube_broker_node::Hold;
 use danube_broker_telemetry::Clock;
+use danube_catalog::RELEASE_NAMES_LEVEL;
+use danube_catalog::change::{Command, UpdateQueue};
 use danube_core::session::NameEntry;
 use danube_core::task::KeyHash;
 use danube_core::{Fault, Offset, SubscriptionId, WallMs};
@@ -25,24 +29,20 @@ fn changes(queue: &DueQueue<'_>, slice: &[(KeyHash, NameEntry)]) -> Vec<EntryCha
         };
         slice.iter().filter_map(change).collect()
     };
+    let log_start = queue.log.bounds().start;
     let Some((_, runner)) = queue.topic.runner() else {
-        let start = queue.log.bounds().start.max(queue.topic.unsubscribed_from);
+        let start = log_start.max(queue.topic.unsubscribed_from);
         return given(&|task| task < start);
     };
-    let mut found = Vec::new();
-    queue.log.visit_subscriptions(|id, progress| {
-        if id == runner.id {
-            let logs = &progress.tasks().logs;
-            let is_before_start = |task| {
-                task < runner.start && progress.tasks().outcome_scope().lowest_seek.is_none()
-            };
-            found = given(&|task| {
-                (progress.is_finished(task) || is_before_start(task))
-                    && logs.handover(task).is_none()
-            });
-        }
-    });
-    found
+    queue.log.read_subscription(runner.id, runner.start, |progress| {
+        let tasks = progress.tasks();
+        let is_before_start =
+            |task| task < runner.start && tasks.outcome_scope().lowest_seek.is_none();
+        given(&|task| {
+            (task < log_start || progress.is_finished(task) || is_before_start(task))
+                && tasks.logs.handover(task).is_none()
+        })
+    })
 }
 
 impl Topics {
@@ -76,5 +76,51 @@ impl Topics {
             }
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Makes the partition's mark in the catalog agree with its name table.
+    pub(super) async fn review_mark(
+        &self,
+        due: &DueQueue<'_>,
+        next: &mut FollowUp,
+    ) -> Result<(), Fault> {
+        let catalog = &self.deps.catalog;
+        let is_needed = sessions::has_names(&due.log);
+        if is_needed == due.topic.holds_names() {
+            return Ok(());
+        }
+        if is_needed {
+            // A restore or a failover has brought back entries from before the release.
+            if catalog.view().check_one_runner(&due.name.base()).is_ok() {
+                catalog.commit(UpdateQueue::KeepNames { topic: due.topic.id }).await?;
+            }
+            return Ok(());
+        }
+        // A release that takes effect leaves nothing to do for the next sweep.
+        next.repeat();
+        if catalog.view().accepts_level(RELEASE_NAMES_LEVEL) {
+            self.release_mark(due).await?;
+        }
+        Ok(())
+    }
+
+    /// Releases the partition's mark, unless a named or continued task is on its way.
+    async fn release_mark(&self, due: &DueQueue<'_>) -> Result<(), Fault> {
+        let catalog = &self.deps.catalog;
+        let topic = due.topic.id;
+        // Without a quorum, fail before any request has to wait.
+        catalog.current_view().await?;
+        let Some(lock) = self.deps.mark_locks.try_exclude(topic) else { return Ok(()) };
+        if self.table.contains(topic) {
+            let changing = || Fault::retry("the queue is being loaded or unloaded");
+            self.if_loaded(topic).ok_or_else(changing)?.barrier().await?;
+        }
+        // A handover writes its successor's entry before it ends, so read them in this order.
+        if sessions::has_work(&due.log) || sessions::has_names(&due.log) {
+            return Ok(());
+        }
+        let release = UpdateQueue::ReleaseNames { topic, epoch: due.topic.epoch };
+        let command = Command::new(release.into(), Clock::wall());
+        catalog.commit_holding(command, Hold::new(lock)).await.map(drop)
     }
 }

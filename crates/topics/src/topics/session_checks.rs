@@ -3,6 +3,7 @@
 
 use super::Topics;
 use crate::topic::TopicHandle;
+use crate::topic::sessions::SessionPermit;
 use danube_catalog::settings::UnsubscribedOutcome;
 use danube_core::task::TaskName;
 use danube_core::{Fault, SubscriptionId, SubscriptionName, TopicName};
@@ -21,12 +22,16 @@ fn count_signalled(log: &TopicLog, only: Option<SubscriptionId>) -> usize {
 
 impl Topics {
     /// Checks that `queue` can accept a task with this name, and keeps the queue's partitions from
-    /// changing.
+    /// changing while the permit exists.
     ///
     /// # Errors
     /// `Precondition` if its workers would not get the task with its name and its signals, and
     /// `Retry` if the name now selects another partition.
-    pub async fn admit_name(&self, queue: &TopicHandle, name: &TaskName) -> Result<(), Fault> {
+    pub async fn admit_name(
+        &self,
+        queue: &TopicHandle,
+        name: &TaskName,
+    ) -> Result<SessionPermit, Fault> {
         let partition = &queue.identity().name;
         if self.deps.publish_limit.get().is_some_and(|edge| edge.is_forwarded(partition)) {
             return Err(Fault::precondition(format!(
@@ -37,32 +42,30 @@ impl Topics {
         let view = self.deps.catalog.view();
         let topic = view.topic(partition).filter(|topic| !topic.is_stateless());
         // If the topic is gone or stores no messages, leave the error to the publish that follows.
-        let Some(topic) = topic else { return Ok(()) };
+        let Some(topic) = topic else {
+            return self.deps.mark_locks.permit(queue.identity().id).await;
+        };
         if UnsubscribedOutcome::of(&view, partition, topic) == Some(UnsubscribedOutcome::Skipped) {
             return Err(Fault::precondition(format!(
                 "topic `{partition}` has no subscription, and the next one would skip this task; \
                  subscribe first, or use a task_queue"
             )));
         }
-        if self.fix_partition(queue, name).await? {
-            return Ok(());
+        let permit = queue.allow_sessions().await?;
+        if self.is_partition_of(queue, name) {
+            return Ok(permit);
         }
         let base = partition.base();
         Err(Fault::retry(format!("the partitions of `{base}` have just changed; try again")))
     }
 
-    /// Freezes the queue's set of partitions, and returns whether the task `name` then maps to the
-    /// partition `queue`.
-    pub(super) async fn fix_partition(
-        &self,
-        queue: &TopicHandle,
-        name: &TaskName,
-    ) -> Result<bool, Fault> {
-        let identity = queue.identity();
-        let catalog = &self.deps.catalog;
-        queue.allow_sessions().await?;
-        let selected = catalog.view().partition_for(&identity.name.base(), Some(name.as_str()), 0);
-        Ok(selected.is_none_or(|selected| selected == identity.name))
+    /// Returns whether the task `name` maps to the partition `queue`. That stays true only under a
+    /// [`SessionPermit`].
+    pub(super) fn is_partition_of(&self, queue: &TopicHandle, name: &TaskName) -> bool {
+        let partition = &queue.identity().name;
+        let view = self.deps.catalog.view();
+        let selected = view.partition_for(&partition.base(), Some(name.as_str()), 0);
+        selected.is_none_or(|selected| selected == *partition)
     }
 
     /// Checks that a partition, or one of its subscriptions, may be deleted. Warns of the signals

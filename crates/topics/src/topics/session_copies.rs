@@ -5,7 +5,7 @@
 //! loses its session attributes, or is refused.
 
 use super::Topics;
-use crate::topic::sessions::{Start, Starter};
+use crate::topic::sessions::{SessionPermit, Start, Starter};
 use crate::topic::{TaskSelector, TopicHandle};
 use danube_broker_access::shares::Holder;
 use danube_core::delivery::TaskPhase;
@@ -144,33 +144,43 @@ impl Topics {
     ) -> BoxFuture<'a, Result<Offset, Fault>> {
         Box::pin(async move {
             let mut message = copy.to_message(&queue.identity().name, "", Offset(0), None);
-            let mut placement = self.place_copy(queue, copy, kind).await?;
-            // The task's name may now map to another partition. A branched topic inherits named
-            // tasks, but not the `has_names` flag that forbids adding partitions.
-            if let (Placement::After(_), Some(name)) = (&placement, name_of(copy))
-                && !self.fix_partition(queue, &name).await?
-            {
-                placement = Placement::Outside;
-            }
-            match placement {
-                Placement::Outside => {
-                    message.attributes.remove(TASK_NAME);
-                    message.attributes.remove(FIRST_TASK);
-                    let plain = encode_trusted(copy.producer_id(), &message);
-                    queue.publish_anonymously(payer, &[plain]).await
-                }
+            let mut session = None;
+            match self.place_copy(queue, copy, kind).await? {
+                Placement::Stored(task) => return queue.barrier().await.map(|()| task),
                 Placement::After(previous) => {
-                    let start = Start {
-                        by: Starter::Client(payer),
-                        message,
-                        replaces: previous.map(|holder| holder.task),
-                        request: previous.and_then(|holder| holder.request),
-                        log: Vec::new(),
-                    };
-                    queue.start_task(start).await?.ok_or_else(changed_hands)
+                    session = self.admit_copy(queue, copy).await?.map(|permit| (previous, permit));
                 }
-                Placement::Stored(task) => queue.barrier().await.map(|()| task),
+                Placement::Outside => {}
             }
+            let Some((previous, permit)) = session else {
+                message.attributes.remove(TASK_NAME);
+                message.attributes.remove(FIRST_TASK);
+                let plain = encode_trusted(copy.producer_id(), &message);
+                return queue.publish_anonymously(payer, &[plain]).await;
+            };
+            let start = Start {
+                by: Starter::Client(payer, &permit),
+                message,
+                replaces: previous.map(|holder| holder.task),
+                request: previous.and_then(|holder| holder.request),
+                log: Vec::new(),
+            };
+            queue.start_task(start).await?.ok_or_else(changed_hands)
         })
+    }
+
+    /// Returns the permit under which `copy` continues its session, or `None` if the queue has got
+    /// a second subscription, or the name now maps to another partition. Both can happen once the
+    /// queue's names have expired, and in a branch, which inherits tasks but no names.
+    async fn admit_copy(
+        &self,
+        queue: &TopicHandle,
+        copy: &Record,
+    ) -> Result<Option<SessionPermit>, Fault> {
+        if self.deps.catalog.view().check_one_runner(&queue.identity().name.base()).is_err() {
+            return Ok(None);
+        }
+        let permit = queue.allow_sessions().await?;
+        Ok(name_of(copy).is_none_or(|name| self.is_partition_of(queue, &name)).then_some(permit))
     }
 }

@@ -155,6 +155,10 @@ impl Topics {
     /// before its log gets that policy.
     pub(super) fn announce_to_sweeps(&self, view: &Catalog, name: &TopicName, topic: &Topic) {
         let Some((kind, queue)) = Companion::of(name) else {
+            if topic.has_names {
+                // The sweep of steps releases the mark, also of a partition that has no steps.
+                return self.deps.sweeps.on_companion(topic.id, Companion::Steps);
+            }
             return self.deps.sweeps.on_settings(topic.id);
         };
         match kind {
@@ -199,6 +203,7 @@ impl Topics {
             }
             if sweep == Sweep::Steps && may_scan {
                 is_done &= run_limited(id, SWEEP_TIMEOUT, self.sweep_names(&due, &mut next)).await;
+                is_done &= run_limited(id, SWEEP_TIMEOUT, self.review_mark(&due, &mut next)).await;
             }
             if may_scan {
                 let limit = match sweep {

@@ -6,7 +6,26 @@ use danube_core::FaultKind;
 const JOBS: &str = "/default/t";
 
 pub(super) fn sample() -> Change {
-    UpdateQueue::KeepNames { topic: TopicId(1) }.into()
+    keep(1)
+}
+
+fn keep(partition: u32) -> Change {
+    UpdateQueue::KeepNames { topic: TopicId(partition) }.into()
+}
+
+pub(super) fn release(partition: u32, epoch: u32) -> Change {
+    UpdateQueue::ReleaseNames { topic: TopicId(partition), epoch: Epoch(epoch) }.into()
+}
+
+/// Returns whether a queue of two partitions refuses a third after it was marked, and `changes`.
+fn is_fixed_after(changes: Vec<Change>) -> bool {
+    let jobs = CreateTopic { partitions: Some(2), ..queue(JOBS) };
+    let catalog = after([vec![jobs.into(), keep(1)], changes].concat());
+    let is_fixed = refusal(&catalog, grow(3)).is_some();
+    for partition in catalog.partitions(&topic(JOBS)) {
+        assert_eq!(catalog.topic(&partition).unwrap().has_names, is_fixed);
+    }
+    is_fixed
 }
 
 fn grow(partitions: u32) -> Change {
@@ -40,4 +59,28 @@ fn partitions_that_producers_have_created_are_fixed_too() {
         assert_eq!(refusal(&catalog, change), Some(FaultKind::Precondition));
     }
     assert_eq!(refusal(&catalog, DeleteTopic { name: topic(JOBS) }.into()), None);
+}
+
+#[test]
+fn the_mark_ends_when_every_partition_has_released_it() {
+    assert!(is_fixed_after(vec![release(1, 1)]));
+    assert!(is_fixed_after(vec![release(2, 1), release(2, 1)]));
+    assert!(!is_fixed_after(vec![release(1, 1), release(2, 1)]));
+    assert!(!is_fixed_after(vec![release(2, 1), keep(1), release(1, 1)]));
+}
+
+#[test]
+fn a_new_name_takes_back_the_release_of_its_partition() {
+    assert!(is_fixed_after(vec![release(1, 1), keep(1), release(2, 1)]));
+    assert!(is_fixed_after(vec![release(1, 1), release(2, 1), keep(2)]));
+    assert!(is_fixed_after(vec![release(1, 1), release(2, 1), keep(2), release(1, 1)]));
+}
+
+#[test]
+fn a_release_by_another_owner_or_before_the_mark_has_no_effect() {
+    assert!(is_fixed_after(vec![release(1, 1), release(2, 0)]));
+    let ended = [release(1, 1), release(2, 1)];
+    let repeated = [release(2, 1), keep(1), release(1, 1)];
+    assert!(is_fixed_after([&ended[..], &repeated[..]].concat()));
+    assert!(release(1, 1).needs_fence());
 }

@@ -1,4 +1,5 @@
-//! A deletion whose outcome was unknown reaches the catalog after a message was acknowledged.
+//! A deletion or a release whose outcome was unknown reaches the catalog after a message was
+//! acknowledged.
 
 use super::Cluster;
 
@@ -68,4 +69,34 @@ async fn a_late_expiry_or_deletion_takes_no_acknowledged_message() {
     cluster.delay_commits(&format!("return(topic:{dead_letters})"));
     cluster.ctl("topics delete /default/mails --yes");
     cluster.assert_survives_late_commit(dead_letters);
+}
+
+#[test]
+fn a_late_release_leaves_the_limits_of_a_newer_named_task() {
+    const QUEUE: &str = "/default/chats";
+    let cluster = Cluster::start();
+    let is_limited = |cluster: &Cluster| {
+        cluster.ok(&format!("topics describe {QUEUE}")).contains("Named or continued tasks")
+    };
+    let purge = format!("topics purge {QUEUE} --yes");
+    cluster.ok(&format!("topics create {QUEUE} --intent task_queue"));
+    cluster.ok(&format!("topics create-subscription {QUEUE} -s workers"));
+    cluster.ok(&format!("tasks submit {QUEUE} -m first --task-name ann"));
+    cluster.ok(&purge);
+
+    cluster.delay_commits("return(update_queue)");
+    cluster.ok(&format!("topics configure {QUEUE} --queue keep_finished=1s"));
+    cluster.until("the release is delayed", |cluster| cluster.times_reached(BEFORE) > 0);
+    let submit = format!("tasks submit {QUEUE} -m second --task-name bob");
+    cluster.until(&submit, |cluster| cluster.ctl(&submit).code == 0);
+    cluster.set_fault_points(&[&format!("{BEFORE}=off"), &format!("{AFTER}=off")]);
+    cluster.until("the releases have arrived", |cluster| {
+        cluster.times_reached(BEFORE) <= cluster.times_reached(AFTER)
+    });
+    let subscribe = format!("topics create-subscription {QUEUE} -s analytics");
+    cluster.refused(&subscribe, "only one subscription");
+    assert!(is_limited(&cluster));
+
+    cluster.ok(&purge);
+    cluster.until(&subscribe, |cluster| cluster.ctl(&subscribe).code == 0);
 }

@@ -6,6 +6,7 @@
 //! [lock](claims) on its key, and only together with the task to which it points.
 
 mod claims;
+mod mark;
 mod seeks;
 mod signal;
 mod start;
@@ -13,6 +14,8 @@ mod successor;
 mod table;
 
 pub(super) use claims::SessionState;
+pub(crate) use mark::MarkLocks;
+pub use mark::SessionPermit;
 pub(super) use seeks::check_seek;
 pub use signal::Signal;
 pub use start::{Start, Starter};

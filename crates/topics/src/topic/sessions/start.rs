@@ -2,6 +2,7 @@
 //! log.
 
 use super::claims::Claim;
+use super::mark::SessionPermit;
 use super::table::entry;
 use crate::serving_thread::submit_appends;
 use crate::topic::TopicHandle;
@@ -36,7 +37,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy)]
 pub enum Starter<'a> {
     /// A client starts the task, and all publish limits apply.
-    Client(&'a Holder),
+    Client(&'a Holder, &'a SessionPermit),
     /// A finished task starts the task that continues it. The new task cannot be refused, because
     /// it was admitted when the finished task's step log recorded it.
     Handover(Predecessor),
@@ -101,7 +102,7 @@ impl TopicHandle {
             let mut rewrite = LogRewrite::new(log.end(), None);
             rewrite.track_signals();
             let predecessor = match by {
-                Starter::Client(_) => {
+                Starter::Client(..) => {
                     self.check_room(log, &keys, !entries.is_empty())?;
                     None
                 }
@@ -182,10 +183,14 @@ impl TopicHandle {
             drop(reply.send(result.map(|appended| appended.first)));
         };
         let mut appends = PendingAppends::default();
-        if let Starter::Client(holder) = by {
+        if let Starter::Client(holder, session_permit) = by {
             let shares = deps.access.shares();
             let permit = shares.try_take(Resource::PublishBytes, holder, len as u64)?;
-            let done = |result: Result<_, BatchFault>| respond(result.map_err(Fault::from));
+            let session_permit = session_permit.clone();
+            let done = move |result: Result<_, BatchFault>| {
+                drop(session_permit);
+                respond(result.map_err(Fault::from));
+            };
             let batch = PublishBatch { producer: ANONYMOUS, batch, arrived, permit, done };
             self.append(log, &ANONYMOUS_NAME, batch, Some(progress), &mut appends)
                 .map_err(|_| Fault::retry("the queue is being unloaded; try again"))?;

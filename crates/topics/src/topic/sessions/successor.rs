@@ -2,6 +2,7 @@
 //! *successor*, before the entry reaches the actor. Also copies in what the successor inherits,
 //! because the task's message may be deleted before the successor is published.
 
+use super::mark::SessionPermit;
 use crate::topic::settlement::{ClientDisposition, ClientSettlement};
 use crate::topic::{TopicHandle, refuse};
 use danube_core::delivery::task_log::RefusalKind;
@@ -16,12 +17,13 @@ use std::collections::BTreeSet;
 
 impl TopicHandle {
     /// Fills in what each successor task requested in `settlements` inherits, or replaces its
-    /// settlement with a refusal.
+    /// settlement with a refusal. Returns the permit under which to journal them, if there are any.
     pub(in crate::topic) async fn prepare_successors(
         &self,
         subscription: &SubscriptionName,
         settlements: &mut [ClientSettlement],
-    ) -> Result<(), Fault> {
+    ) -> Result<Option<SessionPermit>, Fault> {
+        let mut permit = None;
         let acks = settlements.iter().filter(|one| one.disposition == ClientDisposition::Ack);
         let mut acked: BTreeSet<_> = acks
             .flat_map(|ack| (ack.first.0..ack.end.0).map(|task| (Offset(task), ack.attempt)))
@@ -42,10 +44,10 @@ impl TopicHandle {
                     let message = format!("the task cannot continue: {}", fault.message);
                     settlement.disposition = refuse(RefusalKind::Invalid, message);
                 }
-                prepared => prepared?,
+                prepared => permit = prepared?.or(permit),
             }
         }
-        Ok(())
+        Ok(permit)
     }
 
     fn check_entry(
@@ -67,16 +69,20 @@ impl TopicHandle {
         Err(Fault::precondition(why))
     }
 
-    async fn complete_entry(&self, task: Offset, step: &mut StoredStep) -> Result<(), Fault> {
+    async fn complete_entry(
+        &self,
+        task: Offset,
+        step: &mut StoredStep,
+    ) -> Result<Option<SessionPermit>, Fault> {
         // If the task's message is gone, the task has ended, and the actor will refuse its entries.
-        let Some(record) = self.read_message(task).await? else { return Ok(()) };
+        let Some(record) = self.read_message(task).await? else { return Ok(None) };
         if record.attribute(DEDUP_KEY).is_some() {
             return Err(Fault::precondition(
                 "it has a deduplication key, and a duplicate could run beside its successor; give \
                  it a name instead",
             ));
         }
-        self.allow_sessions().await?;
+        let permit = self.allow_sessions().await?;
         let id = TaskId { topic: self.0.topic.name.clone(), offset: task };
         let inherited = step.inherited.take();
         for encoded in &mut step.messages {
@@ -103,6 +109,6 @@ impl TopicHandle {
         for spawn in detached {
             step.detached.push(self.read_entry(spawn.head()).await?);
         }
-        Ok(())
+        Ok(Some(permit))
     }
 }

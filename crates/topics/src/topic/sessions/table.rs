@@ -3,7 +3,6 @@
 
 use crate::topic::TopicHandle;
 use crate::topic::publish::append_fault;
-use danube_catalog::change::UpdateQueue;
 use danube_core::delivery::task_log::{FirstLog, Handover, Predecessor};
 use danube_core::session::NameEntry;
 use danube_core::task::{KeyHash, TaskName};
@@ -111,26 +110,6 @@ impl TopicHandle {
                 tracing::warn!(%fault, "a consumer is refused");
             }
         })
-    }
-
-    /// Records in the catalog that the queue has sessions, which freezes its number of partitions
-    /// and limits it to one subscription.
-    ///
-    /// # Errors
-    /// `Precondition` if it has several.
-    pub(crate) async fn allow_sessions(&self) -> Result<(), Fault> {
-        let topic = self.0.topic.id;
-        let catalog = &self.0.deps.catalog;
-        let is_marked = || catalog.view().topic_by_id(topic).is_some_and(|(_, one)| one.has_names);
-        if is_marked() {
-            return Ok(());
-        }
-        catalog.view().check_one_runner(&self.0.topic.name.base())?;
-        catalog.commit_and_wait(UpdateQueue::KeepNames { topic }).await?;
-        if !is_marked() {
-            return Err(Fault::retry("this broker's catalog is behind; try again"));
-        }
-        Ok(())
     }
 
     /// Returns a finished task's pending handover to the next task of its session. If several

@@ -1,0 +1,173 @@
+"""The limits of a topic with named or continued tasks end with the last such task."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+from brokers import wait_until
+from harness import Api, BrokerCase
+from test_session_operations import NAME, Queue
+from test_steps import apply
+
+
+class SessionLimits(BrokerCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.queue = Queue(self.api, self.topic)
+
+    def create(self, intent: str, *options: str) -> None:
+        self.broker.ctl("topics", "create", self.topic, "--intent", intent, *options)
+        self.broker.ctl("topics", "create-subscription", self.topic, "-s", "workers")
+
+    def forget_finished_tasks(self) -> None:
+        self.broker.ctl("topics", "configure", self.topic, "--queue", "keep_finished=1s")
+
+    def finish_next(self) -> None:
+        apply(self.api, ack=[self.queue.take()["receipt"]])
+
+    def is_limited(self) -> bool:
+        return self.broker.ctl_json("topics", "describe", self.topic).get("has_named_tasks", False)
+
+    def assert_limited(self) -> None:
+        self.assertIn("one subscription, and fixed partitions", self.broker.ctl("topics", "describe", self.topic))
+        with self.assertRaisesRegex(AssertionError, "only one subscription(.|\n)*keep_finished"):
+            self.broker.ctl("topics", "create-subscription", self.topic, "-s", "analytics")
+
+    def assert_limits_end(self) -> None:
+        wait_until(lambda: not self.is_limited())
+        self.broker.ctl("topics", "create-subscription", self.topic, "-s", "analytics")
+
+    def await_sweep(self) -> None:
+        """Waits until the limits of another queue, which came later, have ended."""
+        later = Queue(self.api, f"{self.topic}-later")
+        later.start()
+        self.broker.ctl("topics", "configure", later.topic, "--queue", "keep_finished=1s")
+        apply(self.api, ack=[later.take()["receipt"]])
+        wait_until(lambda: "has_named_tasks" not in self.broker.ctl_json("topics", "describe", later.topic))
+
+    def test_a_stream_gets_subscriptions_and_partitions_once_its_name_has_expired(self) -> None:
+        self.create("event_stream", "--partitions", "3")
+        self.assertFalse(self.is_limited())
+        task = self.queue.start()
+        self.finish_next()
+        self.assert_limited()
+        self.assertEqual(self.queue.start(), task)
+        self.forget_finished_tasks()
+        self.assert_limits_end()
+        self.broker.ctl("topics", "configure", self.topic, "--partitions", 4)
+        refused = self.api.post(f"{self.path}:start", json={"task_name": "b", "message": {"text": ""}})
+        self.assert_error(refused, 409, "need a queue with one subscription")
+        self.assertFalse(self.is_limited())
+
+    def test_one_unfinished_task_keeps_the_limits_of_all_partitions(self) -> None:
+        self.create("task_queue", "--partitions", "3")
+        self.forget_finished_tasks()
+        self.queue.start()
+        self.await_sweep()
+        self.assert_limited()
+        with self.assertRaisesRegex(AssertionError, "cannot change"):
+            self.broker.ctl("topics", "configure", self.topic, "--partitions", 4)
+        # The other partitions have no names now, and take the limits over.
+        first = self.queue.take()
+        partition = first["id"].partition("@")[0]
+        others = [task for name in "bcdefg" if not (task := self.queue.start(name)).startswith(partition)]
+        self.assertTrue(others)
+        leases = [first, *self.api.pull_all(self.topic, 6)]
+        apply(self.api, ack=[lease["receipt"] for lease in leases if lease["id"] not in others])
+        self.broker.ctl("topics", "delete", f"{self.topic}-later", "--yes")
+        self.await_sweep()
+        self.assert_limited()
+        apply(self.api, ack=[lease["receipt"] for lease in leases if lease["id"] in others])
+        self.assert_limits_end()
+
+    def test_a_chain_keeps_the_limits_until_its_last_task_has_ended(self) -> None:
+        self.create("task_queue")
+        self.forget_finished_tasks()
+        self.api.publish(self.topic)
+        self.queue.continue_after()
+        self.await_sweep()
+        self.assert_limited()
+        self.finish_next()
+        self.assert_limits_end()
+
+    def test_a_purge_ends_the_limits(self) -> None:
+        self.create("event_stream")
+        self.forget_finished_tasks()
+        self.queue.start()
+        self.broker.ctl("topics", "purge", self.topic, "--yes")
+        self.assert_limits_end()
+
+    def test_a_new_subscription_in_place_of_the_old_one_ends_the_limits(self) -> None:
+        self.create("event_stream")
+        self.queue.start()
+        self.broker.ctl("topics", "unsubscribe", self.topic, "-s", "workers", "--yes")
+        self.broker.ctl("topics", "create-subscription", self.topic, "-s", "workers")
+        self.forget_finished_tasks()
+        self.assert_limits_end()
+
+    def test_the_limits_end_after_a_restart_and_return_with_the_next_name(self) -> None:
+        self.create("task_queue", "--partitions", "2")
+        self.queue.start()
+        self.finish_next()
+        self.broker.restart()
+        self.forget_finished_tasks()
+        wait_until(lambda: not self.is_limited())
+        self.broker.restart()
+        self.assertFalse(self.is_limited())
+        self.queue.start()
+        self.assert_limited()
+
+    def test_a_seek_can_go_back_once_the_limits_have_ended(self) -> None:
+        self.create("event_stream")
+        task = self.queue.start()
+        self.finish_next()
+        seek = ["topics", "seek", self.topic, "-s", "workers", "--to", "earliest", "--yes"]
+        with self.assertRaisesRegex(AssertionError, "named or continued"):
+            self.broker.ctl(*seek)
+        self.broker.ctl("topics", "configure", self.topic, "--retention-time", "7d")
+        self.forget_finished_tasks()
+        wait_until(lambda: not self.is_limited())
+        self.broker.ctl(*seek)
+        self.assertEqual(self.queue.take()["id"], task)
+
+    def test_a_dead_letter_is_replayed_without_its_name_to_a_queue_with_two_subscriptions(self) -> None:
+        self.create("task_queue")
+        self.queue.start()
+        self.queue.fail()
+        self.forget_finished_tasks()
+        self.assert_limits_end()
+        self.broker.ctl("topics", "replay-dlq", self.topic)
+        self.assertNotIn(NAME, self.queue.take()["attributes"])
+        self.assertFalse(self.is_limited())
+
+    def test_a_name_and_a_second_subscription_never_both_succeed(self) -> None:
+        topics = [f"{self.topic}-{number}" for number in range(12)]
+        for topic in topics:
+            queue = Queue(self.api, topic)
+            queue.start()
+            self.broker.ctl("topics", "configure", topic, "--queue", "keep_finished=1s")
+            apply(self.api, ack=[queue.take()["receipt"]])
+
+        def race(number: int) -> tuple[bool, bool]:
+            """Starts a task while a subscription is being tried. The delays spread the starts around the release."""
+            path = f"/topics{topics[number]}"
+            has_started = threading.Event()
+
+            def subscribe() -> bool:
+                with Api(self.broker) as api:
+                    while True:
+                        is_last = has_started.wait(0.02)
+                        is_subscribed = api.post(f"{path}:subscribe", json={"subscription": "second"}).ok
+                        if is_subscribed or is_last:
+                            return is_subscribed
+
+            with Api(self.broker) as api, ThreadPoolExecutor(1) as pool:
+                subscribed = pool.submit(subscribe)
+                has_started.wait(0.3 * number)
+                try:
+                    started = api.post(f"{path}:start", json={"task_name": "b", "message": {"text": ""}})
+                finally:
+                    has_started.set()
+                return started.ok, subscribed.result()
+
+        with ThreadPoolExecutor(len(topics)) as pool:
+            self.assertNotIn((True, True), list(pool.map(race, range(len(topics)))))
