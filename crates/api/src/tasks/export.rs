@@ -119,30 +119,36 @@ async fn remaining(
     Ok(partitions.into_iter().filter_map(|(name, _)| start(name)).collect())
 }
 
-/// Returns the partitions that a worker of `pattern` consumes, if the caller may read them all.
+/// Returns the partitions that `pattern` selects and the caller may read. Topics on which the caller
+/// has no right do not count, so another tenant's topics cannot change the result.
+///
+/// # Errors
+/// `Denied` if the caller may see a selected queue but not read it, because an export would then be
+/// incomplete without notice.
 fn matching(
     deps: &TaskDeps,
     caller: &Caller,
     pattern: &TopicPattern,
 ) -> Result<Vec<TopicName>, Fault> {
     let view = deps.catalog.view();
-    let names = view.topics().map(|(name, _)| name);
-    let names = Vec::from_iter(names.filter(|name| view.pattern_selects(pattern, name)).cloned());
-    let may_read = |name: &TopicName| {
+    let may_read = |name: &&TopicName| {
         [Consume, ReadPayload]
             .into_iter()
             .any(|permission| caller.check(&deps.access, permission, name).is_ok())
     };
-    if !names.iter().any(may_read) {
+    let selected = view.topics().map(|(name, _)| name);
+    let (readable, others): (Vec<_>, Vec<_>) =
+        selected.filter(|name| view.pattern_selects(pattern, name)).partition(may_read);
+    if readable.is_empty() {
         return Err(Fault::not_found(format!(
             "`{pattern}` matches no queue that the caller may read"
         )));
     }
-    if !names.iter().all(may_read) {
+    if others.iter().any(|name| caller.may_see_topic(&deps.access, &view, name)) {
         let why = format!("the caller lacks Consume and ReadPayload on a part of `{pattern}`");
         return Err(Fault::new(FaultKind::Denied, why));
     }
-    Ok(names)
+    Ok(readable.into_iter().cloned().collect())
 }
 
 async fn read_page(
