@@ -28,7 +28,8 @@ use danube_ops::tasks::TaskRef;
 use navigation::Scope;
 
 /// Builds the page that the query selects. The search field `id` takes a task ID, an offset in the
-/// selected queue, or the name of a task or a tree. The field `queue` takes a task ID too.
+/// selected queue, or the name of a task or a tree. A name may look like an ID or an offset. The
+/// field `queue` takes a task ID too.
 pub(super) async fn show(
     shared: &ConsoleState,
     request: &PageRequest,
@@ -44,16 +45,30 @@ pub(super) async fn show(
     };
     // Try the untrimmed text first, because the spaces around a task name are a part of it.
     let typed = request.query("id").filter(|text| text.trim() == id).unwrap_or(id);
-    for task in [shared.qualify(typed.trim_start()), shared.qualify(id)] {
-        if task.parse::<TaskRef>().is_ok() {
-            return detail::show(shared, request, &task).await;
+    let queue = queue.filter(|text| !text.contains('@'));
+    let mut spellings = [shared.qualify(typed.trim_start()), shared.qualify(id)].into_iter();
+    if let Some(task) = spellings.find(|task| task.parse::<TaskRef>().is_ok()) {
+        let page = detail::show(shared, request, &task).await;
+        // The console's own links are full IDs without a queue.
+        if page.is_ok() && queue.is_none() && id.starts_with('/') {
+            return page;
         }
+        return match named::find(shared, queue, typed).await {
+            Some(found) => found.show_beside(shared, request, &task, page).await,
+            None => page,
+        };
     }
-    if let Some(queue) = queue.filter(|_| id.parse::<u64>().is_ok()) {
-        return detail::show(shared, request, &format!("{}@{id}", shared.qualify(queue))).await;
+    let found = named::find(shared, queue, typed).await;
+    if let Some((queue, offset)) = queue.zip(id.parse::<u64>().ok()) {
+        let task = format!("{}@{offset}", shared.qualify(queue));
+        let page = detail::show(shared, request, &task).await;
+        return match found {
+            Some(found) => found.show_beside(shared, request, &task, page).await,
+            None => Ok(ConsolePage { top: named::none_found(typed, offset), ..page? }),
+        };
     }
-    match named::search(shared, request, queue, typed).await {
-        Some(page) => page,
+    match found {
+        Some(found) => found.show(shared, request).await,
         None if id.contains('@') => detail::show(shared, request, &shared.qualify(id)).await,
         None => tree::show(shared, id, None).await,
     }

@@ -9,40 +9,90 @@ use crate::model::Tasks;
 use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
-use maud::html;
+use maud::{Markup, html};
 use serde_json::json;
 
-/// Builds the page of the task that has `name`, or a table if several queues have one. Returns
-/// `None` if none is found, since the text may be something else, such as a tree's root.
-pub(super) async fn search(
+/// The tasks that have a name. There is at least one.
+pub(super) struct NamedTasks<'a> {
+    queue: Option<&'a str>,
+    name: &'a str,
+    listed: OpResult<Tasks>,
+}
+
+/// Finds the tasks that have `name`. Returns `None` if there is none, since the text may be
+/// something else, such as a tree's root.
+pub(super) async fn find<'a>(
     shared: &ConsoleState,
-    request: &PageRequest,
-    queue: Option<&str>,
-    name: &str,
-) -> Option<Result<ConsolePage, ConsoleError>> {
+    queue: Option<&'a str>,
+    name: &'a str,
+) -> Option<NamedTasks<'a>> {
     let arguments = json!({"task_name": name, "topic": queue.map(|queue| shared.qualify(queue))});
     // Treat an error as no match: a tree's root need not be a valid task name, and an older broker
     // does not support names.
-    let OpResult::<Tasks> { mut data, command } =
-        shared.admin.read(("tasks", "list"), arguments).await.ok()?;
-    let first = data.tasks.first()?;
-    if data.gaps.is_empty() && data.tasks.iter().all(|task| task.id == first.id) {
-        let task = format!("{}@name:{name}", base_topic(first.topic()));
-        return Some(detail::show(shared, request, &task).await);
+    let listed: OpResult<Tasks> = shared.admin.read(("tasks", "list"), arguments).await.ok()?;
+    (!listed.data.tasks.is_empty()).then_some(NamedTasks { queue, name, listed })
+}
+
+/// Renders the notice on the page of a task that a search has found by its offset, not by its name.
+pub(super) fn none_found(name: &str, offset: u64) -> Markup {
+    html! { p.notice {
+        "No task named " code { (name) } " was found. This is the task at offset " (offset) "."
+    } }
+}
+
+impl NamedTasks<'_> {
+    /// Builds the page of the task, or a table if several queues have one.
+    pub(super) async fn show(
+        self,
+        shared: &ConsoleState,
+        request: &PageRequest,
+    ) -> Result<ConsolePage, ConsoleError> {
+        let Tasks { tasks, gaps, .. } = &self.listed.data;
+        if let Some(first) = tasks.first()
+            && gaps.is_empty()
+            && tasks.iter().all(|task| task.id == first.id)
+        {
+            let task = format!("{}@name:{}", base_topic(first.topic()), self.name);
+            return detail::show(shared, request, &task).await;
+        }
+        Ok(self.table(shared, Markup::default()).await)
     }
-    list::name_brokers(shared, &mut data.gaps).await;
-    let body = html! {
-        (list::table(shared, &data, &task_path(name)))
-        @if data.is_truncated { p { "The list is cut short. Give a queue to narrow it." } }
-        (list::gaps(&data))
-    };
-    Some(Ok(ConsolePage {
-        title: format!("Tasks named {name}"),
-        section: SECTION,
-        breadcrumbs: vec![("Tasks".to_owned(), SECTION.to_owned())],
-        top: list::search_form(List::ALL, Scope { queue, ..Scope::default() }),
-        commands: vec![command],
-        body,
-        ..ConsolePage::default()
-    }))
+
+    /// Like [`show`](Self::show), for a name that can also be read as the address `task`, whose page
+    /// is `addressed`. If those are different tasks, lets the user choose.
+    pub(super) async fn show_beside(
+        self,
+        shared: &ConsoleState,
+        request: &PageRequest,
+        task: &str,
+        addressed: Result<ConsolePage, ConsoleError>,
+    ) -> Result<ConsolePage, ConsoleError> {
+        if addressed.is_err() || self.listed.data.tasks.iter().all(|named| named.id == task) {
+            return self.show(shared, request).await;
+        }
+        let notice = html! { p.notice.warn {
+            code { (self.name) } " can also mean the task " a href=(task_path(task)) { (task) } "."
+        } };
+        Ok(self.table(shared, notice).await)
+    }
+
+    async fn table(self, shared: &ConsoleState, notice: Markup) -> ConsolePage {
+        let NamedTasks { queue, name, listed: OpResult { mut data, command } } = self;
+        list::name_brokers(shared, &mut data.gaps).await;
+        let body = html! {
+            (notice)
+            (list::table(shared, &data, &task_path(name)))
+            @if data.is_truncated { p { "The list is cut short. Give a queue to narrow it." } }
+            (list::gaps(&data))
+        };
+        ConsolePage {
+            title: format!("Tasks named {name}"),
+            section: SECTION,
+            breadcrumbs: vec![("Tasks".to_owned(), SECTION.to_owned())],
+            top: list::search_form(List::ALL, Scope { queue, ..Scope::default() }),
+            commands: vec![command],
+            body,
+            ..ConsolePage::default()
+        }
+    }
 }
