@@ -178,7 +178,7 @@ class SecuredCluster(unittest.TestCase):
             for verb in ("cancel", "token", "accept", "retry"):
                 self.assertEqual(api.post(f"/tasks{named(self.topic, 'other')}:{verb}", json={}).status_code, 404, verb)
 
-    def test_a_token_covers_successors_but_no_predecessor_neighbour_or_name(self) -> None:
+    def test_a_token_covers_successors_but_no_predecessor_or_neighbour(self) -> None:
         api = self.apis[0]
         first = start(api, self.topic)
         own = continued(api, self.topic, take(api, self.topic), "earlier")
@@ -188,7 +188,7 @@ class SecuredCluster(unittest.TestCase):
         later = continued(api, self.topic, own, "a")
         last = continued(api, self.topic, later, "b")
         for holder in self.clients(token):
-            for task in (first, other, named(self.topic)):
+            for task in (first, other, named(self.topic, "other")):
                 self.assertEqual(holder.get(f"/tasks{task}:output", stream=True).status_code, 403, task)
                 self.assertEqual(holder.post(f"/tasks{task}:cancel", json={}).status_code, 403, task)
             holder.call(f"/topics{self.topic}:cancel", root=later["id"])
@@ -196,6 +196,7 @@ class SecuredCluster(unittest.TestCase):
             expected = [more("a"), more("b"), ("end", {"state": "cancelled", "error_type": "Cancelled"})]
             self.assertEqual(self.read(holder, own["id"]), expected)
             self.assertEqual(self.read(holder, later["id"]), expected[1:])
+            self.assertEqual(self.read(holder, named(self.topic)), expected[2:])
             for task in (first, other):
                 self.assertEqual(self.read(holder, own["id"], after=task.split("@")[1] + "_"), [GAP, *expected])
 

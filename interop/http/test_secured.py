@@ -127,6 +127,7 @@ class SecuredCluster(unittest.TestCase):
             ("Produce", f"{path}:resume", {"task": task}, f"{TASKS}/ResumeTask", {"task": task}),
             ("Produce", f"/tasks{task}:signal", {"name": "go"}, f"{TASKS}/SignalTask", {"task": task, "name": "go"}),
             ("Consume|ReadPayload", f"/tasks{task}:steps", None, f"{TASKS}/ReadSteps", {"task": task}),
+            ("Produce|Consume|ReadPayload|ManageTopic", f"/tasks{task}:resolve", None, f"{TASKS}/ResolveTask", {"task": task}),
             ("Consume|ReadPayload", f"{path}:unfinished", None, f"{TASKS}/ExportTasks", topic),
             ("ManageTopic", f"/tasks{task}:accept", {}, f"{TASKS}/AcceptChange", {"task": task}),
             ("ManageTopic", f"{path}:accept", {"reason": "r"}, f"{TASKS}/AcceptChange", topic | {"reason": "r"}),

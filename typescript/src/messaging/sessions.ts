@@ -23,6 +23,11 @@ export interface Start {
   signal?: NewSignal | undefined;
 }
 
+interface Holder {
+  task: string;
+  first_task: string;
+}
+
 export class Starter {
   readonly #queued: (() => void)[] = [];
   #requests = 0;
@@ -55,11 +60,24 @@ export class Starter {
  */
 export async function resolveTask(transport: Transport, task: unknown, limits?: Limits): Promise<TaskId> {
   const given = parseTask(task);
-  return "offset" in given ? given : parseTaskId((await holderOf(transport, given, limits)).id);
+  return "offset" in given ? given : parseTaskId((await holderOf(transport, given, limits)).task);
 }
 
-export function holderOf(transport: Transport, { id, topic }: NamedTask, limits?: Limits): Promise<Task> {
-  return byName(transport, topic, transport.call<Task>(taskPath(id), undefined, limits));
+/** Finds the task that has a name, and the first task of its chain. Any permission on tasks is enough. */
+export async function holderOf(transport: Transport, { id, topic }: NamedTask, limits?: Limits): Promise<Holder> {
+  try {
+    return await transport.call<Holder>(taskPath(id, "resolve"), undefined, limits);
+  } catch (error) {
+    if (!(error instanceof Refused && mayLackResolve(error))) throw error;
+  }
+  // Before 0.4.0, a broker tells the id only with the task's state, which needs `Produce`.
+  const found = await byName(transport, topic, transport.call<Task>(taskPath(id), undefined, limits));
+  return { task: found.id, first_task: found.first_task ?? found.id };
+}
+
+/** A broker without names responds to an unknown route with `not_found`, and a later one with `invalid`. */
+function mayLackResolve({ kind, message }: Refused): boolean {
+  return kind === "not_found" ? message.includes("is not a route") : ["invalid", "unsupported"].includes(kind);
 }
 
 /** Awaits a request that addresses a task by name. If the broker is too old for names, throws an error that says so. */

@@ -17,10 +17,7 @@ export function listTasks(transport: Transport, query: Record<string, string>): 
 
 /** Expands a short task id. A tree may have any name, so an existing tree that is called `jobs@7` wins. */
 export async function fullRoot(transport: Transport, root: string | TaskName, topics: string[] = []): Promise<string> {
-  if (root instanceof TaskName) {
-    const { id, first_task = id } = await holderOf(transport, namedTask(root.topic, root.text));
-    return first_task;
-  }
+  if (root instanceof TaskName) return (await holderOf(transport, namedTask(root.topic, root.text))).first_task;
   if (isSpelledName(root))
     transport.logger.warn(`${JSON.stringify(root)} stands for a tree here; for a name, pass named(queue, text)`);
   if (!SHORT_ID.test(root)) return root;

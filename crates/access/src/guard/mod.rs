@@ -36,7 +36,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::{self, Access, Permission, Resource};
 use danube_core::edge::EDGE_HEADER;
-use danube_core::task::TaskId;
+use danube_core::task::TaskRef;
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_keys::{AuditEntry, PeerAuthError, TokenClaims};
 use danube_wire::peer::{CLIENT_ADDRESS, FORWARDED};
@@ -52,6 +52,9 @@ const SESSION: Access = access::of_method("Stream", "session");
 /// Access rules of the RPCs that read the steps of tasks, for which `ReadPayload` is enough too.
 const STEP_READS: [Access; 2] =
     [access::of_method("Tasks", "read_steps"), access::of_method("Tasks", "export_tasks")];
+/// Access rule of the RPC that finds the id for a task name. Every permission that some call on an
+/// id needs is enough for it, so that a name works wherever an id does.
+const RESOLVE_TASK: Access = access::of_method("Tasks", "resolve_task");
 /// Access rules of the RPCs that return only a subject's versions. A tenant may call them for the
 /// subjects of its topics, even those that it may not change.
 const SCHEMA_READS: [Access; 3] = [
@@ -91,7 +94,7 @@ pub struct AuthRequest<'a> {
     peer: Option<&'a Peer>,
     resource: Result<AuthResource, Fault>,
     secondary_topic: Result<Option<(Permission, TopicName)>, Fault>,
-    single_task: Option<TaskId>,
+    single_task: Option<TaskRef>,
 }
 
 impl AuthRequest<'_> {
@@ -354,9 +357,15 @@ pub fn may_forward(
     claims.is_ok_and(|claims| claims.is_none_or(may))
 }
 
-/// Returns a permission that is accepted in place of the one that `access` requires, if any.
-pub fn alternative_permission(access: &Access) -> Option<Permission> {
-    STEP_READS.iter().any(|read| read.call == access.call).then_some(Permission::ReadPayload)
+/// Returns the permissions that are each accepted in place of the one that `access` requires.
+pub fn alternative_permissions(access: &Access) -> &'static [Permission] {
+    if access.call == RESOLVE_TASK.call {
+        &[Permission::Consume, Permission::ReadPayload, Permission::ManageTopic]
+    } else if STEP_READS.iter().any(|read| read.call == access.call) {
+        &[Permission::ReadPayload]
+    } else {
+        &[]
+    }
 }
 
 /// Records a rejected peer RPC in the audit log without waiting for the write.
@@ -516,8 +525,9 @@ impl AccessControl {
         access: &Access,
         resource: &AuthResource,
     ) -> Result<(), Fault> {
-        if alternative_permission(access)
-            .is_some_and(|other| self.may(view, claims, other, resource))
+        if alternative_permissions(access)
+            .iter()
+            .any(|other| self.may(view, claims, *other, resource))
         {
             return Ok(());
         }

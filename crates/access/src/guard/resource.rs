@@ -9,8 +9,7 @@ use danube_catalog::security::Target;
 use danube_catalog::{Catalog, WORKFLOWS_LEVEL, is_audit_topic};
 use danube_core::delivery::LeaseReceipt;
 use danube_core::name::{PrincipalName, RoleName};
-use danube_core::task::TaskId;
-use danube_core::task::TaskRef;
+use danube_core::task::{NamedTask, TaskId, TaskName, TaskRef};
 use danube_core::{
     ConsumerId, Fault, FaultKind, NamespaceName, ProducerId, SchemaId, SubjectName,
     SubscriptionName, TopicId, TopicName,
@@ -150,7 +149,7 @@ pub trait AuthorizableRequest {
     }
 
     /// Returns the task that the request is limited to, if its RPC issues or accepts task tokens.
-    fn single_task(&self) -> Option<TaskId> {
+    fn single_task(&self) -> Option<TaskRef> {
         None
     }
 }
@@ -278,13 +277,18 @@ impl AuthorizableRequest for task::CancelTasksRequest {
         partition_of_root(view, &self.topic, &self.root)
     }
 
-    fn single_task(&self) -> Option<TaskId> {
-        let task: TaskId = self.root.parse().ok().filter(|_| self.task_name.is_empty())?;
+    fn single_task(&self) -> Option<TaskRef> {
         let topic = TopicName::parse(&self.topic).ok()?;
+        if self.root.is_empty() {
+            let name = TaskName::parse(&self.task_name).ok()?;
+            return Some(TaskRef::Name(NamedTask { queue: topic, name }));
+        }
+        let task: TaskId = self.root.parse().ok().filter(|_| self.task_name.is_empty())?;
         // A task token does not cover an id with padding, such as leading zeros, because each
         // spelling would get a cancellation tombstone of its own.
         let is_padded = self.root.len() > task.to_string().len();
-        (!is_padded && (topic == task.topic || topic == task.topic.base())).then_some(task)
+        let is_own_topic = topic == task.topic || topic == task.topic.base();
+        (!is_padded && is_own_topic).then_some(TaskRef::Id(task))
     }
 }
 
@@ -293,7 +297,7 @@ impl AuthorizableRequest for task::ReadOutputRequest {
         task_topic(&self.task)
     }
 
-    fn single_task(&self) -> Option<TaskId> {
+    fn single_task(&self) -> Option<TaskRef> {
         self.task.parse().ok()
     }
 }
@@ -308,7 +312,7 @@ impl AuthorizableRequest for task::IssueTaskTokenRequest {
         Ok(self.may_cancel.then(|| (Permission::Consume, task.topic().clone())))
     }
 
-    fn single_task(&self) -> Option<TaskId> {
+    fn single_task(&self) -> Option<TaskRef> {
         self.task.parse().ok()
     }
 }

@@ -6,8 +6,8 @@ use super::{AccessControl, AuthResource, AuthorizableRequest, CallContext, Calle
 use crate::shares::{Holder, Permit, Resource};
 use danube_catalog::Catalog;
 use danube_catalog::access::{self, Access};
-use danube_core::task::TaskId;
-use danube_core::{Fault, FaultKind};
+use danube_core::task::TaskRef;
+use danube_core::{Fault, FaultKind, TopicName};
 use danube_keys::{TaskScope, TokenClaims};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -47,8 +47,8 @@ pub(super) fn check_call(claims: &TokenClaims, call: &str) -> Result<(), Fault> 
 }
 
 /// Checks that a token may be used for a call about `task`. A task token also covers its task's
-/// successors, which only the partition's owner knows. So any later task in the partition passes
-/// here, and the handler must check it.
+/// successors and their name, which only the partition's owner knows. So any later task and any
+/// name in the partition pass here, and the handler must check them.
 ///
 /// # Errors
 /// `Unauthenticated` for an RPC that takes no task token, or `Denied`.
@@ -56,17 +56,21 @@ pub(super) fn check_scope(
     view: &Catalog,
     claims: &TokenClaims,
     access: &Access,
-    task: Option<&TaskId>,
+    task: Option<&TaskRef>,
 ) -> Result<(), Fault> {
     let Some(scope) = &claims.scope else { return Ok(()) };
     check_call(claims, access.call)?;
     let denied = |message: String| Err(Fault::new(FaultKind::Denied, message));
-    let may_be_successor = |task: &TaskId| {
-        task.topic == scope.task.topic
-            && task.offset > scope.task.offset
-            && view.topic(&task.topic).is_some_and(|topic| topic.id == scope.topic_id)
+    let is_own_partition = |name: &TopicName| {
+        *name == scope.task.topic
+            && view.topic(name).is_some_and(|topic| topic.id == scope.topic_id)
     };
-    if !task.is_some_and(|task| *task == scope.task || may_be_successor(task)) {
+    let may_be_covered = |task: &TaskRef| match task {
+        TaskRef::Id(id) if *id == scope.task => true,
+        TaskRef::Id(id) => id.offset > scope.task.offset && is_own_partition(&id.topic),
+        TaskRef::Name(named) => is_own_partition(&named.queue),
+    };
+    if !task.is_some_and(may_be_covered) {
         return Err(not_for_this_task(scope));
     }
     if is_replaced(view, scope) {

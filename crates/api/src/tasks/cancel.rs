@@ -7,7 +7,7 @@
 //! unacknowledged.
 
 use super::list::check_exists;
-use super::{chain, descendants, names, retries, token};
+use super::{descendants, names, retries, token};
 use crate::dispatch::Method;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
@@ -54,9 +54,8 @@ pub(crate) async fn call(
     let topic = TopicName::parse(&topic)?;
     if !task_name.is_empty() {
         let named = NamedTask { queue: topic.clone(), name: TaskName::parse(&task_name)? };
-        root = chain::resolve(deps, &caller, &named.to_string()).await?.to_string();
-    }
-    if let Ok(id) = root.parse() {
+        root = token::resolve(deps, &caller, &METHOD, &named.to_string()).await?.to_string();
+    } else if let Ok(id) = root.parse() {
         token::check(deps, &caller, &METHOD, &id).await?;
     }
     // Require the task to exist, or a future message at that offset would be cancelled.

@@ -1,6 +1,6 @@
 //! Resolves a task name to its partition, and to the task that has the name.
 
-use super::retries;
+use super::{chain, retries};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
@@ -185,5 +185,11 @@ pub(super) async fn resolve(
             follow(deps, &caller, id, "").await?.as_ref().and_then(last_of).unwrap_or(id.offset)
         }
     };
-    Ok(ResolveTaskResponse { task: TaskId { topic: task.topic().clone(), offset }.to_string() })
+    let task = TaskId { topic: task.topic().clone(), offset };
+    let mut first_task = String::new();
+    if request.with_first_task {
+        let offset = Box::pin(chain::first_of(deps, &caller, &task)).await?;
+        first_task = TaskId { offset, ..task.clone() }.to_string();
+    }
+    Ok(ResolveTaskResponse { task: task.to_string(), first_task })
 }

@@ -8,7 +8,7 @@ use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
 use danube_core::task::TaskId;
-use danube_core::{Fault, Offset, WallMs};
+use danube_core::{Fault, FaultKind, Offset, WallMs};
 use danube_keys::TaskScope;
 use danube_wire::proto::task::{IssueTaskTokenRequest, IssueTaskTokenResponse};
 
@@ -77,6 +77,24 @@ pub(super) async fn check(
         return Ok(());
     }
     Err(deps.access.deny_task(caller.clone(), method.path(), scope))
+}
+
+/// Resolves an id or a task name like [`chain::resolve`], and [checks](check) the task. A task token
+/// gets the same denial for a missing name as for that of another task.
+pub(super) async fn resolve(
+    deps: &TaskDeps,
+    caller: &Caller,
+    method: &Method,
+    task: &str,
+) -> Result<TaskId, Fault> {
+    let found = match (chain::resolve(deps, caller, task).await, scope_of(caller)) {
+        (Err(fault), Some(scope)) if fault.kind == FaultKind::NotFound => {
+            return Err(deps.access.deny_task(caller.clone(), method.path(), scope));
+        }
+        (found, _) => found?,
+    };
+    check(deps, caller, method, &found).await?;
+    Ok(found)
 }
 
 /// Returns the first task in the chain of successors that includes `task`, like

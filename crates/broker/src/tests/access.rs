@@ -149,13 +149,29 @@ async fn attack_20_every_rpc_requires_its_permission() {
             fixture.bind(&role, &role, &Scope::Cluster).await;
         }
     }
-    // Either of two permissions allows reading steps.
-    let readers = [Permission::Consume, Permission::ReadPayload];
-    let others = Permission::ALL.into_iter().filter(|other| !readers.contains(other));
-    let permissions = Permissions::of(&others.collect::<Vec<_>>());
-    let role = Role { name: name("without-either".to_owned()), permissions };
-    fixture.change(CreateRole { role, super_admins: vec![] }).await;
-    fixture.bind("without-either", "without-either", &Scope::Cluster).await;
+    // Any of several permissions allows these calls.
+    let choices: [(&str, &[Permission]); 4] = [
+        ("ReadSteps", &[Permission::Consume, Permission::ReadPayload]),
+        ("ExportTasks", &[Permission::Consume, Permission::ReadPayload]),
+        ("GetTopicSchema", &[Permission::Produce, Permission::ManageSchema]),
+        (
+            "ResolveTask",
+            &[
+                Permission::Produce,
+                Permission::Consume,
+                Permission::ReadPayload,
+                Permission::ManageTopic,
+            ],
+        ),
+    ];
+    for (method, accepted) in choices {
+        let others = Permission::ALL.into_iter().filter(|other| !accepted.contains(other));
+        let permissions = Permissions::of(&others.collect::<Vec<_>>());
+        let role = format!("without-{method}");
+        let created = Role { name: name(role.clone()), permissions };
+        fixture.change(CreateRole { role: created, super_admins: vec![] }).await;
+        fixture.bind(&role, &role, &Scope::Cluster).await;
+    }
     for row in CALLS {
         let permission = row.permission.as_str();
         let code_for = async |token: Option<&str>| fixture.call(row.call, token).await;
@@ -168,8 +184,8 @@ async fn attack_20_every_rpc_requires_its_permission() {
             );
         }
         let needs_none = row.resource == Resource::Caller;
-        let reads_steps = row.call.ends_with("/ReadSteps") || row.call.ends_with("/ExportTasks");
-        let lacks = if reads_steps { "either" } else { permission };
+        let choice = choices.iter().find(|(method, _)| row.call.ends_with(&format!("/{method}")));
+        let lacks = choice.map_or(permission, |(method, _)| method);
         for who in ["nobody", &format!("without-{lacks}")].into_iter().filter(|_| !needs_none) {
             let code = code_for(Some(&fixture.bearer(who, LONG_MS))).await;
             assert_eq!(code, Some(Code::PermissionDenied), "{} as {who}", row.call);

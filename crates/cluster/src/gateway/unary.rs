@@ -185,7 +185,7 @@ impl Routing<'_> {
                 };
                 let request = self.call.request();
                 has(access.permission)
-                    || guard::alternative_permission(access).is_some_and(has)
+                    || guard::alternative_permissions(access).iter().copied().any(has)
                     || guard::has_task_token_for(&gateway.access, view, context, access, request)
             })
         };

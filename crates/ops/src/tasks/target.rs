@@ -31,7 +31,7 @@ impl TaskArg {
         if let TaskRef::Id(id) = task {
             return Ok(id);
         }
-        let request = ResolveTaskRequest { task: task.to_string() };
+        let request = ResolveTaskRequest { task: task.to_string(), with_first_task: false };
         let found = call(session.tasks().await?.resolve_task(request)).await;
         let found = found.map_err(|status| log_error("the name cannot be resolved", &status))?;
         Ok(found.task.parse()?)

@@ -114,7 +114,7 @@ impl Client {
         if let TaskRef::Id(id) = task {
             return Ok(id);
         }
-        let request = proto::ResolveTaskRequest { task: task.to_string() };
+        let request = proto::ResolveTaskRequest { task: task.to_string(), with_first_task: false };
         let found = self
             .call_with_retry(task.topic().as_str(), request, |mut tasks, request| async move {
                 tasks.resolve_task(request).await

@@ -268,6 +268,18 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(steps::signal(call)),
     },
     Route {
+        id: "resolveTask",
+        target: Target::TaskVerb("resolve"),
+        rpc: Some(of_method("Tasks", "resolve_task")),
+        description: "Returns the id of the task that has a name, or of a task's last retry or \
+                      successor. Needs `Produce`, `Consume`, `ReadPayload` or `ManageTopic`.",
+        query: &[],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<sessions::ResolveResponse>),
+        handler: |call| Box::pin(sessions::resolve(call)),
+    },
+    Route {
         id: "readSteps",
         target: Target::TaskVerb("steps"),
         rpc: Some(of_method("Tasks", "read_steps")),

@@ -1,4 +1,4 @@
-//! Handles the HTTP route `:start`, and resolves the name of a task.
+//! Handles the HTTP routes `:start` and `:resolve`, and resolves the name of a task for others.
 
 use super::call::Call;
 use super::json::messages::NewMessage;
@@ -6,8 +6,8 @@ use super::json::steps::SignalRequest;
 use super::publish::refuse_message_options;
 use super::response::json_response;
 use axum::response::Response;
-use danube_core::Fault;
 use danube_core::task::{TaskId, TaskRef};
+use danube_core::{Fault, FaultKind};
 use danube_wire::proto::task as proto;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -53,11 +53,32 @@ pub(super) async fn start(call: Call) -> Result<Response, Fault> {
     Ok(json_response(&StartResponse { task: started.task, is_new: started.is_new }))
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ResolveResponse {
+    /// The id of the task that has the name, or of the last retry or successor of the given id.
+    task: String,
+    /// The first task of the chain that `task` continues, or else `task`.
+    first_task: String,
+}
+
+pub(super) async fn resolve(call: Call) -> Result<Response, Fault> {
+    let request = proto::ResolveTaskRequest { task: call.name.clone(), with_first_task: true };
+    let proto::ResolveTaskResponse { task, first_task } =
+        call.backend.tasks.resolve_task(&call.credentials, request).await?;
+    if first_task.is_empty() {
+        return Err(Fault::new(
+            FaultKind::Unsupported,
+            "the queue's broker runs a version without `:resolve`; complete the upgrade",
+        ));
+    }
+    Ok(json_response(&ResolveResponse { task, first_task }))
+}
+
 /// Returns the id of the task in the request's path. If the path has a task name, resolves it.
 pub(super) async fn task_id(call: &Call) -> Result<TaskId, Fault> {
     if let TaskRef::Id(id) = call.name.parse()? {
         return Ok(id);
     }
-    let request = proto::ResolveTaskRequest { task: call.name.clone() };
+    let request = proto::ResolveTaskRequest { task: call.name.clone(), with_first_task: false };
     call.backend.tasks.resolve_task(&call.credentials, request).await?.task.parse()
 }

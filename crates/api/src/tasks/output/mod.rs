@@ -65,8 +65,7 @@ pub(super) async fn read(
     if after.event == EventId::End {
         return Ok(ReadOutputResponse { has_ended: true, ..ReadOutputResponse::default() });
     }
-    let task = chain::resolve(deps, &caller, &task).await?;
-    token::check(deps, &caller, &METHOD, &task).await?;
+    let task = token::resolve(deps, &caller, &METHOD, &task).await?;
     let read = Read {
         deps,
         context,
