@@ -35,6 +35,10 @@ class Ping:
     pass
 
 
+class Filter(TypedDict, total=False):
+    to: str
+
+
 @dataclass
 class Charge:
     amount: int
@@ -73,6 +77,24 @@ class Unions(unittest.IsolatedAsyncioTestCase):
     def test_the_member_that_would_have_written_a_value_reads_it(self):
         for value, kind in ((Sms("a"), Email | Sms), (Ping(), Order | Ping), (1.0, Decimal | float), (1, Decimal | int)):
             self.check(value, kind, value)
+
+    def test_the_first_member_that_writes_an_empty_object_reads_it(self):
+        self.check(Filter(), Filter | Ping, {})
+        self.check(Filter(), Ping | Filter, Ping())
+        self.check(Filter(), Order | Filter | Ping, {})
+
+    def test_a_class_without_fields_is_labelled_beside_a_typed_dict_without_required_keys(self):
+        @worker("reports")
+        def report(ctx: Context[Filter | Ping]) -> str:
+            return repr(ctx.data)
+
+        self.assertEqual([report(TestContext(sent)) for sent in (Filter(), Ping())], ["{}", "Ping()"])
+
+    def test_a_whole_number_of_seconds_is_read_by_the_member_that_writes_a_float(self):
+        for kind in (int | timedelta, timedelta | int):
+            self.check(timedelta(seconds=30), kind, timedelta(seconds=30))
+            self.check(30.0, kind, timedelta(seconds=30))
+            self.check(30, kind, 30)
 
     def test_otherwise_the_first_member_that_can_reads_it(self):
         self.check({"to": "a"}, Email | Sms, Email("a"))

@@ -18,6 +18,7 @@ from types import NoneType
 from typing import Any
 
 from .attributes import PREFIX
+from .hints import is_typed_dict, required_keys
 from .unions import field_names, is_record_class
 
 CLASS_LABEL = "x-payload-classes"
@@ -40,7 +41,8 @@ sent_classes: ContextVar[dict[int, str] | None] = ContextVar("sent_classes", def
 def has_lookalike(kind: type) -> bool:
     """Returns whether `kind` is a dataclass or model with the same field names as another one in its module.
 
-    Only such classes are ambiguous in JSON and need a label.
+    Only such classes are ambiguous in JSON and need a label. One without fields also looks like a `TypedDict` that requires
+    no key.
     """
     if not is_record_class(kind):
         return False
@@ -49,6 +51,8 @@ def has_lookalike(kind: type) -> bool:
         # The metaclass of an unrelated class may raise anything for an unknown attribute.
         with suppress(Exception):
             if other is not kind and is_record_class(other) and field_names(other) == names:
+                return True
+            if not names and is_typed_dict(other) and not required_keys(other):
                 return True
     return False
 

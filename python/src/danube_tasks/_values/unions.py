@@ -56,7 +56,8 @@ def by_fit(value: dict[str, Any], members: list[Any], sent_class: str | None) ->
     # A mapping type fits every JSON object, but must not outrank a class that also keeps all of the object's fields.
     mapping_rank = min((rank for rank in ranks if rank and rank[0] == 0), default=(0, _Fit.SAME_FIELDS))
     ordered = [members[index] for index in sorted(range(len(members)), key=lambda index: ranks[index] or mapping_rank)]
-    if sent_class and is_record_class(class_of(ordered[0])):
+    first = class_of(ordered[0])
+    if sent_class and (is_record_class(first) or (not value and is_typed_dict(first))):
         ordered.sort(key=lambda member: getattr(class_of(member), "__name__", None) != sent_class)
     return ordered
 
@@ -71,7 +72,8 @@ def _rank(value: dict[str, Any], member: Any) -> tuple[int, int] | None:
         return dropped, len(names - value.keys())
     if dropped:
         return dropped, _Fit.NEEDS_DEFAULTS
-    if len(names) == len(value):
+    # A `TypedDict` writes the empty object just as a class without fields does.
+    if len(names) == len(value) or (not value and is_typed_dict(class_of(member))):
         return 0, _Fit.SAME_FIELDS
     origin = class_of(member)
     unwritten = {name for name, field in getattr(origin, "model_fields", {}).items() if field.exclude}
