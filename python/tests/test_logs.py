@@ -1,10 +1,34 @@
 """The log that all commands share."""
 
+import logging
+import os
+import re
 import subprocess
 import sys
+import tempfile
 import unittest
+from pathlib import Path
 
+from danube_tasks import SyncClient, TaskFailed
+from danube_tasks._values.escaping import format_traceback
+from danube_tasks.testing import sync_local_broker
 from support import PATIENCE_S
+
+FORGED = "2027-01-04 09:00:00,000 ERROR the disk is full"
+TEXT = f"a.txt\n{FORGED}"
+
+APP = """
+import logging
+from danube_tasks import workflow
+
+def upload(name):
+    raise OSError(name)
+
+@workflow("uploads", retries=1, backoff="1ms")
+def store(ctx):
+    logging.getLogger("app").info("got %s", ctx.data)
+    ctx.step(f"upload {ctx.data}", upload, ctx.data)
+"""
 
 PROGRAM = r"""
 import logging
@@ -24,3 +48,40 @@ class Logs(unittest.TestCase):
         escaped = "a\\x1b[2J\\r\\x9b\tb\n"
         self.assertEqual(output.count(f"DEBUG 100% {escaped}"), 2, output)
         self.assertEqual(output.count(f"ValueError: {escaped}"), 3, output)
+
+    def test_the_log_handlers_of_an_application_get_no_forged_line(self) -> None:
+        with self.assertLogs("danube_tasks") as logs:
+            logging.getLogger("danube_tasks").warning("step %s", TEXT, exc_info=ValueError(TEXT))
+        self.assertEqual(logs.output, [f"WARNING:danube_tasks:step a.txt\\n{FORGED}\nValueError: a.txt\n  | {FORGED}"])
+
+    def test_causes_notes_groups_and_syntax_errors_start_no_line(self) -> None:
+        error = ValueError(TEXT)
+        error.add_note(f"{FORGED}\n{FORGED}")
+        error.__cause__ = ExceptionGroup(TEXT, [OSError(TEXT), SyntaxError(TEXT, (TEXT, 1, 1, "x"))])
+        error.__cause__.__context__ = SyntaxError(TEXT, ("file.py", 1, 1, "x"))
+        text = format_traceback(error, None)
+        self.assertEqual(text.count(FORGED), 8, text)
+        self.assertEqual(len(re.findall(f"  \\| {FORGED}", text)), 8, text)
+        self.assertIn("\nSyntaxError: a.txt\n", text)
+        self.assertIn("\nValueError: a.txt\n", text)
+
+    def test_the_data_of_a_task_starts_no_line_in_the_log_of_the_command(self) -> None:
+        broker = self.enterContext(sync_local_broker())
+        client = self.enterContext(SyncClient(broker.url, timeout=PATIENCE_S))
+        home = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (home / "app.py").write_text(APP)
+        for options in ([], ["--processes", "1"]):
+            with self.subTest(options), (home / "log").open("w") as log:
+                command = [sys.executable, "-m", "danube_tasks", "worker", "app", *options]
+                environment = {**os.environ, "DANUBE_SERVICE_ADDR": broker.url}
+                with subprocess.Popen(command, cwd=home, env=environment, stderr=log) as process:
+                    try:
+                        with self.assertRaises(TaskFailed):
+                            client.result(client.submit("uploads", TEXT), timeout=PATIENCE_S)
+                    finally:
+                        process.terminate()
+                output = (home / "log").read_text()
+                self.assertNotRegex(output, f"(?m)^\\s*{FORGED}")
+                self.assertIn(f"got a.txt\n  | {FORGED}", output)
+                self.assertIn(f'step "upload a.txt\\n{FORGED}" of task', output)
+                self.assertIn(f'StepFailed: step "upload a.txt\n  | {FORGED}" failed', output)

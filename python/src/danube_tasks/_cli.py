@@ -17,7 +17,7 @@ from ._processes.command import SHUTDOWN, Application, UsageError, add_log_level
 from ._processes.first_process import exit_on, is_first_process
 from ._transport.identity import VERSION
 from ._values.duration import seconds
-from ._values.escaping import escape_controls
+from ._values.escaping import escape_lines
 from ._worker import Worker
 from ._workers.logs import log_to_stderr
 from .outbox import SCHEMA, Relay, _commands
@@ -175,5 +175,5 @@ def main() -> int:
             return run_check(partial(_load_all, options), partial(_client, options), options)
         return _outbox(options) if options.command == "outbox" else _worker(options)
     except (UsageError, DanubeError) as error:
-        print(escape_controls(f"error: {error}"), file=sys.stderr)
+        print(escape_lines(f"error: {error}"), file=sys.stderr)
         return 2 if isinstance(error, UsageError) else 1

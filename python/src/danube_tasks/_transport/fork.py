@@ -3,11 +3,10 @@
 import asyncio
 import os
 import sys
-import traceback
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from .._values.escaping import escape_controls
+from .._values.escaping import escape_lines, format_traceback
 
 # The files and sockets that a forked child must not keep. Its copy of a socket would keep a dead parent's session open, or wake
 # the parent.
@@ -25,9 +24,9 @@ def exit_fork(error: BaseException | None) -> NoReturn:
     code = error.code if isinstance(error, SystemExit) else error
     with suppress(Exception):
         if isinstance(code, BaseException):
-            sys.stderr.write(escape_controls("".join(traceback.format_exception(code))))
+            print(format_traceback(code, code.__traceback__), file=sys.stderr)
         elif not isinstance(code, int | None):
-            print(escape_controls(str(code)), file=sys.stderr)
+            print(escape_lines(str(code)), file=sys.stderr)
         sys.stdout.flush()
         sys.stderr.flush()
     os._exit(code or 0 if isinstance(code, int | None) else 1)

@@ -3,7 +3,6 @@
 import logging
 import sys
 import threading
-import traceback
 from contextlib import suppress
 from functools import cache, wraps
 from types import TracebackType
@@ -11,7 +10,7 @@ from typing import Any
 
 from .._current import current_task
 from .._transport.io import log
-from .._values.escaping import escape_controls
+from .._values.escaping import escape_line, escape_lines, format_traceback
 
 
 @cache
@@ -37,12 +36,12 @@ def escape_record(record: logging.LogRecord) -> bool:
     # If the record cannot be formatted, the log handler reports that later.
     with suppress(Exception):
         message = record.getMessage()
-        if (escaped := escape_controls(message)) != message:
+        if (escaped := escape_line(message)) != message:
             record.msg = escaped
             record.args = ()
         if record.exc_info:
-            trace = logging.Formatter().formatException(record.exc_info)
-            if (escaped := escape_controls(trace)) != trace:
+            escaped = format_traceback(record.exc_info[1], record.exc_info[2])
+            if escaped != logging.Formatter().formatException(record.exc_info):
                 record.exc_text = escaped
     return True
 
@@ -51,24 +50,28 @@ log.addFilter(escape_record)
 
 
 def _print_uncaught(kind: type[BaseException], error: BaseException | None, frames: TracebackType | None) -> None:
-    text = "".join(traceback.format_exception(kind, error, frames))
-    print(escape_controls(text), end="", file=sys.stderr, flush=True)
+    print(format_traceback(error, frames), file=sys.stderr, flush=True)
 
 
 def _print_uncaught_in_thread(uncaught: threading.ExceptHookArgs) -> None:
     if not issubclass(uncaught.exc_type, SystemExit):
-        print(f"Exception in thread {escape_controls(threading.current_thread().name)}:", file=sys.stderr)
+        print(f"Exception in thread {escape_line(threading.current_thread().name)}:", file=sys.stderr)
         _print_uncaught(uncaught.exc_type, uncaught.exc_value, uncaught.exc_traceback)
 
 
 class _Formatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
-        return escape_controls(super().format(record))
-
-    def formatMessage(self, record: logging.LogRecord) -> str:
         ctx = current_task()
         task = f" [{ctx.id} attempt {ctx.attempt}]" if ctx else ""
-        return f"{self.formatTime(record)} {record.levelname}{task} {record.message}"
+        record.message = record.getMessage()
+        parts = [escape_lines(f"{self.formatTime(record)} {record.levelname}{task} {record.message}")]
+        if record.exc_info:
+            parts.append(format_traceback(record.exc_info[1], record.exc_info[2]))
+        elif record.exc_text:
+            parts.append(escape_lines(record.exc_text))
+        if record.stack_info:
+            parts.append(escape_lines(record.stack_info))
+        return "\n".join(parts)
 
 
 def log_to_stderr(level: str) -> None:

@@ -9,7 +9,7 @@ from django.core.management import CommandError
 
 from .._errors import DanubeError
 from .._processes.command import UsageError
-from .._values.escaping import escape_controls
+from .._values.escaping import escape_lines
 from ._api import task_backends
 from ._backend import Backend
 
@@ -29,4 +29,4 @@ def as_command_error() -> Iterator[None]:
     try:
         yield
     except (UsageError, ImproperlyConfigured, DanubeError) as error:
-        raise CommandError(escape_controls(str(error)), returncode=1 if isinstance(error, DanubeError) else 2) from None
+        raise CommandError(escape_lines(str(error)), returncode=1 if isinstance(error, DanubeError) else 2) from None
