@@ -140,6 +140,8 @@ class Rows(Case):
             ({"attributes": json.dumps({"n" * 20_000: ""})}, "attribute"),
             ({"key": "k" * 20_000}, "key"),
             ({"schema_subject": "unknown"}, "cannot use the schema subject 'unknown'"),
+            ({"attributes": '{"x-danube-schema-version": 1}'}, 'not an object such as {"pinned": 1}'),
+            ({"attributes": '{"x-danube-schema-version": {"pinned": 1}}'}, "name the subject with `schema`"),
             ({"schema_id": -1}, "`schema_id` was -1"),
             ({"schema_id": 0}, "cannot fetch schema 0"),
             ({"schema_id": 1 << 62}, "cannot fetch schema"),
@@ -412,6 +414,34 @@ class Schemas(Case):
         self.drained()
         self.assertEqual((self.decoded(self.topic), self.errors()), ([{"n": 1}, {"n": 1, "extra": 4}], []))
 
+    def test_each_row_of_a_batch_has_its_own_version_and_a_mismatch_names_an_older_one(self) -> None:
+        self.register({"name": "old", "type": "int"})
+        self.register()
+        self.create_queue("--schema-subject", self.topic.rpartition("/")[2])
+        self.enforce()
+        with self.connect() as connection:
+            outbox.submit(connection, self.topic, {"n": 1, "old": 7}, schema_version=1)
+            outbox.submit(connection, self.topic, {"n": 2, "old": 7})
+            outbox.submit(connection, self.topic, {"n": 3}, schema_version=">=3")
+            outbox.submit(connection, self.topic, {"n": 4}, schema_version=">=2", task_name="named")
+            outbox.submit(connection, self.topic, {"n": 5})
+        self.relay()
+        self.drained()
+        self.assertEqual(self.decoded(self.topic), [{"n": 1, "old": 7}, {"n": 4}, {"n": 5}])
+        mismatch, too_new = self.errors()
+        self.assertIn("fits version 1, which `schema_version=1` selects", mismatch)
+        self.assertIn("at least version 3", too_new)
+
+    def test_bytes_that_do_not_match_are_relayed_in_their_order_with_a_warning(self) -> None:
+        self.register()
+        with self.connect() as connection:
+            for data in (b"7,Ann", {"n": 1}):
+                outbox.submit(connection, self.topic, data, schema=self.topic.rpartition("/")[2])
+        self.relay()
+        self.drained()
+        self.logged("are sent unchanged, but readers may fail")
+        self.assertEqual(self.decoded(self.topic), ["7,Ann", {"n": 1}])
+
 
 class Encodings(Case):
     def test_a_database_need_not_be_in_utf_8(self) -> None:
@@ -609,7 +639,7 @@ class Principals(Case):
         self.insert([{}])
         store = self.store()
         [batch] = store.claim("dead", "", [Want(self.topic, 1, 1)], 1_000, 0)
-        store.pin_schema(batch.stamp, None, 1, 1)
+        store.pin_schema(batch.stamp, [1], 1, 1)
         self.log.clear()
         relay = self.relay(broker=broker, token="junk")
         wait_until(lambda: self.errors() or any("' wait: " in line for line in self.log))

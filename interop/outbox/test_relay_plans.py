@@ -75,7 +75,7 @@ class Plans(RelayCase):
             stamps = [batch.stamp for batch in store.claim(statistics, "", wants, 1 << 20, 0)]
             self.assertEqual(store.take_over([batch.stamp for batch in store.expired([], 10)], [], 1), stamps)
             store.renew(stamps, 1)
-            store.pin_schema(stamps[0], None, 1, 1)
+            store.pin_schema(stamps[0], range(1, 101), 1, 1)
             store.read(stamps, 1 << 20)
             store.finish([Ending(stamp, dict.fromkeys(range(1, 101), Stored("task"))) for stamp in stamps])
             store.purge(10)

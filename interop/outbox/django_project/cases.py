@@ -262,11 +262,12 @@ class WithoutWorker(unittest.TestCase):
             self.assertEqual(store.expired([], 5), [batch])
             self.assertEqual(store.take_over([stamp], [], 600), [stamp])
             self.assertEqual((store.expired([], 5), store.expired(["first"], 5)), ([], [batch]))
-            store.pin_schema(stamp, None, 3, 4)
-            store.pin_schema(stamp, None, 5, 6)
+            store.pin_schema(stamp, [11], 3, 4)
+            store.pin_schema(stamp, [10, 11], 5, 6)
             too_large, small, *_ = store.read([stamp], 100)[0]
             self.assertEqual((too_large.payload, bytes(small.payload), small.ticket), (b"", b'"data"', tracked))
             self.assertEqual((small.sequence, small.schema_id, small.schema_version), (11, 3, 4))
+            self.assertEqual([row.schema_id for row in store.read([stamp], 100)[0]], [5, 3, None, None, None])
             self.assertEqual(store.finish([Ending(stamp, needs_first_claim=True)]), [stamp])
             in_a_week = int(time.time()) + 7 * 86_400
             stored = {10: Stored(f"{topic}@0", in_a_week), 11: Stored(f"{topic}@1"), 12: Stored(f"{topic}@2")}

@@ -30,6 +30,7 @@ from ._message import (
     attributes_of,
     choice,
     schedule_attributes,
+    schema_choice,
     split_task_id,
     task_id,
     topic_name,
@@ -51,6 +52,7 @@ from ._task_id import TaskId, expected_of, expecting
 from ._task_name import NO_SESSIONS, Naming, SubmitOptions, TaskName, address_of, as_name, check_task_name, split_options
 from ._workers.waiting import waiting_for_task
 from ._values.sizes import VALUE_LEN_MAX, check_signal
+from ._values.versions import SchemaChoice
 from ._worker import Worker
 
 if TYPE_CHECKING:
@@ -127,7 +129,7 @@ class Client:
         attributes: dict[str, str],
     ) -> str:
         if naming:
-            start = Start(topic, naming, new_message(payload, attributes), data, options.get("schema"), signal)
+            start = Start(topic, naming, new_message(payload, attributes), data, schema_choice(options), signal)
             return await self._within("StartTask", on_io(self._backend().names.start(start), self._timeout_s))
         if signal:
             raise TypeError("a middleware has removed the `task_name` of a signal with `start`")
@@ -135,7 +137,7 @@ class Client:
         if options.get("expires") is not None and not (backend := self._backend()).skips_expires_probe:
             await self._within("ProbeTask", on_io(backend.require_expires(topic), self._timeout_s))
             backend.skips_expires_probe = True
-        return await self._publish(topic, options.get("schema"), entry)
+        return await self._publish(topic, schema_choice(options), entry)
 
     @overload
     async def result(self, task: TaskId[R] | TaskName[Any, R], *, timeout: Duration | None = None, subscription: str = "") -> R: ...
@@ -184,9 +186,10 @@ class Client:
         key: str | None = None,
         attributes: Mapping[str, str] | None = None,
         schema: str | None = None,
+        schema_version: int | str | None = None,
     ) -> str:
         """Publishes a message to a topic of any kind, and returns its id. `key` is the routing key."""
-        topic, given = topic_name(topic), {"key": key, "attributes": attributes, "schema": schema}
+        topic, given = topic_name(topic), {"key": key, "attributes": attributes, "schema": schema, "schema_version": schema_version}
         options: Any = {name: value for name, value in given.items() if value is not None}
         return await sending("publish", topic, data, options, partial(self._publish_message, topic, data))
 
@@ -195,7 +198,7 @@ class Client:
 
         def send(payload: bytes, labelled: dict[str, str]) -> Awaitable[str]:
             entry = new_entry(Purpose.MESSAGE, data, payload, labelled, key if isinstance(key, bytes | None) else str(key))
-            return self._publish(topic, options.get("schema"), entry)
+            return self._publish(topic, schema_choice(options), entry)
 
         return send_encoded(data, attributes_of(options), send)
 
@@ -237,7 +240,7 @@ class Client:
         attributes[PREFIX + "deadline-ms"] = str(millis(time.time()) + millis(timeout))
 
         async def send(payload: bytes, labelled: dict[str, str]) -> Any:
-            exchange = self._backend().exchange(topic, options.get("schema"), data, payload, labelled)
+            exchange = self._backend().exchange(topic, schema_choice(options), data, payload, labelled)
             return await waiting_for_task(topic, lambda: self._within(f"a request on {topic}", on_io(exchange, seconds(timeout)), timeout))
 
         reply = await send_encoded(data, attributes, send)
@@ -417,7 +420,7 @@ class Client:
         except UnicodeDecodeError:
             raise Refused("the data of a schedule must be a JSON value or UTF-8 text") from None
         setting = await self._within(f"the lookup of {topic}", on_io(backend.registry.of_topic(topic), self._timeout_s))
-        if options.get("schema") or (setting and setting.is_enforced):
+        if schema_choice(options).is_explicit or (setting and setting.is_enforced):
             raise Refused("a scheduled message cannot have a schema; use a queue that does not enforce one")
         await self._within(f"the lookup of {topic}", on_io(backend.cluster.queue(topic), self._timeout_s))
         await self._call("SetSchedule", topic=topic, name=name, schedule={**when, **what})
@@ -496,6 +499,8 @@ class Client:
 
     async def _root(self, root: TaskRef) -> str:
         if isinstance(root, TaskName):
+            if first := await self._within("ResolveTask", on_io(self._backend().names.first_task(str(root)), self._timeout_s)):
+                return first
             info = await self.get(root)
             return info.first_task or info.id
         return await Trees(self._call).full_root(root)
@@ -512,9 +517,9 @@ class Client:
 
         return SyncClient._of(self)
 
-    def _publish(self, topic: str, subject: str | None, entry: Entry) -> Awaitable[str]:
+    def _publish(self, topic: str, schema: SchemaChoice, entry: Entry) -> Awaitable[str]:
         backend = self._backend()
-        send = partial(backend.io.post, backend.publisher.send, topic, subject, entry)
+        send = partial(backend.io.post, backend.publisher.send, topic, schema, entry)
         return self._within(f"a publish to {topic}", entry.stored.wait(self._timeout_s, send), backend=backend)
 
     async def _call(self, method: str, /, **fields: Any) -> Any:

@@ -14,8 +14,9 @@ from ._consuming.fields import MessageFields
 from ._current import CurrentTask
 from ._errors import LeaseLost, Refused
 from ._lease import Lease
-from ._message import PARTITION, PREFIX, Options, decode, topic_name
+from ._message import PARTITION, PREFIX, Options, decode, schema_choice, topic_name
 from ._messaging.blocking import blocking, blocking_overloaded
+from ._messaging.registry import Lookup
 from ._messaging.signatures import (
     D,
     Defer,
@@ -355,7 +356,7 @@ class Context(MessageFields, Generic[T]):
 
         Call it before the step that it undoes. The task is outside this one's tree, so a cancellation does not reach it."""
         endings = checked_endings(on, options)
-        build = partial(self._child_messages, topic, options)
+        build = partial(self._child_messages, topic, options, Lookup.RECENT)
         await self._durable().defer(name, topic_name(name_of(topic)), data, endings, build)
 
     async def sleep(self, name: str, duration: Duration) -> None:
@@ -412,7 +413,7 @@ class Context(MessageFields, Generic[T]):
         if isinstance(items, str | bytes | Mapping):
             raise TypeError(f"`spawn_many` takes a list with the data of each child, not a {type(items).__name__}")
         expected = expected_from(topic)
-        build = partial(self._child_messages, topic, options)
+        build = partial(self._child_messages, topic, options, Lookup.RECENT)
         return await self._durable().spawn(name, topic_name(name_of(topic)), list(items), expected, build)
 
     @overload
@@ -443,7 +444,9 @@ class Context(MessageFields, Generic[T]):
     async def submit_with_ack(self, topic: Target[None, object], **options: Unpack[Options]) -> None: ...
     async def submit_with_ack(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> None:
         """Submits a child task atomically with this task's success. If the handler fails, nothing is submitted."""
-        await self._durable().submit_with_ack(topic_name(name_of(topic)), data, partial(self._child_messages, topic, options))
+        # The schema must be current, because the broker checks this message only with the ack, when it cannot be built again.
+        build = partial(self._child_messages, topic, options, Lookup.FRESH)
+        await self._durable().submit_with_ack(topic_name(name_of(topic)), data, build)
 
     async def should_continue(self) -> bool:
         """Returns whether the step log has become long enough for `continue_with`. A replay gets the same answer."""
@@ -463,9 +466,9 @@ class Context(MessageFields, Generic[T]):
         topic = PARTITION.sub("", topic_name(self.id.partition("@")[0]))
 
         async def build() -> Any:
-            setting = await self._durable().schema(topic, None)
+            encoder = await self._durable().schemas.for_successor(topic, self._schema.reader if self._schema else None)
             with CurrentTask(self):
-                return await child_message(topic, data, {}, setting, self._policy is not None)
+                return await child_message(topic, data, {}, encoder, self._policy is not None)
 
         await self._durable().continue_with(topic, build)
         return cast(R, None)
@@ -536,14 +539,14 @@ class Context(MessageFields, Generic[T]):
     async def _wait(self, names: list[str], timeout: Duration | None, default: Any, kind: Any) -> Signal | None:
         return await self._durable().wait(names, None if timeout is None else millis(timeout), kind, default is not NO_DEFAULT)
 
-    async def _child_messages(self, target: Any, options: Options, items: Sequence[Any]) -> list[Any]:
+    async def _child_messages(self, target: Any, options: Options, lookup: Lookup, items: Sequence[Any]) -> list[Any]:
         topic = topic_name(name_of(target))
-        setting = await self._durable().schema(topic, options.get("schema"))
+        encoder = await self._durable().schemas.for_children(topic, schema_choice(options), lookup)
         messages = []
         with CurrentTask(self):
             for data in items:
                 resolve(target, data, options)
-                messages.append(await child_message(topic, data, self._below(data, options), setting, self._policy is not None))
+                messages.append(await child_message(topic, data, self._below(data, options), encoder, self._policy is not None))
         return messages
 
     async def _send_below(self, data: Any, options: Options, send: Callable[[Options], Awaitable[Sent]]) -> Sent:

@@ -12,6 +12,7 @@ from ._values.attributes import checked
 from ._values.duration import Duration, millis, stored_rate
 from ._errors import Refused
 from ._values.json import loads
+from ._values.versions import SchemaChoice, parse_choice
 
 PARTITION = re.compile(r"-part-\d+$")
 
@@ -39,7 +40,13 @@ class Options(TypedDict, total=False):
     """The tree that it belongs to, and is cancelled with."""
     attributes: Mapping[str, str]
     schema: str
-    """The subject whose latest version encodes the data. The default is the topic's subject."""
+    """The subject that encodes the data. The default is the topic's subject."""
+    schema_version: int | str | None
+    """A number pins that version. With ">=2", the latest applies, and must be at least 2. The default is the latest."""
+
+
+def schema_choice(options: Options) -> SchemaChoice:
+    return parse_choice(options.get("schema"), options.get("schema_version"))
 
 
 def unix_ms(moment: date | str) -> int:
@@ -110,6 +117,8 @@ def attributes_of(options: Options) -> dict[str, str]:
         if option in _ATTRIBUTES and value is not None:
             name, convert = _ATTRIBUTES[option]
             attributes[PREFIX + name] = str(convert(value))
+        elif option == "schema_version":
+            schema_choice(options)
     return attributes
 
 

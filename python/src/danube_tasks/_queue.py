@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar, get_args, get_type_hints, overload
 
 from ._errors import InvalidPayload, Refused
-from ._message import Options, topic_name
+from ._message import Options, schema_choice, topic_name
 from ._task_id import UNTYPED, Expected, R_co
 from ._task_name import T_co, TaskName
 from ._values.codec import content_type_of, decode, encode_labelled
@@ -138,7 +138,7 @@ def resolve(target: object, data: Any, options: Options) -> tuple[str, Expected]
     if not isinstance(target, Declaration):
         return topic, UNTYPED
     # Skip the type check for bytes that are sent with a schema: they are already encoded, and decoding needs the schema.
-    if not (options.get("schema") and isinstance(data, bytes)):
+    if not (isinstance(data, bytes) and schema_choice(options).is_explicit):
         try:
             check_arrival(data, target._data_type(), options.get("attributes") or {})
         except InvalidPayload as error:

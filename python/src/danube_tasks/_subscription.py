@@ -16,10 +16,12 @@ from ._consuming.membership import Membership
 from ._consuming.options import consumer_fields
 from ._errors import DanubeError
 from ._message import whole
+from ._messaging.reading import ReaderSchemas
 from ._transport.io import Promise, log, on_io
 from ._values.codec import decode_labelled
 from ._values.duration import Duration, millis, seconds
 from ._values.schema import Schema
+from ._values.versions import ReaderVersion, checked_reader_version
 from ._workers.outcome import encodable, of_exception
 
 if TYPE_CHECKING:
@@ -36,6 +38,8 @@ class SubscribeOptions(TypedDict, total=False):
     start: str | int | date
     """Where a new subscription starts: "earliest", "latest", an offset or a time."""
     data_type: Any
+    reader_version: ReaderVersion | None
+    """The version of a message's schema in which `data` is returned. The default is the version that has written it."""
     prefetch: int
     key_filters: Sequence[str]
     """With the type key_shared, the routing keys that this consumer accepts, such as "eu-*"."""
@@ -109,8 +113,9 @@ class Subscription:
         self._acks_automatically = options.get("auto_ack", False)
         if self._acks_automatically not in (True, False):
             raise TypeError(f"auto_ack is {self._acks_automatically!r}; it must be True or False")
+        schemas = ReaderSchemas(checked_reader_version(options.get("reader_version")))
         self._client, self._backend, self._topic = client, client._backend(), topic
-        self._inbox = Inbox(self._backend, self._prefetch)
+        self._inbox = Inbox(self._backend, self._prefetch, schemas)
         self._membership: Membership | None = None
         # The message that an exception fails. With `auto_ack`, the next `receive` acknowledges it.
         self._last: Delivery | None = None

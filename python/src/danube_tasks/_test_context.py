@@ -15,6 +15,7 @@ from ._context import Context
 from ._current import CurrentTask
 from ._errors import NoResponder
 from ._message import PREFIX, Options, attributes_of, topic_name, unix_ms
+from ._messaging.registry import Lookup
 from ._queue import name_of, resolve
 from ._step_errors import StepRefused
 from ._step_types import StepEntry, entry_of
@@ -298,8 +299,8 @@ class TestContext(Context[Any]):
     def _step_store(self) -> StepStore:
         return self._store
 
-    async def _child_messages(self, target: Any, options: Options, items: Sequence[Any]) -> list[Any]:
-        messages = await super()._child_messages(target, options, items)
+    async def _child_messages(self, target: Any, options: Options, lookup: Lookup, items: Sequence[Any]) -> list[Any]:
+        messages = await super()._child_messages(target, options, lookup, items)
         for message in messages:
             if at := message.attributes.get(PREFIX + "deliver-at-ms"):
                 delay = options.get("delay")

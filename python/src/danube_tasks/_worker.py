@@ -32,6 +32,7 @@ from ._task_name import T_co
 from ._values.annotations import signature_of
 from ._values.duration import Duration
 from ._values.hints import resolve
+from ._values.versions import ReaderVersion, checked_reader_version
 from ._workers.outcome import Review
 
 Function = Callable[[Any], Any]
@@ -64,6 +65,7 @@ class Worker(Declaration[T_co, R_co]):
     type: SubscriptionType | None = None
     start: str | int | date | None = None
     key_filters: Sequence[str] = ()
+    reader_version: ReaderVersion | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "concurrency", whole(self.concurrency))
@@ -72,6 +74,7 @@ class Worker(Declaration[T_co, R_co]):
         object.__setattr__(self, "retries", whole(self.retries))
         _check_options(self.concurrency, self.retries, self.backoff, self.timeout)
         object.__setattr__(self, "key_filters", checked_filters(self.key_filters))
+        object.__setattr__(self, "reader_version", checked_reader_version(self.reader_version))
         consumer_fields(self.type, self.start, self.key_filters)
         if self.is_workflow and not self._step_names:
             object.__setattr__(self, "_step_names", step_names_of(self.function))
@@ -118,6 +121,7 @@ class _WorkerOptions(TypedDict, total=False):
     type: SubscriptionType | None
     start: str | int | date | None
     key_filters: Sequence[str]
+    reader_version: ReaderVersion | None
 
 
 if TYPE_CHECKING:
@@ -155,6 +159,7 @@ def worker(
     type: SubscriptionType | None = None,
     start: str | int | date | None = None,
     key_filters: Sequence[str] = (),
+    reader_version: ReaderVersion | None = None,
 ) -> Callable[[Function], Worker[Any, Any]]:
     """Makes a function the worker of a `Queue`, of a topic, or of all that a pattern such as `/tenants/*/jobs` names.
 
@@ -166,8 +171,10 @@ def worker(
 
     The subscription changes to `type`, unless that is "keep". Without one it becomes shared, unless it is key_shared. `start` is
     where a new subscription starts. With the type key_shared, `key_filters` selects the routing keys, such as "eu-*".
+
+    With `reader_version`, a number or "latest", data that has a schema is read as that version, whichever one has written it.
     """
-    joining = {"type": type, "start": start, "key_filters": checked_filters(key_filters)}
+    joining = {"type": type, "start": start, "key_filters": checked_filters(key_filters), "reader_version": reader_version}
     return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, joining, is_workflow=False)
 
 
@@ -187,6 +194,7 @@ def workflow(
     type: SubscriptionType | None = None,
     start: str | int | date | None = None,
     key_filters: Sequence[str] = (),
+    reader_version: ReaderVersion | None = None,
 ) -> Callable[[Function], Worker[Any, Any]]:
     """Makes a function a `worker` whose replay does what the first run did, or holds the task and says why.
 
@@ -197,7 +205,7 @@ def workflow(
         backoff: The delay before the first of either, which then doubles.
         timeout: The limit for each try of a step. A delivery fails when it has run this long beyond the limit of its last try.
     """
-    joining = {"type": type, "start": start, "key_filters": checked_filters(key_filters)}
+    joining = {"type": type, "start": start, "key_filters": checked_filters(key_filters), "reader_version": reader_version}
     return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, joining, is_workflow=True)
 
 
@@ -224,6 +232,7 @@ def _decorator(
     slots = whole(concurrency)
     _check_options(slots, whole(retries), backoff, timeout)
     consumer_fields(joining["type"], joining["start"], joining["key_filters"])
+    checked_reader_version(joining["reader_version"])
 
     def make(function: Function) -> Worker[Any, Any]:
         inner = inspect.unwrap(function)

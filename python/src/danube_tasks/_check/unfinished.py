@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from .._client import Client
 from .._errors import DanubeError, Refused
+from .._messaging.reading import ReaderSchemas
 from .._transport.io import on_io
 from .._values.schema import Schema
 from .._worker import Worker
@@ -24,10 +25,11 @@ class Unfinished(NamedTuple):
 
 async def batches(client: Client, worker: Worker, size: int) -> AsyncIterator[list[Unfinished]]:
     """Yields up to `size` tasks at a time. A task whose log has not fitted into its page comes alone."""
+    schemas = ReaderSchemas(worker.reader_version)
     async for page in _pages(client, worker):
         batch: list[Unfinished] = []
         for exported in page.tasks:
-            task = Unfinished(exported, list(exported.entries), page.now, await _schema(client, exported.message))
+            task = Unfinished(exported, list(exported.entries), page.now, await _schema(client, schemas, exported.message))
             if len(task.entries) >= exported.len:
                 batch.append(task)
             elif whole := await _with_whole_log(client, worker, task):
@@ -66,7 +68,7 @@ async def _with_whole_log(client: Client, worker: Worker, task: Unfinished) -> U
             return task._replace(now=page.now)
 
 
-async def _schema(client: Client, message: Any) -> Schema | None:
+async def _schema(client: Client, schemas: ReaderSchemas, message: Any) -> Schema | None:
     if not message.HasField("schema_id"):
         return None
-    return await client._within("GetSchema", on_io(client._backend().registry.of_message(message), client._timeout_s))
+    return await client._within("GetSchema", on_io(schemas.of_message(client._backend().registry, message), client._timeout_s))

@@ -24,6 +24,7 @@ from .reporter import Reporter, granted_ms
 
 if TYPE_CHECKING:
     from .._messaging.backend import Backend
+    from .._messaging.reading import ReaderSchemas
 
 # How long after its ack timeout an unsettled message is forgotten, in seconds. Until then the broker decides about an ack.
 _FORGET_S = 5.0
@@ -31,8 +32,9 @@ _RENEWAL_S_MIN = 0.01
 
 
 class Inbox:
-    def __init__(self, backend: "Backend", prefetch: int) -> None:
+    def __init__(self, backend: "Backend", prefetch: int, schemas: "ReaderSchemas") -> None:
         self._backend = backend
+        self._schemas = schemas
         self.reporter = Reporter(backend.io, prefetch, self._end)
         self.error: Exception | None = DanubeError("the subscription is not open; use it in a `with` block")
         # Credit bounds both: the deliveries that wait for a schema, and those that `take` can return.
@@ -190,7 +192,7 @@ class Inbox:
             while self._arrived:
                 delivery = self._arrived[0]
                 if delivery.message.HasField("schema_id"):
-                    delivery.schema = await self._backend.registry.of_message(delivery.message)
+                    delivery.schema = await self._schemas.of_message(self._backend.registry, delivery.message)
                 self._arrived.popleft()
                 if delivery.is_buffered:
                     self._ready.append(delivery)

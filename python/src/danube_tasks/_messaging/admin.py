@@ -10,7 +10,7 @@ from .._cluster import Cluster
 from .._errors import Away, DanubeError, Refused
 from .._transport.io import log
 from .backend import TASKS
-from .names import UNIMPLEMENTED
+from .registry import UNIMPLEMENTED
 
 _TASK_ADMIN = "/danube.task.v1.TaskAdmin/"
 
@@ -51,9 +51,8 @@ async def retry_task(cluster: Cluster, timeout_s: float, request: dict[str, Any]
     task = request["task"]
     found = await cluster.call(TASKS + "ListTasks", task=task)
     if request["only_failed_subscription"] and found.tasks and not found.knows_only_failed_subscription:
-        raise Refused(
-            "`only_failed_subscription` needs a newer broker; upgrade it, and in a cluster run `danube ctl cluster finalize-upgrade`"
-        )
+        remedy = "upgrade it, and in a cluster run `danube ctl cluster finalize-upgrade`"
+        raise Refused(f"`only_failed_subscription` needs a newer broker; {remedy}")
     try:
         with _needing_upgrade():
             response = await cluster.call_once(_TASK_ADMIN + "RetryTask", timeout_s, request)

@@ -12,6 +12,7 @@ from .._message import PREFIX
 from .._producer import Purpose
 from .._replies import Replies
 from .._transport.io import io_thread, spawn
+from .._values.versions import SchemaChoice
 from .names import Names
 from .publisher import Publisher, new_entry
 from .registry import Registry
@@ -53,7 +54,7 @@ class Backend:
                 raise Refused("the broker does not enforce `expires`; upgrade it, and in a cluster finalize the upgrade")
             self._enforces_expires = True
 
-    async def exchange(self, topic: str, subject: str | None, value: Any, payload: bytes, attributes: dict[str, str]) -> Any:
+    async def exchange(self, topic: str, choice: SchemaChoice, value: Any, payload: bytes, attributes: dict[str, str]) -> Any:
         """Publishes a request, and returns the message that replies to it."""
         if time.monotonic() - self._answered.get(topic, -math.inf) > PROBE_S:
             self._answered.pop(topic, None)
@@ -62,7 +63,7 @@ class Backend:
         replies = await self._listen(attributes[PREFIX + "reply-to"])
         with replies.expect() as (attributes[PREFIX + "correlation-id"], reply):
             entry = new_entry(Purpose.REQUEST, value, payload, attributes)
-            self.publisher.send(topic, subject, entry)
+            self.publisher.send(topic, choice, entry)
             task, times_lost = await entry.stored.wait(), 0
             partition, offset = task.rsplit("@", 1)
             # A reply may still be on its way when its task has ended, so that is asked twice.

@@ -10,20 +10,18 @@ from .._cluster import GROWTH_CHECK_S, Cluster, cancel
 from .._errors import DanubeError, Refused
 from .._message import PREFIX
 from .._producer import Entry, Producer, Purpose
-from .._transport.io import Promise, log, spawn
+from .._transport.io import Promise, spawn
 from .._transport.reasons import MESSAGE_TOO_LARGE
 from .._values.attributes import InheritedKey
-from .._values.codec import CONTENT_TYPE, PAYLOAD_TYPE
-from .._values.schema import Schema
+from .._values.versions import SchemaChoice
 from .._wire import Message
-from .registry import Registry, TopicSchema
+from .encoding import NeedsOlderVersions, TopicSchema, enforce_schema, prefer_schema
+from .registry import SCHEMA_REFRESH_S, Lookup, Registry
 
 # Topics for which producers stay open.
 OPENED_MAX = 1_024
 # No topic takes more bytes, and many more would end the session for all its users.
 MESSAGE_LEN_MAX = 4 << 20
-# The age at which a topic's schema is fetched again, in seconds.
-SCHEMA_REFRESH_S = 60.0
 
 
 def new_entry(purpose: Purpose, value: Any, payload: bytes, attributes: dict[str, str], key: str | None = None) -> Entry:
@@ -38,32 +36,17 @@ def new_message(payload: bytes, attributes: dict[str, str], key: str | None = No
     return Message(payload=payload, attributes=attributes, routing_key=key, publish_time=int(1000 * time.time()))
 
 
-def set_encoded(message: Any, payload: bytes, schema: Schema) -> None:
-    """Gives a message the payload that `schema` has encoded."""
-    message.payload, message.schema_id, message.schema_version = payload, schema.id, schema.version
-    message.attributes[PAYLOAD_TYPE if PAYLOAD_TYPE in message.attributes else CONTENT_TYPE] = schema.format.content_type
-
-
-def enforce_schema(topic: str, message: Any, value: Any, setting: TopicSchema | None) -> None:
-    """Encodes a task that does not go through a `Route`, if its queue enforces a schema."""
-    if setting and setting.is_enforced:
-        try:
-            set_encoded(message, setting.schema.encode(value), setting.schema)
-        except (ValueError, DanubeError) as error:
-            raise Refused(f"{topic}: {error}") from None
-
-
 class Route:
     """The producers and the schema of one topic."""
 
-    def __init__(self, cluster: Cluster, registry: Registry, topic: str, subject: str | None) -> None:
-        self._cluster, self._registry, self._topic, self._subject = cluster, registry, topic, subject
+    def __init__(self, cluster: Cluster, registry: Registry, topic: str, choice: SchemaChoice) -> None:
+        self._cluster, self._registry, self._topic, self._choice = cluster, registry, topic, choice
         self._producers: list[Producer] = []
         self._turns = itertools.count()
         self._schema: TopicSchema | None = None
         self._is_stale = True
         self._refresh_at = 0.0
-        self._has_warned = False
+        self._next_lookup = Lookup.FRESH
         self._is_closed = False
         self._waiting: list[Entry] = []
         self._lookup: asyncio.Task[None] | None = None
@@ -74,8 +57,7 @@ class Route:
 
     def send(self, entry: Entry) -> None:
         if self._lookup or self._is_stale or (self._schema and time.monotonic() > self._refresh_at):
-            self._waiting.append(entry)
-            self._lookup = self._lookup or asyncio.create_task(self._look_up())
+            self._wait_for_lookup(entry)
         else:
             self._forward(entry)
 
@@ -86,6 +68,10 @@ class Route:
             entry.stored.set_exception(DanubeError("the client was closed"))
         for producer in self._producers:
             await producer.close()
+
+    def _wait_for_lookup(self, entry: Entry) -> None:
+        self._waiting.append(entry)
+        self._lookup = self._lookup or asyncio.create_task(self._look_up())
 
     async def _look_up(self) -> None:
         opening = asyncio.create_task(self._open())
@@ -98,17 +84,21 @@ class Route:
         for entry in waiting:
             if error := opening.exception():
                 entry.stored.set_exception(error)
+            elif self._lookup:
+                # An earlier message waits for another lookup, and must not be overtaken.
+                self._waiting.append(entry)
             else:
                 self._forward(entry)
 
     async def _open(self) -> None:
         first = self._waiting[0]
-        if self._subject:
-            self._schema = await self._registry.of_topic(self._topic, self._subject)
+        if self._choice.subject:
+            self._schema = await self._registry.of_topic(self._topic, self._choice, self._next_lookup)
         if not self._producers:
             await self._add_first(first)
-        if not self._subject:
-            self._schema = await self._registry.of_topic(self._producers[0].topic)
+        # The topic's own subject is looked up after opening, which may have created the topic from a template.
+        if not self._choice.subject:
+            self._schema = await self._registry.of_topic(self._producers[0].topic, self._choice, self._next_lookup)
         self._is_stale, self._refresh_at = False, time.monotonic() + SCHEMA_REFRESH_S
 
     async def _add_first(self, entry: Entry) -> None:
@@ -128,9 +118,8 @@ class Route:
         """Checks a message against the size limit and the schema that the caller has named."""
         trial = Entry(copy.deepcopy(entry.message), entry.stored, entry.purpose, entry.value) if self._schema else entry
         try:
-            if self._schema:
-                self._apply_schema(trial, self._schema)
-        except Refused:
+            enforce_schema(self._topic, trial.message, trial.value, self._schema)
+        except (Refused, NeedsOlderVersions):
             return False
         return bool(trial.message.ByteSize() <= MESSAGE_LEN_MAX)
 
@@ -175,10 +164,12 @@ class Route:
 
     def _forward(self, entry: Entry) -> None:
         message, index = entry.message, 0
-        # Existing workers expect JSON on a queue that does not enforce its schema.
-        if self._schema and entry.purpose is not Purpose.REPLY and (self._schema.is_enforced or entry.purpose is Purpose.MESSAGE):
+        if self._schema and entry.purpose is not Purpose.REPLY:
             try:
                 self._apply_schema(entry, self._schema)
+            except NeedsOlderVersions:
+                self._next_lookup = Lookup.WITH_OLDER
+                return self._wait_for_lookup(entry)
             except Refused as error:
                 self._invalidate()
                 return entry.stored.set_exception(error)
@@ -194,34 +185,26 @@ class Route:
         self._producers[index].send(entry)
 
     def _apply_schema(self, entry: Entry, setting: TopicSchema) -> None:
-        message, schema = entry.message, setting.schema
-        try:
-            payload = schema.encode(entry.value)
-            if isinstance(entry.value, bytes) and not setting.is_enforced:
-                schema.decode(payload)
-        except (ValueError, DanubeError) as error:
-            if setting.is_enforced:
-                raise Refused(f"{self._topic}: {error}") from None
-            if not self._has_warned:
-                self._has_warned = True
-                log.warning("%s does not enforce its schema, so a message is sent without it: %r", self._topic, str(error))
-            return
-        set_encoded(message, payload, schema)
+        # Existing workers expect JSON on a queue that does not enforce its schema.
+        if setting.is_enforced:
+            enforce_schema(self._topic, entry.message, entry.value, setting)
+        elif entry.purpose is Purpose.MESSAGE:
+            prefer_schema(self._topic, entry.message, entry.value, setting)
 
 
 class Publisher:
     def __init__(self, cluster: Cluster, registry: Registry) -> None:
         self._cluster, self._registry = cluster, registry
-        self._routes: dict[tuple[str, str | None], Route] = {}
+        self._routes: dict[tuple[str, SchemaChoice], Route] = {}
 
-    def send(self, topic: str, subject: str | None, entry: Entry) -> None:
-        route = self._routes.get((topic, subject))
+    def send(self, topic: str, choice: SchemaChoice, entry: Entry) -> None:
+        route = self._routes.get((topic, choice))
         if route is None:
             if len(self._routes) >= OPENED_MAX:
                 idle = (key for key, other in self._routes.items() if other.is_idle())
                 for key in list(itertools.islice(idle, 1 + len(self._routes) - OPENED_MAX)):
                     spawn(self._routes.pop(key).close())
-            route = self._routes[topic, subject] = Route(self._cluster, self._registry, topic, subject)
+            route = self._routes[topic, choice] = Route(self._cluster, self._registry, topic, choice)
         route.send(entry)
 
     async def close(self) -> None:

@@ -17,6 +17,7 @@ from .._client import Client
 from .._context import Context
 from .._errors import DanubeError
 from .._lease import Lease
+from .._messaging.reading import ReaderSchemas
 from .._transport.fork import files_of, private_files
 from .._transport.io import block, on_io
 from .._worker import Worker
@@ -59,6 +60,7 @@ class ChildProgram:
     def serve(self, workers: Mapping[str, Worker], client: Client) -> None:
         """Runs tasks until the supervisor closes its end of the task socket."""
         self._workers, self._client = workers, client
+        self._schemas = {name: ReaderSchemas(worker.reader_version) for name, worker in workers.items()}
         self._variables = contextvars.copy_context()
         # The child ignores these signals, which a service manager may send to every process, because the supervisor handles them.
         # It uses an empty handler, since subprocesses would inherit SIG_IGN.
@@ -97,16 +99,17 @@ class ChildProgram:
                 if start is None or self._workers[start.worker].is_blocking:
                     return start
                 job = self._accept(start)
-                outcome = await loop.create_task(self._call(self._workers[start.worker], job), context=self._variables.copy())
+                outcome = await loop.create_task(self._call(start.worker, job), context=self._variables.copy())
                 is_readable.clear()
                 self._end(outcome)
         finally:
             loop.remove_reader(self._tasks)
 
-    async def _call(self, worker: Worker, job: Job) -> Outcome | None:
+    async def _call(self, name: str, job: Job) -> Outcome | None:
+        worker = self._workers[name]
         job.task = asyncio.current_task()
         try:
-            if failure := await self._fetch_schema(job.ctx):
+            if failure := await self._fetch_schema(name, job.ctx):
                 return failure
             return returned(job, await call_handler(worker, job.ctx)) if begin(worker, job) else None
         except BaseException as error:
@@ -116,16 +119,17 @@ class ChildProgram:
 
     def _run_blocking(self, start: Start) -> None:
         job = self._accept(start)
-        if failure := block(self._fetch_schema(job.ctx)):
+        if failure := block(self._fetch_schema(start.worker, job.ctx)):
             self._end(failure)
         else:
             self._end(self._variables.copy().run(run_blocking, self._workers[start.worker], job))
 
-    async def _fetch_schema(self, ctx: Context[Any]) -> Failure | None:
-        if ctx._lease.message.HasField("schema_id") and (failure := await on_io(fetch_schema(self._client._backend(), ctx))):
+    async def _fetch_schema(self, name: str, ctx: Context[Any]) -> Failure | None:
+        if not ctx._lease.message.HasField("schema_id"):
+            return None
+        if failure := await on_io(fetch_schema(self._client._backend(), self._schemas[name], ctx)):
             report_failure(ctx, failure)
-            return failure
-        return None
+        return failure
 
     def _accept(self, start: Start) -> Job:
         lease = RemoteLease(start.lease, partial(self._forward, start.number))

@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any, NoReturn
 
 from .._errors import DanubeError, InvalidPayload
-from .._messaging.registry import TopicSchema
 from .._step_errors import ChildFailed, StepFailed, StepRefused
 from .._step_types import Child, Signal, Winner, decode_value
 from .._task_id import Expected
@@ -20,6 +19,7 @@ from .._wire import Settle, Step
 from .._workers.outcome import Failure, Held, Parked, of_exception
 from .._workers.support import NO_WORKFLOWS
 from .branches import Branches, OpenCall
+from .child_schemas import ChildSchemas
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
 from .continuing import CONTINUE, Continuing
 from .entries import check_name, failure_step, json_step
@@ -76,6 +76,7 @@ class Steps:
         self._tries = Tries(task, self.log, store)
         self._waits = Waits(task, self.log, self._branches, store, self.is_workflow)
         self.continuing = Continuing(self._replay, is_named)
+        self.schemas = ChildSchemas(store)
         self._unwaits: list[Any] = []
         self._origins = Origins()
         self._races = Races(task, self.log, self._branches, self._gate, self._origins, store)
@@ -299,7 +300,7 @@ class Steps:
                     unrecorded = unrecorded or await self._admit_children(piece, topic, items[len(children) :], build)
                     step = next(unrecorded)
                     step.name = piece.name
-                    await self.log.record(step, piece)
+                    await self._record_children(step, piece, items[len(children) :], build)
                 count = self._replay.find("spawn", piece.name).count
                 children += [Child(piece.name, number, expected) for number in range(count)]
                 if len(children) >= len(items):
@@ -335,7 +336,8 @@ class Steps:
                 if self._replay.adds_to_inherited(call.name, call.stored_fingerprint) and not self._store.dry_run:
                     text = "task %s defers `%s` with other data than an earlier task of its chain; both will run"
                     log.warning(text, self._task, call.name)
-                await self._record(step, call)
+                await self._record_children(step, call, [data], build)
+                await self._branches.restart_if_testing(step.name)
             await self._races.take_turn(call, self._replay.end_of("defer", call.name))
 
     async def join(self, children: Sequence[Child[Any]], return_errors: bool, kind: Any) -> list[Any]:
@@ -407,9 +409,6 @@ class Steps:
         """
         if self.continuing.successor is not None:
             self.continuing.check_end(result, await self._branches.has_unfinished())
-
-    async def schema(self, topic: str, subject: str | None) -> TopicSchema | None:
-        return await on_io(self._store.schema(topic, subject))
 
     async def emit(self, chunk: Any, part: str | None, is_successor: bool) -> None:
         emitter = self.current
@@ -639,6 +638,18 @@ class Steps:
         check_size(steps[0])
         await self._gate.admit(call)
         return iter(steps)
+
+    async def _record_children(self, step: Any, call: Call, items: Sequence[Any], build: Build) -> None:
+        """Records an entry with the messages of the first `items`, and builds them again if their schema was outdated."""
+        try:
+            await self.log.record(step, call)
+        except StepRefused:
+            if not await self.schemas.were_outdated(step.spawn.topic):
+                raise
+            messages = await build(items[: len(step.spawn.messages)])
+            del step.spawn.messages[:]
+            step.spawn.messages.extend(messages)
+            await self.log.record(step, call)
 
     async def _record_failed_join(self, failed: ChildFailed) -> None:
         """Records that a join has found a failed child. An operator's retry of the task truncates the log at that entry."""

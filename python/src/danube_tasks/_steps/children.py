@@ -6,13 +6,13 @@ from typing import Any
 
 from .._errors import InvalidPayload
 from .._message import PREFIX, Options, attributes_of
-from .._messaging.publisher import enforce_schema, new_message
-from .._messaging.registry import TopicSchema
+from .._messaging.publisher import new_message
 from .._messaging.sending import sending
 from .._step_errors import ChildFailed
 from .._step_types import Child, decode_value
 from .._values.codec import REFUSALS, encode_with_classes
 from .._wire import Step
+from .child_schemas import Encoder
 from .log import ENTRY_LEN_MAX
 from .replay import CHILDREN_PER_ENTRY_MAX
 
@@ -22,7 +22,7 @@ _MESSAGE_COST = 16
 _ENDINGS = ("done", "failed", "cancelled", "expired", "purged")
 
 
-async def child_message(topic: str, data: Any, options: Options, setting: TopicSchema | None, is_workflow: bool) -> Any:
+async def child_message(topic: str, data: Any, options: Options, encoder: Encoder, is_workflow: bool) -> Any:
     """Builds a child task's message as `submit` would, with middleware and the trace context applied.
 
     Outside a workflow, the attributes for payload classes and Sentry are omitted. They could push the messages of existing
@@ -34,7 +34,7 @@ async def child_message(topic: str, data: Any, options: Options, setting: TopicS
         attributes = attributes_of(final)
         payload, with_classes = encode_with_classes(data, attributes)
         message = new_message(payload, with_classes if is_workflow else attributes)
-        enforce_schema(topic, message, data, setting)
+        await encoder.encode(message, data)
         built.append(message)
 
     await sending("submit", topic, data, options, build, may_grow=is_workflow)

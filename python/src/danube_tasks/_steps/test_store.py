@@ -9,7 +9,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from .._lease import Refusal
+from .._messaging.registry import Lookup
 from .._values.json import loads
+from .._values.versions import SchemaChoice
 from .._wire import ReadStepsResponse, StepEntry
 from .._workers.outcome import Parked, StepWait
 from .log import entry_for
@@ -106,7 +108,7 @@ class MemoryStore:
         with self._lock:
             return ReadStepsResponse(entries=self.entries[after:], len=len(self.entries), now=self.now)
 
-    async def schema(self, topic: str, subject: str | None) -> None:
+    async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> None:
         return None
 
     async def knows_workflows(self) -> bool:

@@ -117,6 +117,11 @@ def decode(
     token = sent_classes.set(read_label(attributes, payload, value)) if attributes and CLASS_LABEL in attributes else None
     try:
         return convert(value, kind)
+    except InvalidPayload as error:
+        if schema is None or schema.reader:
+            raise
+        origin = f"the data has version {schema.version} of schema `{schema.subject or schema.id}`"
+        raise InvalidPayload(f"{error}; {origin}; to read it as another version, set `reader_version`") from None
     except RecursionError:
         raise InvalidPayload("the data is nested too deeply for its declared type") from None
     finally:
@@ -129,7 +134,7 @@ def _by_schema(payload: bytes, content_type: str, schema: Schema) -> Any:
         return schema.decode(payload)
     except (ValueError, DanubeError) as error:
         # The upstream clients send JSON documents under Avro schemas, and JSON is readable without access to its schema.
-        if content_type == JSON or payload.lstrip()[:1] in (b"{", b"["):
+        if not schema.reader and (content_type == JSON or payload.lstrip()[:1] in (b"{", b"[")):
             with suppress(ValueError):
                 return loads(payload)
         # A missing permission or library is not the fault of the payload, so the task may be retried.

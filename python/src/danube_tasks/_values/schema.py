@@ -1,19 +1,15 @@
 """Encodes and decodes payloads by one version of a registered schema. Each format's library is imported on first use."""
 
 import importlib.util
-import io
 import json
 import re
 import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
-from dataclasses import dataclass
-from datetime import date, time
-from decimal import Decimal
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, NoReturn
-from uuid import UUID
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from google.protobuf.message import Message as ProtobufMessage
@@ -21,12 +17,22 @@ from google.protobuf.message import Message as ProtobufMessage
 from .._errors import DanubeError
 from .conversion import plain, to_json
 
+if TYPE_CHECKING:
+    from .avro import Avro
+
+# The limit on the part of an error that a library has written, and that may quote the data.
+_REASON_LEN_MAX = 700
+
 
 @dataclass(frozen=True)
 class Format:
     write: Callable[[Any], bytes]
     read: Callable[[bytes], Any]
     content_type: str = "application/octet-stream"
+    check: Callable[[bytes], Any] | None = None
+    """Raises unless a payload matches, where `read` does not decide that. For JSON Schema, it returns the document."""
+    avro: "Avro | None" = None
+    is_usable: bool = True
 
 
 @dataclass(frozen=True)
@@ -37,6 +43,8 @@ class Schema:
     version: int
     subject: str
     format: Format
+    reader: "Schema | None" = None
+    """The version whose values `decode` returns, if the option `reader_version` has chosen one."""
 
     def encode(self, value: Any) -> bytes:
         """Encodes a value. Bytes and generated Protobuf messages count as encoded."""
@@ -47,14 +55,51 @@ class Schema:
     def decode(self, payload: bytes) -> Any:
         return self._apply(self.format.read, payload)
 
+    def check(self, payload: bytes) -> None:
+        self._apply(self.format.check or self.format.read, payload)
+
+    def fits(self, value: Any) -> bool:
+        """Returns whether a value, or an encoded payload, matches."""
+        try:
+            if isinstance(value, bytes | bytearray | memoryview):
+                self.check(bytes(value))
+            else:
+                self.encode(value)
+        except (ValueError, DanubeError):
+            return False
+        return True
+
     def _apply(self, function: Callable[[Any], Any], argument: Any) -> Any:
         try:
             return function(argument)
         except DanubeError:
             raise
         except Exception as error:
-            reason = (str(error) or type(error).__name__)[:1024]
-            raise ValueError(f"the data does not match version {self.version} of schema `{self.subject}`: {reason}") from None
+            reason = (str(error) or type(error).__name__)[:_REASON_LEN_MAX]
+            problem = f"the data does not match version {self.version}"
+            if self.reader:
+                problem = f"the data of version {self.version} cannot be read as version {self.reader.version}"
+            raise ValueError(f"{problem} of schema `{self.subject}`: {reason}") from None
+
+
+def resolved(writer: Schema, reader: Schema) -> Schema:
+    """Returns a schema that decodes the payloads of `writer` as values of `reader`. It blocks."""
+    read = reader.format.read
+    if reader.format.avro and writer.format.avro:
+        try:
+            read = reader.format.avro.reader_of(writer.format.avro)
+        except Exception as error:
+            read = unusable(f"cannot apply `reader_version` to schema `{reader.subject}`: {error}").read
+    elif reader.format.avro:
+        # Avro cannot be decoded without the writer's schema.
+        read = writer.format.read if not writer.format.is_usable else _refuse_other_type
+    elif check := reader.format.check:
+        read = check
+    return replace(writer, format=replace(writer.format, read=read), reader=reader)
+
+
+def _refuse_other_type(payload: bytes) -> NoReturn:
+    raise ValueError("only the reader's version is an Avro schema")
 
 
 def unusable(reason: str) -> Format:
@@ -63,7 +108,7 @@ def unusable(reason: str) -> Format:
     def fail(_: Any) -> NoReturn:
         raise DanubeError(reason)
 
-    return Format(fail, fail)
+    return Format(fail, fail, is_usable=False)
 
 
 def compile_schema(found: Any) -> Schema:
@@ -86,42 +131,10 @@ def _require_bytes(value: Any) -> NoReturn:
 
 
 def _avro(definition: bytes, references: dict[str, bytes]) -> Format:
-    import fastavro
-    from fastavro.schema import UnknownType
+    from .avro import Avro
 
-    named: dict[str, Any] = {}
-
-    def parse(text: bytes) -> Any:
-        while True:
-            try:
-                fastavro.parse_schema(json.loads(text), dict(named))
-                return fastavro.parse_schema(json.loads(text), named)
-            except UnknownType as unknown:
-                parse(references.pop(unknown.name, b"") or references.popitem()[1])
-
-    schema = parse(definition)
-
-    def write(value: Any) -> bytes:
-        datum, output = plain(value, keep=(bytes, date, time, Decimal, UUID)), io.BytesIO()
-        if not fastavro.validate(datum, schema, raise_errors=False):
-            # The schema may have plain strings instead of logical types.
-            as_text = plain(value, keep=(bytes,))
-            datum = as_text if fastavro.validate(as_text, schema, raise_errors=False) else datum
-            fastavro.validate(datum, schema)
-        fastavro.schemaless_writer(output, schema, datum, strict_allow_default=True)
-        return output.getvalue()
-
-    def read(payload: bytes) -> Any:
-        source = io.BytesIO(payload)
-        if payload.startswith(b"Obj\x01"):
-            records = list(fastavro.reader(source, schema))
-            return records[0] if len(records) == 1 else records
-        datum = fastavro.schemaless_reader(source, schema, None)
-        if source.read(1):
-            raise ValueError("bytes follow the Avro datum")
-        return datum
-
-    return Format(write, read)
+    avro = Avro(definition, references)
+    return Format(avro.write, avro.read, check=avro.check, avro=avro)
 
 
 def _json_schema(definition: bytes, references: dict[str, bytes]) -> Format:
@@ -134,13 +147,18 @@ def _json_schema(definition: bytes, references: dict[str, bytes]) -> Format:
     document = json.loads(definition)
     validator = jsonschema.validators.validator_for(document)(document, registry=Registry().with_resources(resources))
 
+    def read_valid(payload: bytes) -> Any:
+        value = json.loads(payload)
+        if error := jsonschema.exceptions.best_match(validator.iter_errors(value)):
+            raise ValueError(f"{error.json_path}: {error.message}")
+        return value
+
     def write(value: Any) -> bytes:
         payload = to_json(value)
-        if error := jsonschema.exceptions.best_match(validator.iter_errors(json.loads(payload))):
-            raise ValueError(f"{error.json_path}: {error.message}")
+        read_valid(payload)
         return payload
 
-    return Format(write, json.loads, "application/json")
+    return Format(write, json.loads, "application/json", check=read_valid)
 
 
 def _protobuf(definition: bytes, references: dict[str, bytes]) -> Format:

@@ -17,6 +17,7 @@ from .._lease import Lease, Leases
 from .._message import PREFIX
 from .._messaging.backend import Backend
 from .._messaging.publisher import new_entry
+from .._messaging.reading import ReaderSchemas
 from .._processes.pool import Pool
 from .._producer import Purpose
 from .._step_errors import StepRefused
@@ -24,6 +25,7 @@ from .._transport.io import log, spawn
 from .._values.codec import CONTENT_TYPE, TOO_LARGE
 from .._values.duration import millis, seconds
 from .._values.sizes import VALUE_LEN_MAX, result_len_max
+from .._values.versions import NO_CHOICE
 from .._wire import Settle
 from .._worker import Worker
 from .call import report_failure
@@ -58,6 +60,7 @@ class Runner:
         # An annotation that cannot be resolved stops the worker from starting, instead of failing every task.
         worker.data_type()
         self._concurrency = worker.concurrency
+        self._schemas = ReaderSchemas(worker.reader_version)
         self._fields = consumer_fields(worker.type, worker.start, worker.key_filters)
         if pool:
             # A subscription with one active consumer is chosen for its order, which the pool's size must not undo.
@@ -194,7 +197,7 @@ class Runner:
             log.error("workflow %s leaves its tasks in the queue: %s", self._worker.name, NO_WORKFLOWS)
 
     async def _start_with_schema(self, job: Job) -> None:
-        if failure := await fetch_schema(self._backend, job.ctx):
+        if failure := await fetch_schema(self._backend, self._schemas, job.ctx):
             report_failure(job.ctx, failure)
             return self.returned(job, failure)
         self._start(job)
@@ -347,7 +350,7 @@ class Runner:
             entry = new_entry(Purpose.REPLY, None, outcome.payload, {**attributes, CONTENT_TYPE: outcome.content_type})
         else:
             entry = new_entry(Purpose.REPLY, None, b"", {**attributes, PREFIX + "error": outcome.reason})
-        self._backend.publisher.send(ctx.attributes[_REPLY_TO], None, entry)
+        self._backend.publisher.send(ctx.attributes[_REPLY_TO], NO_CHOICE, entry)
         try:
             await entry.stored.wait(self._client._timeout_s)
         except Exception as error:
@@ -360,10 +363,10 @@ class Runner:
         self._ack_request(job, outcome, self._worker.store_result)
 
 
-async def fetch_schema(backend: Backend, ctx: Context[Any]) -> Failure | None:
+async def fetch_schema(backend: Backend, schemas: ReaderSchemas, ctx: Context[Any]) -> Failure | None:
     """Fetches the schema of a task's message from the registry, and stores it in `ctx`."""
     try:
-        ctx._schema = await backend.registry.of_message(ctx._lease.message)
+        ctx._schema = await schemas.of_message(backend.registry, ctx._lease.message)
     except Exception as error:
         return Failure(type(error).__name__, f"cannot fetch the schema: {error!r}")
     return None

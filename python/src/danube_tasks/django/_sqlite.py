@@ -4,6 +4,7 @@ This store takes SQLite's single write lock only when it has a row to change. Wh
 that tries to write after reading fails at once.
 """
 
+import json
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -126,9 +127,10 @@ class SqliteStore:
             for stamp in stamps
         ]
 
-    def pin_schema(self, stamp: Stamp, subject: str | None, schema_id: int, version: int) -> None:
-        change = "SET schema_id = ?, schema_version = ? WHERE schema_subject IS ? AND schema_id IS NULL AND"
-        self._update_batches([stamp], change, schema_id, version, subject)
+    def pin_schema(self, stamp: Stamp, sequences: Sequence[int], schema_id: int, version: int) -> None:
+        is_chosen = "sequence IN (SELECT value FROM json_each(?))"
+        change = f"SET schema_id = ?, schema_version = ? WHERE {is_chosen} AND schema_id IS NULL AND"
+        self._update_batches([stamp], change, schema_id, version, json.dumps(list(sequences)))
 
     def finish(self, endings: Sequence[Ending]) -> list[Stamp]:
         if not endings:

@@ -16,7 +16,7 @@ from .._messaging.publisher import MESSAGE_LEN_MAX
 from .._transport.io import log, spawn
 from ._plan import BATCH_LEN, CLAIM_ROWS, CLAIM_TOPICS, PARTS_MAX, Numbering, Polls, backoff_s, is_full, pause_s
 from ._progress import Progress, printable
-from ._sender import Choice, Sender
+from ._sender import Choices, Sender
 from ._store import Batch, Ending, Row, Store
 from ._store_thread import StoreThread
 
@@ -60,7 +60,7 @@ class _Held:
     failures: int = 0
     sending: asyncio.Task[None] | None = None
     ending: Ending | None = None
-    choices: dict[str | None, Choice] = field(default_factory=dict)
+    choices: Choices = field(default_factory=dict)
     since: float = field(default_factory=time.monotonic)
 
     @property

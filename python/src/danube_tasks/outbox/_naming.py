@@ -1,4 +1,4 @@
-"""How a row holds the name of its task: as the one member of `attributes` that is not a string.
+"""How a row holds the name of its task: as a member of `attributes` that is not a string.
 
 A relay that knows no names therefore refuses the row and keeps it. It would ignore a new column, and publish without the name.
 """

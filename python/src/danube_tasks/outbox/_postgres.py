@@ -188,10 +188,11 @@ class PostgresStore:
             for n in range(len(stamps))
         ]
 
-    def pin_schema(self, stamp: Stamp, subject: str | None, schema_id: int, version: int) -> None:
+    def pin_schema(self, stamp: Stamp, sequences: Sequence[int], schema_id: int, version: int) -> None:
         with self._transaction(_BEGIN_DURABLE):
-            rows = self._rows_of([stamp], "id, schema_subject, schema_id").get(0, ())
-            ids = _array(row_id for row_id, own, pinned in rows if own == subject and pinned is None)
+            rows = self._rows_of([stamp], "id, sequence, schema_id").get(0, ())
+            chosen = set(sequences)
+            ids = _array(row_id for row_id, sequence, pinned in rows if sequence in chosen and pinned is None)
             self._execute(f"UPDATE danube_outbox SET schema_id = %s, schema_version = %s WHERE {_BY_ID}", schema_id, version, ids)
 
     def finish(self, endings: Sequence[Ending]) -> list[Stamp]:

@@ -7,11 +7,12 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from .._errors import Refused
-from .._message import Options
+from .._message import Options, schema_choice
 from .._task_name import split_options
 from .._values.codec import CONTENT_TYPE, JSON, encode_labelled
 from ._checks import check_task, check_topic, stored_len
 from ._naming import NAMED_TASK
+from ._versions import SCHEMA_VERSION, member_of
 
 # Most tasks have only this content type attribute, so it is serialized once.
 _PLAIN = {CONTENT_TYPE: JSON}
@@ -47,6 +48,8 @@ def new_row(topic: str, data: Any, options: Options, track: bool) -> NewRow:
             raise TypeError(f"`schema` is the name of a subject, not a {type(subject).__name__}")
         stored_len("`schema`", subject)
     members = {**attributes, NAMED_TASK: naming._asdict()} if naming else attributes
+    if (choice := schema_choice(options)).version is not None:
+        members = {**members, SCHEMA_VERSION: member_of(choice)}
     return NewRow(_new_ticket(), topic, _to_json(members), payload, subject, bool(track))
 
 

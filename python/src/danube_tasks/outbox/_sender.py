@@ -1,19 +1,21 @@
 """Makes one try to publish a batch, and records the answers in its `Progress`."""
 
 import asyncio
-import time
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._errors import Away, DanubeError, Refused
 from .._message import PREFIX
 from .._messaging.backend import TASKS, Backend
-from .._messaging.names import START_TASK, UNIMPLEMENTED
+from .._messaging.cache import Cache
+from .._messaging.encoding import NeedsOlderVersions, TopicSchema
+from .._messaging.names import START_TASK
 from .._messaging.publisher import MESSAGE_LEN_MAX
+from .._messaging.registry import SCHEMA_REFRESH_S, UNIMPLEMENTED
 from .._task_name import NO_SESSIONS, Naming
 from .._transport.io import in_thread
 from .._values.schema import Schema
+from .._values.versions import SchemaChoice
 from .._wire import Message
 from ._messages import Outgoing, due_s, message_of, stamp_error
 from ._principal import principal_of
@@ -22,6 +24,7 @@ from ._row_error import with_reason
 from ._store import Row, Stored
 from ._store_thread import StoreThread
 from ._table import TICKET_ATTRIBUTE
+from ._versions import choice_of
 
 _PUBLISH = "/danube.queue.v1.Queues/Publish"
 _CALL_S = 20.0
@@ -32,27 +35,32 @@ _SCHEMAS_CACHED = 4_096
 _EXPIRES = PREFIX + "expires-at-ms"
 
 # The result of a schema lookup: the schema, an error message if the subject cannot be used, or None for no schema.
-Choice = Schema | str | None
+Found = Schema | str | None
+Choices = dict[SchemaChoice, Found]
 
 
-@dataclass(frozen=True, slots=True)
-class _Cached:
-    choice: Choice
-    until: float
+class _Pin(NamedTuple):
+    """The schema that is stored in a row, and whether the row has asked for a version."""
+
+    schema_id: int | None
+    version: int | None
+    is_chosen: bool
 
 
 class Sender:
     def __init__(self, backend: Backend, thread: StoreThread) -> None:
         self._backend, self._thread = backend, thread
-        self._schemas: dict[tuple[str, str | None], _Cached] = {}
+        self._schemas: Cache[tuple[str, SchemaChoice], Found] = Cache(_SCHEMAS_CACHED, _SCHEMA_S)
+        # The topics for which a warning of bytes that do not match was logged recently.
+        self._warned: Cache[str, None] = Cache(_SCHEMAS_CACHED, SCHEMA_REFRESH_S)
         self._enforces_expires = False
         backend.registry.raised_codes.add(_UNAUTHENTICATED)
 
     async def principal(self) -> str:
         return principal_of(await self._backend.cluster.token.get())
 
-    async def send(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> None:
-        """Makes one try to publish a batch. `choices` has its schemas by subject, which the first try fills in for later ones."""
+    async def send(self, progress: Progress, rows: list[Row], choices: Choices) -> None:
+        """Makes one try to publish a batch. `choices` has its schemas, which the first try fills in for later ones."""
         try:
             messages = await self._prepare(progress, rows, choices)
         except Refused as error:
@@ -74,47 +82,57 @@ class Sender:
         if progress.refused:
             await self._recheck_schemas(progress, choices)
 
-    async def _prepare(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Outgoing]:
+    async def _prepare(self, progress: Progress, rows: list[Row], choices: Choices) -> dict[int, Outgoing]:
         """Chooses the rows' schema versions, stores them in the table, and returns the messages by sequence number."""
         topic = progress.stamp.topic
-        subjects = {row.schema_subject for row in rows if row.schema_id is None} - choices.keys()
-        found = {subject: await self._choose(topic, subject) for subject in subjects}
-        if pins := {subject: choice for subject, choice in found.items() if isinstance(choice, Schema)}:
+        unpinned: dict[SchemaChoice, list[int]] = {}
+        for row in rows:
+            if row.schema_id is None and (choice := choice_of(row)) not in choices:
+                unpinned.setdefault(choice, []).append(row.sequence)
+        found = {choice: await self._choose(topic, choice) for choice in unpinned}
+        if pins := {choice: schema for choice, schema in found.items() if isinstance(schema, Schema)}:
             store = self._thread.store
-            for subject, schema in pins.items():
-                await self._thread.call(store.pin_schema, progress.stamp, subject, schema.id, schema.version)
+            for choice, schema in pins.items():
+                await self._thread.call(store.pin_schema, progress.stamp, unpinned[choice], schema.id, schema.version)
             # The rows are read again, because another relay may have stored its schema version in them first.
             [rows] = await self._thread.call(store.read, [progress.stamp], MESSAGE_LEN_MAX)
         choices.update(found)
         progress.keep_only(row.sequence for row in rows)
         return await self._messages(progress, rows, choices)
 
-    async def _messages(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Outgoing]:
+    async def _messages(self, progress: Progress, rows: list[Row], choices: Choices) -> dict[int, Outgoing]:
         """Returns the rows' messages by sequence number, and refuses the rows that cannot be turned into one."""
         topic = progress.stamp.topic
         errors = {row.sequence: error for row in rows if (error := stamp_error(row))}
         rows = [row for row in rows if row.sequence not in errors]
-        pinned: dict[tuple[int | None, int | None], Schema] = {}
-        for schema_id, version in {(row.schema_id, row.schema_version) for row in rows if row.schema_id is not None}:
-            async with asyncio.timeout(_CALL_S):
-                named = Message(schema_id=schema_id, schema_version=version)
-                pinned[schema_id, version] = await self._backend.registry.of_message(named)
+        pinned = {pin: await self._setting_of(topic, pin) for pin in {_pin_of(row) for row in rows if row.schema_id is not None}}
         messages: dict[int, Outgoing] = {}
 
-        def encode() -> None:
+        def encode(rows: list[Row]) -> list[Row]:
+            """Returns the rows whose mismatch only the older versions of their schema can explain."""
+            unexplained = []
             for row in rows:
                 try:
-                    if isinstance(reason := choices.get(row.schema_subject), str):
+                    if isinstance(reason := choices.get(choice_of(row)), str):
                         raise ValueError(reason)
-                    messages[row.sequence] = message_of(topic, row, pinned.get((row.schema_id, row.schema_version)))
+                    messages[row.sequence] = message_of(topic, row, pinned[_pin_of(row)] if row.schema_id is not None else None)
+                except NeedsOlderVersions:
+                    unexplained.append(row)
                 except (ValueError, TypeError, OverflowError, RecursionError, DanubeError) as error:
                     errors[row.sequence] = _text_of(error)
+            return unexplained
 
-        if pinned:
-            # Schema validation runs off the I/O thread, where it could delay the leases of a worker in this process.
-            await in_thread(encode)
-        else:
-            encode()
+        if not pinned:
+            encode(rows)
+        # Schema validation runs off the I/O thread, where it could delay the leases of a worker in this process.
+        elif unexplained := await in_thread(lambda: encode(rows)):
+            for pin in set(map(_pin_of, unexplained)):
+                async with asyncio.timeout(_CALL_S):
+                    pinned[pin].older = await self._backend.registry.older_than(pinned[pin].schema)
+            await in_thread(lambda: encode(unexplained))
+            messages = dict(sorted(messages.items()))
+        if not self._warned.get(topic) and any(setting.has_warned_of_bytes for setting in pinned.values()):
+            self._warned.put(topic, None)
         expiring = (
             [] if self._enforces_expires else [key for key, each in messages.items() if _EXPIRES in each.message.attributes]
         )
@@ -125,6 +143,12 @@ class Sender:
         for sequence, error in errors.items():
             progress.refuse(sequence, error)
         return messages
+
+    async def _setting_of(self, topic: str, pin: _Pin) -> TopicSchema:
+        async with asyncio.timeout(_CALL_S):
+            schema = await self._backend.registry.of_message(Message(schema_id=pin.schema_id, schema_version=pin.version))
+        has_warned = self._warned.get(topic) is not None
+        return TopicSchema(schema, is_enforced=True, older=() if pin.is_chosen else None, has_warned_of_bytes=has_warned)
 
     async def _publish(self, progress: Progress, request: Sequence[int], messages: list[Any]) -> None:
         stamp = progress.stamp
@@ -157,34 +181,29 @@ class Sender:
         finally:
             progress.record([sequence], [answer])
 
-    async def _choose(self, topic: str, subject: str | None) -> Choice:
+    async def _choose(self, topic: str, choice: SchemaChoice) -> Found:
         if not topic.startswith("/"):
             return None
-        cached = self._schemas.get((topic, subject))
-        if cached and time.monotonic() < cached.until:
-            return cached.choice
+        if cached := self._schemas.get((topic, choice)):
+            return cached.value
         cluster = self._backend.cluster
         try:
             async with asyncio.timeout(_CALL_S):
-                setting = await self._backend.registry.of_topic(topic, subject)
+                setting = await self._backend.registry.of_topic(topic, choice)
         except TimeoutError:
             raise cluster.trouble or Away("the lookup of the schema has no answer") from None
         except Refused as error:
             if error._code not in REFUSING:
                 raise
-            return f"cannot use the schema subject {subject!r}: {error}"
+            return f"cannot use the schema subject {choice.subject!r}: {error}" if choice.subject else str(error)
         # As with `Client.submit`, a queue that does not enforce its schema gets JSON.
-        choice = setting.schema if setting and setting.is_enforced else None
-        if len(self._schemas) >= _SCHEMAS_CACHED:
-            del self._schemas[next(iter(self._schemas))]
-        self._schemas[topic, subject] = _Cached(choice, time.monotonic() + _SCHEMA_S)
-        return choice
+        return self._schemas.put((topic, choice), setting.schema if setting and setting.is_enforced else None)
 
-    async def _recheck_schemas(self, progress: Progress, choices: dict[str | None, Choice]) -> None:
+    async def _recheck_schemas(self, progress: Progress, choices: Choices) -> None:
         """Gives refused rows another chance if a cached schema was outdated."""
         topic = progress.stamp.topic
-        for subject, used in choices.items():
-            if self._schemas.pop((topic, subject), None) and _version_of(await self._choose(topic, subject)) != _version_of(used):
+        for choice, used in choices.items():
+            if self._schemas.remove((topic, choice)) and _version_of(await self._choose(topic, choice)) != _version_of(used):
                 progress.reconsider()
 
     async def _ignores_expires(self, topic: str) -> bool:
@@ -197,8 +216,12 @@ class Sender:
         return not self._enforces_expires
 
 
-def _version_of(choice: Choice) -> tuple[int, int] | None:
-    return (choice.id, choice.version) if isinstance(choice, Schema) else None
+def _pin_of(row: Row) -> _Pin:
+    return _Pin(row.schema_id, row.schema_version, choice_of(row).version is not None)
+
+
+def _version_of(found: Found) -> tuple[int, int] | None:
+    return (found.id, found.version) if isinstance(found, Schema) else None
 
 
 def _text_of(error: Exception) -> str:

@@ -148,8 +148,8 @@ class Store(Protocol):
     def read(self, stamps: Sequence[Stamp], row_size_max: int) -> list[list[Row]]:
         """Returns the rows of each batch, in the order of `sequence`."""
 
-    def pin_schema(self, stamp: Stamp, subject: str | None, schema_id: int, version: int) -> None:
-        """Sets the schema of the batch's rows that have this `schema_subject` and no `schema_id`."""
+    def pin_schema(self, stamp: Stamp, sequences: Sequence[int], schema_id: int, version: int) -> None:
+        """Sets the schema of the batch's rows that have one of these sequence numbers and no `schema_id`."""
 
     def finish(self, endings: Sequence[Ending]) -> list[Stamp]:
         """Writes the outcomes of batches. Skips and returns those with `needs_first_claim` that another relay has taken over."""

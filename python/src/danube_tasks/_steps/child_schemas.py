@@ -1,0 +1,62 @@
+"""Applies the schemas of their queues to the child tasks and the successor of one delivery."""
+
+from typing import Any
+
+from .._errors import Refused
+from .._messaging.encoding import NeedsOlderVersions, TopicSchema, enforce_schema
+from .._messaging.registry import Lookup
+from .._transport.io import on_io
+from .._values.schema import Schema
+from .._values.versions import NO_CHOICE, SchemaChoice
+from .store import StepStore
+
+
+class Encoder:
+    """Encodes the messages of one call. A mismatch suggests an older version by the name of the `option`."""
+
+    def __init__(self, store: StepStore, topic: str, choice: SchemaChoice, setting: TopicSchema | None, option: str) -> None:
+        self._store = store
+        self._topic = topic
+        self._choice = choice
+        self._setting = setting
+        self._option = option
+
+    async def encode(self, message: Any, data: Any) -> None:
+        try:
+            enforce_schema(self._topic, message, data, self._setting, self._option)
+        except (Refused, NeedsOlderVersions):
+            # The schema may have changed since it was cached.
+            self._setting = await on_io(self._store.schema(self._topic, self._choice, Lookup.WITH_OLDER))
+            enforce_schema(self._topic, message, data, self._setting, self._option)
+
+
+class ChildSchemas:
+    def __init__(self, store: StepStore) -> None:
+        self._store = store
+        # The enforced version that the first lookup of this delivery has found, by topic and choice.
+        self._first_found: dict[str, dict[SchemaChoice, tuple[int, int] | None]] = {}
+
+    async def for_children(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> Encoder:
+        setting = await on_io(self._store.schema(topic, choice, lookup))
+        self._first_found.setdefault(topic, {}).setdefault(choice, _enforced_version(setting))
+        return Encoder(self._store, topic, choice, setting, "schema_version")
+
+    async def for_successor(self, topic: str, reader: Schema | None) -> Encoder:
+        """The successor's data has the handler's type, so it is encoded by the version that the handler reads, if any."""
+        choice = NO_CHOICE
+        setting = await on_io(self._store.schema(topic, choice, Lookup.FRESH))
+        if reader and setting and setting.is_enforced and setting.schema.id == reader.id:
+            choice = SchemaChoice(reader.subject, reader.version)
+            setting = TopicSchema(reader, is_enforced=True)
+        return Encoder(self._store, topic, choice, setting, "reader_version")
+
+    async def were_outdated(self, topic: str) -> bool:
+        """Looks a topic's schemas up again, and returns whether children of this delivery may have used other ones."""
+        has_changed = False
+        for choice, first in list(self._first_found.get(topic, {}).items()):
+            has_changed |= _enforced_version(await on_io(self._store.schema(topic, choice, Lookup.FRESH))) != first
+        return has_changed
+
+
+def _enforced_version(setting: TopicSchema | None) -> tuple[int, int] | None:
+    return (setting.schema.id, setting.schema.version) if setting and setting.is_enforced else None

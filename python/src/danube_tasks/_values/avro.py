@@ -1,0 +1,101 @@
+"""Encodes and decodes Avro payloads with fastavro. It is imported on first use."""
+
+import io
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import date, time
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+import fastavro
+from fastavro.schema import UnknownType
+
+from .avro_resolution import ParsedSchema, align
+from .conversion import plain
+
+_CONTAINER_MAGIC = b"Obj\x01"
+
+
+class Avro:
+    def __init__(self, definition: bytes, references: dict[str, bytes]) -> None:
+        named: dict[str, Any] = {}
+
+        def parse(text: bytes) -> Any:
+            while True:
+                try:
+                    fastavro.parse_schema(json.loads(text), dict(named))
+                    return fastavro.parse_schema(json.loads(text), named)
+                except UnknownType as unknown:
+                    parse(references.pop(unknown.name, b"") or references.popitem()[1])
+
+        self._parsed = ParsedSchema(parse(definition), named)
+
+    def write(self, value: Any) -> bytes:
+        schema = self._parsed.root
+        datum, output = plain(value, keep=(bytes, date, time, Decimal, UUID)), io.BytesIO()
+        if not fastavro.validate(datum, schema, raise_errors=False):
+            # The schema may have plain strings instead of logical types.
+            as_text = plain(value, keep=(bytes,))
+            datum = as_text if fastavro.validate(as_text, schema, raise_errors=False) else datum
+            fastavro.validate(datum, schema)
+        fastavro.schemaless_writer(output, schema, datum, strict_allow_default=True)
+        return output.getvalue()
+
+    def read(self, payload: bytes) -> Any:
+        if payload.startswith(_CONTAINER_MAGIC):
+            return _only_or_all(list(fastavro.reader(io.BytesIO(payload), self._parsed.root)))
+        return _read_whole(payload, self._parsed.root, None)
+
+    def check(self, payload: bytes) -> None:
+        try:
+            self.read(payload)
+        except Exception:
+            if self._from_json(payload) is None:
+                raise
+
+    def reader_of(self, writer: "Avro") -> Callable[[bytes], Any]:
+        """Returns a function that decodes a payload of `writer` as a value of this schema."""
+        pair = align(writer._parsed, self._parsed)
+
+        def read(payload: bytes) -> Any:
+            if payload.startswith(_CONTAINER_MAGIC):
+                return self._resolve_container(payload)
+            try:
+                return _read_whole(payload, pair.writer, pair.reader)
+            except Exception:
+                if (encoded := writer._from_json(payload)) is None:
+                    raise
+            return _read_whole(encoded, pair.writer, pair.reader)
+
+        return read
+
+    def _resolve_container(self, payload: bytes) -> Any:
+        blocks: Any = fastavro.block_reader(io.BytesIO(payload))
+        pair = align(Avro(blocks.metadata["avro.schema"].encode(), {})._parsed, self._parsed)
+        records = [
+            fastavro.schemaless_reader(block.bytes_, pair.writer, pair.reader)
+            for block in blocks
+            for _ in range(block.num_records)
+        ]
+        return _only_or_all(records)
+
+    def _from_json(self, payload: bytes) -> bytes | None:
+        """Encodes a matching JSON document, which the upstream clients send under Avro schemas. Returns None for other bytes."""
+        if payload.lstrip()[:1] in (b"{", b"["):
+            with suppress(Exception):
+                return self.write(json.loads(payload))
+        return None
+
+
+def _read_whole(payload: bytes, writer: Any, reader: Any) -> Any:
+    source = io.BytesIO(payload)
+    datum = fastavro.schemaless_reader(source, writer, reader)
+    if source.read(1):
+        raise ValueError("bytes follow the Avro datum")
+    return datum
+
+
+def _only_or_all(records: list[Any]) -> Any:
+    return records[0] if len(records) == 1 else records
