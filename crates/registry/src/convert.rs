@@ -25,8 +25,15 @@ const LIMITS: PayloadLimits = PayloadLimits {
 pub enum Conversion {
     /// From JSON to the schema's encoding.
     Encode,
-    /// From the schema's encoding to typed JSON.
-    Decode,
+    /// From the schema's encoding to typed JSON, as `reader_version` reads it if that is given.
+    Decode { reader_version: Option<u32> },
+}
+
+#[derive(Debug)]
+pub struct Converted {
+    pub bytes: Vec<u8>,
+    /// Describes an encoded value that some readers cannot decode.
+    pub warning: Option<String>,
 }
 
 /// Converts the first of `inputs`, and as many more as the limits allow. It checks no rights.
@@ -40,7 +47,7 @@ pub async fn convert(
     version: u32,
     conversion: Conversion,
     inputs: Vec<Vec<u8>>,
-) -> Result<Vec<Result<Vec<u8>, Fault>>, Fault> {
+) -> Result<Vec<Result<Converted, Fault>>, Fault> {
     let view = schemas.catalog.view();
     let clock = schemas.clock;
     schemas
@@ -49,20 +56,26 @@ pub async fn convert(
                 Fault::not_found(format!("schema id `{id}` not found in this registry"))
             })?;
             let schema = compiled.get(&view, name.as_str(), subject, version)?;
+            let mut reader = None;
+            let mut refusal =
+                format!("the data does not match version {version} of schema `{name}`");
+            if let Conversion::Decode { reader_version: Some(wanted) } = conversion {
+                reader = Some(compiled.get(&view, name.as_str(), subject, wanted)?);
+                refusal = format!(
+                    "the data of version {version} cannot be read as version {wanted} of schema \
+                     `{name}`"
+                );
+            }
             let mut outputs = Vec::new();
             let mut len = 0;
             let deadline = clock.elapsed() + TIME_SLICE;
             for input in inputs {
                 let output = match conversion {
                     Conversion::Encode => encode(&schema, input),
-                    Conversion::Decode => decode(&schema, &input),
+                    Conversion::Decode { .. } => decode(&schema, reader.as_deref(), &input),
                 };
-                len += output.as_ref().map_or_else(String::len, Vec::len);
-                outputs.push(output.map_err(|why| {
-                    Fault::invalid(format!(
-                        "the data does not match version {version} of schema `{name}`: {why}"
-                    ))
-                }));
+                len += output.as_ref().map_or_else(String::len, |output| output.bytes.len());
+                outputs.push(output.map_err(|why| Fault::invalid(format!("{refusal}: {why}"))));
                 if len >= OUTPUT_LEN_MAX || clock.elapsed() >= deadline {
                     break;
                 }
@@ -72,18 +85,24 @@ pub async fn convert(
         .await
 }
 
-fn encode(schema: &Schema, json: Vec<u8>) -> Result<Vec<u8>, String> {
+fn encode(schema: &Schema, json: Vec<u8>) -> Result<Converted, String> {
     let value: serde_json::Value =
         serde_json::from_slice(&json).map_err(|error| format!("it is not JSON: {error}"))?;
     let payload = schema.encode(&value, &LIMITS).map_err(|fault| fault.to_string())?;
+    let warning = schema.first_out_of_range(&payload, &LIMITS).map(|fault| fault.to_string());
     // The caller's text keeps its key order and its digits.
-    Ok(if schema.kind() == SchemaType::JsonSchema { json } else { payload })
+    let bytes = if schema.kind() == SchemaType::JsonSchema { json } else { payload };
+    Ok(Converted { bytes, warning })
 }
 
-fn decode(schema: &Schema, payload: &[u8]) -> Result<Vec<u8>, String> {
+fn decode(schema: &Schema, reader: Option<&Schema>, payload: &[u8]) -> Result<Converted, String> {
     if payload.len() > MESSAGE_LEN_MAX as usize {
         return Err(format!("it has more than {MESSAGE_LEN_MAX} bytes"));
     }
-    let value = schema.decode_typed(payload, &LIMITS).map_err(|fault| fault.to_string())?;
-    Ok(value.to_string().into_bytes())
+    let value = match reader {
+        Some(reader) => reader.decode_typed_from(schema, payload, &LIMITS),
+        None => schema.decode_typed(payload, &LIMITS),
+    };
+    let bytes = value.map_err(|fault| fault.to_string())?.to_string().into_bytes();
+    Ok(Converted { bytes, warning: None })
 }

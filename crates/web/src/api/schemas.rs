@@ -8,16 +8,21 @@ use super::json::payload::{Base64, Payload, require_one_payload};
 use super::response::json_response;
 use axum::response::Response;
 use danube_broker_access::guard::Caller;
-use danube_broker_registry::convert::{Conversion, convert};
+use danube_broker_registry::convert::{Conversion, Converted, convert};
+use danube_broker_registry::topic_config::no_subject;
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::proto::danube_schema::GetTopicSchemaConfigRequest;
 use danube_wire::proto::stream::get_schema_request::Which;
-use danube_wire::proto::stream::{GetSchemaRequest, GetSchemaResponse};
+use danube_wire::proto::stream::{GetSchemaRequest, GetSchemaResponse, GetTopicSchemaRequest};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
+use std::ops::RangeInclusive;
 
 /// Maximum number of payloads in one `/v1/encode` or `/v1/decode` request.
 const PAYLOADS_MAX: usize = 1_000;
+/// The numbers that a schema version can have.
+pub(super) const VERSIONS: RangeInclusive<u64> = 1..=u32::MAX as u64;
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct TopicSchema {
@@ -38,8 +43,26 @@ pub(super) struct ConvertRequest {
     schema_id: u64,
     /// The version of the schema to convert the payloads with; by default the latest.
     schema_version: Option<u32>,
+    /// Only for `/v1/decode`: the version to read the payloads as, or `latest`. Avro data is
+    /// resolved to it, JSON is validated against it, and Protobuf is decoded with it.
+    reader_version: Option<ReaderVersion>,
     #[schemars(length(min = 1, max = 1000))]
     payloads: Vec<ConvertInput>,
+}
+
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "expected a version number from 1, or `latest`")]
+#[schemars(inline)]
+enum ReaderVersion {
+    Number(NonZeroU32),
+    Named(NamedVersion),
+}
+
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+enum NamedVersion {
+    Latest,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -54,11 +77,20 @@ struct ConvertInput {
 pub(super) struct ConvertResponse {
     /// The type of the schema that was used for the conversion, such as `avro`.
     r#type: String,
+    /// The version that the payloads were read as. Present only if the request has
+    /// `reader_version`. Send it in later requests to keep the meaning of `latest` fixed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reader_version: Option<u32>,
     /// The converted payload or an error for each payload, in request order. There is at least one
     /// result. If there are fewer results than payloads, send the remaining payloads again.
     results: Vec<ConvertResult>,
+    /// From `/v1/encode`: the first value that is outside the range of its Avro logical type, so
+    /// that some readers cannot decode its payload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
+// Clients copy a result into a message, which refuses unknown fields. So add no field here.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 enum ConvertResult {
@@ -67,16 +99,31 @@ enum ConvertResult {
 }
 
 pub(super) async fn of_topic(call: Call) -> Result<Response, Fault> {
-    TopicName::parse(&call.name)?;
+    let topic = TopicName::parse(&call.name)?;
+    let is_for_producer = match call.query.get("for") {
+        None => false,
+        Some("producer") => true,
+        Some(_) => return Err(Fault::invalid("query parameter `for` must be `producer`")),
+    };
+    let version = u32::try_from(call.query.number("version", VERSIONS)?).ok();
+    let version = version.filter(|number| *number > 0);
     let (subject, is_enforced) = if let Some(subject) = call.query.get("subject") {
         (subject.to_owned(), None)
+    } else if is_for_producer {
+        let request = GetTopicSchemaRequest { topic: call.name.clone() };
+        let found =
+            call.backend.native_schemas.get_topic_schema(&call.credentials, request).await?;
+        if found.subject.is_empty() {
+            return Err(no_subject(&topic));
+        }
+        (found.subject, Some(found.is_enforced))
     } else {
         let request = GetTopicSchemaConfigRequest { topic_name: call.name.clone() };
         let config =
             call.backend.registry.get_topic_schema_config(&call.credentials, request).await?;
         (config.schema_subject, Some(config.validation_policy.eq_ignore_ascii_case("enforce")))
     };
-    let found = fetch(&call, Which::Subject(subject), None).await?;
+    let found = fetch(&call, Which::Subject(subject), version).await?;
     Ok(json_response(&TopicSchema {
         schema_id: found.schema_id,
         schema_version: found.version,
@@ -87,15 +134,25 @@ pub(super) async fn of_topic(call: Call) -> Result<Response, Fault> {
 }
 
 pub(super) async fn encode(call: Call) -> Result<Response, Fault> {
-    convert_payloads(call, Conversion::Encode).await
+    let request: ConvertRequest = call.body.json()?;
+    if request.reader_version.is_some() {
+        return Err(Fault::invalid("`reader_version` is only for `/v1/decode`"));
+    }
+    convert_payloads(&call, request, |_| Conversion::Encode).await
 }
 
 pub(super) async fn decode(call: Call) -> Result<Response, Fault> {
-    convert_payloads(call, Conversion::Decode).await
+    let request = call.body.json()?;
+    convert_payloads(&call, request, |reader_version| Conversion::Decode { reader_version }).await
 }
 
-async fn convert_payloads(call: Call, conversion: Conversion) -> Result<Response, Fault> {
-    let ConvertRequest { schema_id, schema_version, payloads } = call.body.json()?;
+/// `conversion` gets the number of the request's reader version.
+async fn convert_payloads(
+    call: &Call,
+    request: ConvertRequest,
+    conversion: fn(Option<u32>) -> Conversion,
+) -> Result<Response, Fault> {
+    let ConvertRequest { schema_id, schema_version, reader_version, payloads } = request;
     let count = payloads.len();
     if !(1..=PAYLOADS_MAX).contains(&count) {
         return Err(Fault::invalid(format!(
@@ -106,15 +163,31 @@ async fn convert_payloads(call: Call, conversion: Conversion) -> Result<Response
     for (index, ConvertInput { text, base64 }) in payloads.into_iter().enumerate() {
         inputs.push(Payload { text, base64 }.into_bytes(format_args!("payloads[{index}]"))?);
     }
-    let found = fetch(&call, Which::SchemaId(schema_id), schema_version).await?;
+    let found = fetch(call, Which::SchemaId(schema_id), schema_version).await?;
+    let reader_version = match reader_version {
+        Some(wanted) => Some(find_reader_version(call, schema_id, wanted).await?),
+        None => None,
+    };
+    let conversion = conversion(reader_version);
     let caller = Caller::identify(&call.backend.access, &call.credentials);
     let schemas = &call.backend.schemas;
     let outputs = convert(schemas, &caller, schema_id, found.version, conversion, inputs).await?;
+    let warning = outputs.iter().flatten().find_map(|output| output.warning.clone());
     let results = outputs.into_iter().map(|output| match output {
-        Ok(bytes) => ConvertResult::Converted(Payload::of(bytes)),
+        Ok(Converted { bytes, .. }) => ConvertResult::Converted(Payload::of(bytes)),
         Err(fault) => ConvertResult::Refused { error: fault.into() },
     });
-    Ok(json_response(&ConvertResponse { r#type: found.schema_type, results: results.collect() }))
+    let results = results.collect();
+    let r#type = found.schema_type;
+    Ok(json_response(&ConvertResponse { r#type, reader_version, results, warning }))
+}
+
+async fn find_reader_version(call: &Call, id: u64, wanted: ReaderVersion) -> Result<u32, Fault> {
+    let version = match wanted {
+        ReaderVersion::Number(number) => Some(number.get()),
+        ReaderVersion::Named(NamedVersion::Latest) => None,
+    };
+    Ok(fetch(call, Which::SchemaId(id), version).await?.version)
 }
 
 async fn fetch(
