@@ -1,9 +1,8 @@
-//! Schema flags, and conversion of payloads from and to JSON through the SDK.
-//!
-//! A payload that fails to decode is shown raw, never dropped.
+//! Schema flags, and the encoding of payloads from JSON through the SDK.
 
 use bytes::Bytes;
 use clap::builder::TypedValueParser;
+use danube_catalog::schema_warnings::stopped_producers;
 use danube_commands::channel::{self, Target, call};
 use danube_commands::eprint_line;
 use danube_commands::failure::Failure;
@@ -12,15 +11,14 @@ use danube_core::{SubjectName, TopicName};
 use danube_ops::flags;
 use danube_schema::{AvroJson, SchemaType};
 use danube_sdk::{Client, Schema};
+use danube_wire::proto::control::CheckSchemaRequest;
+use danube_wire::proto::control::control_client::ControlClient;
 use danube_wire::proto::danube_schema as proto;
 use proto::schema_registry_client::SchemaRegistryClient;
 use serde_json::Value;
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-
-/// Maximum number of schemas a consumer caches; messages can refer to any number of them.
-const CACHED_SCHEMAS_MAX: usize = 1_000;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Flags that select the schema of published messages.
 #[derive(Debug, clap::Args)]
@@ -66,7 +64,7 @@ pub struct AvroArguments {
         value_parser = flags::one_of(["natural", "underlying", "spec"])
             .try_map(|word| word.parse::<AvroJson>())
     )]
-    avro_json: AvroJson,
+    pub avro_json: AvroJson,
 }
 
 impl SchemaArguments {
@@ -96,11 +94,18 @@ impl SchemaArguments {
                 found.version()
             )));
         }
-        Ok(Some(Codec { schema: found, form: self.avro.avro_json, validates: !self.no_validate }))
+        Ok(Some(Codec {
+            schema: found,
+            client,
+            lowest_version: version.is_none().then(|| self.schema_min_version.unwrap_or(1)),
+            form: self.avro.avro_json,
+            validates: !self.no_validate,
+            has_warned_of_range: Arc::default(),
+        }))
     }
 }
 
-fn client(broker: &Target) -> Result<Client, Failure> {
+pub fn client(broker: &Target) -> Result<Client, Failure> {
     let client = broker.client().build();
     client.map_err(|error| wire::failure("cannot fetch schemas", &error))
 }
@@ -115,11 +120,13 @@ async fn register(
     let definition = std::fs::read(path).map_err(|error| {
         Failure::usage(format!("file `{}` cannot be read: {error}", path.display()))
     })?;
-    let mut registry = SchemaRegistryClient::new(broker.connect().await?);
+    let definition = danube_schema::utf16_to_utf8(definition);
+    let connection = broker.connect().await?;
+    let mut registry = SchemaRegistryClient::new(connection.clone());
     let request = proto::RegisterSchemaRequest {
         subject: subject.to_owned(),
         schema_type: schema_type.to_string(),
-        schema_definition: danube_schema::utf16_to_utf8(definition).into(),
+        schema_definition: definition.clone().into(),
         created_by: "danube-produce".to_owned(),
         ..Default::default()
     };
@@ -129,16 +136,47 @@ async fn register(
     if response.is_new_version {
         eprint_line!("registered version {} of schema subject `{subject}`", response.version);
     }
+    if response.is_new_version && response.version > 1 {
+        let check = CheckSchemaRequest {
+            subject: subject.to_owned(),
+            schema_type: schema_type.to_string(),
+            schema_definition: definition,
+            ..Default::default()
+        };
+        warn_of_stopped_producers(ControlClient::new(connection), check).await;
+    }
     Ok(response.version)
 }
 
-/// Encodes, decodes and validates payloads with one registered schema version.
+/// Warns if a newly registered definition stops other producers. A broker with a separate admin
+/// port cannot say so on its client port.
+async fn warn_of_stopped_producers(mut control: ControlClient, request: CheckSchemaRequest) {
+    let warning = match call(control.check_schema(request)).await {
+        Ok(checked) => checked
+            .stopped_producers
+            .map(|stopped| stopped_producers(stopped.version, &stopped.why, &stopped.topics)),
+        Err(_) => Some(
+            "the new version may stop producers without a pinned version; `danube ctl schemas \
+             register` checks for that"
+                .to_owned(),
+        ),
+    };
+    if let Some(warning) = warning {
+        eprint_line!("warning: {}", danube_core::text::message(&warning));
+    }
+}
+
+/// Encodes and validates payloads with one registered schema version.
 #[derive(Debug, Clone)]
 pub struct Codec {
     schema: Arc<Schema>,
+    client: Client,
+    /// The lowest version that the flags accept, or `None` if they select exactly one.
+    lowest_version: Option<u32>,
     form: AvroJson,
     /// Whether payloads that need no encoding are checked.
     validates: bool,
+    has_warned_of_range: Arc<AtomicBool>,
 }
 
 impl Codec {
@@ -165,25 +203,35 @@ impl Codec {
         self.encodes() || self.kind() == Some(SchemaType::JsonSchema)
     }
 
-    /// Validates `payload` against the schema and returns it unchanged. The error locates the
-    /// mismatch.
-    pub fn check(&self, payload: &[u8]) -> Result<Bytes, String> {
-        self.schema.validate(payload).map_err(mismatch_message)?;
-        Ok(Bytes::copy_from_slice(payload))
+    /// Returns the payload for `input`, which begins on `line`: JSON is encoded with an Avro or
+    /// Protobuf schema, and anything else is only validated. The error locates the mismatch.
+    pub fn encode(&self, input: &[u8], line: u64) -> Result<Bytes, String> {
+        let payload = self.payload(input).map_err(|why| format!("line {line} {why}"))?;
+        if !self.has_warned_of_range.load(Ordering::Relaxed)
+            && let Some(warning) = self.schema.range_warning(&payload)
+        {
+            self.has_warned_of_range.store(true, Ordering::Relaxed);
+            eprint_line!("warning: line {line}: {warning} (later lines are not checked for this)");
+        }
+        Ok(payload)
     }
 
-    /// Encodes JSON text as a payload. Fails if it is not JSON or does not match the schema.
-    pub fn encode(&self, text: &str) -> Result<Bytes, String> {
+    fn payload(&self, input: &[u8]) -> Result<Bytes, String> {
         if !self.encodes() {
-            return self.check(text.as_bytes());
+            self.schema.validate(input).map_err(mismatch_message)?;
+            return Ok(Bytes::copy_from_slice(input));
         }
         let value: Value =
-            serde_json::from_str(text).map_err(|error| format!("is not JSON: {error}"))?;
+            serde_json::from_slice(input).map_err(|error| format!("is not JSON: {error}"))?;
         self.schema.encode_as(&value, self.form).map_err(mismatch_message)
     }
 
-    fn decode(&self, payload: &[u8]) -> Option<Decoded> {
-        Some(Decoded { kind: self.kind()?, value: self.schema.decode_as(payload, self.form).ok()? })
+    /// Returns the newest version below the latest that accepts `input`, unless the flags select a
+    /// version.
+    pub async fn older_version_for(&self, input: &[u8]) -> Option<u32> {
+        let older = self.client.older_schemas(&self.schema, self.lowest_version?).await;
+        let mut codecs = older.into_iter().map(|schema| Codec { schema, ..self.clone() });
+        codecs.find(|codec| codec.payload(input).is_ok()).map(|codec| codec.schema.version())
     }
 }
 
@@ -191,59 +239,5 @@ fn mismatch_message(error: danube_sdk::Error) -> String {
     match error {
         danube_sdk::Error::Payload { of, why, .. } => format!("does not fit {of}: {why}"),
         other => other.to_string(),
-    }
-}
-
-/// A payload decoded to JSON with its schema.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Decoded {
-    pub kind: SchemaType,
-    pub value: Value,
-}
-
-/// Decodes received payloads, caching each schema version that it fetches.
-#[derive(Debug)]
-pub struct Decoder {
-    client: Client,
-    form: AvroJson,
-    /// Codecs by schema id and version. `None` if the fetch failed or payloads need no decoding.
-    codecs: HashMap<(u64, Option<u32>), Option<Codec>>,
-}
-
-impl Decoder {
-    /// Creates a decoder that uses the schema registry of `broker`.
-    pub fn new(broker: &Target, avro: &AvroArguments) -> Result<Decoder, Failure> {
-        Ok(Decoder { client: client(broker)?, form: avro.avro_json, codecs: HashMap::new() })
-    }
-
-    /// Decodes an Avro or Protobuf payload. Returns `None` for other payloads or if decoding fails.
-    pub async fn decode(
-        &mut self,
-        schema: Option<(u64, Option<u32>)>,
-        payload: &[u8],
-    ) -> Option<Decoded> {
-        let key @ (schema_id, version) = schema?;
-        if !self.codecs.contains_key(&key) {
-            let codec = self.fetch(schema_id, version).await;
-            if self.codecs.len() >= CACHED_SCHEMAS_MAX {
-                self.codecs.clear();
-            }
-            self.codecs.insert(key, codec);
-        }
-        self.codecs.get(&key)?.as_ref()?.decode(payload)
-    }
-
-    async fn fetch(&mut self, schema_id: u64, version: Option<u32>) -> Option<Codec> {
-        match self.client.schema(schema_id, version).await {
-            Ok(schema) => {
-                Some(Codec { schema, form: self.form, validates: false }).filter(Codec::encodes)
-            }
-            Err(error) => {
-                eprint_line!(
-                    "warning: messages of schema id {schema_id} are shown undecoded: {error}"
-                );
-                None
-            }
-        }
     }
 }

@@ -4,12 +4,13 @@
 //! Invariant: a message is printed and flushed before it is acknowledged, so an unprinted message
 //! is redelivered.
 
+mod decoder;
 mod print;
 mod reader;
 mod source;
 
 use crate::produce::plural;
-use crate::schema::{AvroArguments, Decoder};
+use crate::schema::AvroArguments;
 use danube_commands::channel::{Broker, unique_client_name};
 use danube_commands::eprint_line;
 use danube_commands::failure::Failure;
@@ -19,6 +20,8 @@ use danube_commands::wire::Wire;
 use danube_core::{Position, SubscriptionName};
 use danube_ops::args::{topic_name, topic_pattern};
 use danube_ops::flags;
+use danube_sdk::ReaderVersion;
+use decoder::{Decoder, parse_reader_version};
 use source::{MessageSource, Received};
 use std::time::Duration;
 
@@ -119,6 +122,15 @@ pub struct Arguments {
     /// Print raw payloads instead of decoding Avro and Protobuf
     #[arg(long)]
     no_decode: bool,
+    /// Read messages as this version of their schema, or as `latest` [default: the version that
+    /// wrote each]
+    #[arg(
+        long,
+        value_name = "VERSION",
+        value_parser = parse_reader_version,
+        conflicts_with = "no_decode"
+    )]
+    reader_version: Option<ReaderVersion>,
     #[command(flatten)]
     avro: AvroArguments,
     /// Client protocol: streamed batches, or one RPC per message as the upstream clients use
@@ -169,8 +181,8 @@ async fn consume_all(arguments: Arguments) -> Result<(), Failure> {
             source
         }
     };
-    let decoder =
-        if arguments.no_decode { None } else { Some(Decoder::new(&broker, &arguments.avro)?) };
+    let new_decoder = || Decoder::new(&broker, arguments.avro.avro_json, arguments.reader_version);
+    let decoder = if arguments.no_decode { None } else { Some(new_decoder()?) };
     let received = receive(&mut source, decoder, &arguments).await;
     // Also after an error: wait for pending acks and release the unprinted messages.
     source.close().await;
@@ -205,7 +217,7 @@ async fn receive(
         };
         let printed = message.printed();
         let decoded = match &mut decoder {
-            Some(decoder) => decoder.decode(printed.schema, &printed.payload).await,
+            Some(decoder) => decoder.decode(&printed).await?,
             None => None,
         };
         let document = print::json(&printed, decoded.as_ref());

@@ -1,6 +1,6 @@
 //! Formats a message as exactly one line of text or JSON. The JSON form is lossless.
 
-use crate::schema::Decoded;
+use super::decoder::Decoded;
 use danube_ops::view::{self, base64, one_line};
 use danube_wire::proto::control::PeekedMessage;
 use danube_wire::proto::danube::StreamMessage;

@@ -37,6 +37,36 @@ pub struct Content {
 /// A batch of input lines, each with its line number.
 type LineBatch = VecDeque<(u64, Bytes)>;
 
+/// A failure to read or encode the input.
+#[derive(Debug)]
+pub struct InputError {
+    failure: Failure,
+    /// The part of the input that the schema has refused.
+    refused: Option<Vec<u8>>,
+}
+
+impl From<Failure> for InputError {
+    fn from(failure: Failure) -> InputError {
+        InputError { failure, refused: None }
+    }
+}
+
+impl InputError {
+    /// Returns the failure, which names an older schema version if that accepts the input.
+    pub async fn explain(self, codec: Option<&Codec>) -> Failure {
+        let InputError { mut failure, refused } = self;
+        if let Some((codec, refused)) = codec.zip(refused)
+            && let Some(version) = codec.older_version_for(&refused).await
+        {
+            failure.message = format!(
+                "{}; it fits version {version}, which `--schema-version {version}` selects",
+                failure.message
+            );
+        }
+        failure
+    }
+}
+
 /// The sequence of payloads to publish.
 #[derive(Debug)]
 pub enum Input {
@@ -58,6 +88,7 @@ pub enum Input {
         codec: Option<Codec>,
         /// Payloads of the last line that were not taken yet.
         ready: VecDeque<Bytes>,
+        has_warned_of_cr: bool,
     },
 }
 
@@ -79,13 +110,13 @@ impl Input {
     }
 
     /// Applies a schema: a text or file is encoded now, and stdin lines as they arrive.
-    pub fn encoded(self, codec: &Codec) -> Result<Input, Failure> {
+    pub fn encoded(self, codec: &Codec) -> Result<Input, InputError> {
         Ok(match self {
             Input::Given { payloads, count, taken } => {
                 Input::Given { payloads: encode_all(codec, payloads.concat())?, count, taken }
             }
-            Input::Lines { batch, batches, ready, .. } => {
-                Input::Lines { batch, batches, codec: Some(codec.clone()), ready }
+            Input::Lines { batch, batches, ready, has_warned_of_cr, .. } => {
+                Input::Lines { batch, batches, codec: Some(codec.clone()), ready, has_warned_of_cr }
             }
         })
     }
@@ -100,7 +131,13 @@ impl Input {
         std::thread::spawn(move || read(stdin, &outgoing));
         let first = batches.recv().await.transpose().map_err(|error| unreadable(&error))?;
         match first {
-            Some(batch) => Ok(Input::Lines { batch, batches, codec: None, ready: VecDeque::new() }),
+            Some(batch) => Ok(Input::Lines {
+                batch,
+                batches,
+                codec: None,
+                ready: VecDeque::new(),
+                has_warned_of_cr: false,
+            }),
             None => Err(Failure::usage("there is nothing to send: standard input has no line")
                 .help(
                     "give a text with --message, a file with --file, or lines on standard input",
@@ -120,7 +157,7 @@ impl Input {
 
     /// Returns the next payload, or `None` at the end. Cancel safe. Fails on a read error or a
     /// schema mismatch.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, InputError> {
         let total = self.total();
         match self {
             Input::Given { taken, .. } if Some(*taken) == total => Ok(None),
@@ -129,7 +166,7 @@ impl Input {
                 *taken += 1;
                 Ok(Some(payloads[index].clone()))
             }
-            Input::Lines { batch, batches, codec, ready } => loop {
+            Input::Lines { batch, batches, codec, ready, has_warned_of_cr } => loop {
                 if let Some(payload) = ready.pop_front() {
                     return Ok(Some(payload));
                 }
@@ -140,8 +177,18 @@ impl Input {
                     }
                 }
                 let Some((number, line)) = batch.pop_front() else { return Ok(None) };
+                // A schema that takes JSON splits its input at any line end.
+                let is_split = codec.as_ref().is_some_and(Codec::takes_json);
+                if !*has_warned_of_cr && !is_split && line.contains(&b'\r') {
+                    *has_warned_of_cr = true;
+                    eprint_line!(
+                        "warning: line {number} has a carriage return (CR), which does not end a \
+                         line, so it is sent as one message; if the input has CR line ends, pipe \
+                         it through `tr '\\r' '\\n'`"
+                    );
+                }
                 let Some(codec) = codec else { return Ok(Some(line)) };
-                *ready = payloads(codec, &line, number).map_err(Failure::usage)?.into();
+                *ready = payloads(codec, &line, number)?.into();
             },
         }
     }
@@ -219,26 +266,32 @@ fn read_lines(
 }
 
 /// Returns the payloads of a whole text or file; there is at least one.
-fn encode_all(codec: &Codec, content: Vec<u8>) -> Result<Vec<Bytes>, Failure> {
+fn encode_all(codec: &Codec, content: Vec<u8>) -> Result<Vec<Bytes>, InputError> {
     let content = if codec.takes_json() { danube_schema::utf16_to_utf8(content) } else { content };
     match payloads(codec, &content, 1) {
-        Ok(payloads) if payloads.is_empty() => Err(Failure::usage("there is no line to send")),
+        Ok(payloads) if payloads.is_empty() => {
+            Err(Failure::usage("there is no line to send").into())
+        }
         Ok(payloads) => Ok(payloads),
-        Err(why) => Err(Failure::usage(why).help("nothing was sent; correct the input")),
+        Err(InputError { failure, refused }) => Err(InputError {
+            failure: failure.help("nothing was sent; correct the input"),
+            refused,
+        }),
     }
 }
 
 /// Encodes or checks `content`, which begins on line `first_line` of the input.
-fn payloads(codec: &Codec, content: &[u8], first_line: u64) -> Result<Vec<Bytes>, String> {
-    if !codec.takes_json() {
-        let payload = codec.check(content).map_err(|why| format!("line {first_line} {why}"))?;
-        return Ok(vec![payload]);
-    }
-    let documents = documents::split(content, first_line)?;
-    let encode = |document: &documents::Document<'_>| {
-        codec.encode(document.text).map_err(|why| format!("line {} {why}", document.line))
+fn payloads(codec: &Codec, content: &[u8], first_line: u64) -> Result<Vec<Bytes>, InputError> {
+    let encode = |input: &[u8], line: u64| {
+        let refused =
+            |why| InputError { failure: Failure::usage(why), refused: Some(input.into()) };
+        codec.encode(input, line).map_err(refused)
     };
-    documents.iter().map(encode).collect()
+    if !codec.takes_json() {
+        return Ok(vec![encode(content, first_line)?]);
+    }
+    let documents = documents::split(content, first_line).map_err(Failure::usage)?;
+    documents.iter().map(|document| encode(document.text.as_bytes(), document.line)).collect()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ mod input;
 mod publisher;
 
 use crate::message::{Message, SchemaTag};
-use crate::schema::SchemaArguments;
+use crate::schema::{Codec, SchemaArguments};
 use danube_commands::channel::{Broker, unique_client_name};
 use danube_commands::eprint_line;
 use danube_commands::failure::{Exit, Failure};
@@ -152,9 +152,13 @@ async fn produce_all(arguments: Arguments) -> Result<(), Failure> {
     let input = Input::open(&arguments.content, arguments.count.unwrap_or(1)).await?;
     let codec = arguments.schema.resolve(&broker, &topic).await?;
     let mut input = match codec.as_ref().filter(|codec| codec.reads_payloads()) {
-        Some(codec) => input.encoded(codec)?,
+        Some(codec) => match input.encoded(codec) {
+            Ok(input) => input,
+            Err(error) => return Err(error.explain(Some(codec)).await),
+        },
         None => input,
     };
+    let codec = codec.as_ref();
     let schema = codec.map(|codec| SchemaTag {
         subject: codec.schema().subject().to_owned(),
         schema_id: codec.schema().id(),
@@ -164,7 +168,8 @@ async fn produce_all(arguments: Arguments) -> Result<(), Failure> {
 
     let started = Instant::now();
     let mut sent = Total::default();
-    let published = publish(&arguments, &attributes, &mut input, &mut publisher, &mut sent).await;
+    let published =
+        publish(&arguments, &attributes, &mut input, codec, &mut publisher, &mut sent).await;
     published.map_err(|failure| partial_failure(sent.count, input.total(), failure))?;
     let partitions = match publisher.partition_count() {
         1 => String::new(),
@@ -195,6 +200,7 @@ async fn publish(
     arguments: &Arguments,
     attributes: &BTreeMap<String, String>,
     input: &mut Input,
+    codec: Option<&Codec>,
     publisher: &mut Publisher,
     sent: &mut Total,
 ) -> Result<(), Failure> {
@@ -207,7 +213,7 @@ async fn publish(
     let bar = progress_bar(input.total());
     let mut due = tokio::time::Instant::now();
     let mut is_over = false;
-    let mut ended = Ok(());
+    let mut input_error = None;
     loop {
         let next = async {
             let payload = input.next().await;
@@ -231,7 +237,7 @@ async fn publish(
             payload = next, if !is_over && publisher.pending() < pending_max => match payload {
                 Ok(None) => is_over = true,
                 // Wait for the acks of earlier messages before reporting the error.
-                Err(failure) => (is_over, ended) = (true, Err(failure)),
+                Err(error) => (is_over, input_error) = (true, Some(error)),
                 Ok(Some(payload)) => {
                     sent.bytes += payload.len() as u64;
                     let attributes = attributes.clone();
@@ -243,7 +249,10 @@ async fn publish(
         }
     }
     bar.finish_and_clear();
-    ended
+    match input_error {
+        Some(error) => Err(error.explain(codec).await),
+        None => Ok(()),
+    }
 }
 
 /// Turns `failure` into a partial failure if some messages were already published.

@@ -240,6 +240,8 @@ fn help_of_consume() {
                   --nack [<REASON>]           Nack each message with this reason; it is redelivered according to
                                               the subscription's failure policy
                   --no-decode                 Print raw payloads instead of decoding Avro and Protobuf
+                  --reader-version <VERSION>  Read messages as this version of their schema, or as `latest`
+                                              [default: the version that wrote each]
                   --avro-json <FORM>          The JSON form of Avro values: logical types as text (`natural`),
                                               as their underlying types (`underlying`), or the JSON encoding of
                                               the specification (`spec`) [default: natural] [possible values:

@@ -1,6 +1,8 @@
 //! Tests schemas through the CLI: registration, compatibility, enforcement, encoding and decoding.
 
 mod payloads;
+mod versions;
+mod warnings;
 
 use crate::harness::{Node, Run, danube};
 use serde_json::{Value, json};
