@@ -219,7 +219,7 @@ impl Schema {
     /// Returns [`Error::Payload`] with the location and cause of the mismatch.
     ///
     /// ```no_run
-    /// # async fn example(client: danube_sdk::Client, old: &[u8]) -> Result<(), danube_sdk::Error> {
+    /// # async fn run(client: danube_sdk::Client, old: &[u8]) -> Result<(), danube_sdk::Error> {
     /// let writer = client.schema(17, 1).await?;
     /// let reader = client.schema(17, 2).await?;
     /// let new: serde_json::Value = reader.decode_from(&writer, old, Default::default())?;

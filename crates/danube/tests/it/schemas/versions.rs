@@ -207,8 +207,8 @@ fn the_http_api_decodes_with_a_reader_version() {
     let node = start("avro", &[FIRST, SECOND]);
     let id = json_of(run(&node, "schemas get --subject order -o json"))["schema_id"].take();
     let request = |reader: Value| {
-        let payloads = json!([{"text": "\u{2}\u{6}Ann"}, {"text": "\u{2}"}]);
-        json!({"schema_id": id, "schema_version": 1, "reader_version": reader, "payloads": payloads})
+        let inputs = json!([{"text": "\u{2}\u{6}Ann"}, {"text": "\u{2}"}]);
+        json!({"schema_id": id, "schema_version": 1, "reader_version": reader, "payloads": inputs})
     };
     for reader in [json!(2), json!("latest")] {
         let mut only_first = request(reader);
