@@ -48,6 +48,22 @@ def read(writer: Any, value: Any, reader: Any) -> Any:
     return resolved(schema(writer, 1), schema(reader, 2)).decode(output.getvalue())
 
 
+class Writing(unittest.TestCase):
+    def test_bytes_select_a_binary_branch_before_an_array(self) -> None:
+        longs = {"type": "array", "items": "long"}
+        nested = record("R", field("a", fixed("F", 2)), field("b", {"type": "map", "values": [longs, "F"]}))
+        for definition, value in (
+            ([longs, "bytes"], b"ab"),
+            ([longs, "bytes"], b""),
+            ([longs, "bytes"], [1, 2]),
+            ([longs, "bytes"], []),
+            (nested, {"a": b"ab", "b": {"key": b"cd"}}),
+        ):
+            with self.subTest(definition=definition, value=value):
+                written = schema(record("Root", field("value", definition)), 1)
+                self.assertEqual(written.decode(written.encode({"value": value})), {"value": value})
+
+
 class Resolution(unittest.TestCase):
     def check(self, writer: Any, value: Any, reader: Any, expected: Any) -> None:
         with self.subTest(writer=writer, reader=reader):

@@ -11,11 +11,13 @@ from uuid import UUID
 
 import fastavro
 from fastavro.schema import UnknownType
+from fastavro.write import LOGICAL_WRITERS
 
 from .avro_resolution import ParsedSchema, align
 from .conversion import plain
 
 _CONTAINER_MAGIC = b"Obj\x01"
+_BESIDE_BYTES = "danube-beside-bytes"
 
 
 class Avro:
@@ -31,6 +33,8 @@ class Avro:
                     parse(references.pop(unknown.name, b"") or references.popitem()[1])
 
         self._parsed = ParsedSchema(parse(definition), named)
+        for given in (self._parsed.root, *named.values()):
+            _keep_bytes_from_arrays(self._parsed, given)
 
     def write(self, value: Any) -> bytes:
         schema = self._parsed.root
@@ -87,6 +91,32 @@ class Avro:
             with suppress(Exception):
                 return self.write(json.loads(payload))
         return None
+
+
+def _keep_bytes_from_arrays(schema: ParsedSchema, given: Any) -> None:
+    """Marks each array that shares a union with `bytes` or a `fixed`. fastavro would take bytes for an array of integers."""
+    if isinstance(given, list):
+        branches = schema.branches_of(given)
+        sizes = [branch.get("size") for branch in branches if branch["type"] in ("bytes", "fixed")]
+        for branch in branches:
+            if branch["type"] == "array" and sizes:
+                branch.update({"logicalType": _BESIDE_BYTES, _BESIDE_BYTES: sizes})
+        inner = given
+    elif isinstance(given, dict):
+        inner = [given.get("items"), given.get("values"), *(field["type"] for field in given.get("fields", ()))]
+    else:
+        return
+    for each in inner:
+        _keep_bytes_from_arrays(schema, each)
+
+
+def _refuse_bytes(datum: Any, array: dict[str, Any]) -> Any:
+    """Returns None, which is no array, if another branch takes the datum as bytes. The size of `bytes` is None."""
+    is_taken = isinstance(datum, bytes) and any(size in (None, len(datum)) for size in array.get(_BESIDE_BYTES, ()))
+    return None if is_taken else datum
+
+
+LOGICAL_WRITERS[f"array-{_BESIDE_BYTES}"] = _refuse_bytes
 
 
 def _read_whole(payload: bytes, writer: Any, reader: Any) -> Any:
