@@ -232,6 +232,9 @@ pub const SOAK: Suite = Suite {
         Step::new(Test, "events", "event consumers that fail, on brokers that die", soak::events)
             .setup(workers::setup)
             .needs(BINARY),
+        Step::new(Test, "schemas", "random schemas that change while in use", soak::schemas)
+            .setup(workers::setup)
+            .needs(BINARY),
         Step::new(Test, "replays", "generated workflows that crash and change", workers::replays)
             .setup(workers::setup),
         Step::new(Test, "outbox", "killed applications, relays and brokers", soak::outbox)

@@ -19,6 +19,7 @@ const EDGE_ROUNDS: u32 = 200;
 const WORKER_ROUNDS: u32 = 200;
 const AGENT_ROUNDS: u32 = 1_000;
 const EVENT_ROUNDS: u32 = 300;
+const SCHEMA_ROUNDS: u32 = 640;
 const OUTBOX_KILLS: u32 = 1_000;
 const LAKEHOUSE_ROUNDS: u32 = 200;
 /// How often the library tests are repeated, each time with another seed.
@@ -93,6 +94,10 @@ pub fn steps(workspace: &Workspace) -> Result<()> {
 
 pub fn events(workspace: &Workspace) -> Result<()> {
     workers::run_events(workspace, EVENT_ROUNDS)
+}
+
+pub fn schemas(workspace: &Workspace) -> Result<()> {
+    workers::run_schemas(workspace, SCHEMA_ROUNDS)
 }
 
 pub fn outbox(workspace: &Workspace) -> Result<()> {

@@ -33,6 +33,11 @@ pub fn run_events(workspace: &Workspace, rounds: u32) -> Result<()> {
     run_module(workspace, "events", rounds)
 }
 
+/// Evolves this many random schemas while producers and consumers of all their versions run.
+pub fn run_schemas(workspace: &Workspace, rounds: u32) -> Result<()> {
+    run_module(workspace, "schemas", rounds)
+}
+
 fn run_module(workspace: &Workspace, module: &str, rounds: u32) -> Result<()> {
     let shell = suite_shell(workspace)?;
     interop::set_default_rounds(&shell, rounds);

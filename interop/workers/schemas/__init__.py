@@ -1,0 +1,1 @@
+"""The seeded test of schema changes. See README.md."""
