@@ -17,6 +17,7 @@ pub mod balance;
 mod cancellations;
 pub mod change;
 pub mod manifest;
+pub mod schema_warnings;
 pub mod security;
 pub mod settings;
 pub mod time_limits;
@@ -59,6 +60,7 @@ mod schedule;
 mod snapshot;
 mod storage;
 mod subject;
+mod subject_topics;
 mod subject_uses;
 mod template;
 #[cfg(test)]

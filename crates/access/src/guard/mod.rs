@@ -52,6 +52,9 @@ const SESSION: Access = access::of_method("Stream", "session");
 /// Access rules of the RPCs that read the steps of tasks, for which `ReadPayload` is enough too.
 const STEP_READS: [Access; 2] =
     [access::of_method("Tasks", "read_steps"), access::of_method("Tasks", "export_tasks")];
+/// Access rule of the RPC that tells a producer a topic's subject, for which `ManageSchema` is
+/// enough too.
+const TOPIC_SCHEMA: Access = access::of_method("Schemas", "get_topic_schema");
 /// Access rule of the RPC that finds the id for a task name. Every permission that some call on an
 /// id needs is enough for it, so that a name works wherever an id does.
 const RESOLVE_TASK: Access = access::of_method("Tasks", "resolve_task");
@@ -359,7 +362,9 @@ pub fn may_forward(
 
 /// Returns the permissions that are each accepted in place of the one that `access` requires.
 pub fn alternative_permissions(access: &Access) -> &'static [Permission] {
-    if access.call == RESOLVE_TASK.call {
+    if access.call == TOPIC_SCHEMA.call {
+        &[Permission::ManageSchema]
+    } else if access.call == RESOLVE_TASK.call {
         &[Permission::Consume, Permission::ReadPayload, Permission::ManageTopic]
     } else if STEP_READS.iter().any(|read| read.call == access.call) {
         &[Permission::ReadPayload]

@@ -448,6 +448,7 @@ resources! {
     schema::ConfigureTopicSchemaRequest: |req, _| topic(&req.topic_name);
     schema::UpdateTopicValidationPolicyRequest: |req, _| topic(&req.topic_name);
     schema::GetTopicSchemaConfigRequest: |req, _| topic(&req.topic_name);
+    stream::GetTopicSchemaRequest: |req, _| topic(&req.topic);
     stream::GetSchemaRequest: |req, view| match &req.which {
         Some(stream::get_schema_request::Which::SchemaId(id)) => schema_by_id(view, *id),
         Some(stream::get_schema_request::Which::Subject(name)) => subject(name),

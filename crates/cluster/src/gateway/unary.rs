@@ -28,7 +28,8 @@ const CATALOG_METHODS: [&str; 4] = [
 ];
 /// Methods that only read the catalog if their topic is partitioned. The first partition's owner
 /// has the latest settings, but any broker responds while that partition is not served.
-const WHOLE_TOPIC_METHODS: [&str; 3] = [
+const WHOLE_TOPIC_METHODS: [&str; 4] = [
+    "/danube.stream.v1.Schemas/GetTopicSchema",
     "/danube_schema.SchemaRegistry/GetTopicSchemaConfig",
     "/danube.task.v1.Tasks/CreateQueue",
     "/danube.queue.v1.Queues/Attach",

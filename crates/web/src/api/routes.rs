@@ -534,11 +534,20 @@ pub(super) static ROUTES: &[Route] = &[
         id: "getSchema",
         target: Target::Topic("schema"),
         rpc: None,
-        description: "Names the latest schema of a topic's subject. Needs `ManageSchema`.",
-        query: &[text(
-            "subject",
-            "A subject to use instead of the topic's. The caller needs access only to it.",
-        )],
+        description: "Names the latest schema of a topic's subject. Needs `ManageSchema`, or \
+                      `Produce` with `for=producer`.",
+        query: &[
+            text(
+                "subject",
+                "A subject to use instead of the topic's. The caller needs access only to it.",
+            ),
+            text(
+                "for",
+                "`producer` asks for the schema to publish with. A caller without `ManageSchema` \
+                 gets it only if the topic enforces it, and 404 otherwise.",
+            ),
+            number("version", schemas::VERSIONS, "The version to name instead of the latest."),
+        ],
         headers: &[],
         request: Content::None,
         response: Content::Json(schema::<schemas::TopicSchema>),
