@@ -18,7 +18,7 @@ from schemas.round import Round
 #: Each mode with Avro twice, and with JSON Schema at both levels.
 ROUNDS = 16
 #: They are fixed, and the long form looks for new ones.
-CASES = ("--seed=2654435761", "--first=4")
+CASES = ("--seed=1",)
 
 
 class Schemas(unittest.TestCase):

@@ -88,7 +88,7 @@ pub async fn convert(
 fn encode(schema: &Schema, json: Vec<u8>) -> Result<Converted, String> {
     let value: serde_json::Value =
         serde_json::from_slice(&json).map_err(|error| format!("it is not JSON: {error}"))?;
-    let payload = schema.encode(&value, &LIMITS).map_err(|fault| fault.to_string())?;
+    let payload = schema.encode_typed(&value, &LIMITS).map_err(|fault| fault.to_string())?;
     let warning = schema.first_out_of_range(&payload, &LIMITS).map(|fault| fault.to_string());
     // The caller's text keeps its key order and its digits.
     let bytes = if schema.kind() == SchemaType::JsonSchema { json } else { payload };

@@ -184,6 +184,22 @@ impl Schema {
         self.encode_as(value, AvroJson::Natural, limits)
     }
 
+    /// Encodes a JSON value like [`Schema::encode`], for a client that marks its bytes. A string in
+    /// an Avro union then selects `bytes` or a `fixed` only if no other branch accepts it.
+    ///
+    /// # Errors
+    /// Fails if the value does not match the schema.
+    pub fn encode_typed(
+        &self,
+        value: &serde_json::Value,
+        limits: &PayloadLimits,
+    ) -> Result<Vec<u8>, PayloadFault> {
+        match &self.body {
+            SchemaBody::Avro(avro) => avro.encode_typed(value, limits),
+            _ => self.encode(value, limits),
+        }
+    }
+
     /// Encodes a JSON value like [`Schema::encode`], reading Avro values in the given JSON `form`.
     ///
     /// # Errors

@@ -29,6 +29,20 @@ pub(super) fn encode(
     write(false).or_else(|_| write(true))
 }
 
+/// Encodes the JSON of a client that marks its bytes with [`typed::BYTES`].
+pub(super) fn encode_typed(
+    schema: &AvroSchema,
+    value: &Value,
+    limits: &PayloadLimits,
+) -> Result<Vec<u8>, PayloadFault> {
+    let write = |converts| {
+        let natural = DatumEncoder::new(schema, AvroJson::Natural, limits);
+        let mut writer = DatumEncoder { converts, marks_bytes: true, ..natural };
+        writer.datum(schema.root, value).map(|()| writer.out)
+    };
+    write(false).or_else(|_| write(true))
+}
+
 /// Encodes the default of a field of type `of`, and subtracts its steps from `work_left`.
 pub(super) fn encode_default(
     schema: &AvroSchema,
@@ -51,6 +65,9 @@ struct DatumEncoder<'a> {
     /// Whether lossless conversions are allowed, such as `1.0` to a long or a date string to an
     /// int.
     converts: bool,
+    /// Whether the client marks its bytes. In a union, a string then prefers any branch to raw
+    /// bytes, and marked bytes prefer those to a map.
+    marks_bytes: bool,
     /// True while the encoder is testing which union branch accepts a value. Errors are expected
     /// then, so their text is not built.
     is_probing: bool,
@@ -73,6 +90,7 @@ impl<'a> DatumEncoder<'a> {
             schema,
             form,
             converts: false,
+            marks_bytes: false,
             is_probing: false,
             is_default: false,
             out: Vec::new(),
@@ -163,7 +181,7 @@ impl<'a> DatumEncoder<'a> {
         size: Option<usize>,
     ) -> Result<Option<Vec<u8>>, PayloadFault> {
         // Unlike a string, this form cannot be taken for a union's `string` or for a logical type.
-        if self.converts
+        if (self.converts || self.marks_bytes)
             && !self.is_default
             && let Some((typed::BYTES, Value::String(text))) =
                 value.as_object().and_then(single_entry)
@@ -221,8 +239,19 @@ impl<'a> DatumEncoder<'a> {
                 return Some(());
             }
         }
+        let is_typed = self.marks_bytes && !self.is_default;
+        let entry = value.as_object().and_then(single_entry);
+        let is_marked = matches!(entry, Some((typed::BYTES, Value::String(_))));
+        let comes_last = |at: &usize| {
+            let branch = schema.type_of(branches[*at]);
+            let is_binary = matches!(branch.kind, AvroKind::Bytes | AvroKind::Fixed { .. });
+            let is_raw = is_binary && branch.logical.is_none();
+            is_typed && ((value.is_string() && is_raw) || (is_marked && !is_binary))
+        };
         let first = |writer: &mut Self| {
-            (0..branches.len()).find(|at| writer.branch(*at, branches[*at], value)).map(drop)
+            let preferred = (0..branches.len()).filter(|at| !comes_last(at));
+            let last = (0..branches.len()).filter(|at| comes_last(at));
+            preferred.chain(last).find(|at| writer.branch(*at, branches[*at], value)).map(drop)
         };
         if self.converts && (value.is_number() || value.is_string()) {
             self.converts = false;

@@ -135,6 +135,15 @@ impl AvroSchema {
         encode::encode(self, value, form, limits)
     }
 
+    /// Encodes a JSON value whose bytes are marked, so that a string in a union is text.
+    pub(crate) fn encode_typed(
+        &self,
+        value: &serde_json::Value,
+        limits: &PayloadLimits,
+    ) -> Result<Vec<u8>, PayloadFault> {
+        encode::encode_typed(self, value, limits)
+    }
+
     /// Decodes one Avro binary datum to a JSON value, resolved to `reader` if that is given.
     pub(crate) fn decode(
         &self,

@@ -388,3 +388,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn typed_text_and_bytes_keep_their_branches_of_a_union() {
+    let bytes = j!({"$bytes": "a"});
+    for (union, value) in [
+        (j!(["bytes", "string"]), j!("a")),
+        (j!(["bytes", {"type": "enum", "name": "E", "symbols": ["a"]}]), j!("a")),
+        (j!(["string", "bytes"]), bytes.clone()),
+        (j!([{"type": "map", "values": "bytes"}, "bytes"]), bytes),
+    ] {
+        let encoded = avro(&union).encode_typed(&value, &limits()).expect("fits");
+        assert_eq!(encoded[0], 2, "{value} takes the second branch of {union}");
+    }
+}
