@@ -54,6 +54,7 @@ def with_replay(subscription: str) -> list[Entry]:
 
 
 OUTAGE = [Record("outage"), Record("recovered")]
+SECOND_LAUNCH = [Record("launched", pid=2)]
 RELEASE = [Record("release", at(0))]
 HELD_ACROSS_SEEK = [*saw(0, "hold"), *seek(2), Record("done", at(0), 1)]
 DEAD = {at(0)}
@@ -68,6 +69,7 @@ ALLOWED = {
     "a buffer before the seek is known": history(SHARED, HELD_ACROSS_SEEK + done(1, pid=2) + acked(0, False) + done(2)),
     "an expired lease runs late": history(ORDERED_HANDLERS, done(0, attempt=2, pid=2) + done(1, 2, pid=2) + done(0)),
     "a delivery in hand at an outage": history(ORDERED, OUTAGE + done(0, 1, 2, pid=2) + done(0)),
+    "a new consumer after a seek": history(ORDERED, OUTAGE + done(0, 1, 2) + seek(0) + done(0, 1) + SECOND_LAUNCH + done(2, pid=2)),
     "another's delivery at a block": history(WITHOUT_RETRIES, blocks(0) + done(1, pid=2) + RELEASE + done(0, 2)),
     "a filter": history(FILTERED, done(0, 2)),
     "a replay": history(
@@ -91,6 +93,7 @@ FAULTS = [
     ("overtaken", history(EXCLUSIVE, done(0, 2, 1))),
     ("reordered", history(ORDERED, done(0, 1) + OUTAGE + done(0, 2))),
     ("reordered", history(ORDERED, done(0, 1, 2) + seek(0) + done(1, 0, 2))),
+    ("reordered", history(ORDERED, OUTAGE + done(0, 1, 2) + SECOND_LAUNCH + done(0, pid=2))),
     ("reordered", history(ORDERED, done(0, 1, 2, pid=2) + done(0))),
     ("reordered", history(ORDERED, saw(0, "nack") + done(1) + saw(0, "nack", 2) + done(2), dead_letters=DEAD)),
     ("repeated", history(SHARED, done(0) + acked(0) + OUTAGE + done(0, 1, 2))),

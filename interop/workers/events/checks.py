@@ -190,13 +190,15 @@ def _seen(history: History) -> list[Position]:
 def _is_superseded(history: History, index: int) -> bool:
     """Returns whether a slow consumer may have had this delivery in hand while the broker gave the event to another.
 
-    That takes the end of a handler's lease, or a seek or an outage since the consumer's previous delivery.
+    That takes the end of a handler's lease, or a seek or an outage since the consumer's start or previous delivery.
     """
     sight = history.records[index]
     others: list[Record] = []
     for earlier in range(index - 1, -1, -1):
         record = history.records[earlier]
         if record.what == "saw" and record.pid == sight.pid and history.lane(record.position) == history.lane(sight.position):
+            break
+        if record.what == "launched" and record.pid == sight.pid:
             break
         if record.what == "saw" and record.position == sight.position:
             others.append(record)

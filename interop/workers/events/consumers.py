@@ -5,6 +5,7 @@ import json
 import os
 import random
 import signal
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -29,11 +30,15 @@ class Supervisor:
         self._left: asyncio.subprocess.Process | None = None
         self._is_wanted = asyncio.Event()
 
-    async def run(self) -> None:
-        """Keeps the consumer running from `join` to `leave`, until cancelled. Fails if it ends by itself."""
+    async def run(self, on_launch: Callable[[int], None]) -> None:
+        """Keeps the consumer running from `join` to `leave`, until cancelled. Fails if it ends by itself.
+
+        `on_launch` gets the id of each new process.
+        """
         try:
             while await self._is_wanted.wait():
                 self._process = await self._start()
+                on_launch(self._process.pid)
                 if not self._is_wanted.is_set():
                     self.kill()
                 code = await self._process.wait()

@@ -43,7 +43,7 @@ class Record:
     - `release` before it ends the block at `position`;
     - `seek` and `sought` around a seek to `position`;
     - `outage` and `recovered` around a fault of a broker;
-    - `kill` and `leave` before it stops a consumer.
+    - `kill` and `leave` before it stops a consumer, and `launched` when it has started the process `pid`.
     """
 
     what: str

@@ -75,7 +75,7 @@ class Round:
             self._mark("outage")
         try:
             async with asyncio.TaskGroup() as group:
-                running = [group.create_task(supervisor.run()) for supervisor in supervisors]
+                running = [group.create_task(supervisor.run(self._mark_launch)) for supervisor in supervisors]
                 await self._run_until_drained(dice)
                 for task in running:
                     task.cancel()
@@ -332,6 +332,9 @@ class Round:
         line = {"what": what, "subscription": subscription and subscription.name, "task": position and str(position), **more}
         with (self._directory / "records").open("ab", buffering=0) as records:
             records.write(f"{json.dumps(line)}\n".encode())
+
+    def _mark_launch(self, pid: int) -> None:
+        self._mark("launched", pid=pid)
 
     def _read(self, what: str | None, subscription: Subscription | None = None) -> list[dict[str, Any]]:
         with (self._directory / "records").open("rb") as records:
