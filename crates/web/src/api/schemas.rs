@@ -13,7 +13,9 @@ use danube_broker_registry::topic_config::no_subject;
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::proto::danube_schema::GetTopicSchemaConfigRequest;
 use danube_wire::proto::stream::get_schema_request::Which;
-use danube_wire::proto::stream::{GetSchemaRequest, GetSchemaResponse, GetTopicSchemaRequest};
+use danube_wire::proto::stream::{
+    GetSchemaRequest, GetSchemaResponse, GetTopicSchemaRequest, GetTopicSchemaResponse,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
@@ -110,18 +112,14 @@ pub(super) async fn of_topic(call: Call) -> Result<Response, Fault> {
     let (subject, is_enforced) = if let Some(subject) = call.query.get("subject") {
         (subject.to_owned(), None)
     } else if is_for_producer {
-        let request = GetTopicSchemaRequest { topic: call.name.clone() };
-        let found =
-            call.backend.native_schemas.get_topic_schema(&call.credentials, request).await?;
+        let found = subject_for_producer(&call).await?;
         if found.subject.is_empty() {
             return Err(no_subject(&topic));
         }
         (found.subject, Some(found.is_enforced))
     } else {
-        let request = GetTopicSchemaConfigRequest { topic_name: call.name.clone() };
-        let config =
-            call.backend.registry.get_topic_schema_config(&call.credentials, request).await?;
-        (config.schema_subject, Some(config.validation_policy.eq_ignore_ascii_case("enforce")))
+        let found = configured_subject(&call).await?;
+        (found.subject, Some(found.is_enforced))
     };
     let found = fetch(&call, Which::Subject(subject), version).await?;
     Ok(json_response(&TopicSchema {
@@ -131,6 +129,26 @@ pub(super) async fn of_topic(call: Call) -> Result<Response, Fault> {
         r#type: found.schema_type,
         is_enforced,
     }))
+}
+
+async fn subject_for_producer(call: &Call) -> Result<GetTopicSchemaResponse, Fault> {
+    let request = GetTopicSchemaRequest { topic: call.name.clone() };
+    let found = call.backend.native_schemas.get_topic_schema(&call.credentials, request).await;
+    match found.map_err(Fault::from) {
+        // During an upgrade, the topic's owner may lack this call.
+        Err(fault) if fault.kind == FaultKind::Unsupported => configured_subject(call).await,
+        found => found,
+    }
+}
+
+/// Reads the topic's subject from its settings, which needs `ManageSchema`.
+async fn configured_subject(call: &Call) -> Result<GetTopicSchemaResponse, Fault> {
+    let request = GetTopicSchemaConfigRequest { topic_name: call.name.clone() };
+    let config = call.backend.registry.get_topic_schema_config(&call.credentials, request).await?;
+    Ok(GetTopicSchemaResponse {
+        subject: config.schema_subject,
+        is_enforced: config.validation_policy.eq_ignore_ascii_case("enforce"),
+    })
 }
 
 pub(super) async fn encode(call: Call) -> Result<Response, Fault> {
