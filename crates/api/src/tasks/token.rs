@@ -91,6 +91,10 @@ pub(super) async fn resolve(
         (Err(fault), Some(scope)) if fault.kind == FaultKind::NotFound => {
             return Err(deps.access.deny_task(caller.clone(), method.path(), scope));
         }
+        // The fault may quote the error of another task, which the token must not read.
+        (Err(fault), Some(_)) if fault.kind != FaultKind::Invalid => {
+            return Err(fault.reworded(format!("task `{task}` cannot be looked up at the moment")));
+        }
         (found, _) => found?,
     };
     check(deps, caller, method, &found).await?;
