@@ -2,6 +2,7 @@
 
 import io
 import json
+import math
 import unittest
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
@@ -16,6 +17,7 @@ DATE = {"type": "int", "logicalType": "date"}
 MILLIS = {"type": "long", "logicalType": "timestamp-millis"}
 MICROS = {"type": "long", "logicalType": "timestamp-micros"}
 MONEY = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
+UUID_TEXT = {"type": "string", "logicalType": "uuid"}
 NOON = datetime(2027, 3, 1, 12, tzinfo=UTC)
 
 
@@ -149,7 +151,7 @@ class Resolution(unittest.TestCase):
             ("float", 0.1, 0.10000000149011612),
             (DATE, 1, date(1970, 1, 2)),
             (MONEY, "\u0004\u00e2", Decimal("12.50")),
-            ({"type": "string", "logicalType": "uuid"}, str(UUID(int=1)), UUID(int=1)),
+            (UUID_TEXT, str(UUID(int=1)), UUID(int=1)),
             (["null", "string"], None, None),
             (["bytes", "null"], "a", b"a"),
             ({"type": "map", "values": {"type": "array", "items": DATE}}, {"k": [0]}, {"k": [date(1970, 1, 1)]}),
@@ -162,6 +164,67 @@ class Resolution(unittest.TestCase):
     def test_the_default_of_a_union_may_match_a_later_branch(self) -> None:
         self.check(record("R"), {}, record("R", field("x", ["double", "null"], default=None)), {"x": None})
         self.check(record("R"), {}, record("R", field("x", ["null", "bytes"], default="a")), {"x": b"a"})
+
+    def test_a_default_at_the_edge_of_its_type(self) -> None:
+        for kind, default, expected in (
+            (UUID_TEXT, "", ""),
+            (MILLIS, 2**63 - 1, 2**63 - 1),
+            ([MILLIS, "double"], 2**63 - 1, 2**63 - 1),
+            ({"type": "array", "items": DATE}, [0, -(2**31)], [date(1970, 1, 1), -(2**31)]),
+            ("double", "INF", math.inf),
+            ("float", "-INF", -math.inf),
+            (["double", "string"], "INF", math.inf),
+            ("float", 1e39, math.inf),
+            (["float", "double"], -1e39, -math.inf),
+            (["int", "double"], 1.0, 1.0),
+            (["int", "double"], 2**31, float(2**31)),
+        ):
+            self.check(record("R"), {}, record("R", field("x", kind, default=default)), {"x": expected})
+
+    def test_the_expansion_of_defaults_is_bounded(self) -> None:
+        def doubling(depth: int) -> dict[str, Any]:
+            if depth == 0:
+                return record("L0")
+            return record(f"L{depth}", field("a", doubling(depth - 1), default={}), field("b", f"L{depth - 1}", default={}))
+
+        self.check(record("R"), {}, record("R", field("x", doubling(1), default={})), {"x": {"a": {}, "b": {}}})
+        for kind in (doubling(40), [doubling(40), {"type": "map", "values": "int"}]):
+            self.refuses(record("R"), {}, record("R", field("x", kind, default={})), "`x` of R.*more than 100,000 steps")
+        endless = record("Loop", field("next", ["Loop", {"type": "map", "values": "int"}], default={}))
+        self.refuses(record("R"), {}, record("R", field("x", endless, default={})), "nested too deeply")
+
+    def test_two_fields_share_a_written_field_if_they_read_it_alike(self) -> None:
+        def both(first: Any, second: Any) -> dict[str, Any]:
+            return record("R", field("name", first), field("title", second, aliases=["name"]))
+
+        inner = record("Inner", field("id", "int"))
+        for written, value, second in (
+            (inner, {"id": 1}, "Inner"),
+            ({"type": "array", "items": inner}, [{"id": 1}], {"type": "array", "items": ["null", "Inner"]}),
+            ("string", "Ann", {"type": "string"}),
+            ("string", "Ann", ["null", "string"]),
+            (["null", "string"], None, ["string", "null"]),
+        ):
+            self.check(
+                record("R", field("name", written)), {"name": value}, both(written, second), {"name": value, "title": value}
+            )
+        found = read(record("R", field("name", inner)), {"name": {"id": 1}}, both(inner, "Inner"))
+        self.assertIsNot(found["name"], found["title"])
+        for second in ("double", DATE, "string"):
+            self.refuses(record("R", field("name", "int")), {"name": 1}, both("int", second), "claim the written field `name`")
+
+    def test_a_decimal_beyond_its_precision_is_exact(self) -> None:
+        short = {"logicalType": "decimal", "precision": 2, "scale": 0}
+        self.check("bytes", b"\x04\xe3", {"type": "bytes", **short}, Decimal(1251))
+        self.check(fixed("F", 2), b"\xfb\x1d", fixed("F", 2, **{**short, "scale": 1}), Decimal("-125.1"))
+        self.check("bytes", (10**40 + 1).to_bytes(20, "big"), MONEY, Decimal(f"{10**38}.01"))
+        self.check(record("R"), {}, record("R", field("x", {"type": "bytes", **short}, default="\x04\xe3")), {"x": Decimal(1251)})
+
+    def test_a_value_without_a_meaning_in_the_logical_type_stays_as_it_is(self) -> None:
+        self.check("string", "abc", UUID_TEXT, "abc")
+        self.check("long", 2**63 - 1, MILLIS, 2**63 - 1)
+        self.check("int", -1, {"type": "int", "logicalType": "time-millis"}, -1)
+        self.refuses(MILLIS, 2**63 - 1, MICROS, "overflows the unit")
 
     def test_each_message_gets_a_default_of_its_own(self) -> None:
         reader = record("R", field("tags", {"type": "array", "items": "string"}, default=[]))

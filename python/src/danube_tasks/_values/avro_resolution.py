@@ -2,15 +2,18 @@
 
 Given the schemas as they are, fastavro takes the first branch of a union that it can promote to, lets an alias displace a field's
 own name, matches named types of different kinds, and does not round to `float`. It ignores the reader's logical types, also in
-defaults, and a decimal's scale. Its older versions return a default as JSON, which all messages then share.
+defaults, and a decimal's scale. It rounds a decimal to its precision. Its older versions return a default as JSON, which all
+messages then share.
 
 The rewritten pair has the writer's encoding, and leaves fastavro no choice. Corrections run as a custom logical type.
 """
 
 import itertools
+import math
 import struct
 from collections.abc import Callable
 from copy import deepcopy
+from decimal import Decimal
 from enum import IntEnum
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
@@ -21,6 +24,7 @@ from fastavro.read import LOGICAL_READERS
 _CORRECTED = "danube-corrected"
 _PRIMITIVES = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
 _NAMED = ("record", "enum", "fixed")
+_MEMBERS = {"array": "items", "map": "values"}
 _PROMOTIONS = {
     "int": ("long", "float", "double"),
     "long": ("float", "double"),
@@ -37,6 +41,10 @@ _INSTANT_UNITS = {
     **dict.fromkeys(("timestamp-nanos", "local-timestamp-nanos"), 1),
 }
 _TIME_UNITS = {"time-millis": 10**6, "time-micros": 10**3}
+# The steps to expand all defaults that one pair of schemas needs. Defaults of nested records multiply.
+_DEFAULT_STEPS_MAX = 100_000
+# The characters of a default, or symbols of an enum, that count as one step.
+_LEN_PER_STEP = 16
 
 Node = dict[str, Any]
 """A type other than a union."""
@@ -82,6 +90,7 @@ class _Aligner:
         # The name of each pair of named types that is already defined.
         self._defined: dict[tuple[str, str], str] = {}
         self._skipped: _Aligner | None = None
+        self._defaults = _Defaults(reader)
 
     def align(self, written: Any, wanted: Any, place: str) -> Pair:
         if isinstance(written, list):
@@ -90,8 +99,8 @@ class _Aligner:
             branches = [self.align(branch, branch if is_copy else wanted, place) for branch in written]
             return Pair([_unpromoted(branch.writer) for branch in branches], [branch.reader for branch in branches])
         writer = self._writer.type_of(written)
-        reader = max(self._reader.branches_of(wanted), key=partial(_match, writer), default=None)
-        if reader is None or not _match(writer, reader):
+        reader = self._branch_for(writer, wanted)
+        if reader is None:
             return _failing(f"{place} has the type {writer.get('name', writer['type'])}, which the reader does not accept")
         if _is_decimal(writer) and _is_decimal(reader) and _digits(writer) != _digits(reader):
             return _failing(f"{place} is a decimal with another precision or scale than the reader's")
@@ -100,9 +109,30 @@ class _Aligner:
             return _primitives(writer, reader)
         if kind in _NAMED:
             return self._named(writer, reader)
-        member = "items" if kind == "array" else "values"
+        member = _MEMBERS[kind]
         inner = self.align(writer[member], reader[member], f"an item of {place}")
         return Pair({"type": kind, member: inner.writer}, {"type": kind, member: inner.reader})
+
+    def _branch_for(self, writer: Node, wanted: Any) -> Node | None:
+        best = max(self._reader.branches_of(wanted), key=partial(_match, writer), default=None)
+        return best if best and _match(writer, best) else None
+
+    def _are_read_alike(self, written: Any, first: Any, second: Any) -> bool:
+        """Returns whether two of the reader's types make the same of every value of the written type."""
+        for writer in self._writer.branches_of(written):
+            one, other = self._branch_for(writer, first), self._branch_for(writer, second)
+            if one is None or other is None:
+                is_alike = one is other
+            elif writer["type"] in _NAMED:
+                is_alike = one["name"] == other["name"]
+            elif writer["type"] in _PRIMITIVES:
+                is_alike = one["type"] == other["type"] and _logical_type(one) == _logical_type(other)
+            else:
+                member = _MEMBERS[writer["type"]]
+                is_alike = self._are_read_alike(writer[member], one[member], other[member])
+            if not is_alike:
+                return False
+        return True
 
     def _named(self, writer: Node, reader: Node) -> Pair:
         key = (writer["name"], reader["name"])
@@ -114,7 +144,8 @@ class _Aligner:
             return self._records(writer, reader, head)
         if writer["type"] == "enum":
             return _enums(writer, reader, head)
-        return Pair({**head, "size": writer["size"], **_logical_type(reader)}, {**head, "size": writer["size"]})
+        fixed = {**head, "size": writer["size"]}
+        return Pair(_read_as(fixed, reader), fixed)
 
     def _records(self, writer: Node, reader: Node, head: Node) -> Pair:
         written_names = {field["name"] for field in writer["fields"]}
@@ -129,11 +160,14 @@ class _Aligner:
                 sources[name] = source
                 continue
             try:
-                defaults[name] = _default_of(self._reader, field)
-            except ValueError as error:
+                defaults[name] = self._defaults.of(field)
+            except (ValueError, _DefaultsTooLargeError) as error:
                 return _failing_record(head, f"the data lacks the field `{name}` of {reader['name']}, and {error}")
-        if shared := next((name for name, fields in targets.items() if not _have_one_type(fields)), None):
-            return _failing_record(head, f"fields of {reader['name']} with different types claim the written field `{shared}`")
+        for field in writer["fields"]:
+            name = field["name"]
+            claims = [target["type"] for target in targets.get(name, ())]
+            if not all(self._are_read_alike(field["type"], claims[0], other) for other in claims[1:]):
+                return _failing_record(head, f"fields of {reader['name']} with different types claim the written field `{name}`")
         written_fields, read_fields = [], []
         for field in writer["fields"]:
             name = field["name"]
@@ -144,9 +178,13 @@ class _Aligner:
             else:
                 written_fields.append({"name": name, "type": self._skipped_type(field["type"])})
         names = [field["name"] for field in reader["fields"]]
+        repeated = [field["name"] for fields in targets.values() for field in fields[1:]]
 
         def complete(record: dict[str, Any]) -> dict[str, Any]:
-            return {name: record[sources[name]] if name in sources else deepcopy(defaults[name]) for name in names}
+            values = {name: record[sources[name]] if name in sources else deepcopy(defaults[name]) for name in names}
+            for name in repeated:
+                values[name] = deepcopy(values[name])
+            return values
 
         return Pair(_corrected({**head, "fields": written_fields}, complete), {**head, "fields": read_fields})
 
@@ -175,10 +213,6 @@ def _simple(name: str) -> str:
     return name.rpartition(".")[2]
 
 
-def _have_one_type(fields: list[Node]) -> bool:
-    return all(field["type"] == fields[0]["type"] for field in fields)
-
-
 def _is_decimal(node: Node) -> bool:
     return node.get("logicalType") == "decimal" and node["type"] in ("bytes", "fixed")
 
@@ -196,8 +230,26 @@ def _logical_reader(node: Node) -> Any:
 
 
 def _as_logical(node: Node, value: Any) -> Any:
+    """Applies the logical type of `node`. A value that has no meaning in that type stays as it is, as at the broker."""
+    if _is_decimal(node):
+        return _exact_decimal(value, node.get("scale", 0)) if "precision" in node else value
+    if (unit := _TIME_UNITS.get(_time_type(node))) and not 0 <= value * unit < _INSTANT_UNITS["date"]:
+        return value
     read = _logical_reader(node)
-    return read(value, node, None) if read else value
+    try:
+        return read(value, node, None) if read else value
+    except (ValueError, OverflowError, struct.error):
+        return value
+
+
+def _exact_decimal(unscaled: bytes, scale: int) -> Decimal:
+    sign, digits, _ = Decimal(int.from_bytes(unscaled, "big", signed=True)).as_tuple()
+    return Decimal((sign, digits, -scale))
+
+
+def _read_as(written: Node, reader: Node) -> Node:
+    """Returns a writer's type whose values get the reader's logical type."""
+    return _corrected(written, partial(_as_logical, reader)) if _logical_reader(reader) else written
 
 
 def _primitives(writer: Node, reader: Node) -> Pair:
@@ -208,8 +260,8 @@ def _primitives(writer: Node, reader: Node) -> Pair:
         written_unit, wanted_unit = units.get(_time_type(writer)), units.get(_time_type(reader))
         if written_unit and wanted_unit and written_unit != wanted_unit:
             return Pair(_corrected({"type": kind}, partial(_same_time, reader, written_unit, wanted_unit)), kind)
-    # The other promotions keep the encoding. fastavro applies the logical type that it finds in the writer's schema.
-    return Pair({"type": kind, **_logical_type(reader)}, kind)
+    # The other promotions keep the encoding.
+    return Pair(_read_as({"type": kind}, reader), kind)
 
 
 def _time_type(node: Node) -> str:
@@ -219,11 +271,23 @@ def _time_type(node: Node) -> str:
 
 
 def _same_time(reader: Node, written_unit: int, wanted_unit: int, count: int) -> Any:
-    return _as_logical(reader, count * written_unit // wanted_unit)
+    converted = count * written_unit // wanted_unit
+    if not _fits(reader["type"], converted):
+        raise ValueError(f"{count} overflows the unit of the reader's {reader['logicalType']}")
+    return _as_logical(reader, converted)
+
+
+def _fits(kind: str, number: int) -> bool:
+    """Returns whether `number` is a value of the integer type `kind`."""
+    limit = 1 << _INTEGER_BITS[kind] - 1
+    return -limit <= number < limit
 
 
 def _to_single(number: float) -> float:
-    return float(struct.unpack("<f", struct.pack("<f", number))[0])
+    try:
+        return float(struct.unpack("<f", struct.pack("<f", number))[0])
+    except OverflowError:
+        return math.copysign(math.inf, number)
 
 
 def _enums(writer: Node, reader: Node, head: Node) -> Pair:
@@ -275,44 +339,68 @@ for _kind in (*_PRIMITIVES, *_NAMED):
     LOGICAL_READERS[f"{_kind}-{_CORRECTED}"] = _apply_correction
 
 
-def _default_of(schema: ParsedSchema, field: Node) -> Any:
-    if "default" not in field:
-        raise ValueError("it has no default")
-    return _default_value(schema, field["type"], field["default"])
+class _DefaultsTooLargeError(Exception):
+    """It is no `ValueError`, which would only lead to the next branch of a union."""
 
 
-def _member_default(schema: ParsedSchema, field: Node, record: dict[str, Any]) -> Any:
-    return _default_value(schema, field["type"], record[field["name"]]) if field["name"] in record else _default_of(schema, field)
+class _Defaults:
+    """Converts the defaults of a schema from JSON, in a bounded number of steps for all of them."""
 
+    def __init__(self, schema: ParsedSchema) -> None:
+        self._schema = schema
+        self._steps_left = _DEFAULT_STEPS_MAX
 
-def _default_value(schema: ParsedSchema, given: Any, default: Any) -> Any:
-    """Converts a default from JSON, by the first branch that it matches. Raises `ValueError`."""
-    for node in schema.branches_of(given):
+    def of(self, field: Node) -> Any:
+        """Raises `ValueError` or `_DefaultsTooLargeError`."""
         try:
-            return _as_logical(node, _underlying_default(schema, node, default))
-        except (ValueError, OverflowError):
-            continue
-    raise ValueError(f"its default {default!r} is no value of its type")
+            return self._member(field, {})
+        except RecursionError:
+            raise _DefaultsTooLargeError("its default is nested too deeply") from None
 
+    def _spend(self, steps: int) -> None:
+        self._steps_left -= steps
+        if self._steps_left < 0:
+            raise _DefaultsTooLargeError(f"the reader's defaults take more than {_DEFAULT_STEPS_MAX:,} steps to expand")
 
-def _underlying_default(schema: ParsedSchema, node: Node, default: Any) -> Any:
-    match node["type"], default:
-        case ("null", None) | ("boolean", bool()) | ("string", str()):
-            return default
-        case (_, bool()):
-            pass
-        case ("int" | "long" as kind, int()) if -(1 << _INTEGER_BITS[kind] - 1) <= default < 1 << _INTEGER_BITS[kind] - 1:
-            return default
-        case ("float" | "double" as kind, int() | float() | "NaN" | "Infinity" | "-Infinity"):
-            return _to_single(float(default)) if kind == "float" else float(default)
-        case ("enum", str()) if default in node["symbols"]:
-            return default
-        case ("bytes" | "fixed" as kind, str()) if kind == "bytes" or len(default) == node["size"]:
-            return default.encode("latin-1")
-        case ("array", list()):
-            return [_default_value(schema, node["items"], item) for item in default]
-        case ("map", dict()):
-            return {key: _default_value(schema, node["values"], item) for key, item in default.items()}
-        case ("record", dict()):
-            return {field["name"]: _member_default(schema, field, default) for field in node["fields"]}
-    raise ValueError(f"{default!r} is no {node['type']}")
+    def _member(self, field: Node, record: dict[str, Any]) -> Any:
+        if field["name"] in record:
+            return self._value(field["type"], record[field["name"]])
+        if "default" not in field:
+            raise ValueError("it has no default")
+        return self._value(field["type"], field["default"])
+
+    def _value(self, given: Any, default: Any) -> Any:
+        """Converts a default by the first branch whose underlying type it matches."""
+        branches = self._schema.branches_of(given)
+        self._spend(len(branches))
+        for node in branches:
+            try:
+                underlying = self._underlying(node, default)
+            except ValueError:
+                continue
+            return _as_logical(node, underlying)
+        raise ValueError("its default is no value of its type")
+
+    def _underlying(self, node: Node, default: Any) -> Any:
+        if isinstance(default, str):
+            self._spend((len(default) + len(node.get("symbols", ()))) // _LEN_PER_STEP)
+        match node["type"], default:
+            case ("null", None) | ("boolean", bool()) | ("string", str()):
+                return default
+            case (_, bool()):
+                pass
+            case ("int" | "long" as kind, int()) if _fits(kind, default):
+                return default
+            case ("float" | "double" as kind, int() | float() | "NaN" | "Infinity" | "-Infinity" | "INF" | "-INF"):
+                return _to_single(float(default)) if kind == "float" else float(default)
+            case ("enum", str()) if default in node["symbols"]:
+                return default
+            case ("bytes" | "fixed" as kind, str()) if kind == "bytes" or len(default) == node["size"]:
+                return default.encode("latin-1")
+            case ("array", list()):
+                return [self._value(node["items"], item) for item in default]
+            case ("map", dict()):
+                return {key: self._value(node["values"], item) for key, item in default.items()}
+            case ("record", dict()):
+                return {field["name"]: self._member(field, default) for field in node["fields"]}
+        raise ValueError(f"the default is no {node['type']}")
