@@ -4,7 +4,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from brokers import wait_until
-from harness import Api, BrokerCase
+from harness import Api, BrokerCase, ok
 from test_session_operations import NAME, Queue
 from test_steps import apply
 
@@ -135,9 +135,24 @@ class SessionLimits(BrokerCase):
         self.queue.fail()
         self.forget_finished_tasks()
         self.assert_limits_end()
-        self.broker.ctl("topics", "replay-dlq", self.topic)
+        [warning] = self.broker.ctl_json("topics", "replay-dlq", self.topic)["warnings"]
+        self.assertIn("a plain task, because the queue has several subscriptions", warning)
         self.assertNotIn(NAME, self.queue.take()["attributes"])
         self.assertFalse(self.is_limited())
+
+    def test_a_retry_warns_if_its_name_belongs_to_another_partition_now(self) -> None:
+        self.create("task_queue", "--partitions", "2")
+        tasks = [self.queue.start(name) for name in "abcdefgh"]
+        for _ in tasks:
+            self.queue.fail()
+        self.forget_finished_tasks()
+        wait_until(lambda: not self.is_limited())
+        self.broker.ctl("topics", "configure", self.topic, "--partitions", 5)
+        outcomes = set()
+        for task in tasks:
+            warnings = ok(self.api.post(f"/tasks{task}:retry", json={}))["warnings"]
+            outcomes.add((any("another partition" in text for text in warnings), NAME in self.queue.take()["attributes"]))
+        self.assertEqual(outcomes, {(True, False), (False, True)})
 
     def test_a_name_and_a_second_subscription_never_both_succeed(self) -> None:
         topics = [f"{self.topic}-{number}" for number in range(12)]

@@ -303,6 +303,9 @@ impl ReplayPlan {
             }
         };
         join_all(batch.letters.iter_mut().map(|letter| letter.plan_steps(&self, &deps))).await;
+        for letter in &mut batch.letters {
+            letter.warn_of_lost_session(&deps.catalog.view());
+        }
         if !self.dry_run {
             self.take_quota(&deps, &batch.letters).await?;
             self.publish(&deps, &mut batch.letters).await;

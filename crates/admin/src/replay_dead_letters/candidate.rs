@@ -240,6 +240,28 @@ impl ReplayCandidate {
         }
     }
 
+    /// Warns if the queue will store the copy of a named or continued task as a plain task.
+    pub(super) fn warn_of_lost_session(&mut self, view: &Catalog) {
+        let Some((to, replayed)) = &self.publish else { return };
+        let attributes = &replayed.message.attributes;
+        let name = attributes.get(header::TASK_NAME);
+        if name.is_none() && !attributes.contains_key(header::FIRST_TASK) {
+            return;
+        }
+        let partition = name.and_then(|name| view.partition_for(&to.base(), Some(name), 0));
+        let cause = if view.check_one_runner(&to.base()).is_err() {
+            "the queue has several subscriptions"
+        } else if partition.is_some_and(|partition| partition != *to) {
+            "its name now belongs to another partition"
+        } else {
+            return;
+        };
+        self.report.plan.get_or_insert_default().warnings.push(format!(
+            "the retry is a plain task, because {cause}: signals by name do not reach it, and a \
+             submit with its name starts another task"
+        ));
+    }
+
     pub(super) async fn publish(
         &self,
         deps: &Arc<AdminDeps>,
