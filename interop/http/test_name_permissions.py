@@ -92,6 +92,17 @@ class NamePermissions(unittest.TestCase):
 
             self.assertGreater(self.assert_alike(verb, status), {403}, verb)
 
+    def test_a_denial_does_not_show_whether_a_queue_exists(self) -> None:
+        def denial(verb: str, body: object) -> str:
+            with Api(self.broker, self.tokens["Lookup"]) as api:
+                return api.request("GET" if body is None else "POST", f"/tasks{self.topic}-new@name:zz{verb}", json=body).text
+
+        routes = [(":steps", None), (":signal", {"name": "go"}), (":cancel", {})]
+        before = [denial(*route) for route in routes]
+        self.broker.ctl("topics", "create", f"{self.topic}-new", "--intent", "task_queue", "--partitions", 3)
+        self.assertEqual([denial(*route) for route in routes], before)
+        self.assertTrue(all(" lacks " in text for text in before), before)
+
     def test_commands(self) -> None:
         for command in COMMANDS:
 

@@ -79,6 +79,8 @@ impl AuthResource {
     pub(super) fn as_requested(&self) -> String {
         match self {
             AuthResource::ById { kind, id, .. } => format!("{kind} `{id}`"),
+            // The broker may have chosen the partition, which would show that the topic exists.
+            AuthResource::Topic(name) => AuthResource::Topic(name.base()).to_string(),
             named => named.to_string(),
         }
     }
