@@ -13,6 +13,7 @@ from danube_tasks import Client, Context, DanubeError, InvalidPayload, Refused, 
 from danube_tasks._cluster import Cluster
 from danube_tasks._errors import with_code
 from danube_tasks._messaging.registry import OLDER_MAX, UNIMPLEMENTED
+from danube_tasks._steps.child_schemas import _warn_of_older_successor
 from danube_tasks.testing import TestContext, local_broker
 from support import JOBS, PATIENCE_S, Case, soon
 
@@ -278,6 +279,75 @@ class Readers(SchemaCase):
             await self.client.publish("orders", {"id": 2, "currency": "USD"}, schema_version=2)
             self.assertEqual((await soon(messages.receive())).data, {"id": 2})
 
+    async def test_latest_moves_to_a_newer_version_whose_message_it_cannot_read(self) -> None:
+        await self.register(ID, NAME)
+        await self.create()
+        async with self.client.subscribe("orders", "workers", reader_version="latest") as messages:
+            await self.client.publish("orders", OLD)
+            self.assertEqual((await soon(messages.receive())).data, OLD)
+            await self.register(ID, CUSTOMER, CURRENCY)
+            for value, version in ((NEW, 2), (OLD, 1)):
+                await self.client.publish("orders", value, schema_version=version)
+                self.assertEqual((await soon(messages.receive())).data, NEW)
+
+    async def test_latest_leaves_a_deleted_version_that_cannot_read_a_message(self) -> None:
+        await self.register(ID, NAME)
+        await self.ctl("schemas", "set-compatibility", "order", "--mode", "none")
+        await self.register(ID, {"name": "mistake", "type": "long"})
+        await self.create()
+        async with self.client.subscribe("orders", "workers", reader_version="latest") as messages:
+            await self.client.publish("orders", OLD, schema_version=1)
+            unreadable = await soon(messages.receive())
+            with self.assertRaisesRegex(InvalidPayload, "version 1 cannot be read as version 2"):
+                _ = unreadable.data
+            await self.ctl("schemas", "delete", "order", "--version", "2", "--confirm")
+            await self.client.publish("orders", OLD, schema_version=1)
+            self.assertEqual((await soon(messages.receive())).data, OLD)
+
+    async def test_a_worker_uses_no_attempt_until_its_version_exists(self) -> None:
+        self.enterContext(mock.patch("danube_tasks._workers.runner._READER_POLL_S", 0.01))
+        self.enterContext(mock.patch("danube_tasks._workers.runner._READER_REPORT_S", 3_600))
+        await self.register(ID, NAME)
+        await self.create()
+
+        @worker("orders", reader_version=2, retries=0, store_result=True)
+        async def bill(ctx: Context[Any]) -> Any:
+            return [ctx.attempt, ctx.data]
+
+        task = await self.client.submit("orders", OLD)
+        calls = self.count_calls()
+        with self.assertLogs("danube_tasks", "ERROR") as logs:
+            async with self.client.working(bill), asyncio.timeout(PATIENCE_S):
+                while calls["GetSchema"] < 6:
+                    await asyncio.sleep(0.01)
+                await self.register(ID, CUSTOMER, CURRENCY)
+                self.assertEqual(await self.client.result(task), [1, NEW])
+        self.assertRegex("\n".join(logs.output), "^.*leaves tasks in the queue.*reader_version=2.*$")
+
+    async def test_an_error_says_that_the_version_of_the_writer_was_deleted(self) -> None:
+        await self.two_versions()
+        await self.client.publish("orders", OLD, schema_version=1)
+        await self.ctl("schemas", "delete", "order", "--version", "1", "--confirm")
+        [message] = await self.received(1, reader_version=2)
+        with self.assertRaisesRegex(DanubeError, r"schema id \d+ .*the version that wrote the message was deleted.*`1`"):
+            _ = message.data
+
+    async def test_a_successor_in_an_older_version_than_its_task_gets_one_warning(self) -> None:
+        _warn_of_older_successor.cache_clear()
+        await self.register(ID)
+        await self.register(ID, CURRENCY)
+        await self.create()
+
+        @workflow("orders", reader_version=1, retries=0)
+        async def count(ctx: Context[dict[str, Any]]) -> Any:
+            return await ctx.continue_with({"id": ctx.data["id"] + 1}) if ctx.data["id"] < 3 else None
+
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            async with self.client.working(count):
+                for _ in range(2):
+                    await soon(self.client.result(await self.client.submit("orders", {"id": 1, "currency": "USD"})))
+        self.assertRegex("\n".join(logs.output), "^.*has version 2 .* written as version 1.*`reader_version=2`$")
+
     async def test_a_json_document_is_validated_and_returned_unchanged(self) -> None:
         await self.ctl("topics", "create", "orders", "--intent", "event_stream")
         await self.define("json_schema", '{"type": "object", "properties": {"id": {"type": "integer"}, "n": {"default": 1}}}')
@@ -335,6 +405,23 @@ class Readers(SchemaCase):
         await self.client.signal(task, "go")
         self.assertEqual(await soon(self.client.result(task)), {"customer": "Ann", "currency": "EUR"})
 
+    async def test_child_processes_get_no_task_until_their_version_exists(self) -> None:
+        await self.register(ID, NAME)
+        await self.create()
+        home = self.broker.data_dir.parent
+        (home / "ahead.py").write_text(APP.format(version="2, retries=0"))
+        environment = {**os.environ, "DANUBE_SERVICE_ADDR": self.broker.url}
+        command = (sys.executable, "-m", "danube_tasks", "worker", "ahead", "--processes", "1")
+        pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.STDOUT}
+        pool = await asyncio.create_subprocess_exec(*command, cwd=home, env=environment, **pipes)
+        self.addAsyncCleanup(pool.communicate)
+        self.addCleanup(pool.terminate)
+        task = await self.client.submit("orders", OLD)
+        await soon(pool.stdout.readuntil(b"leaves tasks in the queue"))
+        await self.register(ID, CUSTOMER, CURRENCY)
+        await self.client.signal(task, "go")
+        self.assertEqual(await soon(self.client.result(task)), {"customer": "Ann", "currency": "EUR"})
+
     async def test_a_bad_version_is_refused_where_it_is_given(self) -> None:
         for bad in (0, True, "2", ">=1", "newest", 1 << 32):
             for call in (worker, workflow, lambda topic, **options: self.client.subscribe(topic, "s", **options)):
@@ -383,6 +470,16 @@ class BuiltInRoles(SchemaCase):
         self.assertEqual([message.data for message in await self.received(3, reader_version="latest")], [NEW] * 3)
         [denial] = await self.denied_calls()
         self.assertIn("SetQueuePaused", denial)
+
+    async def test_a_pinned_producer_keeps_its_subject_when_the_policy_is_relaxed(self) -> None:
+        self.enterContext(mock.patch("danube_tasks._messaging.publisher.SCHEMA_REFRESH_S", -1))
+        await self.two_versions()
+        shop = await self.client_of("shop")
+        await shop.publish("orders", OLD, schema_version=1)
+        await self.ctl("topics", "configure-schema", "orders", "--subject", "order", "--validation-policy", "warn")
+        await shop.publish("orders", OLD, schema_version=1)
+        await shop.publish("orders", NEW)
+        self.assertEqual([message.schema_version for message in await self.received(3)], [1, 1, None])
 
     async def test_a_producer_keeps_sending_json_to_a_topic_that_only_warns(self) -> None:
         await self.two_versions(policy="warn")

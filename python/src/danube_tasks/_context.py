@@ -466,7 +466,7 @@ class Context(MessageFields, Generic[T]):
         topic = PARTITION.sub("", topic_name(self.id.partition("@")[0]))
 
         async def build() -> Any:
-            encoder = await self._durable().schemas.for_successor(topic, self._schema.reader if self._schema else None)
+            encoder = await self._durable().schemas.for_successor(topic, self._schema)
             with CurrentTask(self):
                 return await child_message(topic, data, {}, encoder, self._policy is not None)
 

@@ -1,14 +1,15 @@
 """Finds the schema that decodes a received message, for one subscription or worker."""
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
-from .._errors import Refused
+from .._errors import DanubeError, Refused
 from .._transport.io import in_thread
 from .._values.schema import Schema, resolved, unusable
 from .._values.versions import ReaderVersion
 from .cache import Cache
-from .registry import CACHED_MAX, Registry
+from .registry import CACHED_MAX, NOT_FOUND, Registry
 
 
 class ReaderSchemas:
@@ -16,7 +17,7 @@ class ReaderSchemas:
 
     def __init__(self, version: ReaderVersion | None) -> None:
         self._version = version
-        # The reader's version of each subject, by schema id. It does not expire, so "latest" stays what it was at first.
+        # The reader's version of each subject, by schema id. It does not expire, so "latest" stays until it is outdated.
         self._readers: Cache[int, Schema] = Cache(CACHED_MAX)
         # By the writer's schema id and version.
         self._resolved: Cache[tuple[int, int], Schema] = Cache(CACHED_MAX)
@@ -26,18 +27,44 @@ class ReaderSchemas:
         """Returns the schema that decodes a message. If the broker refuses a version, the result fails when it is used."""
         if self._version is None:
             return await registry.of_message(message)
-        key = (message.schema_id, message.schema_version)
         async with self._fetching:
-            if cached := self._resolved.get(key):
-                return cached.value
-            try:
-                writer = await registry.fetch(schema_id=message.schema_id, version=message.schema_version or None)
-                reader = await self._reader_of(registry, writer)
-            except Refused as error:
-                problem = f"cannot read schema {message.schema_id} with `reader_version={self._version!r}`: {error}"
-                failing = Schema(*key, "", unusable(problem))
-                return resolved(failing, failing)
-            return self._resolved.put(key, await in_thread(lambda: resolved(writer, reader)))
+            schema = await self._resolve(registry, message)
+            if self._version == "latest" and await self._is_outdated(registry, schema, message.payload):
+                self._readers.remove(schema.id)
+                schema = await self._resolve(registry, message)
+            return schema
+
+    async def _resolve(self, registry: Registry, message: Any) -> Schema:
+        key = (message.schema_id, message.schema_version)
+        cached, fixed = self._resolved.get(key), self._readers.get(message.schema_id)
+        if cached and fixed and cached.value.reader is fixed.value:
+            return cached.value
+        writer = None
+        try:
+            writer = await registry.fetch(schema_id=message.schema_id, version=message.schema_version or None)
+            reader = await self._reader_of(registry, writer)
+        except Refused as error:
+            is_missing = error._code == NOT_FOUND
+            cause = f"the version that wrote the message was deleted: {error}" if is_missing and not writer else error
+            problem = f"cannot read schema id {message.schema_id} with `reader_version={self._version!r}`: {cause}"
+            failing = Schema(*key, "", unusable(problem), missing_reader=problem if is_missing and writer else "")
+            return resolved(failing, failing)
+        return self._resolved.put(key, await in_thread(lambda: resolved(writer, reader)))
+
+    async def _is_outdated(self, registry: Registry, schema: Schema, payload: bytes) -> bool:
+        """Returns whether the reader's version cannot read a payload, and is older than the writer's or was deleted."""
+        if not schema.reader or schema.reader.version == schema.version:
+            return False
+        with suppress(ValueError, DanubeError):
+            schema.decode(payload)
+            return False
+        if schema.reader.version < schema.version:
+            return True
+        try:
+            await registry.fetch(schema_id=schema.id, version=schema.reader.version)
+        except Refused as error:
+            return error._code == NOT_FOUND
+        return False
 
     async def _reader_of(self, registry: Registry, writer: Schema) -> Schema:
         if cached := self._readers.get(writer.id):

@@ -20,7 +20,7 @@ SCHEMA_REFRESH_S = 60.0
 # The versions before the latest that are tried, to explain a mismatch.
 OLDER_MAX = 10
 # gRPC status codes.
-_NOT_FOUND = 5
+NOT_FOUND = 5
 UNIMPLEMENTED = 12
 
 
@@ -45,6 +45,8 @@ class Registry:
         self._versions: Cache[tuple[int, int], Schema] = Cache(CACHED_MAX)
         self._older: Cache[tuple[int, int], Sequence[Schema]] = Cache(CACHED_MAX // OLDER_MAX, SCHEMA_REFRESH_S)
         self._topics: Cache[tuple[str, SchemaChoice], TopicSchema | None] = Cache(CACHED_MAX, SCHEMA_REFRESH_S)
+        # The last subject that the broker has told for each topic. It tells a producer none once the schema is not enforced.
+        self._subjects: Cache[str, str] = Cache(CACHED_MAX)
         # Until this time, the broker is taken to lack `GetTopicSchema`. Finding that out takes several round trips.
         self._lacks_lookup_until = 0.0
         # With these locks, concurrent callers share the first one's result.
@@ -127,25 +129,29 @@ class Registry:
         if not choice.accepts(schema.version):
             problem = f"`schema_version` needs at least version {choice.version} of schema `{subject}`"
             remedy = "register the new version first"
-            raise with_code(Refused(f"{topic}: {problem}, but the latest is {schema.version}; {remedy}"), _NOT_FOUND)
+            raise with_code(Refused(f"{topic}: {problem}, but the latest is {schema.version}; {remedy}"), NOT_FOUND)
         return TopicSchema(schema, is_enforced=True)
 
     async def _required_subject_of(self, topic: str) -> str:
         try:
             if name := (await self._subject_of(topic)).name:
                 return name
+            if learned := self._subjects.get(topic):
+                return learned.value
             cause = "it has none, or does not enforce it and this client lacks ManageSchema"
         except Refused as error:
             if error._code in self.raised_codes:
                 raise
             cause = str(error)
         problem = f"`schema_version` needs the schema subject of {topic}: {cause}; name the subject with `schema`"
-        raise with_code(Refused(problem), _NOT_FOUND)
+        raise with_code(Refused(problem), NOT_FOUND)
 
     async def _subject_of(self, topic: str) -> _Subject:
         if time.monotonic() >= self._lacks_lookup_until:
             try:
                 found = await self._cluster.call("/danube.stream.v1.Schemas/GetTopicSchema", LOOKUP_S, topic=topic)
+                if found.subject:
+                    self._subjects.put(topic, found.subject)
                 return _Subject(found.subject, found.is_enforced)
             except Refused as error:
                 if error._code != UNIMPLEMENTED:

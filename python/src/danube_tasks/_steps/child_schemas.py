@@ -1,11 +1,12 @@
 """Applies the schemas of their queues to the child tasks and the successor of one delivery."""
 
+from functools import lru_cache
 from typing import Any
 
 from .._errors import Refused
 from .._messaging.encoding import NeedsOlderVersions, TopicSchema, enforce_schema
-from .._messaging.registry import Lookup
-from .._transport.io import on_io
+from .._messaging.registry import CACHED_MAX, Lookup
+from .._transport.io import log, on_io
 from .._values.schema import Schema
 from .._values.versions import NO_CHOICE, SchemaChoice
 from .store import StepStore
@@ -41,9 +42,11 @@ class ChildSchemas:
         self._first_found.setdefault(topic, {}).setdefault(choice, _enforced_version(setting))
         return Encoder(self._store, topic, choice, setting, "schema_version")
 
-    async def for_successor(self, topic: str, reader: Schema | None) -> Encoder:
+    async def for_successor(self, topic: str, of_task: Schema | None) -> Encoder:
         """The successor's data has the handler's type, so it is encoded by the version that the handler reads, if any."""
-        choice = NO_CHOICE
+        choice, reader = NO_CHOICE, of_task.reader if of_task else None
+        if of_task and reader and reader.version < of_task.version:
+            _warn_of_older_successor(topic, reader.subject, of_task.version, reader.version)
         setting = await on_io(self._store.schema(topic, choice, Lookup.FRESH))
         if reader and setting and setting.is_enforced and setting.schema.id == reader.id:
             choice = SchemaChoice(reader.subject, reader.version)
@@ -56,6 +59,13 @@ class ChildSchemas:
         for choice, first in list(self._first_found.get(topic, {}).items()):
             has_changed |= _enforced_version(await on_io(self._store.schema(topic, choice, Lookup.FRESH))) != first
         return has_changed
+
+
+@lru_cache(CACHED_MAX)
+def _warn_of_older_successor(topic: str, subject: str, written: int, read: int) -> None:
+    """Warns once for each combination."""
+    problem = f"a task of {topic} has version {written} of schema `{subject}`, but its successor is written as version {read}"
+    log.warning("%s, and loses the newer fields; to keep them, run the workflow with `reader_version=%d`", problem, written)
 
 
 def _enforced_version(setting: TopicSchema | None) -> tuple[int, int] | None:

@@ -45,6 +45,8 @@ class Schema:
     format: Format
     reader: "Schema | None" = None
     """The version whose values `decode` returns, if the option `reader_version` has chosen one."""
+    missing_reader: str = ""
+    """Why the version that `reader_version` names was not found. It may yet be registered."""
 
     def encode(self, value: Any) -> bytes:
         """Encodes a value. Bytes and generated Protobuf messages count as encoded."""

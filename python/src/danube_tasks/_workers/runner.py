@@ -4,6 +4,7 @@ Invariant: every attempt whose lease is still held is settled exactly once.
 """
 
 import asyncio
+import time
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -44,6 +45,10 @@ _STILL_RUNS = "; the handler still runs in its thread, so it may overlap with it
 OVERDUE_MAX = 32
 # How long a workflow waits before it releases a task to a broker that is too old for workflows, in seconds.
 _UPGRADE_POLL_S = 2.0
+# How long a worker waits before it releases a task because its `reader_version` does not exist, in seconds.
+_READER_POLL_S = 2.0
+# The time between the errors that report this, in seconds.
+_READER_REPORT_S = 60.0
 _REPLY_TO, _CORRELATION_ID = PREFIX + "reply-to", PREFIX + "correlation-id"
 # Marks a request whose caller reads the stored result, because it cannot listen on a reply topic.
 _REPLY_AS_RESULT = "x-reply-as-result"
@@ -73,6 +78,9 @@ class Runner:
         self._running: set[Job] = set()
         self._overdue: set[Job] = set()
         self._has_asked_for_upgrade = False
+        self._report_reader_at = 0.0
+        # Child processes fetch their own schemas, but only the runner can release a task whose reader's version is missing.
+        self._fetches_schemas = not pool or isinstance(worker.reader_version, int)
 
     @property
     def is_settling(self) -> bool:
@@ -162,7 +170,7 @@ class Runner:
         job.ctx._lease.has_started, job.ctx._lease.on_lost = True, None
         if self._worker.is_workflow and not job.ctx._lease.knows_workflows:
             spawn(self._run_if_upgraded(job))
-        elif job.ctx._lease.message.HasField("schema_id") and not self._pool:
+        elif job.ctx._lease.message.HasField("schema_id") and self._fetches_schemas:
             spawn(self._start_with_schema(job))
         else:
             self._start(job)
@@ -186,10 +194,13 @@ class Runner:
             queue.knows_workflows = True
             return self.run(job)
         self._ask_for_upgrade()
-        await asyncio.sleep(_UPGRADE_POLL_S)
+        await self._release_after(job, _UPGRADE_POLL_S)
+
+    async def _release_after(self, job: Job, pause_s: float) -> None:
+        await asyncio.sleep(pause_s)
         self._free_slot(job)
-        if not lease.is_lost:
-            lease.release()
+        if not job.ctx._lease.is_lost:
+            job.ctx._lease.release()
 
     def _ask_for_upgrade(self) -> None:
         if not self._has_asked_for_upgrade:
@@ -200,6 +211,11 @@ class Runner:
         if failure := await fetch_schema(self._backend, self._schemas, job.ctx):
             report_failure(job.ctx, failure)
             return self.returned(job, failure)
+        if job.ctx._schema and (problem := job.ctx._schema.missing_reader):
+            if time.monotonic() >= self._report_reader_at:
+                self._report_reader_at = time.monotonic() + _READER_REPORT_S
+                log.error("worker %s leaves tasks in the queue until its version exists: %s", self._worker.name, problem)
+            return await self._release_after(job, _READER_POLL_S)
         self._start(job)
 
     def _start(self, job: Job) -> None:
