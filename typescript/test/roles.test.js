@@ -70,12 +70,28 @@ test("under warn a producer still sends JSON, unless it names the subject", asyn
   const order = { id: 1, coupon: "A" };
   const messages = await client.subscribe("lax", "all");
   await client.publish("lax", order);
-  await assert.rejects(client.publish("lax", order, { schemaVersion: 1 }), /name it with `schema`/);
+  await assert.rejects(client.publish("lax", order, { schemaVersion: 1 }), {
+    message: /name it with `schema`: the role `producer` is told .* not under `warn`$/,
+  });
   await client.publish("lax", order, { schema: "lax", schemaVersion: 1 });
   const [json, avro] = [await messages.receive(), await messages.receive()];
   assert.deepEqual([json.schemaVersion, Buffer.from(json.payload).toString()], [undefined, JSON.stringify(order)]);
   assert.deepEqual([avro.schemaVersion, avro.data], [1, order]);
   assert.deepEqual(await denialsOf(t, "lax"), []);
+});
+
+test("a producer keeps the subject that it has learned when the policy is relaxed", async (t) => {
+  await createQueue("relaxed", "enforce");
+  const client = await connectAs(t, "relaxed", "producer", "consumer");
+  const order = { id: 1, coupon: "A" };
+  const messages = await client.subscribe("relaxed", "all");
+  await client.publish("relaxed", order, { schemaVersion: 1 });
+  await ctl("topics", "set-validation-policy", "relaxed", "--policy", "warn");
+  // After a refusal, the next message looks up the schema again.
+  await assert.rejects(client.publish("relaxed", {}, { schemaVersion: 1 }), /does not match version 1/);
+  for (const schemaVersion of [1, ">=1", undefined]) await client.publish("relaxed", order, { schemaVersion });
+  for (const version of [1, 1, 1, undefined]) assert.equal((await messages.receive()).schemaVersion, version);
+  assert.deepEqual(await denialsOf(t, "relaxed"), []);
 });
 
 test("workflows that spawn and continue without a schema leave no denial", async (t) => {

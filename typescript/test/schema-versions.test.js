@@ -350,6 +350,73 @@ test("a successor is written with the version as which its predecessor was read"
   await assert.rejects(run("broken-chain", ENFORCE, undefined), /the worker's option `readerVersion: 1` selects/);
 });
 
+test("a successor in an older version than its task is warned about, at a bounded rate", async (t) => {
+  const now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  const handler = (ctx) => (ctx.data.id ? ctx.data : ctx.continueWith({ ...ctx.data, id: 1 }));
+  for (const [topic, policy, readerVersion, result] of [
+    ["kept", ENFORCE, 2, { id: 1, a: 5 }],
+    ["narrowed", ENFORCE, 1, { id: 1 }],
+    ["narrowed-json", ["warn"], 1, { id: 1 }],
+  ]) {
+    const client = connect(t, broker);
+    await createQueue(topic, [ID], policy);
+    await register(topic, [ID, optional("a")]);
+    await client.working(workflow(topic, { readerVersion }, handler));
+    const run = async () => client.result(await client.submit(topic, { id: 0, a: 5 }, { schemaVersion: 2 }));
+    assert.deepEqual([await run(), await run()], [result, result]);
+    const warnings = client.logged.filter((line) => /as version 2 .* as version 1, .*`readerVersion: 2`/.test(line));
+    assert.equal(warnings.length, readerVersion === 1 ? 1 : 0, topic);
+  }
+});
+
+test('"latest" is looked up again if its version is deleted, or cannot read a later one', async (t) => {
+  const client = connect(t, broker);
+  await createQueue("rolled", [ID]);
+  await register("rolled", [ID, optional("a")]);
+  const messages = await client.subscribe("rolled", "all", { readerVersion: "latest" });
+  const read = async (data, schemaVersion) => {
+    await client.publish("rolled", data, { schemaVersion });
+    return (await messages.receive()).data;
+  };
+  assert.deepEqual(await read({ id: 1 }, 1), { id: 1, a: 0 });
+  await broker.ctl("schemas", "delete", "rolled", "--version", "2", "--confirm");
+  assert.deepEqual(await read({ id: 2 }, 1), { id: 2 });
+  await register("rolled", [optional("b")]);
+  assert.deepEqual(await read({ id: 3 }, 1), { id: 3 });
+  assert.deepEqual(await read({ b: 4 }, 3), { b: 4 });
+  assert.deepEqual(await read({ id: 5 }, 1), { b: 0 });
+});
+
+test("a worker waits for a reader's version that does not exist, and uses no attempt", async (t) => {
+  const now = performance.now();
+  for (const type of ["shared", "exclusive"]) {
+    const topic = `early-${type}`;
+    await createQueue(topic, [ID]);
+    const client = connect(t, broker);
+    const task = await client.submit(topic, { id: 1 });
+    const early = worker(topic, { type, readerVersion: 2, retries: 0 }, (ctx) => [ctx.attempt, ctx.data]);
+    const startWaiting = async () => {
+      let refusals = 0;
+      const counting = async (url, init) => {
+        const response = await fetch(url, init);
+        if (url.endsWith("/decode") && response.status === 404) refusals++;
+        return response;
+      };
+      const waiting = connect(t, broker, { fetch: counting });
+      await waiting.working(early, { grace: 0 });
+      await until(() => refusals >= 3);
+      const errors = waiting.logged.filter((line) => /`readerVersion: 2`.*has no version `2`/.test(line));
+      assert.ok(errors.length >= 1 && errors.length <= 1 + (performance.now() - now) / 60_000, String(errors));
+      return waiting;
+    };
+    await (await startWaiting()).close();
+    await startWaiting();
+    await register(topic, [ID, optional("a")]);
+    assert.deepEqual(await client.result(task), [1, { id: 1, a: 0 }]);
+  }
+});
+
 test("an older broker encodes by the topic's schema, and refuses a reader's version before any delivery", async (t) => {
   const client = connect(t, broker, { fetch: asOldBroker });
   await createQueue("old", [ID]);

@@ -9,26 +9,37 @@ import type { Stored } from "../transport/wire.js";
 import { checkReaderVersion, type ReaderVersion } from "../values/schema-options.js";
 import { isBinary } from "../values/typed-json.js";
 import {
-  CACHED_MAX,
   contentTypeFor,
   convertAll,
   type Converted,
   type Conversions,
   decodeAllowingJson,
   isCheckable,
+  remember,
 } from "./registry.js";
+
+/** The shortest interval between two log entries about a missing reader version. */
+const MISSING_VERSION_LOG_MS = 60_000;
+
+/** The version that a worker's `readerVersion` names does not exist, or not yet. */
+export class MissingReaderVersion extends Unavailable {}
 
 export class Decoder {
   readonly #wanted: ReaderVersion | undefined;
-  /** The version as which each schema id is read. The first conversion settles what "latest" means. */
+  /**
+   * What "latest" means for each schema id. The first conversion settles it, until that version is deleted or cannot read
+   * a message of a later one.
+   */
   readonly #versions = new Map<number, number>();
   /** The types of the writers' versions, by schema id and version. */
   readonly #types = new Map<string, string>();
   #hasCheckedBroker = false;
+  #quietUntil = 0;
 
   constructor(
     private readonly transport: Transport,
     readerVersion: ReaderVersion | undefined,
+    private readonly options: { isWorker?: boolean } = {},
   ) {
     checkReaderVersion(readerVersion);
     this.#wanted = readerVersion ?? undefined;
@@ -49,14 +60,18 @@ export class Decoder {
     this.#hasCheckedBroker = true;
   }
 
-  /** Fills `decoded` of the messages that name a schema. It waits out outages, and never throws. */
-  async decode(messages: Stored[], signal: AbortSignal | undefined): Promise<void> {
+  /**
+   * Fills `decoded` of the messages that name a schema. It waits out outages. It also waits for a worker's missing
+   * version, unless the caller `canRelease` the messages; only then does it throw, and only `MissingReaderVersion`.
+   */
+  async decode(messages: Stored[], signal: AbortSignal | undefined, { canRelease = false } = {}): Promise<void> {
     const tagged = messages.filter(({ schema_id }) => schema_id !== undefined);
     for (const group of groupBy(tagged, (each) => [each.schema_id, each.schema_version].join()).values()) {
       for (let failures = 0; ; failures++) {
         try {
           await this.#decodeGroup(group, signal);
         } catch (cause) {
+          if (canRelease && cause instanceof MissingReaderVersion) throw cause;
           if (cause instanceof Unavailable) {
             await sleep(backoffMs(failures), signal);
             continue;
@@ -79,7 +94,7 @@ export class Decoder {
   async #decodeGroup(group: Stored[], signal: AbortSignal | undefined): Promise<void> {
     const { type, results, reader_version } = await (this.#wanted === undefined
       ? this.#asWritten(group, signal)
-      : this.#asWanted(group, signal));
+      : this.#asWantedOnceRegistered(group, signal));
     const isChecked = this.#wanted === undefined ? isBinary(type) : isCheckable(type);
     group.forEach((message, index) => {
       const { text, error }: Converted = (isChecked && results[index]) || {};
@@ -105,20 +120,47 @@ export class Decoder {
 
   async #asWanted(group: Stored[], signal: AbortSignal | undefined): Promise<Conversions> {
     const { schema_id = 0, schema_version = 0 } = group[0] ?? {};
-    const versions = { schema_id, schema_version, reader_version: this.#versions.get(schema_id) ?? this.#wanted };
-    const converted = await decodeAllowingJson(this.transport, versions, group, signal);
-    const used = converted.reader_version;
+    const decodeAs = (reader_version: ReaderVersion | undefined) =>
+      decodeAllowingJson(this.transport, { schema_id, schema_version, reader_version }, group, signal);
+    if (this.#wanted !== "latest") return decodeAs(this.#wanted);
     const settled = this.#versions.get(schema_id);
+    if (settled !== undefined) {
+      try {
+        const converted = await decodeAs(settled);
+        const isReadable = converted.results.every(({ error }) => !error || error.isFromProxy);
+        if (isReadable || schema_version <= settled) return converted;
+      } catch (error) {
+        if (!isNotFound(error)) throw error;
+      }
+    }
+    const converted = await decodeAs("latest");
+    const used = converted.reader_version;
+    const current = this.#versions.get(schema_id);
     // Another partition may have settled "latest" meanwhile, and on another version.
-    if (versions.reader_version === "latest" && settled !== undefined && settled !== used)
-      return this.#asWanted(group, signal);
+    if (current !== settled && current !== used) return this.#asWanted(group, signal);
     if (used !== undefined) remember(this.#versions, schema_id, used);
     return converted;
   }
+
+  /** For a worker, throws `MissingReaderVersion` where that applies, so that its tasks keep their attempts. */
+  async #asWantedOnceRegistered(group: Stored[], signal: AbortSignal | undefined): Promise<Conversions> {
+    try {
+      return await this.#asWanted(group, signal);
+    } catch (error) {
+      if (!this.options.isWorker || this.#wanted === "latest" || !isNotFound(error)) throw error;
+      // This throws if the writer's version is missing too, which no wait can mend.
+      const { schema_id = 0, schema_version = 0 } = group[0] ?? {};
+      await convertAll(this.transport, "decode", { schema_id, schema_version }, [{ text: "" }], signal);
+      if (performance.now() >= this.#quietUntil) {
+        this.#quietUntil = performance.now() + MISSING_VERSION_LOG_MS;
+        const problem = `a worker waits for the version of its option \`readerVersion: ${String(this.#wanted)}\``;
+        this.transport.logger.error(`${problem}; register it, or change the option: ${error.message}`);
+      }
+      throw new MissingReaderVersion(error.message);
+    }
+  }
 }
 
-/** Adds an entry to a cache. Beyond `CACHED_MAX`, the oldest is forgotten. */
-function remember<Key, Value>(cache: Map<Key, Value>, key: Key, value: Value): void {
-  const [oldest = key] = cache.set(key, value).keys();
-  if (cache.size > CACHED_MAX) cache.delete(oldest);
+function isNotFound(error: unknown): error is Refused {
+  return error instanceof Refused && error.kind === "not_found";
 }

@@ -5,13 +5,13 @@ import { backoffMs, type Deferred, nextTurn, sleep } from "../transport/async.js
 import { BATCH_MAX } from "../transport/batch.js";
 import { concernsSchema } from "../transport/reasons.js";
 import type { Limits, Transport } from "../transport/transport.js";
-import type { NewMessage } from "../transport/wire.js";
+import type { NewMessage, SchemaTag } from "../transport/wire.js";
 import { encodeLabelled } from "../values/codec.js";
 import { type Attributes, attributesOf, type ChildOptions, INHERITED, PREFIX } from "../values/options.js";
 import { type SchemaChoice, schemaChoiceOf, type SchemaOptions } from "../values/schema-options.js";
 import { mark } from "../values/typed-json.js";
 import type { Publisher } from "./publisher.js";
-import { CACHED_MAX } from "./registry.js";
+import { CACHED_MAX, remember } from "./registry.js";
 import { schemaOfTopic, selectSchema } from "./schema-lookup.js";
 import { SchemaWriter, unmarked } from "./schema-writer.js";
 
@@ -19,6 +19,8 @@ import { SchemaWriter, unmarked } from "./schema-writer.js";
 const REFRESH_MS = 60_000;
 /** Each request under way needs a connection. */
 const REQUESTS_MAX = 16;
+/** The shortest interval between two warnings about the successor tasks of a queue. */
+const SUCCESSOR_WARNING_MS = 60_000;
 
 /** A message whose `text` may have marks. Later changes of the caller's value do not reach it. */
 export interface Draft {
@@ -59,6 +61,10 @@ export function draftOfTask(data: unknown, options: ChildOptions): Draft {
 
 export class Encoder {
   readonly #routes = new Map<string, Route>();
+  /** The subject that each topic has last told. A topic that stops enforcing it no longer tells a mere producer. */
+  readonly #subjects = new Map<string, string>();
+  /** When each queue may next be warned about. */
+  readonly #quietUntil = new Map<string, number>();
   readonly #queued: (() => void)[] = [];
   #requests = 0;
 
@@ -94,6 +100,20 @@ export class Encoder {
       throw this.noteFailure(topic, draft, error);
     });
     return encoded;
+  }
+
+  /** Warns if a successor task has an older version than `task`. One without a schema has the fields of `readAs`. */
+  warnOfOlderSuccessor(topic: string, task: SchemaTag, successor: SchemaTag, readAs: number | null): void {
+    const { schema_id = task.schema_id, schema_version: version = readAs } = successor;
+    const written = task.schema_version ?? 0;
+    if (schema_id !== task.schema_id || version === null || version >= written) return;
+    if (performance.now() < (this.#quietUntil.get(topic) ?? 0)) return;
+    remember(this.#quietUntil, topic, performance.now() + SUCCESSOR_WARNING_MS);
+    this.transport.logger.warn(
+      `a task of ${topic} that was written as version ${written} of its schema continues as version ${version}, ` +
+        `so its successor loses the fields that version ${version} lacks; ` +
+        `to keep them, run the workflow with \`readerVersion: ${written}\` or later`,
+    );
   }
 
   /** Returns the error to throw for a failed message. After a refusal, the next message looks up the schema again. */
@@ -172,7 +192,8 @@ export class Encoder {
 
   async #lookUp(route: Route): Promise<void> {
     const { topic, choice, writer } = route;
-    const found = await selectSchema(this.transport, topic, choice);
+    const found = await selectSchema(this.transport, topic, choice, this.#subjects.get(topic));
+    if (!choice.subject && !(found instanceof Refused)) remember(this.#subjects, topic, found.subject);
     route.isDenied = found instanceof Refused && found.kind === "denied";
     // Each denial is audited.
     route.refreshAt = route.isDenied ? Infinity : performance.now() + REFRESH_MS;

@@ -101,3 +101,9 @@ export async function decodeAllowingJson(
 function mayBeJson(body: Body): boolean {
   return /^\s*[{[]/.test(body.text ?? new TextDecoder().decode(bytesOf(body)));
 }
+
+/** Adds an entry to a cache. Beyond `CACHED_MAX`, the oldest is forgotten. */
+export function remember<Key, Value>(cache: Map<Key, Value>, key: Key, value: Value): void {
+  const [oldest = key] = cache.set(key, value).keys();
+  if (cache.size > CACHED_MAX) cache.delete(oldest);
+}

@@ -8,7 +8,10 @@ import { topicPath } from "../values/names.js";
 import type { SchemaChoice } from "../values/schema-options.js";
 import { convertAll } from "./registry.js";
 
+const UNTOLD = "the role `producer` is told a topic's subject only under the policy `enforce`, not under `warn`";
+
 export interface SelectedSchema extends Required<SchemaTag> {
+  subject: string;
   type: string;
   /** Whether the topic enforces the schema or the call has asked for it, so that a mismatch is refused. */
   isRequired: boolean;
@@ -27,12 +30,14 @@ export async function schemaOfTopic(topic: string, get: (path: string) => Promis
 
 /**
  * Returns the schema that applies to a call. If the call asks for none and the topic tells of none, returns the broker's
- * refusal. Throws `Unavailable` if it may be retried.
+ * refusal. `knownSubject` is what the topic has told before, and serves a call that asks for a version. Throws
+ * `Unavailable` if it may be retried.
  */
 export async function selectSchema(
   transport: Transport,
   topic: string,
   choice: SchemaChoice,
+  knownSubject: string | undefined,
 ): Promise<SelectedSchema | Refused> {
   const { subject, pinned, minimum, isSuccessor } = choice;
   const isAskedFor = !!subject || (!isSuccessor && (pinned ?? minimum) !== undefined);
@@ -46,16 +51,20 @@ export async function selectSchema(
     if (subject || !(error instanceof Refused)) throw error;
     if (!isAskedFor) return error;
     if (error.kind !== "not_found" && error.kind !== "denied") throw error;
-    const problem = `\`schemaVersion\` needs a subject, and this client finds none for ${topic}`;
-    throw new Refused(`${problem}; name it with \`schema\`: ${error.message}`, error.kind, error.reason);
+    if (knownSubject) return selectSchema(transport, topic, { ...choice, subject: knownSubject }, undefined);
+    const problem = `\`schemaVersion\` needs a subject, and the broker tells this client none for ${topic}`;
+    // The broker's text says that the topic has no subject, also if it only keeps the subject from this client.
+    const cause = error.kind === "denied" ? error.message : UNTOLD;
+    throw new Refused(`${problem}; name it with \`schema\`: ${cause}`, error.kind, error.reason);
   }
   const { schema_id, schema_version, type } = latest;
   if (minimum !== undefined && schema_version < minimum) {
     const problem = `\`schemaVersion\` is ">=${minimum}", but the latest version of \`${latest.subject}\` is ${schema_version}`;
     throw new Refused(`${topic}: ${problem}`, "precondition");
   }
-  const selected = { schema_id, schema_version, type, isRequired: isAskedFor || latest.is_enforced !== false };
-  if (pinned === undefined || pinned === schema_version || !selected.isRequired) return selected;
+  const isRequired = isAskedFor || latest.is_enforced !== false;
+  const selected = { subject: latest.subject, schema_id, schema_version, type, isRequired };
+  if (pinned === undefined || pinned === schema_version || !isRequired) return selected;
   // A conversion shows on a broker of any release that the version exists, and its type, which may not be the latest's.
   const converted = await convertAll(transport, "encode", { schema_id, schema_version: pinned }, [{ text: "" }]);
   return { ...selected, schema_version: pinned, type: converted.type };

@@ -9,7 +9,8 @@ import { sending } from "../messaging/sending.js";
 import { readPage } from "../messaging/task-steps.js";
 import type { Entries, LogPage, NewMessage, Refusal } from "../transport/wire.js";
 import { topicName } from "../values/names.js";
-import type { Options, SubmitOptions } from "../values/options.js";
+import type { ChildOptions, Options, SubmitOptions } from "../values/options.js";
+import { PREDECESSOR_VERSION } from "../values/schema-options.js";
 
 /** A task that the handler submitted, requested or spawned. */
 export interface Submitted {
@@ -23,7 +24,7 @@ export interface StepHost {
   append(entries: Entries): Promise<Refusal | undefined>;
   read(after: number, signal: AbortSignal): Promise<LogPage>;
   /** Returns a child as the message that the broker is to publish. `options` include its place in the tree. */
-  encodeChild(child: Submitted, options: Options): Promise<NewMessage>;
+  encodeChild(child: Submitted, options: ChildOptions): Promise<NewMessage>;
   warn(message: string, frames?: string[]): void;
   /** Set only under `danube-tasks check`, where an unrecorded step blocks for ever instead of running its function. */
   dryRun?: {
@@ -61,6 +62,8 @@ export function brokerHost(client: Client, delivery: Delivery, subscription: str
       // workers over the size limits of the topic, the ack and the step log.
       const mayGrow = !!currentTask()?.workflow;
       await sending("submit", name, data, options, encode, mayGrow);
+      const readAs = options[PREDECESSOR_VERSION];
+      if (readAs !== undefined) encoder.warnOfOlderSuccessor(name, message, encoded, readAs);
       return encoded;
     },
     warn: (text, frames) => transport.logger.warn(text, logFields(message), frames),

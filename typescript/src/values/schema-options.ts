@@ -4,7 +4,10 @@ const VERSION_MAX = 2 ** 32 - 1;
 
 /** A version number, or a minimum such as ">=2", which selects the latest version. */
 export type SchemaVersion = number | `>=${number}`;
-/** A version number, or the version that is the latest when the reader decodes its first message of a subject. */
+/**
+ * A version number, or the version that is the latest when the reader decodes its first message of a subject. "latest"
+ * is looked up again if that version is deleted, or cannot read a message of a later one.
+ */
 export type ReaderVersion = number | "latest";
 
 /** The internal option of a successor task. It holds the version as which its predecessor was read, or else `null`. */

@@ -1,7 +1,7 @@
 // Pulls from one subscription when the scheduler allows, retries through outages, and owns the leases.
 
 import { asError, Refused, Unavailable } from "../errors.js";
-import type { Decoder } from "../messaging/decoder.js";
+import { type Decoder, MissingReaderVersion } from "../messaging/decoder.js";
 import { after, backoffMs, BLOCKED_MS, CATCH_UP_MS, Condition, nextTurn, sleep } from "../transport/async.js";
 import { BATCH_MAX } from "../transport/batch.js";
 import { lacksConsumerOptions } from "../transport/reasons.js";
@@ -20,6 +20,8 @@ export const WAIT_MS = 20_000;
 const ABORT_AGE_MS = 500;
 const LEFT_OUT = /topic `.*` is left out for now: .*/;
 const LEFT_OUT_RETRY_MS = 1_000;
+/** The pause after a worker has released tasks, because its `readerVersion` does not exist. */
+const MISSING_VERSION_RETRY_MS = 1_000;
 /** How long a stopping worker waits for its interrupted pull, before it aborts that. */
 const STOP_MS = 2_000;
 /**
@@ -212,6 +214,10 @@ export class Puller implements Feed {
         if (failures || neededUpgrade) logger.info(`pulling from ${this.source.topic} again`);
         failures = 0;
       } catch (error) {
+        if (error instanceof MissingReaderVersion) {
+          await sleep(MISSING_VERSION_RETRY_MS, this.#abort.signal);
+          continue;
+        }
         if (lacksConsumerOptions(error)) throw new Refused(NO_CONSUMER_OPTIONS, "unsupported");
         if (!(error instanceof Unavailable)) throw error;
         if (!failures) logger.warn(`cannot pull from ${this.source.topic}, retrying: ${error.message}`);
@@ -313,7 +319,13 @@ export class Puller implements Feed {
     }
     const messages = batch.map(({ message }) => message);
     for (const message of messages) message.isFromOldBroker = this.#isOldBroker;
-    await this.decoder.decode(messages, this.#abort.signal);
+    try {
+      await this.decoder.decode(messages, this.#abort.signal, { canRelease: true });
+    } catch (error) {
+      // Another worker may be able to read them.
+      for (const lease of batch) lease.release();
+      throw error;
+    }
     // A task that must run alone comes first, so that it need not wait for the rest of its batch.
     batch.sort((a, b) => Number(!a.message.runs_alone) - Number(!b.message.runs_alone));
     let pausedAt = performance.now();

@@ -69,7 +69,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const subscribing = subscribingOf(worker.options);
     const { type = "shared" } = subscribing;
     const { transport, settler } = backend;
-    const decoder = new Decoder(transport, worker.readerVersion);
+    const decoder = new Decoder(transport, worker.readerVersion, { isWorker: true });
     this.source = { topic, subscription, worker: name, ...subscribing, retries, backoff_ms, lease_ms, isWorkflow };
     this.#puller = new Puller(transport, settler, decoder, this.source, this);
     const target = { topic, subscription, consumer: name, ...subscribing, type };
