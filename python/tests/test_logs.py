@@ -19,7 +19,15 @@ TEXT = f"a.txt\n{FORGED}"
 
 APP = """
 import logging
+import warnings
 from danube_tasks import workflow
+
+class File:
+    def __init__(self, name):
+        self.name = name
+
+    def __del__(self):
+        raise ValueError(self.name)
 
 def upload(name):
     raise OSError(name)
@@ -27,7 +35,22 @@ def upload(name):
 @workflow("uploads", retries=1, backoff="1ms")
 def store(ctx):
     logging.getLogger("app").info("got %s", ctx.data)
+    warnings.warn(ctx.data)
+    File(ctx.data)
+    try:
+        compile(ctx.data, ctx.data, "exec")
+    except SyntaxError:
+        logging.getLogger("app").exception("cannot compile")
     ctx.step(f"upload {ctx.data}", upload, ctx.data)
+"""
+
+OWN_HOOKS = """
+import sys, warnings
+from danube_tasks._workers.logs import log_to_stderr
+
+hook = sys.unraisablehook = warnings.formatwarning = lambda *arguments: ""
+log_to_stderr("info")
+print(sys.unraisablehook is hook, warnings.formatwarning is hook)
 """
 
 PROGRAM = r"""
@@ -65,6 +88,9 @@ class Logs(unittest.TestCase):
         self.assertIn("\nSyntaxError: a.txt\n", text)
         self.assertIn("\nValueError: a.txt\n", text)
 
+    def test_the_hooks_of_an_application_stay(self) -> None:
+        self.assertEqual(subprocess.check_output([sys.executable, "-c", OWN_HOOKS], text=True, timeout=PATIENCE_S), "True True\n")
+
     def test_the_data_of_a_task_starts_no_line_in_the_log_of_the_command(self) -> None:
         broker = self.enterContext(sync_local_broker())
         client = self.enterContext(SyncClient(broker.url, timeout=PATIENCE_S))
@@ -82,6 +108,9 @@ class Logs(unittest.TestCase):
                         process.terminate()
                 output = (home / "log").read_text()
                 self.assertNotRegex(output, f"(?m)^\\s*{FORGED}")
+                self.assertIn(f"UserWarning: a.txt\n  | {FORGED}\n  warnings.warn(", output)
+                self.assertRegex(output, f"Exception ignored .*__del__.*\n(.*\n)+?ValueError: a.txt\n  \\| {FORGED}")
+                self.assertIn(f'", line 2\n  | {FORGED}\n', output)
                 self.assertIn(f"got a.txt\n  | {FORGED}", output)
                 self.assertIn(f'step "upload a.txt\\n{FORGED}" of task', output)
                 self.assertIn(f'StepFailed: step "upload a.txt\n  | {FORGED}" failed', output)

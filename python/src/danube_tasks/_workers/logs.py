@@ -1,8 +1,10 @@
 """Puts the current task on log records, escapes their control characters, and sets up the command's log."""
 
 import logging
+import re
 import sys
 import threading
+import warnings
 from contextlib import suppress
 from functools import cache, wraps
 from types import TracebackType
@@ -11,6 +13,10 @@ from typing import Any
 from .._current import current_task
 from .._transport.io import log
 from .._values.escaping import escape_line, escape_lines, format_traceback
+
+# The indent of the source that a `SyntaxError` quotes. Unlike that of a frame, its position names no function.
+_QUOTED_SOURCE = re.compile(r'(", line \d+\n) {4}')
+_python_format_warning = vars(warnings).get("_formatwarning_orig", warnings.formatwarning)
 
 
 @cache
@@ -49,14 +55,32 @@ def escape_record(record: logging.LogRecord) -> bool:
 log.addFilter(escape_record)
 
 
+def _format_error(error: BaseException | None, frames: TracebackType | None) -> str:
+    return _QUOTED_SOURCE.sub(r"\1  | ", format_traceback(error, frames))
+
+
 def _print_uncaught(kind: type[BaseException], error: BaseException | None, frames: TracebackType | None) -> None:
-    print(format_traceback(error, frames), file=sys.stderr, flush=True)
+    print(_format_error(error, frames), file=sys.stderr, flush=True)
 
 
 def _print_uncaught_in_thread(uncaught: threading.ExceptHookArgs) -> None:
     if not issubclass(uncaught.exc_type, SystemExit):
         print(f"Exception in thread {escape_line(threading.current_thread().name)}:", file=sys.stderr)
         _print_uncaught(uncaught.exc_type, uncaught.exc_value, uncaught.exc_traceback)
+
+
+def _print_unraisable(unraisable: "sys.UnraisableHookArgs") -> None:
+    heading = unraisable.err_msg or "Exception ignored in"
+    if unraisable.object is not None:
+        with suppress(Exception):
+            heading += f": {unraisable.object!r}"
+    print(escape_lines(heading), file=sys.stderr)
+    _print_uncaught(unraisable.exc_type, unraisable.exc_value, unraisable.exc_traceback)
+
+
+def _format_warning(message: Warning | str, category: type[Warning], filename: str, lineno: int, line: str | None = None) -> str:
+    source = line and escape_lines(line.strip())
+    return str(_python_format_warning(escape_lines(str(message)), category, escape_line(str(filename)), lineno, source))
 
 
 class _Formatter(logging.Formatter):
@@ -66,7 +90,7 @@ class _Formatter(logging.Formatter):
         record.message = record.getMessage()
         parts = [escape_lines(f"{self.formatTime(record)} {record.levelname}{task} {record.message}")]
         if record.exc_info:
-            parts.append(format_traceback(record.exc_info[1], record.exc_info[2]))
+            parts.append(_format_error(record.exc_info[1], record.exc_info[2]))
         elif record.exc_text:
             parts.append(escape_lines(record.exc_text))
         if record.stack_info:
@@ -86,3 +110,7 @@ def log_to_stderr(level: str) -> None:
         sys.excepthook = _print_uncaught
     if threading.excepthook is threading.__excepthook__:
         threading.excepthook = _print_uncaught_in_thread
+    if sys.unraisablehook is sys.__unraisablehook__:
+        sys.unraisablehook = _print_unraisable
+    if warnings.formatwarning is _python_format_warning:
+        warnings.formatwarning = _format_warning
