@@ -9,6 +9,7 @@ import { exitProcess } from "./processes/exit.js";
 import { escapeFatalErrors } from "./processes/fatal.js";
 import { currentLaunch, findLauncher, isReloaded } from "./processes/launch.js";
 import { loadWorkers } from "./processes/load.js";
+import { escapeWarnings } from "./processes/node-warnings.js";
 import { Pool } from "./processes/pool.js";
 import { runAndReload } from "./processes/reload.js";
 import { findSignalPipes } from "./processes/signal-pipes.js";
@@ -65,6 +66,7 @@ async function main(): Promise<void> {
 }
 
 escapeFatalErrors();
+escapeWarnings();
 await main().catch(reportError);
 // A handler that ignores its signal, or a module's connection pool, would keep the process alive.
 await exitProcess();

@@ -46,6 +46,33 @@ for (const flags of [[], ["--processes", "1"]]) {
   });
 }
 
+writeFileSync(
+  "warns.mjs",
+  `import { worker } from "danube-tasks";
+  export const warns = worker(process.env.QUEUE, async function warn(ctx) {
+    const heard = new Promise((resolve) => process.once("warning", resolve));
+    process.emitWarning(ctx.data, { detail: "injected detail" });
+    return (await heard).message;
+  });`,
+);
+
+for (const flags of [[], ["--processes", "1"]]) {
+  for (const option of ["", "--trace-warnings", "--no-warnings"]) {
+    test(["the lines of a process warning get a margin", option, ...flags].filter(Boolean).join(" "), async (t) => {
+      const client = connect(t, broker);
+      const env = { QUEUE: `warns-${flags.length}${option}`, NODE_OPTIONS: option };
+      const command = launch(t, [CLI, "worker", "warns.mjs", "--url", broker.url, ...flags], { env });
+      assert.equal(await client.result(await client.submit(env.QUEUE, DATA)), DATA);
+      command.child.kill("SIGTERM");
+      const { output } = await command.ended;
+      if (option === "--no-warnings") return assert.doesNotMatch(output, /injected/);
+      assertNoLineStarted(output);
+      assert.match(output, /Warning: a\.txt\n {2}\| 2027-01-04 ERROR injected/);
+      assert.equal(/ at .*warns\.mjs/.test(output), option === "--trace-warnings", output);
+    });
+  }
+}
+
 test("a warning that quotes a step's name is one line, also for an application's logger", async (t) => {
   const client = connect(t, broker);
   const define = (prefix) =>

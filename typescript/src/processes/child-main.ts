@@ -24,6 +24,7 @@ import { runExitHooks } from "./exit-hooks.js";
 import { escapeFatalErrors } from "./fatal.js";
 import { killGroup, type Launcher } from "./launch.js";
 import { loadWorkers } from "./load.js";
+import { escapeWarnings } from "./node-warnings.js";
 import { startThread } from "./thread.js";
 
 type Message<Type> = Extract<ToChild, { type: Type }>;
@@ -31,6 +32,7 @@ type Message<Type> = Extract<ToChild, { type: Type }>;
 // systemd signals every process of a service. The supervisor decides when this one ends.
 for (const signal of SIGNALS) process.on(signal, () => undefined);
 escapeFatalErrors();
+escapeWarnings();
 
 const command = parseCommand(process.argv.slice(2)) as Command;
 const logger = loggerOf(command);
