@@ -41,7 +41,7 @@ fn apply(catalog: &mut Catalog, text: &str) {
             references: BTreeMap::new(),
             expects: record.map_or(0, |record| record.revision),
             is_known: record.is_some(),
-            producer_warning: None,
+            warnings: Vec::new(),
         })
     };
     let plan = manifest::plan(catalog, &manifest, &options, &BTreeMap::new(), &mut schema_facts);

@@ -1,7 +1,7 @@
 //! Dry-run schema compatibility checks. `CheckCompatibility` reports violations as text; the native
 //! `CheckSchema` reports them as structured data.
 
-use crate::verdict::{SchemaCheckInput, check_definition};
+use crate::verdict::{SchemaCheckInput, check_definition, compare_with_versions};
 use crate::{Schemas, producers};
 use danube_broker_access::guard::Caller;
 use danube_core::schema::{JsonLevel, ProtobufLevel};
@@ -59,7 +59,12 @@ pub async fn native(
     let access = Arc::clone(&schemas.access);
     let author = caller.clone();
     let checked = schemas.work(&caller, move |compiled| {
-        let result = check_definition(compiled, &view, input)?;
+        let mut result = check_definition(compiled, &view, input)?;
+        // `schemas register` asks for the warnings once the version exists.
+        if result.same.is_some_and(|(_, version)| result.versions.last() == Some(&version)) {
+            result.verdict.warnings =
+                compare_with_versions(compiled, &view, &subject, &result)?.warnings;
+        }
         let stopped = producers::stopped_by(compiled, &view, &subject, &result, |topic| {
             author.may_manage_schema(&access, &view, topic)
         });

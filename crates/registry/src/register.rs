@@ -129,9 +129,11 @@ pub(crate) fn facts(
             Some(_) => None,
             None => producers::stopped_by(compiled, catalog, subject, &result, |_| true),
         };
+        let stopped = stopped
+            .map(|stopped| stopped_producers(stopped.version, &stopped.why, &stopped.topics));
+        let risks = result.verdict.warnings.iter().map(ToString::to_string);
         Ok(SchemaFacts {
-            producer_warning: stopped
-                .map(|stopped| stopped_producers(stopped.version, &stopped.why, &stopped.topics)),
+            warnings: stopped.into_iter().chain(risks).collect(),
             fingerprint: result.schema.fingerprint().as_str().to_owned(),
             references: result.references,
             expects: result.revision,

@@ -84,9 +84,21 @@ pub(crate) fn check_definition(
         result.same = Some((record.id, version));
         return Ok(result);
     }
-    if mode == Compatibility::None {
-        return Ok(result);
-    }
+    result.verdict = compare_with_versions(compiled, catalog, &name, &result)?;
+    Ok(result)
+}
+
+/// Compares the definition of `result` with the other versions of the subject `name`.
+pub(crate) fn compare_with_versions(
+    compiled: &SchemaCache,
+    catalog: &Catalog,
+    name: &SubjectName,
+    result: &SchemaCheckResult,
+) -> Result<Verdict, Fault> {
+    let record = catalog.subject_record(name.as_str());
+    let Some(record) = record.filter(|_| result.mode != Compatibility::None) else {
+        return Ok(Verdict::default());
+    };
     let existing: Result<Vec<(u32, Arc<Schema>)>, Fault> = result
         .versions
         .iter()
@@ -98,6 +110,5 @@ pub(crate) fn check_definition(
     let existing = existing?;
     let existing: Vec<(u32, &Schema)> =
         existing.iter().map(|(version, schema)| (*version, schema.as_ref())).collect();
-    result.verdict = check(mode, levels, &existing, &result.schema);
-    Ok(result)
+    Ok(check(result.mode, result.levels, &existing, &result.schema))
 }

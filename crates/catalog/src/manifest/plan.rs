@@ -201,8 +201,8 @@ pub struct SchemaFacts {
     pub expects: u64,
     /// Whether an equivalent version, not necessarily the latest, is already registered.
     pub is_known: bool,
-    /// The warning about the producers that registering the schema stops, if it stops any.
-    pub producer_warning: Option<String>,
+    /// The warnings about risky changes, and about the producers that registering the schema stops.
+    pub warnings: Vec<String>,
 }
 
 /// Callback that parses a declared schema and checks its compatibility, or fails if it cannot be

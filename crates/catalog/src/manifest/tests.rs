@@ -84,7 +84,7 @@ fn plan_busy(
                 fingerprint,
                 references: BTreeMap::new(),
                 expects: record.map_or(0, |existing| existing.revision),
-                producer_warning: None,
+                warnings: Vec::new(),
             })
         };
     plan(catalog, manifest, options, busy, &mut resolve_schema)

@@ -6,8 +6,9 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
+use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
-use danube_wire::proto::control::CheckSchemaRequest;
+use danube_wire::proto::control::{CheckSchemaRequest, SchemaWarning};
 use danube_wire::proto::danube_schema::RegisterSchemaRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -38,7 +39,7 @@ pub struct Registered {
     is_new_version: bool,
     fingerprint: String,
     #[serde(skip)]
-    producer_warning: Option<String>,
+    warnings: Vec<String>,
 }
 
 impl Operation for Register {
@@ -71,9 +72,9 @@ impl Operation for Register {
         let response = call(schemas.register_schema(request)).await.map_err(|status| {
             channel::error(&format!("failed to register a version of subject `{subject}`"), &status)
         })?;
-        let warning = fetch_warning(session, check, response.is_new_version).await;
+        let warnings = fetch_warnings(session, check, response.is_new_version).await;
         Ok(Registered {
-            producer_warning: warning.unwrap_or_else(|error| Some(format!("warning: {error}"))),
+            warnings: warnings.unwrap_or_else(|error| vec![format!("warning: {error}")]),
             subject: subject.to_string(),
             schema_id: response.schema_id,
             version: response.version,
@@ -83,19 +84,23 @@ impl Operation for Register {
     }
 }
 
-/// Checks the registered definition for its effect on producers, which the response of the
-/// compatible API has no field for.
-async fn fetch_warning(
+/// Checks the registered definition for risky changes and its effect on producers, which the
+/// response of the compatible API has no field for.
+async fn fetch_warnings(
     session: &Session,
     request: CheckSchemaRequest,
     is_new_version: bool,
-) -> Result<Option<String>, OpError> {
+) -> Result<Vec<String>, OpError> {
     let subject = request.subject.clone();
     let mut control = session.control().await?;
     let checked = call(control.check_schema(request)).await.map_err(|status| {
         channel::error("the version's effect on producers cannot be checked", &status)
     })?;
-    Ok(producer_warning(&subject, &checked, is_new_version))
+    let risks = checked.warnings.iter().filter(|_| is_new_version).map(|warning| {
+        let SchemaWarning { version, path, why, .. } = warning;
+        one_line(&format!("warning: version {version}, `{path}`: {why}"))
+    });
+    Ok(producer_warning(&subject, &checked, is_new_version).into_iter().chain(risks).collect())
 }
 
 impl Output for Registered {
@@ -113,6 +118,6 @@ impl Output for Registered {
                 self.version
             )
         });
-        equivalent.into_iter().chain(self.producer_warning.clone()).collect()
+        equivalent.into_iter().chain(self.warnings.iter().cloned()).collect()
     }
 }

@@ -4,8 +4,8 @@
 //! Each pair of types is visited once. A pair reached again through recursion is assumed to match,
 //! because the first visit finds any mismatch.
 
-use super::{AvroField, AvroKind, AvroName, AvroSchema, AvroType, TypeId, simple};
-use crate::verdict::Findings;
+use super::{AvroField, AvroKind, AvroName, AvroSchema, AvroType, LogicalType, TypeId, simple};
+use crate::verdict::{Direction, Findings};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -132,6 +132,12 @@ impl<'a> Resolver<'a, '_> {
                 None,
             );
         }
+        if time_units_differ(reader, writer) {
+            let why = "the unit of a time changes, so a producer that sends a plain number without \
+                       a pinned version stores another time, and other Avro libraries read old \
+                       data as another time; add a new field instead";
+            self.findings.warn(path, "time_unit_changed", why);
+        }
         match (&reader.kind, &writer.kind) {
             (AvroKind::Array(reader_side), AvroKind::Array(writer_side)) => {
                 self.pair(*reader_side, *writer_side, &format!("{path}[]"));
@@ -181,14 +187,21 @@ impl<'a> Resolver<'a, '_> {
         path: &str,
     ) {
         let here = if path.is_empty() { name.simple() } else { path };
-        for (field, written) in reader_side.iter().zip(written_fields(reader_side, writer_side)) {
+        let sources = written_fields(reader_side, writer_side);
+        let read: BTreeSet<usize> = sources.iter().flatten().copied().collect();
+        let skipped = (0..writer_side.len()).find(|at| !read.contains(at));
+        for (field, written) in reader_side.iter().zip(sources) {
             if !self.spend(0, here) {
                 return;
             }
             let path = format!("{here}.{}", field.name);
             match written {
                 Some(written) => self.pair(field.of, writer_side[written].of, &path),
-                None if field.default.is_some() => {}
+                None if field.default.is_some() => {
+                    if let Some(skipped) = skipped {
+                        self.warn_of_missing_alias(field, &writer_side[skipped], &path);
+                    }
+                }
                 None => {
                     let label = self.reader.label(field.of);
                     self.findings.report_reader_writer(
@@ -206,6 +219,20 @@ impl<'a> Resolver<'a, '_> {
                 }
             }
         }
+    }
+
+    /// Warns that a renamed `field` gets its default, although the writer's field `skipped` may be
+    /// the same one under a still earlier name.
+    fn warn_of_missing_alias(&mut self, field: &AvroField, skipped: &AvroField, path: &str) {
+        if field.aliases.is_empty() || self.findings.direction() != Direction::NewReadsOld {
+            return;
+        }
+        let why = format!(
+            "data of this version gets the default of `{}`, and its field `{}` is skipped; if the \
+             field has had an earlier name, keep that name among its aliases",
+            field.name, skipped.name
+        );
+        self.findings.warn(path, "alias_missing", why);
     }
 
     fn no_match(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
@@ -234,6 +261,16 @@ impl<'a> Resolver<'a, '_> {
         let writer_side = writers.label(writer_id);
         self.findings.report_reader_writer(path, rule, reader_side, writer_side, why, None);
     }
+}
+
+fn time_units_differ(reader: &AvroType, writer: &AvroType) -> bool {
+    let unit = |of: &AvroType| match of.logical? {
+        LogicalType::Time(unit)
+        | LogicalType::Timestamp(unit)
+        | LogicalType::LocalTimestamp(unit) => Some(unit),
+        _ => None,
+    };
+    unit(reader).zip(unit(writer)).is_some_and(|(read, written)| read != written)
 }
 
 /// Returns the number of steps that it takes to match a type's name, members or branches.

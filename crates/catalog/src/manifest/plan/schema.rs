@@ -36,7 +36,7 @@ pub(super) fn plan(
             expects: facts.expects,
         };
         planned.changes.push(register.into());
-        planned.warnings.extend(facts.producer_warning.clone());
+        planned.warnings.extend(facts.warnings.iter().cloned());
     }
     if difference.has("compatibility") {
         match declared_mode(difference.declared) {

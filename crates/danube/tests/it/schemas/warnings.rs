@@ -222,3 +222,33 @@ fn a_deletion_names_the_topics_whose_messages_become_unreadable() {
     let run = fixture.run("schemas delete order --all --confirm", 0);
     assert_contains(&run.stderr, &["any version of the subject become unreadable", topics]);
 }
+
+#[test]
+fn a_change_that_readers_would_misread_gets_a_warning() {
+    let order = |field: serde_json::Value| {
+        json!({"type": "record", "name": "Order", "fields": [field]}).to_string()
+    };
+    let time =
+        |unit: &str| order(json!({"name": "at", "type": {"type": "long", "logicalType": unit}}));
+    let text = |name: &str, aliases: &[&str]| {
+        order(json!({"name": name, "type": "string", "default": "", "aliases": aliases}))
+    };
+    let renames = [text("name", &[]), text("customer", &["name"])];
+    for (earlier, last, warning) in [
+        (&[time("timestamp-millis")][..], time("timestamp-micros"), Some("the unit of a time")),
+        (&renames[..], text("buyer", &["customer"]), Some("its field `name` is skipped")),
+        (&renames[..], text("buyer", &["customer", "name"]), None),
+    ] {
+        let fixture = Fixture::start();
+        for definition in earlier {
+            assert_no_warning(&fixture.submit("register", definition).stderr);
+        }
+        let checked = fixture.submit("check", &last).stdout;
+        for output in [checked, fixture.submit("register", &last).stderr] {
+            match warning {
+                Some(warning) => assert_contains(&output, &[warning]),
+                None => assert_no_warning(&output),
+            }
+        }
+    }
+}
