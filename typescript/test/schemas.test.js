@@ -75,10 +75,7 @@ test("values of each schema type pass between TypeScript and Python", async (t) 
     await client.submit(type, value);
   }
   const peer = launch(t, ["schema_peer.py", broker.grpcUrl], { program: process.env.PYTHON ?? "python3" });
-  const { code, output } = await peer.ended;
-  assert.equal(code, 0, output);
-  // Python cannot read the Avro container files that it sends here, and warns of that once.
-  assert.match(output, /^bytes for \/default\/avro count as encoded [^\n]*\n$/);
+  assert.deepEqual(await peer.ended, { code: 0, output: "" });
   for (const [type, [, value]] of Object.entries(cases)) {
     const messages = await client.subscribe(type, "typescript", { start: "earliest" });
     const [own, python] = [await messages.receive(), await messages.receive()];

@@ -49,7 +49,7 @@ class Avro:
 
     def read(self, payload: bytes) -> Any:
         if payload.startswith(_CONTAINER_MAGIC):
-            return _only_or_all(list(fastavro.reader(io.BytesIO(payload), self._parsed.root)))
+            return self._resolve_container(payload)
         return _read_whole(payload, self._parsed.root, None)
 
     def check(self, payload: bytes) -> None:
