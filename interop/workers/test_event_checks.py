@@ -69,7 +69,7 @@ ALLOWED = {
     "a buffer before the seek is known": history(SHARED, HELD_ACROSS_SEEK + done(1, pid=2) + acked(0, False) + done(2)),
     "an expired lease runs late": history(ORDERED_HANDLERS, done(0, attempt=2, pid=2) + done(1, 2, pid=2) + done(0)),
     "a delivery in hand at an outage": history(ORDERED, OUTAGE + done(0, 1, 2, pid=2) + done(0)),
-    "a new consumer after a seek": history(ORDERED, OUTAGE + done(0, 1, 2) + seek(0) + done(0, 1) + SECOND_LAUNCH + done(2, pid=2)),
+    "a newcomer after a seek": history(ORDERED, OUTAGE + done(0, 1, 2) + seek(0) + done(0, 1) + SECOND_LAUNCH + done(2, pid=2)),
     "another's delivery at a block": history(WITHOUT_RETRIES, blocks(0) + done(1, pid=2) + RELEASE + done(0, 2)),
     "a filter": history(FILTERED, done(0, 2)),
     "a replay": history(
