@@ -279,16 +279,19 @@ class Readers(SchemaCase):
             await self.client.publish("orders", {"id": 2, "currency": "USD"}, schema_version=2)
             self.assertEqual((await soon(messages.receive())).data, {"id": 2})
 
-    async def test_latest_moves_to_a_newer_version_whose_message_it_cannot_read(self) -> None:
+    async def test_latest_stays_fixed_after_a_message_that_it_cannot_read(self) -> None:
         await self.register(ID, NAME)
         await self.create()
         async with self.client.subscribe("orders", "workers", reader_version="latest") as messages:
             await self.client.publish("orders", OLD)
             self.assertEqual((await soon(messages.receive())).data, OLD)
             await self.register(ID, CUSTOMER, CURRENCY)
-            for value, version in ((NEW, 2), (OLD, 1)):
-                await self.client.publish("orders", value, schema_version=version)
-                self.assertEqual((await soon(messages.receive())).data, NEW)
+            await self.client.publish("orders", NEW, schema_version=2)
+            unreadable = await soon(messages.receive())
+            with self.assertRaisesRegex(InvalidPayload, "version 2 cannot be read as version 1"):
+                _ = unreadable.data
+            await self.client.publish("orders", OLD, schema_version=1)
+            self.assertEqual((await soon(messages.receive())).data, OLD)
 
     async def test_latest_leaves_a_deleted_version_that_cannot_read_a_message(self) -> None:
         await self.register(ID, NAME)

@@ -370,7 +370,7 @@ test("a successor in an older version than its task is warned about, at a bounde
   }
 });
 
-test('"latest" is looked up again if its version is deleted, or cannot read a later one', async (t) => {
+test('"latest" is looked up again only if its version is deleted', async (t) => {
   const client = connect(t, broker);
   await createQueue("rolled", [ID]);
   await register("rolled", [ID, optional("a")]);
@@ -384,8 +384,8 @@ test('"latest" is looked up again if its version is deleted, or cannot read a la
   assert.deepEqual(await read({ id: 2 }, 1), { id: 2 });
   await register("rolled", [optional("b")]);
   assert.deepEqual(await read({ id: 3 }, 1), { id: 3 });
-  assert.deepEqual(await read({ b: 4 }, 3), { b: 4 });
-  assert.deepEqual(await read({ id: 5 }, 1), { b: 0 });
+  await assert.rejects(read({ b: 4 }, 3), { name: "InvalidPayload" });
+  assert.deepEqual(await read({ id: 5 }, 1), { id: 5 });
 });
 
 test("a worker waits for a reader's version that does not exist, and uses no attempt", async (t) => {

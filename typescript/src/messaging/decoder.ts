@@ -26,10 +26,7 @@ export class MissingReaderVersion extends Unavailable {}
 
 export class Decoder {
   readonly #wanted: ReaderVersion | undefined;
-  /**
-   * What "latest" means for each schema id. The first conversion settles it, until that version is deleted or cannot read
-   * a message of a later one.
-   */
+  /** What "latest" means for each schema id. The first conversion settles it, until that version is deleted. */
   readonly #versions = new Map<number, number>();
   /** The types of the writers' versions, by schema id and version. */
   readonly #types = new Map<string, string>();
@@ -126,9 +123,7 @@ export class Decoder {
     const settled = this.#versions.get(schema_id);
     if (settled !== undefined) {
       try {
-        const converted = await decodeAs(settled);
-        const isReadable = converted.results.every(({ error }) => !error || error.isFromProxy);
-        if (isReadable || schema_version <= settled) return converted;
+        return await decodeAs(settled);
       } catch (error) {
         if (!isNotFound(error)) throw error;
       }

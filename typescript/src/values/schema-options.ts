@@ -6,7 +6,7 @@ const VERSION_MAX = 2 ** 32 - 1;
 export type SchemaVersion = number | `>=${number}`;
 /**
  * A version number, or the version that is the latest when the reader decodes its first message of a subject. "latest"
- * is looked up again if that version is deleted, or cannot read a message of a later one.
+ * is looked up again if that version is deleted.
  */
 export type ReaderVersion = number | "latest";
 

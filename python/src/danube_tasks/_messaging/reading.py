@@ -17,7 +17,7 @@ class ReaderSchemas:
 
     def __init__(self, version: ReaderVersion | None) -> None:
         self._version = version
-        # The reader's version of each subject, by schema id. It does not expire, so "latest" stays until it is outdated.
+        # The reader's version of each subject, by schema id. It does not expire, so "latest" stays until it is deleted.
         self._readers: Cache[int, Schema] = Cache(CACHED_MAX)
         # By the writer's schema id and version.
         self._resolved: Cache[tuple[int, int], Schema] = Cache(CACHED_MAX)
@@ -52,14 +52,12 @@ class ReaderSchemas:
         return self._resolved.put(key, await in_thread(lambda: resolved(writer, reader)))
 
     async def _is_outdated(self, registry: Registry, schema: Schema, payload: bytes) -> bool:
-        """Returns whether the reader's version cannot read a payload, and is older than the writer's or was deleted."""
+        """Returns whether the reader's version cannot read a payload, and was deleted."""
         if not schema.reader or schema.reader.version == schema.version:
             return False
         with suppress(ValueError, DanubeError):
             schema.decode(payload)
             return False
-        if schema.reader.version < schema.version:
-            return True
         try:
             await registry.fetch(schema_id=schema.id, version=schema.reader.version)
         except Refused as error:
