@@ -147,7 +147,7 @@ class SessionLimits(BrokerCase):
             self.queue.fail()
         self.forget_finished_tasks()
         wait_until(lambda: not self.is_limited())
-        self.broker.ctl("topics", "configure", self.topic, "--partitions", 5)
+        self.broker.ctl("topics", "configure", self.topic, "--partitions", 4)
         outcomes = set()
         for task in tasks:
             warnings = ok(self.api.post(f"/tasks{task}:retry", json={}))["warnings"]
