@@ -119,8 +119,8 @@ async fn remaining(
     Ok(partitions.into_iter().filter_map(|(name, _)| start(name)).collect())
 }
 
-/// Returns the partitions that `pattern` selects and the caller may read. Topics on which the caller
-/// has no right do not count, so another tenant's topics cannot change the result.
+/// Returns the partitions that `pattern` selects and the caller may read. Topics on which the
+/// caller has no right do not count, so another tenant's topics cannot change the result.
 ///
 /// # Errors
 /// `Denied` if the caller may see a selected queue but not read it, because an export would then be

@@ -79,8 +79,8 @@ pub(super) async fn check(
     Err(deps.access.deny_task(caller.clone(), method.path(), scope))
 }
 
-/// Resolves an id or a task name like [`chain::resolve`], and [checks](check) the task. A task token
-/// gets the same denial for a missing name as for that of another task.
+/// Resolves an id or a task name like [`chain::resolve`], and [checks](check) the task. A task
+/// token gets the same denial for a missing name as for that of another task.
 pub(super) async fn resolve(
     deps: &TaskDeps,
     caller: &Caller,

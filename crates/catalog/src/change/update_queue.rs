@@ -30,8 +30,8 @@ pub enum UpdateQueue {
     /// Creates the topic that archives the retries of child tasks in a queue or partition, unless
     /// it exists.
     KeepRetries { topic: TopicId },
-    /// Marks all partitions of a queue as having sessions, before the partition `topic` gets a named
-    /// or continued task that it does not [hold the mark](Topic::holds_names) for.
+    /// Marks all partitions of a queue as having sessions, before the partition `topic` gets a
+    /// named or continued task that it does not [hold the mark](Topic::holds_names) for.
     KeepNames { topic: TopicId },
     /// Records that the owner of `epoch` has found no named or continued task in a partition. The
     /// release of the last partition removes the queue's mark.

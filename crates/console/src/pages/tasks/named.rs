@@ -58,8 +58,8 @@ impl NamedTasks<'_> {
         Ok(self.table(shared, Markup::default()).await)
     }
 
-    /// Like [`show`](Self::show), for a name that can also be read as the address `task`, whose page
-    /// is `addressed`. If those are different tasks, lets the user choose.
+    /// Like [`show`](Self::show), for a name that can also be read as the address `task`, whose
+    /// page is `addressed`. If those are different tasks, lets the user choose.
     pub(super) async fn show_beside(
         self,
         shared: &ConsoleState,
