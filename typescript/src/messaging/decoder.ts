@@ -143,7 +143,7 @@ export class Decoder {
       return await this.#asWanted(group, signal);
     } catch (error) {
       if (!this.options.isWorker || this.#wanted === "latest" || !isNotFound(error)) throw error;
-      // This throws if the writer's version is missing too, which no wait can mend.
+      // This throws if the writer's version is missing too, which waiting cannot fix.
       const { schema_id = 0, schema_version = 0 } = group[0] ?? {};
       await convertAll(this.transport, "decode", { schema_id, schema_version }, [{ text: "" }], signal);
       if (performance.now() >= this.#quietUntil) {
