@@ -35,6 +35,7 @@ impl TopicPattern {
     /// Returns [`Invalid`](crate::FaultKind::Invalid), stating the problem and the correct form.
     ///
     /// ```
+    /// # use test_limit as _;
     /// # use danube_core::{TopicName, TopicPattern};
     /// let agents = TopicPattern::parse("/agents/**")?;
     /// assert!(agents.matches(&TopicName::parse("/agents/emea/planner")?));

@@ -200,6 +200,7 @@ impl Error {
     /// Returns whether the failure is transient, so that the same call may succeed later.
     ///
     /// ```
+    /// # use test_limit as _;
     /// # fn example(error: danube_sdk::Error) {
     /// if error.is_retryable() {
     ///     eprintln!("will retry: {error}");

@@ -1,9 +1,10 @@
 //! Fails a test binary in which a test hangs, and names that test. Stable `cargo test` has no
 //! timeout of its own.
 //!
-//! Each test binary links this crate with `use test_limit as _`. Before `main`, the process starts
-//! a copy of itself that runs the tests, and passes on its output. The test harness prints a line
-//! whenever a test ends, so a long time without one means that the remaining tests hang.
+//! Each test binary links this crate with `use test_limit as _`, and so does one of each library's
+//! examples. Before `main`, the process starts a copy of itself that runs the tests, and passes on
+//! its output. The test harness prints a line whenever a test ends, so a long time without one
+//! means that the remaining tests hang.
 //!
 //! `DANUBE_TEST_LIMIT_S` sets that time in seconds. With 0, the tests run in the original
 //! process without a limit, as a debugger needs it.

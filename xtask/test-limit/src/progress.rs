@@ -75,7 +75,12 @@ fn name_before(marker: &str, line: &[u8]) -> Option<String> {
     let line = String::from_utf8_lossy(line);
     // Output of another test may come first.
     let (before, _) = line.split_once(marker)?;
-    let (before, name) = before.trim_end_matches(" - should panic").rsplit_once(' ')?;
+    let text = before.trim_end_matches(" - should panic").trim_end_matches(" - compile");
+    // The name of an example has spaces: `src/lib.rs - Type::method (line 7)`.
+    let is_example = text.ends_with(')') && text.contains("(line ");
+    let first_word = if is_example { text.split_once(".rs - ")?.0 } else { text };
+    let (before, _) = first_word.rsplit_once(' ')?;
+    let name = &text[before.len() + 1..];
     let is_own_word = !before.strip_suffix("test")?.ends_with(char::is_alphabetic);
     // A colour's escape sequence ends in a letter.
     (is_own_word || before.contains('\x1b')).then(|| name.to_owned())
@@ -115,6 +120,14 @@ mod tests {
         assert_eq!(unfinished(output), ["b"]);
         assert_eq!(unfinished(&format!("{output}ok, its own output\n")), ["b"]);
         assert_eq!(unfinished(&format!("{output}its own output\nok\n")), [""; 0]);
+    }
+
+    #[test]
+    fn an_example_is_named_with_its_line() {
+        let output = "test src/a.rs - a::A (line 3) has been running for over 60 seconds\n\
+                      test src/a.rs - (line 9) has been running for over 60 seconds\n\
+                      test src/a.rs - (line 9) - compile ... ok\n";
+        assert_eq!(unfinished(output), ["src/a.rs - a::A (line 3)"]);
     }
 
     #[test]

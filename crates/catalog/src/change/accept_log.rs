@@ -20,6 +20,7 @@ const LOSSES_MAX: u64 = 8_191;
 /// Offsets and IDs jump ahead so that none is reused.
 ///
 /// ```
+/// # use test_limit as _;
 /// # use danube_catalog::{Catalog, change::*};
 /// # use danube_core::{Incarnation, WallMs};
 /// let mut catalog = Catalog::default();
