@@ -4,9 +4,10 @@ import fnmatch
 import re
 import unittest
 from itertools import chain
+from types import SimpleNamespace
 
 from twins import REPOSITORY, coverage
-from twins.client import Refused, is_all_busy, is_success
+from twins.client import UNKNOWN_OUTCOME, Refused, Unavailable, is_all_busy, is_success
 from twins.differences import Allowed, Comparison
 from twins.shorten import shorten
 from twins.side import Offset, Side
@@ -80,6 +81,24 @@ class Comparing(unittest.TestCase):
             return {}
 
         self.assertRaises(Difference, story.write, "write", call)
+
+    def test_only_after_an_unknown_outcome_the_cluster_may_respond_as_to_a_repeat(self):
+        def create(standalone, cluster):
+            story = Story("s1", [Side(None), Side(SimpleNamespace(name="cluster"))])
+
+            def call(side):
+                response = (cluster if side is story.sides[1] else standalone).pop(0)
+                if isinstance(response, Exception):
+                    raise response
+                return response
+
+            return story.write("create", call)
+
+        created, exists, unknown = {"is_new": True}, Refused("exists", "no"), Unavailable(UNKNOWN_OUTCOME)
+        self.assertEqual(create([created], [unknown, created]), created)
+        self.assertEqual(create([created, exists], [unknown, exists]), created)
+        self.assertRaises(Difference, create, [created, exists], [Unavailable("no leader"), exists])
+        self.assertRaises(Difference, create, [created, exists], [unknown, Refused("invalid", "no")])
 
 
 class Settling(unittest.TestCase):

@@ -33,6 +33,8 @@ PACKAGES = {
 }
 #: An HTTP connection is not reused after this long, so that no request races with the broker's idle timeout.
 IDLE_S = 4
+#: Part of the error for a catalog change that may have taken effect.
+UNKNOWN_OUTCOME = "the change may still happen"
 Metadata = list[tuple[str, str]]
 
 
@@ -252,7 +254,7 @@ class Client:
             if message.startswith("no broker answers at") and "TLS handshake timeout" in message:
                 raise Unavailable(message)
             # The catalog's leader has changed. Over gRPC and HTTP, the status says so.
-            if "the change may still happen" in message:
+            if UNKNOWN_OUTCOME in message:
                 raise Unavailable(message)
             raise Refused("failed", message)
         self.note_success(f"tool {name}", result["structuredContent"])

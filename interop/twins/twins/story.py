@@ -12,7 +12,7 @@ from datetime import datetime
 from functools import partial
 from typing import Any, TypeVar
 
-from .client import Refused, Unavailable, is_success
+from .client import UNKNOWN_OUTCOME, Refused, Unavailable, is_success
 from .differences import Comparison
 from .side import Side
 
@@ -69,6 +69,8 @@ class Story:
         self.was_refused = False
         self.requests = 0
         self.late_reads = 0
+        #: How often the current call was repeated although it may have taken effect.
+        self.unknown_outcomes = 0
 
     @classmethod
     def operations(cls) -> dict[str, float]:
@@ -151,6 +153,7 @@ class Story:
                 return call(side)
             except Unavailable as error:
                 self.transcript.append(f"  repeated on the {side.deployment.name}: {error}")
+                self.unknown_outcomes += UNKNOWN_OUTCOME in str(error)
                 raise
 
         try:
@@ -159,12 +162,21 @@ class Story:
             return error
 
     def compare(self, call: Callable[[Side], Any], topic: str) -> Any:
-        expected, found = (self.ask(side, call, topic) for side in self.sides)
+        self.unknown_outcomes = 0
+        first, found = (self.ask(side, call, topic) for side in self.sides)
+        expected = first
+        # The cluster may have carried the call out twice. It must then respond as the standalone broker does to a repeat.
+        while lines := self.differences(expected, found):
+            if not self.unknown_outcomes:
+                raise Difference(lines)
+            self.unknown_outcomes -= 1
+            expected = self.ask(self.sides[0], call, topic)
+        return first
+
+    def differences(self, expected: Any, found: Any) -> list[str]:
         if isinstance(expected, Refused) and isinstance(found, Refused) and expected.kind == found.kind:
-            return expected
-        if lines := list(self.comparison.differences(expected, found)):
-            raise Difference(lines)
-        return expected
+            return []
+        return list(self.comparison.differences(expected, found))
 
     def write(self, description: str, call: Callable[[Side], Any], topic: str = "") -> Any:
         """Makes a call once on each side. Returns the response, or None if both refuse. Offsets belong to `topic`."""
