@@ -8,6 +8,7 @@
 //! and no other is in flight.
 
 use super::dispatcher::Dispatcher;
+use super::records::Isolation;
 use super::slot::{Slot, SlotId, SlotState};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
@@ -101,10 +102,27 @@ impl DeliveryEngine {
 
     /// Completes a block's recall. The send queues must have been emptied.
     pub(super) fn recall_buffers(&mut self, out: &mut Vec<EngineEffect>) {
+        self.revoke_waiting_suspects(out);
         let Some(order) = self.order.allocated_mut() else { return };
         order.needs_withdrawal = false;
         if std::mem::take(&mut order.needs_recall) {
             out.push(EngineEffect::RecallBuffers);
+        }
+    }
+
+    /// Takes back the leases behind a block that wait in a worker for their turn to run alone. A
+    /// worker buffers no other tasks, and starts none of these without a confirmation.
+    fn revoke_waiting_suspects(&mut self, out: &mut Vec<EngineEffect>) {
+        let waiting: Vec<Offset> = (self.progress.tasks().suspicions.iter())
+            .filter(|(_, suspicion)| suspicion.isolation == Isolation::Unstarted)
+            .map(|(offset, _)| *offset)
+            .filter(|offset| self.dispatcher.is_behind_block(*offset))
+            .collect();
+        for offset in waiting {
+            let Some(id) = self.slots.find(offset) else { continue };
+            let Some(attempt) = self.holder(id) else { continue };
+            out.push(EngineEffect::Revoke { offset, attempt });
+            self.release_delivery(id, out);
         }
     }
 

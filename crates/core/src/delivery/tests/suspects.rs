@@ -16,26 +16,31 @@ const ALONE: AttemptTerms =
 const LAST_ALONE: AttemptTerms =
     AttemptTerms { is_last_attempt: true, runs_alone: true, awaits_start: false };
 
-/// A queue with one task and no backoff. Its wall clock equals its monotonic one.
+/// A queue without backoff, whose first task is `TASK`. Its wall clock equals its monotonic one.
 struct Queue {
     engine: DeliveryEngine,
     now: Tick,
+    end: Offset,
     /// The reasons of the dead letters.
     dead_letters: Vec<String>,
 }
 
 impl Queue {
     fn new(retries: u32, poison_policy: &str) -> Queue {
+        Queue::with_tasks(TASK.next(), retries, poison_policy)
+    }
+
+    fn with_tasks(end: Offset, retries: u32, poison_policy: &str) -> Queue {
         let mut config = config(&format!("shared {retries},{LEASE_MS},0,0,{poison_policy}"));
         config.outcome_records = OutcomeRecords::All;
-        let engine = DeliveryEngine::new(config, Progress::default(), TASK.next());
-        Queue { engine, now: Tick(1), dead_letters: Vec::new() }
+        let engine = DeliveryEngine::new(config, Progress::default(), end);
+        Queue { engine, now: Tick(1), end, dead_letters: Vec::new() }
     }
 
     fn restart(&mut self) {
         let mut progress = Progress::default();
         self.engine.progress().snapshot_steps().iter().for_each(|step| progress.apply(step));
-        self.engine = DeliveryEngine::new(self.engine.config().clone(), progress, TASK.next());
+        self.engine = DeliveryEngine::new(self.engine.config().clone(), progress, self.end);
         self.send(EngineEvent::Deadline);
     }
 
@@ -50,8 +55,9 @@ impl Queue {
         self.engine.set_clock(self.now, WallMs(self.now.0));
         self.engine.step_all(self.now, events, |last| outcome = last, &mut effects);
         for effect in effects {
-            let items = vec![FetchedMessage { offset: TASK, key: "k".into(), len: 1, task: None }];
-            let next = TASK.next();
+            let message = |offset| FetchedMessage { offset, key: "k".into(), len: 1, task: None };
+            let items = (0..self.end.0).map(Offset).map(message).collect();
+            let next = self.end;
             let event = match effect {
                 EngineEffect::Fetch { .. } => EngineEvent::Fetched { items, next },
                 EngineEffect::Refetch { from, .. } => EngineEvent::Refetched { from, items, next },
@@ -141,6 +147,26 @@ fn a_suspect_loses_its_last_attempt_only_after_it_has_started() {
     queue.kill();
     assert_eq!(queue.dead_letters, ["consumer gone: the worker died while this task ran alone"]);
     assert!(queue.engine.progress().tasks().suspicions.is_empty());
+}
+
+#[test]
+fn a_block_takes_back_a_suspect_that_waits_behind_it() {
+    let later = TASK.next();
+    let mut queue = Queue::with_tasks(later.next(), 1, "block");
+    queue.join();
+    queue.replace_worker();
+    let lease = queue.engine.lease(later).expect("leased");
+    let attempt = AttemptId { number: lease.attempt, consumer: WORKER, epoch: lease.epoch };
+    assert_eq!(queue.engine.attempt_terms(later, attempt.number), LAST_ALONE);
+    queue.start();
+    queue.nack();
+    assert!(queue.engine.needs_withdrawal());
+    queue.send(EngineEvent::Withdrawn);
+    let start = EngineEvent::StandbyChanged { offset: later, attempt, is_standby: false };
+    assert_eq!(queue.send(start), EventOutcome::Stale);
+    assert_eq!(queue.engine.lease(later), None);
+    queue.send(EngineEvent::Unblocked { offset: TASK });
+    assert_eq!(queue.engine.lease(later).expect("leased again").attempt, attempt.number);
 }
 
 #[test]

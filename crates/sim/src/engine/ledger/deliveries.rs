@@ -167,6 +167,16 @@ impl Ledger {
     /// Ends the deliveries that are still in send queues.
     pub(super) fn withdraw(&mut self) {
         self.out.retain(|_, out| out.stage != Stage::Queued);
+        if self.config.kind == SubscriptionType::KeyShared {
+            return;
+        }
+        // A task that waits to run alone is taken back too, if it is behind a block.
+        let is_behind_block = |end: Offset| (0..end.0).any(|it| self.is_blocked(Offset(it)));
+        let waiting = self.out.iter().filter(|(_, out)| out.awaits_start);
+        let waiting = waiting.map(|(offset, _)| *offset).filter(|it| is_behind_block(*it));
+        for offset in waiting.collect::<Vec<_>>() {
+            self.release(offset);
+        }
     }
 
     pub(super) fn fail(&mut self, offset: Offset, delay_ms: u64) {
