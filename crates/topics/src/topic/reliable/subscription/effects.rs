@@ -217,6 +217,12 @@ impl ReliableSubscription {
     fn note(&mut self, turn: &Turn<'_>, note: DeliveryNotice) {
         let topic = &turn.topic.name;
         let subscription = &self.name;
+        if let Some(offset) = self.last_retries.doubt.on_notice(note) {
+            tracing::warn!(%topic, %subscription, %offset, "a message has used its last attempt \
+                without an answer, but may only have waited in a consumer's buffer: a client of \
+                this subscription does not report which messages reach its application. The \
+                libraries do so from version 0.4.0");
+        }
         match note {
             DeliveryNotice::Unmatched(_) => {
                 tracing::debug!(
