@@ -437,6 +437,12 @@ test("a worker on a pattern without topics reads one that appears between two pu
   assert.equal((await next()).data, "first");
 });
 
+test("a pattern without topics and without a start warns that it can miss the first one", async (t) => {
+  const client = connect(t, broker);
+  await client.subscribe("/default/unmatched/*", "s");
+  await logs(client, /matches no topic yet.*earliest/);
+});
+
 test("a pattern reads a topic that appeared while it was away, but not what a branch has inherited", async (t) => {
   const client = connect(t, broker);
   await prepare(client, "source", { count: 2 });

@@ -37,6 +37,8 @@ struct PatternSubscription {
     followed_since: Option<WallMs>,
     /// Number of unfinished joins of topics that existed when the consumer subscribed.
     joining: usize,
+    /// Whether the consumer may see a topic that matched when it subscribed.
+    has_match: bool,
     /// Whether the client was notified that all initially matching topics are joined.
     is_confirmed: bool,
 }
@@ -85,6 +87,7 @@ impl Patterns {
             first_new_topic,
             followed_since,
             joining: 0,
+            has_match: false,
             is_confirmed: false,
         };
         self.subscriptions.push(new);
@@ -147,24 +150,34 @@ impl Patterns {
     /// Records that the join of one of a pattern's initial matches has finished, successfully or
     /// not.
     pub(super) fn joined(&mut self, consumer: u32, pattern: &TopicPattern) {
+        self.end_initial_match(consumer, pattern, true);
+    }
+
+    /// Records that the consumer may not see one of a pattern's initial matches.
+    pub(super) fn skipped(&mut self, consumer: u32, pattern: &TopicPattern) {
+        self.end_initial_match(consumer, pattern, false);
+    }
+
+    fn end_initial_match(&mut self, consumer: u32, pattern: &TopicPattern, is_visible: bool) {
         let entry = self
             .subscriptions
             .iter_mut()
             .find(|entry| entry.consumer == consumer && entry.pattern == *pattern);
         if let Some(entry) = entry {
             entry.joining = entry.joining.saturating_sub(1);
+            entry.has_match |= is_visible;
         }
     }
 
-    /// Returns the patterns whose initial matches have all been joined. Each pattern is returned
-    /// once.
-    pub(super) fn complete(&mut self) -> impl Iterator<Item = (u32, &TopicPattern)> {
+    /// Returns the patterns whose initial matches have all been joined, and whether their consumer
+    /// has seen any. Each pattern is returned once.
+    pub(super) fn complete(&mut self) -> impl Iterator<Item = (u32, &TopicPattern, bool)> {
         let complete = self.subscriptions.iter_mut().filter(|entry| {
             entry.joining == 0 && entry.next >= entry.first_new_topic && !entry.is_confirmed
         });
         complete.map(|entry| {
             entry.is_confirmed = true;
-            (entry.consumer, &entry.pattern)
+            (entry.consumer, &entry.pattern, entry.has_match || entry.followed_since.is_some())
         })
     }
 }
@@ -246,7 +259,7 @@ mod tests {
         let mut catalog = Catalog::default();
         let mut patterns = Patterns::default();
         let complete =
-            |patterns: &mut Patterns| patterns.complete().map(|(of, _)| of).collect::<Vec<_>>();
+            |patterns: &mut Patterns| patterns.complete().map(|(of, ..)| of).collect::<Vec<_>>();
         create(&mut catalog, "/default/a", None);
         follow(&mut patterns, &catalog, 1, "/default/*");
         assert_eq!(complete(&mut patterns), [0; 0], "no topic has been matched yet");

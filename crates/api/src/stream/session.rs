@@ -8,6 +8,7 @@
 
 use super::consumers::{self, ConsumerOptions, JoinedTopic};
 use super::frame_memory;
+use super::left_out::LeftOut;
 use super::locate::{OpenAnswer, open_or_locate};
 use super::outbox::{Frames, Outbox, ReattachRequest, SessionError};
 use super::patterns::{PatternMatch, Patterns};
@@ -96,6 +97,8 @@ pub(super) fn serve(
         unlisted: client,
         patterns: Patterns::default(),
         topic_created: deps.catalog.meta().watch_topics(),
+        left_out: LeftOut::default(),
+        catalog_changed: deps.catalog.watch(),
         background: JoinSet::new(),
         outbox: Arc::clone(&outbox),
         deps,
@@ -163,6 +166,8 @@ struct SessionReader {
     patterns: Patterns,
     /// Changes when a topic is created.
     topic_created: watch::Receiver<TopicId>,
+    left_out: LeftOut,
+    catalog_changed: watch::Receiver<u64>,
     background: JoinSet<BackgroundResult>,
 }
 
@@ -183,6 +188,8 @@ impl SessionReader {
                 requests = self.outbox.reattach_requests() =>
                     requests.into_iter().for_each(|queue| self.reattach(queue)),
                 Ok(()) = self.topic_created.changed(), if !self.patterns.is_empty() => {}
+                Ok(()) = self.catalog_changed.changed(), if !self.left_out.is_empty() =>
+                    self.left_out.review(&self.deps.catalog.view()),
                 frame = incoming.next() => match frame? {
                     Some(frame) => self.handle_frame(frame).await?,
                     None => break,
@@ -228,6 +235,7 @@ impl SessionReader {
             self.outbox.wait_for_capacity().await;
             self.consumers.remove(&consumer);
             self.patterns.close(consumer);
+            self.left_out.close(consumer);
             self.outbox.close_consumer(consumer);
         }
         for proto::Withdraw { consumer } in rest.withdraws {
@@ -400,7 +408,7 @@ impl SessionReader {
         let view = self.deps.catalog.view();
         while self.background.len() < PATTERN_JOINS_MAX
             && let Some(PatternMatch { consumer, topic, pattern, initial_match_of, is_new }) =
-                self.patterns.next(&view)
+                self.left_out.next_joinable().or_else(|| self.patterns.next(&view))
         {
             let Some(OpenConsumer { options, .. }) = self.consumers.get(&consumer) else {
                 continue;
@@ -409,7 +417,22 @@ impl SessionReader {
             if !self.auth.may(&self.deps.access, Permission::Consume, &topic) {
                 initial_match_of
                     .into_iter()
-                    .for_each(|pattern| self.patterns.joined(consumer, &pattern));
+                    .for_each(|pattern| self.patterns.skipped(consumer, &pattern));
+                continue;
+            }
+            if let Ok(subscription) = Result::as_ref(options).map(ConsumerOptions::subscription)
+                && let Err(fault) = view.check_pattern_may_join(&topic, &subscription)
+            {
+                let refused = Refused::new(proto::Refusal::Invalid, fault.message);
+                self.outbox.joined(consumer, topic.to_string(), Err(refused));
+                if let Some(pattern) = initial_match_of {
+                    self.patterns.joined(consumer, &pattern);
+                }
+                if let Ok(permit) = self.members.try_take(1) {
+                    let found =
+                        PatternMatch { consumer, topic, pattern, initial_match_of: None, is_new };
+                    self.left_out.insert(&view, found, subscription, permit);
+                }
                 continue;
             }
             let topic = topic.to_string();
@@ -417,8 +440,11 @@ impl SessionReader {
             let joining = join_task(&self.deps, &self.auth, &self.members, options, join);
             self.background.spawn(joining);
         }
-        for (consumer, pattern) in self.patterns.complete() {
-            self.outbox.pattern_joined(consumer, pattern);
+        for (consumer, pattern, has_match) in self.patterns.complete() {
+            let unmatched = self.consumers.get(&consumer).filter(|_| !has_match);
+            let options = unmatched.and_then(|open| Result::as_ref(&open.options).ok());
+            let warning = options.and_then(|options| options.warn_of_unmatched(pattern));
+            self.outbox.pattern_joined(consumer, pattern, warning);
         }
     }
 }

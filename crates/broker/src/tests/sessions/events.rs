@@ -125,6 +125,29 @@ async fn a_pattern_reads_a_topic_that_appeared_while_its_consumer_was_away() {
 }
 
 #[tokio::test]
+async fn a_pattern_without_topics_warns_unless_it_has_a_start_or_is_for_tasks() {
+    let fixture = Fixture::open().await;
+    let warning = async |open: proto::OpenConsumer, pattern: &str| {
+        let mut consumer = fixture.session().await;
+        consumer.consume_as(open, &[pattern], 0).await;
+        loop {
+            let joined = consumer.joined().await;
+            if joined.topic == pattern {
+                return joined.warning;
+            }
+        }
+    };
+    let unset = proto::OpenConsumer { start: None, ..consumer_of("c") };
+    let warned = warning(unset.clone(), "/default/*/orders").await.expect("a warning");
+    assert!(warned.contains("matches no topic yet"), "{warned}");
+    assert_eq!(warning(unset.clone(), "/default/*").await, None);
+    let worker = proto::OpenConsumer { subscription: "workers".into(), ..unset };
+    assert_eq!(warning(worker, "/default/*/orders").await, None);
+    assert_eq!(warning(consumer_of("c"), "/default/*/orders").await, None);
+    fixture.broker.stop().await.expect("stops");
+}
+
+#[tokio::test]
 async fn a_lost_consumer_of_two_topics_is_blamed_only_for_its_first_last_retry() {
     const OTHER: &str = "/default/other";
     let fixture = Fixture::open().await;
