@@ -22,6 +22,20 @@ pub(crate) fn to_stored(message: Message, now: u64) -> StreamMessage {
     }
 }
 
+/// Gives a message without a schema id the id and version of `schema`. The version 0 says that no
+/// schema has encoded the payload: such a message gets neither, so an enforcing topic refuses it.
+pub(crate) fn tag(id: &mut Option<u64>, version: &mut Option<u32>, schema: Option<(u64, u32)>) {
+    if id.is_some() {
+        return;
+    }
+    if *version == Some(0) {
+        *version = None;
+    } else if let Some((schema_id, latest)) = schema {
+        *id = Some(schema_id);
+        version.get_or_insert(latest);
+    }
+}
+
 /// Checks the size and the task attributes of a message for the topic `name`, which need not exist.
 pub(crate) fn check_message(
     name: &TopicName,

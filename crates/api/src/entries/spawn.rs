@@ -4,7 +4,7 @@
 //! Their topic may be on another broker, so the checks use only the catalog.
 
 use super::EntryAdmission;
-use crate::new_message::{check_message, to_stored};
+use crate::new_message::{check_message, tag, to_stored};
 use danube_broker_registry::{EnforcedSchema, TaggedPayload};
 use danube_broker_telemetry::Clock;
 use danube_catalog::access::Permission;
@@ -56,9 +56,10 @@ impl EntryAdmission<'_> {
         let settings = self.catalog.settings(&view, partition, topic);
         let len_max = settings.limit(Limit::MaxMessageSize).value;
         let schema = EnforcedSchema::of(self.schemas, &view, topic);
+        let enforced = schema.as_ref().and_then(EnforcedSchema::latest_version);
         check_each(messages, |message| {
+            tag(&mut message.schema_id, &mut message.schema_version, enforced);
             if let Some(schema) = &schema {
-                tag(message, schema);
                 let tagged = TaggedPayload {
                     schema_id: message.schema_id,
                     schema_version: message.schema_version,
@@ -68,13 +69,6 @@ impl EntryAdmission<'_> {
             }
             check(name, message, len_max)
         })
-    }
-}
-
-fn tag(message: &mut Message, schema: &EnforcedSchema) {
-    if let Some((id, version)) = schema.latest_version().filter(|_| message.schema_id.is_none()) {
-        message.schema_id = Some(id);
-        message.schema_version.get_or_insert(version);
     }
 }
 

@@ -9,7 +9,7 @@ use super::deps::QueueDeps;
 use super::sequenced::Sequence;
 use super::{Message, MessageId, MissingTopic, Operation, Publish, Published, QueueService, wire};
 use crate::dispatch::CallFuture;
-use crate::new_message::{PUBLISHED_MAX, check_message, to_stored};
+use crate::new_message::{PUBLISHED_MAX, check_message, tag, to_stored};
 use bytes::Bytes;
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_access::shares::Holder;
@@ -116,11 +116,9 @@ async fn at_owner(
     }
     // The validator's version wins, because the catalog may have one that it does not know yet.
     let chosen = choice.map(|choice| (choice.schema_id, choice.version));
-    if let Some((id, version)) = topic.schema_validator().enforced_version().or(chosen) {
-        for message in messages.iter_mut().filter(|message| message.schema_id.is_none()) {
-            message.schema_id = Some(id);
-            message.schema_version.get_or_insert(version);
-        }
+    let applied = topic.schema_validator().enforced_version().or(chosen);
+    for message in &mut messages {
+        tag(&mut message.schema_id, &mut message.schema_version, applied);
     }
     if request.is_retry && !caller.may_consume(&deps.access, &deps.catalog.view(), &name) {
         for message in &mut messages {

@@ -5,7 +5,7 @@
 
 use super::names::{self, LOOKUPS_MAX, NameState};
 use super::signal::{self, Sending};
-use crate::new_message::{check_message, to_stored};
+use crate::new_message::{check_message, tag, to_stored};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::Resource;
@@ -108,11 +108,10 @@ pub(super) async fn call(
             named.queue
         )));
     }
-    if let Some((id, version)) = queue.schema_validator().enforced_version()
-        && message.schema_id.is_none()
-    {
-        message.schema_id = Some(id);
-        message.schema_version.get_or_insert(version);
+    let enforced = queue.schema_validator().enforced_version();
+    let given = (message.schema_id, message.schema_version);
+    tag(&mut message.schema_id, &mut message.schema_version, enforced);
+    if (message.schema_id, message.schema_version) != given {
         signal = signal.map(|signal| signal.with_start(&message)).transpose()?;
     }
     let stored = to_stored(message.clone(), Clock::wall().0);
