@@ -65,6 +65,12 @@ class Writing(unittest.TestCase):
                 written = schema(record("Root", field("value", definition)), 1)
                 self.assertEqual(written.decode(written.encode({"value": value})), {"value": value})
 
+    def test_the_text_nan_is_no_number(self) -> None:
+        for union in (["double", "string"], ["string", "double"]):
+            written = schema({"type": "array", "items": union}, 1)
+            values = ["NaN", math.nan, "-Infinity", -math.inf]
+            self.assertEqual(repr(written.decode(written.encode(values))), repr(values))
+
 
 class Resolution(unittest.TestCase):
     def check(self, writer: Any, value: Any, reader: Any, expected: Any) -> None:
@@ -193,7 +199,22 @@ class Resolution(unittest.TestCase):
         endless = record("Loop", field("next", ["Loop", {"type": "map", "values": "int"}], default={}))
         self.refuses(record("R"), {}, record("R", field("x", endless, default={})), "nested too deeply")
 
-    def test_two_fields_share_a_written_field_if_they_read_it_alike(self) -> None:
+    def test_an_integer_default_may_be_written_with_a_fraction_of_zero(self) -> None:
+        for kind, default, expected in (
+            ("int", 1.0, 1),
+            ("long", 1e3, 1000),
+            (DATE, 1.0, date(1970, 1, 2)),
+            (["null", "int"], 1.0, 1),
+            ({"type": "double"}, 1, 1.0),
+            ({"type": "map", "values": {"type": "array", "items": "int"}}, {"k": [1.0]}, {"k": [1]}),
+            (record("Inner", field("n", "int"), field("m", "long", default=2.0)), {"n": 1.0}, {"n": 1, "m": 2}),
+        ):
+            reader = record("R", field("x", kind, default=default))
+            self.check(record("R"), {}, reader, {"x": expected})
+            own = schema(reader, 1)
+            self.assertEqual(repr(own.decode(own.encode({}))), repr({"x": expected}))
+
+    def test_two_fields_read_one_written_field_each_as_its_own_type(self) -> None:
         def both(first: Any, second: Any) -> dict[str, Any]:
             return record("R", field("name", first), field("title", second, aliases=["name"]))
 
@@ -210,8 +231,24 @@ class Resolution(unittest.TestCase):
             )
         found = read(record("R", field("name", inner)), {"name": {"id": 1}}, both(inner, "Inner"))
         self.assertIsNot(found["name"], found["title"])
-        for second in ("double", DATE, "string"):
-            self.refuses(record("R", field("name", "int")), {"name": 1}, both("int", second), "claim the written field `name`")
+        wider = record("Wider", field("id", "double"), field("n", "int", default=2), aliases=["Inner"])
+        colors = {"type": "map", "values": [enum("red", "blue"), fixed("F", 1)]}
+        others = {"type": "map", "values": [enum("red", name="Hue", aliases=["Color"], default="red"), "F"]}
+        for written, value, second, expected in (
+            ("int", 1, "double", [1, 1.0]),
+            ("int", 1, DATE, [1, date(1970, 1, 2)]),
+            ("string", "é", "bytes", ["é", "é".encode()]),
+            (MICROS, 1_999, "long", [datetime(1970, 1, 1, microsecond=1_999, tzinfo=UTC), 1_999]),
+            (["int", "long"], ("long", 1), ["int", "double"], [1, 1.0]),
+            (inner, {"id": 1}, wider, [{"id": 1}, {"id": 1.0, "n": 2}]),
+            (colors, {"a": "blue", "b": b"x"}, others, [{"a": "blue", "b": b"x"}, {"a": "red", "b": b"x"}]),
+        ):
+            writer = record("R", field("name", written), field("last", "int"))
+            self.check(writer, {"name": value, "last": 7}, both(written, second), {"name": expected[0], "title": expected[1]})
+        self.refuses(record("R", field("name", "int")), {"name": 1}, both("int", "string"), "has the type int")
+        last = {"name": None, "title": None}
+        link = ["null", "R"]
+        self.check(record("R", field("name", link)), {"name": {"name": None}}, both(link, link), {"name": last, "title": last})
 
     def test_a_decimal_beyond_its_precision_is_exact(self) -> None:
         short = {"logicalType": "decimal", "precision": 2, "scale": 0}
@@ -219,6 +256,16 @@ class Resolution(unittest.TestCase):
         self.check(fixed("F", 2), b"\xfb\x1d", fixed("F", 2, **{**short, "scale": 1}), Decimal("-125.1"))
         self.check("bytes", (10**40 + 1).to_bytes(20, "big"), MONEY, Decimal(f"{10**38}.01"))
         self.check(record("R"), {}, record("R", field("x", {"type": "bytes", **short}, default="\x04\xe3")), {"x": Decimal(1251)})
+
+    def test_a_decimal_is_exact_also_without_a_reader(self) -> None:
+        short = {"logicalType": "decimal", "precision": 2, "scale": 1}
+        own = schema(
+            record("R", field("a", fixed("F", 2, **short)), field("b", ["null", {"type": "bytes", **short}]), field("c", "F")), 1
+        )
+        exact = {"a": Decimal("-125.1"), "b": Decimal("125.1"), "c": Decimal("125.1")}
+        self.assertEqual(repr(own.decode(b"\xfb\x1d\x02\x04\x04\xe3\x04\xe3")), repr(exact))
+        fitting = dict.fromkeys("abc", Decimal("1.5"))
+        self.assertEqual(own.decode(own.encode(fitting)), fitting)
 
     def test_a_value_without_a_meaning_in_the_logical_type_stays_as_it_is(self) -> None:
         self.check("string", "abc", UUID_TEXT, "abc")

@@ -2,8 +2,9 @@
 
 import io
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from copy import deepcopy
 from datetime import date, time
 from decimal import Decimal
 from typing import Any
@@ -13,11 +14,12 @@ import fastavro
 from fastavro.schema import UnknownType
 from fastavro.write import LOGICAL_WRITERS
 
-from .avro_resolution import ParsedSchema, align
+from .avro_resolution import Node, ParsedSchema, align, read_exactly
 from .conversion import plain
 
 _CONTAINER_MAGIC = b"Obj\x01"
 _BESIDE_BYTES = "danube-beside-bytes"
+_HIDDEN_DEFAULT = "danube-default"
 
 
 class Avro:
@@ -27,14 +29,22 @@ class Avro:
         def parse(text: bytes) -> Any:
             while True:
                 try:
-                    fastavro.parse_schema(json.loads(text), dict(named))
-                    return fastavro.parse_schema(json.loads(text), named)
+                    fastavro.parse_schema(_with_hidden_defaults(text), dict(named))
+                    return fastavro.parse_schema(_with_hidden_defaults(text), named)
                 except UnknownType as unknown:
                     parse(references.pop(unknown.name, b"") or references.popitem()[1])
 
         self._parsed = ParsedSchema(parse(definition), named)
-        for given in (self._parsed.root, *named.values()):
-            _keep_bytes_from_arrays(self._parsed, given)
+        for given in _types_of(self._parsed):
+            if isinstance(given, list):
+                _keep_bytes_from_arrays(self._parsed, given)
+            else:
+                _restore_defaults(self._parsed, given)
+        # The schema that reads a payload as it was written.
+        self._exact = deepcopy(self._parsed)
+        for given in _types_of(self._exact):
+            if isinstance(given, dict):
+                read_exactly(given)
 
     def write(self, value: Any) -> bytes:
         schema = self._parsed.root
@@ -50,7 +60,7 @@ class Avro:
     def read(self, payload: bytes) -> Any:
         if payload.startswith(_CONTAINER_MAGIC):
             return self._resolve_container(payload)
-        return _read_whole(payload, self._parsed.root, None)
+        return _read_whole(payload, self._exact.root, None)
 
     def check(self, payload: bytes) -> None:
         try:
@@ -93,21 +103,67 @@ class Avro:
         return None
 
 
-def _keep_bytes_from_arrays(schema: ParsedSchema, given: Any) -> None:
-    """Marks each array that shares a union with `bytes` or a `fixed`. fastavro would take bytes for an array of integers."""
+def _types_of(schema: ParsedSchema) -> Iterator[Node | list[Any]]:
+    for given in (schema.root, *schema.named.values()):
+        yield from _types_in(given)
+
+
+def _types_in(given: Any) -> Iterator[Node | list[Any]]:
+    """Yields a type and all that it contains, except those that are given by name."""
     if isinstance(given, list):
-        branches = schema.branches_of(given)
-        sizes = [branch.get("size") for branch in branches if branch["type"] in ("bytes", "fixed")]
-        for branch in branches:
-            if branch["type"] == "array" and sizes:
-                branch.update({"logicalType": _BESIDE_BYTES, _BESIDE_BYTES: sizes})
         inner = given
     elif isinstance(given, dict):
-        inner = [given.get("items"), given.get("values"), *(field["type"] for field in given.get("fields", ()))]
+        inner = [given.get("items"), given.get("values"), *(field["type"] for field in _fields_of(given))]
     else:
         return
+    yield given
     for each in inner:
-        _keep_bytes_from_arrays(schema, each)
+        yield from _types_in(each)
+
+
+def _fields_of(given: Any) -> list[Node]:
+    return given.get("fields", []) if isinstance(given, dict) and given["type"] in ("record", "error") else []
+
+
+def _with_hidden_defaults(definition: bytes) -> Any:
+    """Keeps fastavro from checking the defaults. Unlike the registry, it tells `1.0` from `1`."""
+    root = json.loads(definition)
+    for given in _types_in(root):
+        for field in _fields_of(given):
+            if "default" in field:
+                field[_HIDDEN_DEFAULT] = field.pop("default")
+    return root
+
+
+def _restore_defaults(schema: ParsedSchema, node: Node) -> None:
+    for field in _fields_of(node):
+        if _HIDDEN_DEFAULT in field:
+            field["default"] = _with_integers(schema, field["type"], field.pop(_HIDDEN_DEFAULT))
+
+
+def _with_integers(schema: ParsedSchema, given: Any, default: Any) -> Any:
+    """Replaces `1.0` with `1` wherever the type of a default has no floats."""
+    branches = schema.branches_of(given)
+    if isinstance(default, float) and default.is_integer():
+        return default if any(node["type"] in ("float", "double") for node in branches) else int(default)
+    for node in branches:
+        if isinstance(default, list) and node["type"] == "array":
+            return [_with_integers(schema, node["items"], item) for item in default]
+        if isinstance(default, dict) and node["type"] == "map":
+            return {key: _with_integers(schema, node["values"], item) for key, item in default.items()}
+        types = {field["name"]: field["type"] for field in _fields_of(node)}
+        if isinstance(default, dict) and types.keys() & default.keys():
+            return {key: _with_integers(schema, types.get(key, []), item) for key, item in default.items()}
+    return default
+
+
+def _keep_bytes_from_arrays(schema: ParsedSchema, union: list[Any]) -> None:
+    """Marks each array that shares a union with `bytes` or a `fixed`. fastavro would take bytes for an array of integers."""
+    branches = schema.branches_of(union)
+    sizes = [branch.get("size") for branch in branches if branch["type"] in ("bytes", "fixed")]
+    for branch in branches:
+        if branch["type"] == "array" and sizes:
+            branch.update({"logicalType": _BESIDE_BYTES, _BESIDE_BYTES: sizes})
 
 
 def _refuse_bytes(datum: Any, array: dict[str, Any]) -> Any:

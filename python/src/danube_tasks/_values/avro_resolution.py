@@ -8,14 +8,15 @@ messages then share.
 The rewritten pair has the writer's encoding, and leaves fastavro no choice. Corrections run as a custom logical type.
 """
 
+import io
 import itertools
 import math
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from copy import deepcopy
 from decimal import Decimal
 from enum import IntEnum
-from functools import partial
+from functools import cache, partial
 from typing import Any, NamedTuple, NoReturn
 
 import fastavro
@@ -78,8 +79,13 @@ class _Match(IntEnum):
 
 def align(writer: ParsedSchema, reader: ParsedSchema) -> Pair:
     """Returns the schemas to pass to fastavro. A part that does not resolve raises `ValueError` only if a datum has it."""
-    pair = _Aligner(writer, reader, "Read").align(writer.root, reader.root, "the datum")
-    return Pair(fastavro.parse_schema(pair.writer), fastavro.parse_schema(pair.reader))
+    return _Aligner(writer, reader, "Read").parsed_apart(writer.root, reader.root, "the datum")
+
+
+def read_exactly(node: Node) -> None:
+    """Changes a decimal so that fastavro reads it without rounding, but can no longer write it. Other types stay."""
+    if _is_decimal(node):
+        node.update(_read_as(node, dict(node)))
 
 
 class _Aligner:
@@ -91,6 +97,16 @@ class _Aligner:
         self._defined: dict[tuple[str, str], str] = {}
         self._skipped: _Aligner | None = None
         self._defaults = _Defaults(reader)
+        # The pair for each field that shares a written field, by both records' names and its own. It is built on first use,
+        # because the field may contain its record.
+        self._apart: dict[tuple[str, str, str], Callable[[], Pair]] = {}
+
+    def parsed_apart(self, written: Any, wanted: Any, place: str) -> Pair:
+        """Returns a parsed pair that defines all its named types."""
+        aligner = _Aligner(self._writer, self._reader, "Read")
+        aligner._apart = self._apart
+        pair = aligner.align(written, wanted, place)
+        return Pair(fastavro.parse_schema(pair.writer), fastavro.parse_schema(pair.reader))
 
     def align(self, written: Any, wanted: Any, place: str) -> Pair:
         if isinstance(written, list):
@@ -116,23 +132,6 @@ class _Aligner:
     def _branch_for(self, writer: Node, wanted: Any) -> Node | None:
         best = max(self._reader.branches_of(wanted), key=partial(_match, writer), default=None)
         return best if best and _match(writer, best) else None
-
-    def _are_read_alike(self, written: Any, first: Any, second: Any) -> bool:
-        """Returns whether two of the reader's types make the same of every value of the written type."""
-        for writer in self._writer.branches_of(written):
-            one, other = self._branch_for(writer, first), self._branch_for(writer, second)
-            if one is None or other is None:
-                is_alike = one is other
-            elif writer["type"] in _NAMED:
-                is_alike = one["name"] == other["name"]
-            elif writer["type"] in _PRIMITIVES:
-                is_alike = one["type"] == other["type"] and _logical_type(one) == _logical_type(other)
-            else:
-                member = _MEMBERS[writer["type"]]
-                is_alike = self._are_read_alike(writer[member], one[member], other[member])
-            if not is_alike:
-                return False
-        return True
 
     def _named(self, writer: Node, reader: Node) -> Pair:
         key = (writer["name"], reader["name"])
@@ -163,27 +162,33 @@ class _Aligner:
                 defaults[name] = self._defaults.of(field)
             except (ValueError, _DefaultsTooLargeError) as error:
                 return _failing_record(head, f"the data lacks the field `{name}` of {reader['name']}, and {error}")
-        for field in writer["fields"]:
-            name = field["name"]
-            claims = [target["type"] for target in targets.get(name, ())]
-            if not all(self._are_read_alike(field["type"], claims[0], other) for other in claims[1:]):
-                return _failing_record(head, f"fields of {reader['name']} with different types claim the written field `{name}`")
         written_fields, read_fields = [], []
+        # For each of the reader's fields that shares a written field, the function that makes its value of the copy.
+        rereaders: dict[str, Callable[[Any], Any]] = {}
         for field in writer["fields"]:
-            name = field["name"]
-            if name in targets:
-                pair = self.align(field["type"], targets[name][0]["type"], f"the field `{name}` of {writer['name']}")
-                written_fields.append({"name": name, "type": pair.writer})
-                read_fields.append({"name": name, "type": pair.reader})
-            else:
+            name, claims = field["name"], targets.get(field["name"])
+            if not claims:
                 written_fields.append({"name": name, "type": self._skipped_type(field["type"])})
+                continue
+            place = f"the field `{name}` of {writer['name']}"
+            if len(claims) == 1:
+                pair = self.align(field["type"], claims[0]["type"], place)
+            else:
+                copied = _Verbatim(self._writer, self._new_names).copy(field["type"])
+                pair = Pair(copied, copied)
+                parsed = fastavro.parse_schema(copied)
+                for claim in claims:
+                    key = (writer["name"], reader["name"], claim["name"])
+                    aligned = self._apart.setdefault(key, cache(partial(self.parsed_apart, field["type"], claim["type"], place)))
+                    rereaders[claim["name"]] = partial(_reread, parsed, aligned)
+            written_fields.append({"name": name, "type": pair.writer})
+            read_fields.append({"name": name, "type": pair.reader})
         names = [field["name"] for field in reader["fields"]]
-        repeated = [field["name"] for fields in targets.values() for field in fields[1:]]
 
         def complete(record: dict[str, Any]) -> dict[str, Any]:
             values = {name: record[sources[name]] if name in sources else deepcopy(defaults[name]) for name in names}
-            for name in repeated:
-                values[name] = deepcopy(values[name])
+            for name, reread in rereaders.items():
+                values[name] = reread(values[name])
             return values
 
         return Pair(_corrected({**head, "fields": written_fields}, complete), {**head, "fields": read_fields})
@@ -192,6 +197,47 @@ class _Aligner:
         """Copies a type that the reader ignores. Its named types get names of their own, which only the writer defines."""
         self._skipped = self._skipped or _Aligner(self._writer, self._writer, "Skipped")
         return self._skipped.align(written, written, "").writer
+
+
+class _Verbatim:
+    """Copies a writer's type, so that fastavro writes what it has read with the copy as the same datum."""
+
+    def __init__(self, schema: ParsedSchema, new_names: Iterator[str]) -> None:
+        self._schema = schema
+        self._new_names = new_names
+        self._defined: dict[str, str] = {}
+
+    def copy(self, given: Any) -> Any:
+        if isinstance(given, list):
+            return [self._branch(branch) for branch in given]
+        node = self._schema.type_of(given)
+        kind = node["type"]
+        if kind in _MEMBERS:
+            return {"type": kind, _MEMBERS[kind]: self.copy(node[_MEMBERS[kind]])}
+        if kind not in ("record", "fixed"):
+            return {"enum": "int", "string": "bytes"}.get(kind, kind)
+        if name := self._defined.get(node["name"]):
+            return name
+        name = self._defined[node["name"]] = next(self._new_names)
+        if kind == "fixed":
+            return {"type": kind, "name": name, "size": node["size"]}
+        fields = [{"name": field["name"], "type": self.copy(field["type"])} for field in node["fields"]]
+        return {"type": kind, "name": name, "fields": fields}
+
+    def _branch(self, given: Any) -> Node:
+        """Wraps a branch in a record, which adds no bytes. It is read as the tuple by which fastavro selects a branch."""
+        name = next(self._new_names)
+        wrapper = {"type": "record", "name": name, "fields": [{"name": "value", "type": self.copy(given)}]}
+        return _corrected(wrapper, lambda record: (name, record))
+
+
+def _reread(copied: Any, aligned: Callable[[], Pair], value: Any) -> Any:
+    """Resolves a value that was read with a `_Verbatim` copy. fastavro cannot read the same bytes for two fields."""
+    datum = io.BytesIO()
+    fastavro.schemaless_writer(datum, copied, value)
+    datum.seek(0)
+    pair = aligned()
+    return fastavro.schemaless_reader(datum, pair.writer, pair.reader)
 
 
 def _match(writer: Node, reader: Node) -> _Match:
