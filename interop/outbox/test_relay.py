@@ -414,6 +414,19 @@ class Schemas(Case):
         self.drained()
         self.assertEqual((self.decoded(self.topic), self.errors()), ([{"n": 1}, {"n": 1, "extra": 4}], []))
 
+    def test_a_running_relay_follows_a_switch_to_enforce(self) -> None:
+        self.register()
+        self.create_queue("--schema-subject", self.topic.rpartition("/")[2])
+        self.relay()
+        self.insert([{"n": 1}])
+        self.drained()
+        self.broker.ctl("topics", "set-validation-policy", self.topic, "--policy", "enforce")
+        self.insert([{"n": 2}, {"n": 3}])
+        self.drained()
+        with SyncClient(self.broker.url) as client, client.subscribe(self.topic, "workers", start="earliest") as messages:
+            stored = [(message.schema_version, message.payload) for _, message in zip(range(3), messages, strict=False)]
+        self.assertEqual((stored[0][0], stored[1:], self.errors()), (None, [(1, b"\x04"), (1, b"\x06")], []))
+
     def test_each_row_of_a_batch_has_its_own_version_and_a_mismatch_names_an_older_one(self) -> None:
         self.register({"name": "old", "type": "int"})
         self.register()

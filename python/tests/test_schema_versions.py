@@ -9,10 +9,11 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
-from danube_tasks import Client, Context, DanubeError, InvalidPayload, Refused, SyncClient, TaskFailed, worker, workflow
+from danube_tasks import Client, Context, DanubeError, InvalidPayload, Refused, SyncClient, TaskFailed, named, worker, workflow
 from danube_tasks._cluster import Cluster
 from danube_tasks._errors import with_code
 from danube_tasks._messaging.registry import OLDER_MAX, UNIMPLEMENTED
+from danube_tasks._producer import BATCH_LEN
 from danube_tasks._steps.child_schemas import _warn_of_older_successor
 from danube_tasks.testing import TestContext, local_broker
 from support import JOBS, PATIENCE_S, Case, soon
@@ -237,7 +238,22 @@ class Producers(SchemaCase):
             await soon(self.client.result(await self.client.submit(JOBS, OLD)))
             await self.register(ID, CUSTOMER, CURRENCY)
             await soon(self.client.result(await self.client.submit(JOBS, NEW)))
-        self.assertEqual([message.schema_version for message in await self.received(6)], [None] * 4 + [1, 2])
+        children = await self.received(6)
+        self.assertEqual([message.schema_version for message in children], [None] * 4 + [1, 2])
+        self.assertEqual(children[4].payload, b"\x02\x06Ann")
+
+    async def test_an_ack_is_not_refused_for_valid_json_after_a_switch_to_enforce(self) -> None:
+        await self.define("json_schema", '{"type": "object"}')
+        await self.create(policy="warn")
+
+        @workflow(JOBS, retries=0)
+        async def parent(ctx: Context[Any]) -> None:
+            await ctx.submit_with_ack("orders", OLD)
+            await self.ctl("topics", "set-validation-policy", "orders", "--policy", "enforce")
+
+        async with self.client.working(parent):
+            await soon(self.client.result(await self.client.submit(JOBS)))
+        self.assertEqual([(child.schema_version, child.data) for child in await self.received(1)], [(1, OLD)])
 
     async def test_an_older_broker_is_asked_by_the_released_call(self) -> None:
         await self.two_versions()
@@ -262,7 +278,7 @@ class Readers(SchemaCase):
         with self.assertRaisesRegex(InvalidPayload, "customer.*has version 1 of schema `order`.*set `reader_version`"):
             _ = old.data
         _, new = await self.received(2, "behind", reader_version=1)
-        with self.assertRaisesRegex(InvalidPayload, "version 2 cannot be read as version 1.*lacks the field `name`"):
+        with self.assertRaisesRegex(InvalidPayload, "version 2 cannot be read as version 1.*lacks the field `name`.*no default$"):
             _ = new.data
         [old] = await self.received(1, "ahead", reader_version=3)
         with self.assertRaisesRegex(DanubeError, "reader_version=3") as failure:
@@ -288,7 +304,8 @@ class Readers(SchemaCase):
             await self.register(ID, CUSTOMER, CURRENCY)
             await self.client.publish("orders", NEW, schema_version=2)
             unreadable = await soon(messages.receive())
-            with self.assertRaisesRegex(InvalidPayload, "version 2 cannot be read as version 1"):
+            remedy = '"latest" was fixed at version 1 when this reader started, and a restart takes the newer version$'
+            with self.assertRaisesRegex(InvalidPayload, f"version 2 cannot be read as version 1.*{remedy}"):
                 _ = unreadable.data
             await self.client.publish("orders", OLD, schema_version=1)
             self.assertEqual((await soon(messages.receive())).data, OLD)
@@ -483,6 +500,51 @@ class BuiltInRoles(SchemaCase):
         await shop.publish("orders", OLD, schema_version=1)
         await shop.publish("orders", NEW)
         self.assertEqual([message.schema_version for message in await self.received(3)], [1, 1, None])
+
+    async def test_a_running_producer_follows_a_switch_to_enforce_in_order(self) -> None:
+        await self.register(ID)
+        shop = await self.client_of("shop")
+        ids = range(BATCH_LEN + 200)
+        for topic, call, flags in (("events", shop.publish, ()), ("tasks", shop.submit, ("--enable-payload-validation",))):
+            await self.create(topic, policy="warn")
+            await call(topic, {"id": -1})
+            await self.ctl("topics", "set-validation-policy", topic, "--policy", "enforce", *flags)
+            values = [{"id": "mismatch"}, *({"id": number} for number in ids)]
+            mismatch, *stored = await asyncio.gather(*(call(topic, value) for value in values), return_exceptions=True)
+            self.assertRegex(repr(mismatch), "Refused.*does not match version 1")
+            self.assertEqual(stored, [f"/default/{topic}@{number + 1}" for number in ids])
+            async with self.client.subscribe(topic, "all", start="earliest") as messages:
+                found = [await soon(messages.receive()) for _ in range(3)]
+            expected = [(None, b'{"id": -1}'), (1, b"\x00"), (1, b"\x02")]
+            self.assertEqual([(message.schema_version, message.payload) for message in found], expected)
+
+    async def test_named_and_child_tasks_follow_a_switch_to_enforce(self) -> None:
+        await self.register(ID)
+        await self.ctl("topics", "create", JOBS, "--intent", "task_queue")
+
+        @workflow(JOBS, retries=0)
+        async def parent(ctx: Context[Any]) -> None:
+            method, data = ctx.data
+            await getattr(ctx, method)(*(() if method == "submit_with_ack" else ("child",)), method, data)
+
+        async def send(topic: str, number: int) -> None:
+            if topic == "named":
+                await self.client.submit(topic, {"id": number}, task_name=f"task-{number}")
+            elif topic == "signalled":
+                await self.client.signal(named(topic, f"task-{number}"), "go", start={"id": number})
+            else:
+                await soon(self.client.result(await self.client.submit(JOBS, [topic, {"id": number}])))
+
+        async with self.client.working(parent):
+            for topic in ("named", "signalled", "spawn", "defer", "submit_with_ack"):
+                await self.create(topic, policy="warn")
+                async with self.client.subscribe(topic, "workers") as messages:
+                    await send(topic, 1)
+                    before = await soon(messages.receive())
+                    await self.ctl("topics", "set-validation-policy", topic, "--policy", "enforce")
+                    await send(topic, 2)
+                    found = [(each.schema_version, each.payload) for each in (before, await soon(messages.receive()))]
+                self.assertEqual(found, [(None, b'{"id": 1}'), (1, b"\x04")], topic)
 
     async def test_a_producer_keeps_sending_json_to_a_topic_that_only_warns(self) -> None:
         await self.two_versions(policy="warn")

@@ -18,7 +18,7 @@ from ._errors import Away, DanubeError, Refused
 from ._transport.io import Promise, io_thread, log
 from ._message import PARTITION
 from ._transport.proxy import FRAME_LEN, BodyLimit
-from ._transport.reasons import refusal_of
+from ._transport.reasons import concerns_schema, refusal_of
 from ._session import Session
 from ._wire import INVALID, MOVED, PASSING
 
@@ -47,6 +47,10 @@ class Entry:
     purpose: Purpose
     value: Any
     size: int = 0
+    # Whether it is encoded and sent once more, if its topic turns out to enforce a schema.
+    may_reencode: bool = False
+    # The refusal after which it waits for that. It is certainly not stored.
+    outdated_by: Refused | None = None
 
 
 class _PartitionRemoved(Exception):
@@ -70,8 +74,13 @@ class Producer:
         on_invalid: Callable[[], None] = lambda: None,
         owner: Any = None,
         on_open_refused: Callable[[str], Awaitable[bool]] | None = None,
+        reencode: Callable[[list[Entry]], Awaitable[None]] | None = None,
     ) -> None:
-        """If `on_open_refused` returns True for the topic, the producer stops and keeps its unsent messages for `drain`."""
+        """If `on_open_refused` returns True for the topic, the producer stops and keeps its unsent messages for `drain`.
+
+        `reencode` gets the outdated entries of a batch, and must encode each again or else fail it.
+        """
+        self._reencode = reencode
         self.topic, self._cluster, self._on_invalid = topic, cluster, on_invalid
         self._on_open_refused = on_open_refused
         # The `PartitionOwner` to try once before a lookup.
@@ -225,7 +234,13 @@ class Producer:
         """Takes the next batch from the waiting messages, and returns its size."""
         self._batch, self._first, size = [], 0, 0
         self._is_in_doubt = False
+        may_resend = False
         while self._waiting and len(self._batch) < BATCH_LEN and size < FRAME_LEN:
+            if self._waiting[0].may_reencode:
+                may_resend = True
+            elif may_resend and self._waiting[0].message.HasField("schema_id"):
+                # It would overtake an earlier message that has to be sent again.
+                break
             self._batch.append(self._waiting.popleft())
             size += self._batch[-1].size
         return size
@@ -243,12 +258,21 @@ class Producer:
             size = self._next_batch() if self._direct_size is None else self._direct_size
             try:
                 await self._cluster.persistently(lambda: self._publish(size))
+                await self._requeue_outdated()
             except _PartitionRemoved:
                 break
             except Exception as error:
                 for entry in self._batch:
                     entry.stored.set_exception(error)
         self._batch = []
+
+    async def _requeue_outdated(self) -> None:
+        outdated = [entry for entry in self._batch if entry.outdated_by and not entry.stored.done()]
+        if outdated and self._reencode:
+            await self._reencode(outdated)
+            for entry in reversed(outdated):
+                entry.may_reencode, entry.outdated_by = False, None
+                self._waiting.appendleft(entry)
 
     async def _publish(self, size: int) -> None:
         was_sent, self._direct_size = self._direct_size is not None, None
@@ -271,7 +295,7 @@ class Producer:
         await self._await_answers(answers, was_connected=not session.error)
 
     async def _await_answers(self, answers: asyncio.Queue[Any], was_connected: bool) -> None:
-        unanswered = dict(enumerate((entry.stored for entry in self._batch), self._first))
+        unanswered = dict(enumerate(self._batch, self._first))
         while unanswered:
             answer = await answers.get()
             is_stored = hasattr(answer, "first_offset")
@@ -282,15 +306,23 @@ class Producer:
                     self._is_in_doubt = True
                 raise self._failed(answer)
             for index in range(answer.count):
-                stored = unanswered.pop(answer.first_sequence + index, None)
-                if stored is None or stored.done():
+                entry = unanswered.pop(answer.first_sequence + index, None)
+                if entry is None or entry.stored.done():
                     continue
                 if is_stored:
-                    stored.set_result(f"{self.topic}@{answer.first_offset + index}")
+                    entry.stored.set_result(f"{self.topic}@{answer.first_offset + index}")
                 else:
-                    self._on_invalid()
-                    stored.set_exception(refusal_of(answer.reason, answer.reason_code))
+                    self._note_invalid(entry, refusal_of(answer.reason, answer.reason_code))
         self._last = self._first + len(self._batch) - 1
+
+    def _note_invalid(self, entry: Entry, refusal: Refused) -> None:
+        self._on_invalid()
+        # The refusal of a repeat does not show that the message was not stored before.
+        is_repeat = self._first <= self._last
+        if entry.may_reencode and not is_repeat and concerns_schema(refusal):
+            entry.outdated_by = refusal
+        elif not entry.outdated_by:
+            entry.stored.set_exception(refusal)
 
     async def _attach_for_batch(self) -> tuple[Session, int, asyncio.Queue[Any]]:
         try:

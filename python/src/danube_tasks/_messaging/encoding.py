@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._errors import DanubeError, Refused
 from .._transport.io import log
@@ -58,6 +58,26 @@ class TopicSchema:
             if schema.fits(value):
                 return f"{error}; it fits version {schema.version}, which `{option}={schema.version}` selects"
         return str(error)
+
+
+class TaskSchema(NamedTuple):
+    """The result of a lookup for a task that a unary call or a step log entry will carry."""
+
+    setting: TopicSchema | None
+    is_told: bool = False
+    """See `Registry.is_told`."""
+
+    def apply(self, topic: str, message: Any, value: Any, option: str = "schema_version") -> None:
+        """Encodes a message if its schema is enforced. Raises `Refused` or `NeedsOlderVersions`."""
+        enforce_schema(topic, message, value, self.setting, option)
+        if self.is_told:
+            mark_if_unencoded(message)
+
+
+def mark_if_unencoded(message: Any) -> None:
+    """Has a topic that has begun to enforce a schema refuse a message without one, instead of giving it that schema's id."""
+    if not message.HasField("schema_id"):
+        message.schema_version = 0
 
 
 def set_encoded(message: Any, payload: bytes, schema: Schema) -> None:

@@ -6,9 +6,9 @@ from typing import Any, NamedTuple
 from .._cluster import LOOKUP_S, Cluster
 from .._errors import DanubeError, Refused
 from .._task_name import NO_SESSIONS, Naming
-from .._transport.reasons import MESSAGE_TOO_LARGE
+from .._transport.reasons import MESSAGE_TOO_LARGE, concerns_schema
 from .._values.versions import SchemaChoice
-from .encoding import NeedsOlderVersions, enforce_schema
+from .encoding import NeedsOlderVersions
 from .publisher import MESSAGE_LEN_MAX
 from .registry import UNIMPLEMENTED, Lookup, Registry
 
@@ -35,26 +35,26 @@ class Names:
 
     async def start(self, start: Start) -> str:
         """Starts a task unless one has the name already. Returns the id of the task that has the name afterwards."""
+        request_id = secrets.token_hex(16)
         try:
-            await self._encode(start)
-            if (size := start.message.ByteSize()) > MESSAGE_LEN_MAX:
-                problem = f"a message for {start.topic} has {size} bytes, more than {MESSAGE_LEN_MAX} bytes"
-                raise Refused(f"{problem}; store the data elsewhere, and send a reference", reason=MESSAGE_TOO_LARGE)
-            return await self._call(
-                START_TASK,
-                topic=start.topic,
-                task_name=start.naming.name,
-                restart=start.naming.restart,
-                message=start.message,
-                signal=start.signal,
-                request_id=secrets.token_hex(16),
-            )
+            await self._encode(start, Lookup.RECENT)
+            try:
+                return await self._send(start, request_id)
+            except Refused as refusal:
+                if start.message.HasField("schema_id") or not concerns_schema(refusal):
+                    raise
+                # The queue may have begun to enforce a schema.
+                await self._encode(start, Lookup.FRESH)
+                if not start.message.HasField("schema_id"):
+                    raise
+            return await self._send(start, request_id)
         except Refused:
             self._registry.forget(start.topic, start.schema)
             raise
 
-    async def resolve(self, name: str) -> str:
-        return await self._call(_RESOLVE_TASK, task=name)
+    async def resolve(self, name: str, permission: str) -> str:
+        """Returns the id of the task that has a name. A denial names `permission`, which the call with the id needs."""
+        return await self._call(_RESOLVE_TASK, task=name, for_permission=permission)
 
     async def first_task(self, name: str) -> str:
         """Returns the first task in the chain of the task that has a name, or "" if a broker before 0.4.0 does not tell it."""
@@ -81,10 +81,24 @@ class Names:
                 raise Refused(NO_SESSIONS) from None
             raise
 
-    async def _encode(self, start: Start) -> None:
-        setting = await self._registry.of_topic(start.topic, start.schema, Lookup.RECENT)
+    async def _send(self, start: Start, request_id: str) -> str:
+        if (size := start.message.ByteSize()) > MESSAGE_LEN_MAX:
+            problem = f"a message for {start.topic} has {size} bytes, more than {MESSAGE_LEN_MAX} bytes"
+            raise Refused(f"{problem}; store the data elsewhere, and send a reference", reason=MESSAGE_TOO_LARGE)
+        return await self._call(
+            START_TASK,
+            topic=start.topic,
+            task_name=start.naming.name,
+            restart=start.naming.restart,
+            message=start.message,
+            signal=start.signal,
+            request_id=request_id,
+        )
+
+    async def _encode(self, start: Start, lookup: Lookup) -> None:
+        found = await self._registry.for_task(start.topic, start.schema, lookup)
         try:
-            enforce_schema(start.topic, start.message, start.data, setting)
+            found.apply(start.topic, start.message, start.data)
         except NeedsOlderVersions:
-            setting = await self._registry.of_topic(start.topic, start.schema, Lookup.WITH_OLDER)
-            enforce_schema(start.topic, start.message, start.data, setting)
+            found = await self._registry.for_task(start.topic, start.schema, Lookup.WITH_OLDER)
+            found.apply(start.topic, start.message, start.data)

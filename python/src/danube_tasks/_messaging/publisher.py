@@ -132,7 +132,7 @@ class Route:
         self._producers += [self._new_producer(partition) for partition in partitions]
 
     def _new_producer(self, partition: str, owner: Any = None) -> Producer:
-        return Producer(self._cluster, partition, self._invalidate, owner, self._reroute_if_removed)
+        return Producer(self._cluster, partition, self._invalidate, owner, self._reroute_if_removed, self._reencode)
 
     async def _reroute_if_removed(self, partition: str) -> bool:
         """Starts to replace the producers if the topic no longer has `partition`, and returns whether it did."""
@@ -164,6 +164,7 @@ class Route:
 
     def _forward(self, entry: Entry) -> None:
         message, index = entry.message, 0
+        entry.may_reencode, entry.outdated_by = entry.purpose is not Purpose.REPLY, None
         if self._schema and entry.purpose is not Purpose.REPLY:
             try:
                 self._apply_schema(entry, self._schema)
@@ -175,9 +176,7 @@ class Route:
                 return entry.stored.set_exception(error)
         entry.size = message.ByteSize()
         if entry.size > MESSAGE_LEN_MAX:
-            problem = f"a message for {self._topic} has {entry.size} bytes, more than {MESSAGE_LEN_MAX} bytes"
-            refusal = Refused(f"{problem}; store the data elsewhere, and send a reference", reason=MESSAGE_TOO_LARGE)
-            return entry.stored.set_exception(refusal)
+            return entry.stored.set_exception(self._too_large(entry))
         if len(self._producers) > 1:
             # Limits and deduplication apply per partition, so related messages go to the same one.
             key = message.routing_key or message.attributes.get(PREFIX + "dedup-key")
@@ -190,6 +189,35 @@ class Route:
             enforce_schema(self._topic, entry.message, entry.value, setting)
         elif entry.purpose is Purpose.MESSAGE:
             prefer_schema(self._topic, entry.message, entry.value, setting)
+        else:
+            return
+        entry.may_reencode = False
+
+    async def _reencode(self, entries: list[Entry]) -> None:
+        """Applies the schema that the topic has begun to enforce to messages that it has refused. Fails the others."""
+        lookup = asyncio.create_task(self._registry.of_topic(self._producers[0].topic, self._choice, Lookup.WITH_OLDER))
+        try:
+            while not (await asyncio.wait([lookup], timeout=1))[0]:
+                if all(entry.stored.done() for entry in entries):
+                    return
+        finally:
+            lookup.cancel()
+        setting = lookup.result()
+        for entry in entries:
+            try:
+                enforce_schema(self._topic, entry.message, entry.value, setting)
+            except Refused as error:
+                entry.stored.set_exception(error)
+                continue
+            entry.size = entry.message.ByteSize()
+            if entry.outdated_by and not entry.message.HasField("schema_id"):
+                entry.stored.set_exception(entry.outdated_by)
+            elif entry.size > MESSAGE_LEN_MAX:
+                entry.stored.set_exception(self._too_large(entry))
+
+    def _too_large(self, entry: Entry) -> Refused:
+        problem = f"a message for {self._topic} has {entry.size} bytes, more than {MESSAGE_LEN_MAX} bytes"
+        return Refused(f"{problem}; store the data elsewhere, and send a reference", reason=MESSAGE_TOO_LARGE)
 
 
 class Publisher:

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from .._errors import DanubeError, Refused
@@ -49,6 +50,9 @@ class ReaderSchemas:
             problem = f"cannot read schema id {message.schema_id} with `reader_version={self._version!r}`: {cause}"
             failing = Schema(*key, "", unusable(problem), missing_reader=problem if is_missing and writer else "")
             return resolved(failing, failing)
+        if self._version == "latest" and writer.version > reader.version:
+            fixed_at = f'"latest" was fixed at version {reader.version} when this reader started'
+            writer = replace(writer, remedy=f"; {fixed_at}, and a restart takes the newer version")
         return self._resolved.put(key, await in_thread(lambda: resolved(writer, reader)))
 
     async def _is_outdated(self, registry: Registry, schema: Schema, payload: bytes) -> bool:

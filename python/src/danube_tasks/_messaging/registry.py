@@ -12,7 +12,7 @@ from .._transport.io import in_thread, log
 from .._values.schema import Schema, compile_schema, unusable
 from .._values.versions import NO_CHOICE, SchemaChoice
 from .cache import Cache
-from .encoding import TopicSchema
+from .encoding import TaskSchema, TopicSchema
 
 CACHED_MAX = 1_024
 # The age at which a topic's schema is fetched again, in seconds.
@@ -37,6 +37,7 @@ class _Subject(NamedTuple):
 
     name: str
     is_enforced: bool
+    is_from_old_broker: bool = False
 
 
 class Registry:
@@ -47,6 +48,7 @@ class Registry:
         self._topics: Cache[tuple[str, SchemaChoice], TopicSchema | None] = Cache(CACHED_MAX, SCHEMA_REFRESH_S)
         # The last subject that the broker has told for each topic. It tells a producer none once the schema is not enforced.
         self._subjects: Cache[str, str] = Cache(CACHED_MAX)
+        self._told: Cache[str, bool] = Cache(CACHED_MAX)
         # Until this time, the broker is taken to lack `GetTopicSchema`. Finding that out takes several round trips.
         self._lacks_lookup_until = 0.0
         # With these locks, concurrent callers share the first one's result.
@@ -79,6 +81,14 @@ class Registry:
         async with self._looking_up:
             cached = self._topics.get((topic, choice))
             return cached.value if cached else await self._look_up(topic, choice, lookup)
+
+    async def for_task(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> TaskSchema:
+        return TaskSchema(await self.of_topic(topic, choice, lookup), self.is_told(topic))
+
+    def is_told(self, topic: str) -> bool:
+        """Returns whether the last lookup would have found an enforced schema, at a broker from 0.4.0."""
+        cached = self._told.get(topic)
+        return cached is not None and cached.value
 
     def forget(self, topic: str, choice: SchemaChoice) -> None:
         """Drops the recent result for a topic, after a refusal that may mean that its schema has changed."""
@@ -115,13 +125,15 @@ class Registry:
     async def _default(self, topic: str) -> TopicSchema | None:
         try:
             subject = await self._subject_of(topic)
-            if subject.name:
-                return TopicSchema(await self.fetch(subject=subject.name), subject.is_enforced)
+            setting = TopicSchema(await self.fetch(subject=subject.name), subject.is_enforced) if subject.name else None
         except Refused as error:
             if error._code in self.raised_codes:
                 raise
             log.debug("using no schema for %s: %s", topic, error)
-        return None
+            self._told.remove(topic)
+            return None
+        self._told.put(topic, not subject.is_from_old_broker)
+        return setting
 
     async def _chosen(self, topic: str, choice: SchemaChoice) -> TopicSchema:
         subject = choice.subject or await self._required_subject_of(topic)
@@ -159,4 +171,4 @@ class Registry:
             self._lacks_lookup_until = time.monotonic() + SCHEMA_REFRESH_S
         # Brokers up to version 0.3.0 have only this call, which needs ManageSchema.
         found = await self._cluster.call("/danube_schema.SchemaRegistry/GetTopicSchemaConfig", LOOKUP_S, topic_name=topic)
-        return _Subject(found.schema_subject, found.validation_policy.lower() == "enforce")
+        return _Subject(found.schema_subject, found.validation_policy.lower() == "enforce", is_from_old_broker=True)

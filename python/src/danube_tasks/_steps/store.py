@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from .._errors import LeaseLost
 from .._lease import NO_STEPS, Lease, Refusal
 from .._messaging.backend import TASKS
-from .._messaging.encoding import TopicSchema
+from .._messaging.encoding import TaskSchema
 from .._messaging.registry import Lookup
 from .._transport.io import spawn
 from .._values.versions import SchemaChoice
@@ -48,7 +48,7 @@ class StepStore(Protocol):
 
     async def append(self, settle: Any) -> Refusal | None: ...
     async def read(self, after: int) -> Any: ...
-    async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> TopicSchema | None: ...
+    async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> TaskSchema: ...
     async def knows_workflows(self) -> bool: ...
 
 
@@ -89,8 +89,8 @@ class BrokerStore:
 
         return await self._backend.cluster.persistently(read_once)
 
-    async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> TopicSchema | None:
-        return await self._backend.registry.of_topic(topic, choice, lookup)
+    async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> TaskSchema:
+        return await self._backend.registry.for_task(topic, choice, lookup)
 
     async def knows_workflows(self) -> bool:
         lease = self._lease

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from .._lease import Refusal
+from .._messaging.encoding import TaskSchema
 from .._messaging.registry import Lookup
 from .._values.json import loads
 from .._values.versions import SchemaChoice
@@ -108,8 +109,8 @@ class MemoryStore:
         with self._lock:
             return ReadStepsResponse(entries=self.entries[after:], len=len(self.entries), now=self.now)
 
-    async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> None:
-        return None
+    async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> TaskSchema:
+        return TaskSchema(None)
 
     async def knows_workflows(self) -> bool:
         return True

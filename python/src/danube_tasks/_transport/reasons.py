@@ -1,5 +1,7 @@
 """The reason codes of errors. Only this module interprets a broker's wording, and only if the broker has sent no code."""
 
+import re
+
 from .._errors import Refused
 
 JOURNAL_BEHIND = "journal_behind"
@@ -21,6 +23,11 @@ def reason_of(message: str, code: str) -> str | None:
 
 def refusal_of(message: str, code: str) -> Refused:
     return Refused(message, reason=reason_of(message, code))
+
+
+def concerns_schema(refusal: Refused) -> bool:
+    """Returns whether a topic may have refused a message for its schema, which has no code of its own."""
+    return re.search(r"\bschema\b", str(refusal)) is not None
 
 
 def is_unknown_call(refusal: Refused) -> bool:

@@ -47,6 +47,8 @@ class Schema:
     """The version whose values `decode` returns, if the option `reader_version` has chosen one."""
     missing_reader: str = ""
     """Why the version that `reader_version` names was not found. It may yet be registered."""
+    remedy: str = ""
+    """What to add to the error for data that does not match."""
 
     def encode(self, value: Any) -> bytes:
         """Encodes a value. Bytes and generated Protobuf messages count as encoded."""
@@ -81,7 +83,7 @@ class Schema:
             problem = f"the data does not match version {self.version}"
             if self.reader:
                 problem = f"the data of version {self.version} cannot be read as version {self.reader.version}"
-            raise ValueError(f"{problem} of schema `{self.subject}`: {reason}") from None
+            raise ValueError(f"{problem} of schema `{self.subject}`: {reason}{self.remedy}") from None
 
 
 def resolved(writer: Schema, reader: Schema) -> Schema:

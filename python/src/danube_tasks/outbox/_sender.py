@@ -8,7 +8,7 @@ from .._errors import Away, DanubeError, Refused
 from .._message import PREFIX
 from .._messaging.backend import TASKS, Backend
 from .._messaging.cache import Cache
-from .._messaging.encoding import NeedsOlderVersions, TopicSchema
+from .._messaging.encoding import NeedsOlderVersions, TopicSchema, mark_if_unencoded
 from .._messaging.names import START_TASK
 from .._messaging.publisher import MESSAGE_LEN_MAX
 from .._messaging.registry import SCHEMA_REFRESH_S, UNIMPLEMENTED
@@ -131,6 +131,9 @@ class Sender:
                     pinned[pin].older = await self._backend.registry.older_than(pinned[pin].schema)
             await in_thread(lambda: encode(unexplained))
             messages = dict(sorted(messages.items()))
+        if self._backend.registry.is_told(topic):
+            for each in messages.values():
+                mark_if_unencoded(each.message)
         if not self._warned.get(topic) and any(setting.has_warned_of_bytes for setting in pinned.values()):
             self._warned.put(topic, None)
         expiring = (
