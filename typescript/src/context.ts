@@ -14,7 +14,7 @@ import type { Child, DeferOptions, JoinOptions, ParentEnd } from "./steps/childr
 import type { OptionsWithArgs, StepFunction, StepOptions } from "./steps/function.js";
 import type { WorkflowPolicy } from "./steps/policy.js";
 import type { RaceEntry, WinnerOf } from "./steps/race.js";
-import { brokerHost, type StepHost } from "./steps/store.js";
+import { brokerHost, type Freshness, type StepHost } from "./steps/store.js";
 import type { Signal, WaitOptions } from "./steps/waits.js";
 import { type Entries, type NewMessage, REASON_LEN_MAX, type Refusal, type Stored } from "./transport/wire.js";
 import { bounded, checkpointOf, savedBytes, savedValue } from "./values/checkpoint.js";
@@ -364,8 +364,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
   submitWithAck<T>(topic: string | Target<T, unknown>, ...rest: DataAnd<T, Options>): Promise<void>;
   submitWithAck(target: Named, data?: unknown, options: Options = {}): Promise<void> {
     return this.#durable((steps) =>
-      steps.children.submitWithAck(topicName(nameOf(target)), () =>
-        this.#encodeChildren(steps, target, [data], options),
+      steps.children.submitWithAck(topicName(nameOf(target)), (_, freshness) =>
+        this.#encodeChildren(steps, target, [data], options, freshness),
       ),
     );
   }
@@ -378,10 +378,10 @@ export class Context<T = unknown> extends StoredMessage<T> {
   defer<T>(name: string, topic: string | Target<T, unknown>, ...rest: DataAnd<T, DeferOptions>): Promise<void>;
   defer(name: string, target: Named, data?: unknown, given: DeferOptions = {}): Promise<void> {
     return this.#durable(({ children, run }) =>
-      children.defer(name, topicName(nameOf(target)), data, given, (options) => {
+      children.defer(name, topicName(nameOf(target)), data, given, (options, freshness) => {
         const task = { topic: resolve(target, data, options), data, options };
         const attributes = passedOn(this, data, options);
-        return runAsTask(this, () => run.host.encodeChild(task, { ...options, attributes }));
+        return runAsTask(this, () => run.host.encodeChild(task, { ...options, attributes }, freshness));
       }),
     );
   }
@@ -403,7 +403,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
       if (isRequest(this.attributes)) throw new StepRefused("continue", "Invalid", "a request cannot continue");
       // The data has the handler's type, and so the version as which this task was read.
       const options: ChildOptions = { [PREDECESSOR_VERSION]: this.readerVersion ?? null };
-      return runAsTask(this, () => host.encodeChild({ topic: resolve(queue, data, {}), data, options: {} }, options));
+      return runAsTask(this, () =>
+        host.encodeChild({ topic: resolve(queue, data, {}), data, options: {} }, options, "delivery"),
+      );
     };
     return this.#durable(({ continuation, run }) =>
       continuation.continueWith(queue.topic, () => encodeSuccessor(run)),
@@ -643,13 +645,24 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   #spawn(steps: Steps, name: string, target: Named, items: unknown[], options: Options): Promise<Child[]> {
-    const encodeFrom = (from: number) => this.#encodeChildren(steps, target, items.slice(from), options);
+    const encodeFrom = (from: number, freshness: Freshness) =>
+      this.#encodeChildren(steps, target, items.slice(from), options, freshness);
     return steps.children.spawn(name, topicName(nameOf(target)), items, encodeFrom);
   }
 
-  #encodeChildren({ run }: Steps, target: Named, items: unknown[], options: Options): Promise<NewMessage[]> {
+  #encodeChildren(
+    { run }: Steps,
+    target: Named,
+    items: unknown[],
+    options: Options,
+    freshness: Freshness,
+  ): Promise<NewMessage[]> {
     const encodeChild = async (data: unknown) =>
-      run.host.encodeChild({ topic: resolve(target, data, options), data, options }, below(this, data, options));
+      run.host.encodeChild(
+        { topic: resolve(target, data, options), data, options },
+        below(this, data, options),
+        freshness,
+      );
     return runAsTask(this, () => Promise.all(items.map(encodeChild)));
   }
 

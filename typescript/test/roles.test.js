@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { worker, workflow } from "danube-tasks";
+import { named, worker, workflow } from "danube-tasks";
 import { localBroker } from "danube-tasks/testing";
 import { connect, range, until } from "./support.js";
 
@@ -78,6 +78,64 @@ test("under warn a producer still sends JSON, unless it names the subject", asyn
   assert.deepEqual([json.schemaVersion, Buffer.from(json.payload).toString()], [undefined, JSON.stringify(order)]);
   assert.deepEqual([avro.schemaVersion, avro.data], [1, order]);
   assert.deepEqual(await denialsOf(t, "lax"), []);
+});
+
+const ORDER = { id: 1, coupon: "A" };
+const AS_JSON = [undefined, JSON.stringify(ORDER)];
+const AS_AVRO = [1, "\x02\x02A"];
+const formOf = ({ schemaVersion, payload }) => [schemaVersion, Buffer.from(payload).toString()];
+const enforce = (topic, ...flags) => ctl("topics", "set-validation-policy", topic, "--policy", "enforce", ...flags);
+
+test("a running producer follows a switch to enforce, in order", async (t) => {
+  const client = await connectAs(t, "running", "producer", "consumer");
+  for (const [method, ...flags] of [["publish"], ["submit", "--enable-payload-validation"]]) {
+    await createQueue(method, "warn");
+    const messages = await client.subscribe(method, "all");
+    await client[method](method, ORDER);
+    await enforce(method, ...flags);
+    const mismatch = assert.rejects(client[method](method, {}), /does not match version 1/);
+    const ids = await Promise.all(range(1200).map(() => client[method](method, ORDER)));
+    await mismatch;
+    assert.deepEqual(
+      ids,
+      range(1200).map((index) => `/default/${method}@${index + 1}`),
+    );
+    for (const form of [AS_JSON, AS_AVRO]) assert.deepEqual(formOf(await messages.receive()), form);
+  }
+  assert.deepEqual(await denialsOf(t, "running"), []);
+});
+
+test("named tasks, children and successors follow a switch to enforce", async (t) => {
+  const client = await connectAs(t, "following", "producer", "consumer");
+  const calls = {
+    spawn: (ctx) => ctx.spawn("child", "spawn", ORDER),
+    defer: (ctx) => ctx.defer("child", "defer", ORDER),
+    ack: (ctx) => ctx.submitWithAck("ack", ORDER),
+  };
+  const parent = workflow("switching", { retries: 0 }, async (ctx) => void (await calls[ctx.data](ctx)));
+  await client.working(parent);
+  const send = async (topic, taskName) => {
+    if (topic === "named") await client.submit(topic, ORDER, { taskName });
+    else if (topic === "signalled") await client.signal(named(topic, taskName), "go", 1, { start: ORDER });
+    else await client.result(await client.submit(parent, topic));
+  };
+  for (const topic of ["named", "signalled", ...Object.keys(calls)]) {
+    await createQueue(topic, "warn");
+    const messages = await client.subscribe(topic, "workers");
+    await send(topic, "first");
+    assert.deepEqual(formOf(await messages.receive()), AS_JSON, topic);
+    await enforce(topic);
+    await send(topic, "second");
+    assert.deepEqual(formOf(await messages.receive()), AS_AVRO, topic);
+  }
+  await createQueue("chain", "warn");
+  const link = workflow("chain", { retries: 0 }, async (ctx) => {
+    if (ctx.data.id === 1) return formOf(ctx);
+    await enforce("chain");
+    return ctx.continueWith(ORDER);
+  });
+  await client.working(link);
+  assert.deepEqual(await client.result(await client.submit(link, { id: 0 })), AS_AVRO);
 });
 
 test("a producer keeps the subject that it has learned when the policy is relaxed", async (t) => {

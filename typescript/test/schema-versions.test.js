@@ -46,8 +46,7 @@ async function stored(client, topic, count, options = {}) {
 
 /** Refuses what version 0.3.0 does not know, in its words. */
 function asOldBroker(url, init) {
-  const refuse = (message) =>
-    Response.json({ error: { kind: "invalid", message, reason: "invalid" } }, { status: 400 });
+  const refuse = (message) => Response.json({ error: { kind: "invalid", message, reason: "other" } }, { status: 400 });
   if (/:schema\?.*\b(for|version)=/.test(url)) return refuse("unknown query parameter; this route takes `subject`");
   if (url.endsWith("/decode") && "reader_version" in JSON.parse(init.body))
     return refuse("unknown field `reader_version`, expected one of `schema_id`, `schema_version`, `payloads`");
@@ -83,6 +82,62 @@ test("every call that takes a schema can pin its version, also on an older broke
   }
   await until(() => seen.length >= 30);
   assert.deepEqual(seen, Array(30).fill([1, order]));
+});
+
+test("an encoded message does not overtake one that is sent again after a switch to enforce", async (t) => {
+  let now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  let gate;
+  let conversions = 0;
+  const gated = async (url, init) => {
+    if (url.endsWith(":batch")) await gate?.();
+    if (url.endsWith("/encode")) conversions++;
+    return fetch(url, init);
+  };
+  const client = connect(t, broker, { fetch: gated });
+  await createQueue("overtaken", [ID], ["warn"]);
+  const submit = (id) => client.submit("overtaken", { id });
+  await submit(0);
+  await broker.ctl("topics", "set-validation-policy", "overtaken", "--policy", "enforce");
+  const later = [];
+  gate = async () => {
+    gate = undefined;
+    later.push(submit(2));
+    now += 61_000;
+    later.push(submit(3));
+    await until(() => conversions);
+  };
+  await submit(1);
+  await Promise.all(later);
+  const expected = range(4).map((id) => [id ? 1 : undefined, { id }]);
+  assert.deepEqual(await stored(client, "overtaken", 4), expected);
+});
+
+test("a message that may have been stored before a switch to enforce is not stored again", async (t) => {
+  let isLost = true;
+  const losing = async (url, init) => {
+    const response = await fetch(url, init);
+    if (!isLost || !url.endsWith(":batch")) return response;
+    isLost = false;
+    await broker.ctl("topics", "set-validation-policy", "doubted", "--policy", "enforce");
+    throw new Error("connection lost");
+  };
+  const client = connect(t, broker, { fetch: losing });
+  await createQueue("doubted", [ID], ["warn"]);
+  await assert.rejects(client.submit("doubted", { id: 1 }), { name: "DanubeError", message: /may have been stored/ });
+  assert.equal(await client.submit("doubted", { id: 2 }), "/default/doubted@1");
+});
+
+test("an ack is not refused for valid JSON if its child's queue has just begun to enforce a schema", async (t) => {
+  const client = connect(t, broker);
+  await createQueue("late", { type: "object" }, ["warn"]);
+  const parent = workflow("late-parents", { retries: 0 }, async (ctx) => {
+    await ctx.submitWithAck("late", { id: 1 });
+    await broker.ctl("topics", "set-validation-policy", "late", "--policy", ...ENFORCE);
+  });
+  await client.working(parent);
+  await client.result(await client.submit(parent));
+  assert.deepEqual(await stored(client, "late", 1), [[1, { id: 1 }]]);
 });
 
 test("a pinned version and its readers keep their type when a later version has another", async (t) => {
@@ -384,7 +439,8 @@ test('"latest" is looked up again only if its version is deleted', async (t) => 
   assert.deepEqual(await read({ id: 2 }, 1), { id: 2 });
   await register("rolled", [optional("b")]);
   assert.deepEqual(await read({ id: 3 }, 1), { id: 3 });
-  await assert.rejects(read({ b: 4 }, 3), { name: "InvalidPayload" });
+  const message = /; "latest" was fixed at version 1 when this reader started, and a restart takes the newer version$/;
+  await assert.rejects(read({ b: 4 }, 3), { name: "InvalidPayload", message });
   assert.deepEqual(await read({ id: 5 }, 1), { id: 5 });
 });
 

@@ -86,6 +86,36 @@ test("values of each schema type pass between TypeScript and Python", async (t) 
   }
 });
 
+test('the text "NaN" and the number NaN each keep their type in a union', async (t) => {
+  const client = connect(t, broker);
+  const array = (items) => ({ type: "array", items });
+  const map = (values) => ({ type: "map", values });
+  const mixed = ["NaN", NaN, "Infinity", Infinity, "-Infinity", -Infinity, "INF", "text", 1.5];
+  const many = Object.fromEntries(range(100).map((index) => [`key${index}`, "NaN"]));
+  const cases = [
+    [["double", "string"], "NaN"],
+    [record({ a: array(["double", "string"]), b: array(["string", "double"]) }), { a: mixed, b: mixed }],
+    [record({ a: ["string", "float"], b: ["string", "double"], c: "string" }), { a: NaN, b: NaN, c: "NaN" }],
+    [map(["null", "double", "string"]), many],
+    [
+      record({ a: "double", b: ["double", map("string")], c: ["double", "string"] }),
+      { a: "NaN", b: "NaN", c: "NaN" },
+      { a: NaN, b: NaN, c: "NaN" },
+    ],
+  ];
+  for (const [index, [definition, value, expected = value]] of cases.entries()) {
+    await createQueue(`nan${index}`, "avro", definition);
+    const messages = await client.subscribe(`nan${index}`, "all");
+    await Promise.all(range(2).map(() => client.publish(`nan${index}`, value)));
+    for (const message of [await messages.receive(), await messages.receive()])
+      assert.deepEqual(message.data, expected);
+  }
+  assert.deepEqual(client.logged, []);
+  await createQueue("doubles", "avro", map("double"));
+  await client.publish("doubles", many);
+  assert.match(client.logged[0], /in too many places/);
+});
+
 test("workers, requests and every kind of reader decode, with references and partitions", async (t) => {
   const client = connect(t, broker);
   await register("Ratio", "avro", { ...record({ of: "double" }), name: "Ratio" });

@@ -1,10 +1,10 @@
 // The parts that a client's calls, workers and subscriptions share until the client is closed.
 
 import { Refused } from "../errors.js";
-import { brokerLacks } from "../transport/reasons.js";
+import { brokerLacks, concernsSchema } from "../transport/reasons.js";
 import { type Limits, type Settings, Transport } from "../transport/transport.js";
 import type { NewSignal } from "../transport/wire.js";
-import { topicName, topicPath } from "../values/names.js";
+import { randomHex, topicName, topicPath } from "../values/names.js";
 import { namingOf } from "../values/naming.js";
 import type { ChildOptions, SubmitOptions } from "../values/options.js";
 import { Settler } from "../workers/settler.js";
@@ -43,7 +43,8 @@ export class Backend {
   /** Submits a task, and returns its id. Only a task with a name takes a `signal`. */
   submit(topic: string, data: unknown, given: SubmitOptions, signal?: NewSignal): Promise<string> {
     const { taskName, restart, options } = namingOf(given);
-    if (taskName !== undefined) return this.#start(topic, data, options, { taskName, restart, signal });
+    if (taskName !== undefined)
+      return this.#start(topic, data, options, { taskName, restart, signal, requestId: randomHex(16) });
     if (signal) throw new TypeError("a middleware has removed the `taskName` of a signal with `start`");
     return this.prepare(topic, data, options)();
   }
@@ -52,7 +53,13 @@ export class Backend {
     const draft = draftOfTask(data, options);
     const message = await this.encoder.encode(topic, draft);
     try {
-      return await this.#starter.start(topic, message, start);
+      return await this.#starter.start(topic, message, start).catch(async (error: unknown) => {
+        if (message.schema_id !== undefined || !(error instanceof Refused && concernsSchema(error))) throw error;
+        // The queue may have begun to enforce a schema.
+        const encoded = await this.encoder.encode(topic, draft, { isFresh: true });
+        if (encoded.schema_id === undefined) throw error;
+        return this.#starter.start(topic, encoded, start);
+      });
     } catch (error) {
       throw this.encoder.noteFailure(topic, draft, error);
     }

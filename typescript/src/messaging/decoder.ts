@@ -93,15 +93,23 @@ export class Decoder {
       ? this.#asWritten(group, signal)
       : this.#asWantedOnceRegistered(group, signal));
     const isChecked = this.#wanted === undefined ? isBinary(type) : isCheckable(type);
+    const remedy = this.#remedyFor(group[0]?.schema_version, reader_version);
     group.forEach((message, index) => {
       const { text, error }: Converted = (isChecked && results[index]) || {};
       message.decoded = {
         contentType: contentTypeFor(type),
         json: isBinary(type) ? text : undefined,
-        error: error && new (error.isFromProxy ? DanubeError : InvalidPayload)(error.message),
+        error:
+          error && (error.isFromProxy ? new DanubeError(error.message) : new InvalidPayload(error.message + remedy)),
         readerVersion: reader_version,
       };
     });
+  }
+
+  /** Returns the end of the error for a message that the reader's version cannot read. */
+  #remedyFor(written = 0, readAs = Infinity): string {
+    if (this.#wanted !== "latest" || written <= readAs) return "";
+    return `; "latest" was fixed at version ${readAs} when this reader started, and a restart takes the newer version`;
   }
 
   /** Only Avro and Protobuf need the broker, once the type is known. */

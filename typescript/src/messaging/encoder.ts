@@ -10,9 +10,9 @@ import { encodeLabelled } from "../values/codec.js";
 import { type Attributes, attributesOf, type ChildOptions, INHERITED, PREFIX } from "../values/options.js";
 import { type SchemaChoice, schemaChoiceOf, type SchemaOptions } from "../values/schema-options.js";
 import { mark } from "../values/typed-json.js";
-import type { Publisher } from "./publisher.js";
+import type { Publisher, Reencoder } from "./publisher.js";
 import { CACHED_MAX, remember } from "./registry.js";
-import { schemaOfTopic, selectSchema } from "./schema-lookup.js";
+import { lookUpSchema, schemaOfTopic } from "./schema-lookup.js";
 import { SchemaWriter, unmarked } from "./schema-writer.js";
 
 /** The age at which a topic's schema is looked up again. */
@@ -32,8 +32,11 @@ export interface Draft {
 type SendOptions = Omit<Parameters<Publisher["send"]>[2], "schema">;
 
 interface Entry extends Draft {
-  send(message: NewMessage): void;
+  /** `isUnaware` says that no schema was tried, because none was known to apply. */
+  send(message: NewMessage, isUnaware: boolean): void;
   sent: Deferred<string>;
+  /** Whether it needs a lookup that begins after it was queued. */
+  needsLookup?: boolean;
 }
 
 interface Route {
@@ -44,6 +47,8 @@ interface Route {
   refreshAt: number;
   /** Whether the broker has refused to tell this client the topic's subject. */
   isDenied?: boolean;
+  /** Whether the broker would have told of an enforced schema. */
+  isTold?: boolean;
   /** The entries stay here until they are passed on, so that no later message overtakes them. */
   waiting: Entry[];
 }
@@ -78,24 +83,25 @@ export class Encoder {
     const route = this.#route(topic, draft.choice);
     const options = { ...given, schema: draft.choice.subject };
     const stored = isPlain(route, draft)
-      ? this.publisher.send(topic, unmarked(draft.message), options, limits)
+      ? this.publisher.send(topic, unencoded(route, draft), options, limits, this.#reencoder(route, draft))
       : this.#enqueue(route, draft, options, limits);
     return stored.catch((error: unknown) => {
       throw this.noteFailure(topic, draft, error);
     });
   }
 
-  /** Returns the message that `send` would publish. */
-  async encode(topic: string, draft: Draft): Promise<NewMessage> {
+  /** Returns the message that `send` would publish. With `isFresh`, no earlier lookup proves that no schema applies. */
+  async encode(topic: string, draft: Draft, { isFresh = false } = {}): Promise<NewMessage> {
     const route = this.#route(topic, draft.choice);
-    if (isPlain(route, draft)) return unmarked(draft.message);
+    const needsLookup = isFresh && !route.isDenied && !applies(route.writer, draft);
+    if (!needsLookup && isPlain(route, draft)) return unencoded(route, draft);
     let encoded = draft.message;
     const sent = this.transport.defer<string>(`the encoding of a task for ${topic}`);
     const send = (message: NewMessage) => {
       encoded = message;
       sent.resolve("");
     };
-    if (route.waiting.push({ ...draft, send, sent }) === 1) void this.#drain(route);
+    this.#push(route, { ...draft, send, sent, needsLookup });
     await sent.promise.catch((error: unknown) => {
       throw this.noteFailure(topic, draft, error);
     });
@@ -151,9 +157,25 @@ export class Encoder {
 
   #enqueue(route: Route, draft: Draft, options: SendOptions, limits: Limits): Promise<string> {
     const sent = this.transport.defer<string>(`a publish to ${route.topic}`, limits);
-    const send = (message: NewMessage) => void this.publisher.send(route.topic, message, options, sent);
-    if (route.waiting.push({ ...draft, send, sent }) === 1) void this.#drain(route);
+    const send = (message: NewMessage, isUnaware: boolean) => {
+      const reencode = isUnaware ? this.#reencoder(route, draft) : undefined;
+      void this.publisher.send(route.topic, message, options, sent, reencode);
+    };
+    this.#push(route, { ...draft, send, sent });
     return sent.promise;
+  }
+
+  #reencoder({ topic, isDenied }: Route, draft: Draft): Reencoder | undefined {
+    if (isDenied) return undefined;
+    return (sent) =>
+      new Promise((resolve) => {
+        sent.onEnd(() => resolve(undefined));
+        this.#push(this.#route(topic, draft.choice), { ...draft, send: resolve, sent, needsLookup: true });
+      });
+  }
+
+  #push(route: Route, entry: Entry): void {
+    if (route.waiting.push(entry) === 1) void this.#drain(route);
   }
 
   async #drain(route: Route): Promise<void> {
@@ -176,14 +198,15 @@ export class Encoder {
   }
 
   async #forward(route: Route, batch: Entry[]): Promise<void> {
-    if (batch.length && performance.now() >= route.refreshAt) await this.#lookUp(route);
+    const isStale = performance.now() >= route.refreshAt;
+    if (batch.some(({ needsLookup }) => isStale || needsLookup)) await this.#lookUp(route);
     const { writer } = route;
     const written = await writer?.write(batch.filter((entry) => applies(writer, entry)).map(({ message }) => message));
     for (const entry of batch.filter(isPending)) {
       try {
-        const message = written?.get(entry.message) ?? unmarked(entry.message);
+        const message = written?.get(entry.message) ?? unencoded(route, entry);
         if (message instanceof Error) throw message;
-        entry.send(message);
+        entry.send(message, !applies(writer, entry));
       } catch (error) {
         entry.sent.reject(error);
       }
@@ -192,7 +215,8 @@ export class Encoder {
 
   async #lookUp(route: Route): Promise<void> {
     const { topic, choice, writer } = route;
-    const found = await selectSchema(this.transport, topic, choice, this.#subjects.get(topic));
+    const { found, isTold } = await lookUpSchema(this.transport, topic, choice, this.#subjects.get(topic));
+    route.isTold = isTold;
     if (!choice.subject && !(found instanceof Refused)) remember(this.#subjects, topic, found.subject);
     route.isDenied = found instanceof Refused && found.kind === "denied";
     // Each denial is audited.
@@ -202,6 +226,14 @@ export class Encoder {
     else if (JSON.stringify(found) !== JSON.stringify(writer?.schema))
       route.writer = new SchemaWriter(this.transport, topic, choice, found);
   }
+}
+
+/**
+ * Returns a message that is sent without a schema. If its topic has begun to enforce one, the broker would give it that
+ * schema's id. With the version 0, it is refused instead. An older broker would store the 0.
+ */
+function unencoded({ isTold }: Route, { message }: Draft): NewMessage {
+  return isTold ? { ...unmarked(message), schema_version: 0 } : unmarked(message);
 }
 
 function isPlain(route: Route, draft: Draft): boolean {

@@ -5,7 +5,7 @@ import { DanubeError, Refused, Unavailable } from "../errors.js";
 import { TooLarge } from "../transport/answers.js";
 import { backoffMs, Deferred, sleep } from "../transport/async.js";
 import { jsonArray } from "../transport/batch.js";
-import { MESSAGE_TOO_LARGE } from "../transport/reasons.js";
+import { concernsSchema, MESSAGE_TOO_LARGE } from "../transport/reasons.js";
 import { errorOf, isExhausted, isUnsent, type Limits, type Transport } from "../transport/transport.js";
 import type { NewMessage } from "../transport/wire.js";
 import { exceeds } from "../values/codec.js";
@@ -18,9 +18,17 @@ const PRODUCERS_MAX = 10_000;
 
 type BatchOptions = Optional<{ schema: string; must_store: boolean; create_as: "reliable" | "non_reliable" }>;
 
+/** Encodes a message by its topic's present schema. Returns undefined if `stored` is settled instead. */
+export type Reencoder = (stored: Deferred<string>) => Promise<NewMessage | undefined>;
+
 interface Entry {
   json: string;
   stored: Deferred<string>;
+  hasSchema: boolean;
+  /** Set while the message may be encoded and sent once more, if its topic has begun to enforce a schema. */
+  reencode: Reencoder | undefined;
+  /** Whether the topic has refused it for that reason, and has certainly not stored it. */
+  isOutdated?: boolean;
 }
 
 interface NumberedBatch extends Batch {
@@ -60,12 +68,18 @@ export class Publisher {
   }
 
   /** Returns the message's id once it is stored. A caller whose time limit is already running passes its promise. */
-  send(topic: string, message: NewMessage, options: BatchOptions, limits?: Limits | Deferred<string>): Promise<string> {
+  send(
+    topic: string,
+    message: NewMessage,
+    options: BatchOptions,
+    limits?: Limits | Deferred<string>,
+    reencode?: Reencoder,
+  ): Promise<string> {
     checkMessageSize(topic, message);
     const key = JSON.stringify(options) + topic;
     const route = this.#routes.get(key) ?? { topic, options, waiting: [], batch: emptyBatch() };
     const stored = limits instanceof Deferred ? limits : this.transport.defer<string>(`a publish to ${topic}`, limits);
-    route.waiting.push({ json: JSON.stringify(message), stored });
+    route.waiting.push(entryOf(message, stored, reencode));
     if (!this.#routes.has(key)) void this.#drain(key, route);
     return stored.promise;
   }
@@ -88,13 +102,18 @@ export class Publisher {
     for (let failures = 0; route.waiting.length || route.batch.entries.some(isPending);) {
       const outcome = await this.#post(route, source);
       const { batch } = route;
-      if (batch.entries.some(isPending)) {
+      const pending = batch.entries.filter(isPending);
+      const hasFailed = pending.some(({ isOutdated }) => !isOutdated);
+      if (pending.length) {
         batch.isInDoubt ||= outcome === "unknown";
         // A new request leaves out what is stored or abandoned, and may select other partitions.
-        const returned = outcome === "unstored" && !batch.isInDoubt ? batch.entries.splice(0) : [];
-        route.waiting = [...returned, ...route.waiting].filter(isPending);
-        await sleep(backoffMs(failures++), this.transport.closed);
-      } else failures = 0;
+        const isUnstored = !hasFailed || (outcome === "unstored" && !batch.isInDoubt);
+        const returned = isUnstored ? batch.entries.splice(0) : [];
+        const renewed = await Promise.all(returned.map((entry) => renew(route.topic, entry)));
+        route.waiting = [...renewed, ...route.waiting].filter(isPending);
+      }
+      if (hasFailed) await sleep(backoffMs(failures++), this.transport.closed);
+      else failures = 0;
     }
     this.#routes.delete(key);
   }
@@ -103,6 +122,7 @@ export class Publisher {
   #seal(route: Route, producer: Producer): Batch {
     if (route.batch.entries.some(isPending)) return route.batch;
     const entries = this.transport.batchSize.take(route.waiting).filter(isPending);
+    route.waiting.unshift(...entries.splice(lengthInOrder(entries)));
     const fields = { ...route.options, producer: producer.name, sequence: producer.nextSequence };
     const json = `${JSON.stringify(fields).slice(0, -1)},"messages":${jsonArray(entries)}}`;
     producer.nextSequence += entries.length;
@@ -123,7 +143,12 @@ export class Publisher {
         const result = results[index];
         if (result && "id" in result) entry.stored.resolve(result.id);
         else {
-          if (result) fail(entry, errorOf(result.error));
+          const error = result && errorOf(result.error);
+          const lacksSchema = entry.reencode && error instanceof Refused && concernsSchema(error);
+          // The refusal of a repeat does not show that the message was not stored before.
+          if (lacksSchema && !route.batch.isInDoubt) entry.isOutdated = true;
+          if (entry.isOutdated) continue;
+          if (error) fail(entry, lacksSchema ? unrepeatable(route.topic, error) : error);
           if (isPending(entry) && result?.error.kind !== "exhausted") outcome = "unknown";
         }
       }
@@ -136,9 +161,7 @@ export class Publisher {
       }
       // A batch that may have been stored cannot be split, because the broker would not recognise the parts as repeats.
       const isUnrepeatable = error instanceof TooLarge && isInDoubt;
-      const reported = isUnrepeatable
-        ? new DanubeError(`a publish to ${route.topic} may have been stored, and cannot be repeated: ${error.message}`)
-        : error;
+      const reported = isUnrepeatable ? unrepeatable(route.topic, error) : error;
       for (const entry of entries) fail(entry, reported);
       if (isUnsent(error)) return "unstored";
       return isExhausted(error) ? "throttled" : "unknown";
@@ -151,6 +174,34 @@ export function checkMessageSize(topic: string, message: NewMessage): void {
     const problem = `a message for ${topic} has more than ${MESSAGE_LEN_MAX} bytes; send a reference to the data`;
     throw new Refused(problem, "invalid", MESSAGE_TOO_LARGE);
   }
+}
+
+function unrepeatable(topic: string, refusal: Error): DanubeError {
+  return new DanubeError(`a publish to ${topic} may have been stored, and cannot be repeated: ${refusal.message}`);
+}
+
+function entryOf(message: NewMessage, stored: Deferred<string>, reencode?: Reencoder): Entry {
+  return { json: JSON.stringify(message), stored, hasSchema: message.schema_id !== undefined, reencode };
+}
+
+/** Returns how many entries can share a batch. One with a schema would overtake an earlier one that is sent again. */
+function lengthInOrder(entries: Entry[]): number {
+  const first = entries.findIndex(({ reencode }) => reencode);
+  const overtaking = first < 0 ? -1 : entries.findIndex(({ hasSchema }, index) => hasSchema && index > first);
+  return overtaking < 0 ? entries.length : overtaking;
+}
+
+/** Returns the entry to send in place of one that was not stored. */
+async function renew(topic: string, entry: Entry): Promise<Entry> {
+  const { stored, isOutdated, reencode } = entry;
+  const message = isOutdated ? await reencode?.(stored) : undefined;
+  if (!message) return entry;
+  try {
+    checkMessageSize(topic, message);
+  } catch (error) {
+    stored.reject(error);
+  }
+  return entryOf(message, stored);
 }
 
 function emptyBatch(): NumberedBatch {

@@ -17,6 +17,13 @@ export interface SelectedSchema extends Required<SchemaTag> {
   isRequired: boolean;
 }
 
+export interface Lookup {
+  /** The broker's refusal if the call asks for no schema and the topic tells of none. */
+  found: SelectedSchema | Refused;
+  /** Whether the answer is that of a broker from 0.4.0, which tells each producer of a schema that is enforced. */
+  isTold: boolean;
+}
+
 /** Gets a topic's schema, as far as a producer may know it. An older broker tells it only to a holder of `ManageSchema`. */
 export async function schemaOfTopic(topic: string, get: (path: string) => Promise<TopicSchema>): Promise<TopicSchema> {
   const path = topicPath(topic, "schema");
@@ -29,19 +36,36 @@ export async function schemaOfTopic(topic: string, get: (path: string) => Promis
 }
 
 /**
- * Returns the schema that applies to a call. If the call asks for none and the topic tells of none, returns the broker's
- * refusal. `knownSubject` is what the topic has told before, and serves a call that asks for a version. Throws
- * `Unavailable` if it may be retried.
+ * Finds the schema that applies to a call. `knownSubject` is what the topic has told before, and serves a call that
+ * asks for a version. Throws `Unavailable` if it may be retried.
  */
-export async function selectSchema(
+export async function lookUpSchema(
   transport: Transport,
+  topic: string,
+  choice: SchemaChoice,
+  knownSubject: string | undefined,
+): Promise<Lookup> {
+  let isOldBroker = false as boolean;
+  const get = (path: string) =>
+    transport.once<TopicSchema>(path, undefined).catch((error: unknown) => {
+      isOldBroker ||= lacksQueryParameter(error);
+      throw error;
+    });
+  const found = await selectSchema(transport, get, topic, choice, knownSubject);
+  // A proxy's 404 has no reason code.
+  const isAnswered = !(found instanceof Refused) || (found.kind === "not_found" && found.reason !== undefined);
+  return { found, isTold: isAnswered && !isOldBroker };
+}
+
+async function selectSchema(
+  transport: Transport,
+  get: (path: string) => Promise<TopicSchema>,
   topic: string,
   choice: SchemaChoice,
   knownSubject: string | undefined,
 ): Promise<SelectedSchema | Refused> {
   const { subject, pinned, minimum, isSuccessor } = choice;
   const isAskedFor = !!subject || (!isSuccessor && (pinned ?? minimum) !== undefined);
-  const get = (path: string) => transport.once<TopicSchema>(path, undefined);
   let latest: TopicSchema;
   try {
     latest = await (subject
@@ -51,7 +75,7 @@ export async function selectSchema(
     if (subject || !(error instanceof Refused)) throw error;
     if (!isAskedFor) return error;
     if (error.kind !== "not_found" && error.kind !== "denied") throw error;
-    if (knownSubject) return selectSchema(transport, topic, { ...choice, subject: knownSubject }, undefined);
+    if (knownSubject) return selectSchema(transport, get, topic, { ...choice, subject: knownSubject }, undefined);
     const problem = `\`schemaVersion\` needs a subject, and the broker tells this client none for ${topic}`;
     // The broker's text says that the topic has no subject, also if it only keeps the subject from this client.
     const cause = error.kind === "denied" ? error.message : UNTOLD;

@@ -17,6 +17,7 @@ import {
   isCheckable,
 } from "./registry.js";
 import type { SelectedSchema } from "./schema-lookup.js";
+import { correctBranches } from "./union-branches.js";
 
 /** The shortest interval between two warnings of each kind. */
 const WARNING_MS = { untagged: Infinity, bytes: 60_000, value: 60_000 };
@@ -85,6 +86,12 @@ export class SchemaWriter {
       if (error) item.fault = error;
       else item.body = body;
     }
+    if (this.schema.type !== "avro") return;
+    const encoded = items.filter((item) => !hasFault(item));
+    if (await correctBranches(this.transport, this.schema, encoded)) return;
+    const problem =
+      'a message has NaN or an infinity in too many places, so a union may confuse it with the text "NaN"';
+    this.#warn("value", `${this.topic}: ${problem}; name the branch, as in { string: "NaN" } or { double: NaN }`);
   }
 
   /** Has the broker decode bytes, which count as encoded. */

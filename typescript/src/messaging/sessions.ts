@@ -3,15 +3,7 @@
 import { Refused } from "../errors.js";
 import type { Limits, Transport } from "../transport/transport.js";
 import type { NewMessage, NewSignal, Task } from "../transport/wire.js";
-import {
-  type NamedTask,
-  parseTask,
-  parseTaskId,
-  randomHex,
-  type TaskId,
-  taskPath,
-  topicPath,
-} from "../values/names.js";
+import { type NamedTask, parseTask, parseTaskId, type TaskId, taskPath, topicPath } from "../values/names.js";
 import { checkMessageSize } from "./publisher.js";
 
 /** Each request under way needs a connection. */
@@ -21,6 +13,8 @@ export interface Start {
   taskName: string;
   restart?: boolean | undefined;
   signal?: NewSignal | undefined;
+  /** It keeps a repeat from restarting the task that the first request has started. */
+  requestId: string;
 }
 
 interface Holder {
@@ -35,11 +29,10 @@ export class Starter {
   constructor(private readonly transport: Transport) {}
 
   /** Starts a named task, and returns the id of the task that then has the name, whether new or existing. */
-  start(topic: string, message: NewMessage, { taskName, restart, signal }: Start): Promise<string> {
+  start(topic: string, message: NewMessage, { taskName, restart, signal, requestId }: Start): Promise<string> {
     checkMessageSize(topic, message);
     const { transport } = this;
-    // The request id keeps a repeat after an outage from restarting the task that the first request has started.
-    const body = { task_name: taskName, message, restart, signal, request_id: randomHex(16) };
+    const body = { task_name: taskName, message, restart, signal, request_id: requestId };
     return transport.within(`the start of task ${JSON.stringify(taskName)} on ${topic}`, {}, async (ended) => {
       if (++this.#requests > REQUESTS_MAX) await new Promise<void>((resolve) => this.#queued.push(resolve));
       try {

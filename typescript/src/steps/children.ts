@@ -2,6 +2,7 @@
 
 import { ChildFailed, StepRefused } from "../errors.js";
 import { storedError } from "../task.js";
+import { concernsSchema } from "../transport/reasons.js";
 import { type LogEntry, type NewMessage, type NewStep, NO_WORKFLOWS } from "../transport/wire.js";
 import { byteLength, type DataType } from "../values/codec.js";
 import { checkNames, type Optional, type Options, PREFIX } from "../values/options.js";
@@ -11,6 +12,7 @@ import { fingerprintOf, fingerprintOfItems, hashIn } from "./fingerprint.js";
 import { storedFailure } from "./function.js";
 import { REQUEST_LEN_MAX } from "./log.js";
 import { SPAWN_CHILDREN_MAX } from "./replay.js";
+import type { Freshness } from "./store.js";
 import type { CallTracker } from "./tracker.js";
 
 const SUBMIT_WITH_ACK = "submit_with_ack";
@@ -41,7 +43,7 @@ export interface ParentEnd {
 }
 
 /** Encodes the messages of a spawn's child tasks, starting at the index `from`. */
-type ChildEncoder = (from: number) => Promise<NewMessage[]>;
+type ChildEncoder = (from: number, freshness: Freshness) => Promise<NewMessage[]>;
 
 /** @internal */
 export class Children {
@@ -74,12 +76,12 @@ export class Children {
           if (!batches) {
             // Validate the child tasks before the divergence check. A refused spawn is never recorded, so if the
             // handler catches the error, a replay would mistake the spawn for a new call.
-            batches = split(this.#checkDuplicates(call.name, await encodeFrom(children.length)));
+            batches = split(this.#checkDuplicates(call.name, await encodeFrom(children.length, "recent")));
             await calls.admit(piece);
           }
-          const messages = batches.shift() ?? [];
-          await calls.record(piece, { tag: "spawn", spawn: { topic, messages } });
-          size = messages.length;
+          const record = (messages: NewMessage[]) => calls.record(piece, { tag: "spawn", spawn: { topic, messages } });
+          batches = await recordFirst(batches, record, () => encodeFrom(children.length, "new"));
+          size = batches.shift()?.length ?? 0;
         }
         for (let number = 0; number < size; number++) children.push({ name: entry, number });
       }
@@ -120,7 +122,7 @@ export class Children {
     topic: string,
     data: unknown,
     given: DeferOptions,
-    encodeTask: (options: Options) => Promise<NewMessage>,
+    encodeTask: (options: Options, freshness: Freshness) => Promise<NewMessage>,
   ): Promise<void> {
     const { on = ["done", "failed", "cancelled"], ...options }: DeferOptions & Options = given;
     if (!(on instanceof Array) || !on.length || !on.every((end) => ENDS.includes(end)))
@@ -132,13 +134,15 @@ export class Children {
     return calls.named("defer", name, fingerprintOf([data], topic), async (call) => {
       if (!log.find("defer", call.name)) {
         if (owner.isOldBroker) throw new StepRefused(call.name, "Unsupported", NO_WORKFLOWS);
-        const messages = [await encodeTask(options)];
+        const message = await encodeTask(options, "recent");
         await calls.admit(call);
         if (log.addsToInherited(call.name, call.fingerprint))
           calls.run.host.warn(
             `task ${owner.id} defers \`${call.name}\` with other data than an earlier task of its chain; both will run`,
           );
-        await calls.record(call, { tag: "defer", spawn: { topic, messages, on: [...new Set(on)] } });
+        const record = (messages: NewMessage[]) =>
+          calls.record(call, { tag: "defer", spawn: { topic, messages, on: [...new Set(on)] } });
+        await recordFirst([[message]], record, async () => [await encodeTask(options, "new")]);
       }
       await calls.takeTurn(call, log.endOf("defer", call.name));
     });
@@ -146,7 +150,7 @@ export class Children {
 
   submitWithAck(topic: string, encodeFrom: ChildEncoder): Promise<void> {
     return this.calls.unnumbered("submit", SUBMIT_WITH_ACK, async () => {
-      const encoded = await encodeFrom(0);
+      const encoded = await encodeFrom(0, "delivery");
       const messages = this.#withAck.get(topic) ?? [];
       messages.push(...encoded);
       this.#withAck.set(topic, messages);
@@ -214,6 +218,30 @@ export class Children {
     const recording = this.#recordedJoins.get(step) ?? writer.record(entry);
     this.#recordedJoins.set(step, recording);
     await recording;
+  }
+}
+
+/**
+ * Records the first of the batches, and returns them. If their queue has begun to enforce a schema, it does so with the
+ * messages from `encodeAgain` instead.
+ */
+async function recordFirst(
+  batches: NewMessage[][],
+  record: (messages: NewMessage[]) => Promise<void>,
+  encodeAgain: () => Promise<NewMessage[]>,
+): Promise<NewMessage[][]> {
+  const lacksSchema = ({ schema_id }: NewMessage) => schema_id === undefined;
+  const [first = []] = batches;
+  try {
+    await record(first);
+    return batches;
+  } catch (error) {
+    if (!(error instanceof StepRefused && concernsSchema(error) && first.some(lacksSchema))) throw error;
+    const messages = await encodeAgain();
+    if (messages.some(lacksSchema)) throw error;
+    const renewed = split(messages);
+    await record(renewed[0] ?? []);
+    return renewed;
   }
 }
 

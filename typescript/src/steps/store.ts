@@ -19,12 +19,18 @@ export interface Submitted {
   options: SubmitOptions;
 }
 
+/**
+ * Which lookup may show that a child's queue enforces no schema: any of the last minute, one of this delivery, or only
+ * a new one. A refusal that comes with the ack cannot be corrected, so the children of an ack take `delivery`.
+ */
+export type Freshness = "recent" | "delivery" | "new";
+
 export interface StepHost {
   /** Stores all entries, or none if it returns a refusal. */
   append(entries: Entries): Promise<Refusal | undefined>;
   read(after: number, signal: AbortSignal): Promise<LogPage>;
   /** Returns a child as the message that the broker is to publish. `options` include its place in the tree. */
-  encodeChild(child: Submitted, options: ChildOptions): Promise<NewMessage>;
+  encodeChild(child: Submitted, options: ChildOptions, freshness: Freshness): Promise<NewMessage>;
   warn(message: string, frames?: string[]): void;
   /** Set only under `danube-tasks check`, where an unrecorded step blocks for ever instead of running its function. */
   dryRun?: {
@@ -46,17 +52,22 @@ export interface StepHost {
 export function brokerHost(client: Client, delivery: Delivery, subscription: string): StepHost {
   const { transport, encoder } = client.backend;
   const { message } = delivery;
+  const lookedUp = new Set<string>();
   return {
     append: async (entries) => {
       return delivery.append ? delivery.append(entries) : { type: "Unsupported", message: "the task has no lease" };
     },
     // The read has no timeout. During an outage it is retried until the lease is lost.
     read: (after, signal) => readPage(transport, message.id, subscription, after, { timeoutMs: Infinity, signal }),
-    encodeChild: async ({ topic, data }, options) => {
+    encodeChild: async ({ topic, data }, options, freshness) => {
       const name = topicName(topic);
       let encoded!: NewMessage;
       const encode = async (final: Options) => {
-        encoded = await encoder.encode(name, draftOfTask(data, final));
+        const isFresh = freshness === "new" || (freshness === "delivery" && !lookedUp.has(name));
+        encoded = await encoder.encode(name, draftOfTask(data, final), { isFresh });
+        if (isFresh) lookedUp.add(name);
+        // The version 0 asks for a refusal, which would fail the task for good if it came with the ack.
+        if (freshness === "delivery" && encoded.schema_version === 0) delete encoded.schema_version;
       };
       // Only a workflow's children get Sentry's trace attributes. Those could push the children of existing plain
       // workers over the size limits of the topic, the ack and the step log.

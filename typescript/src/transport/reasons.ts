@@ -1,6 +1,6 @@
 // The reason codes of errors. Only this module interprets a broker's wording, and only if the broker has sent no code.
 
-import { Refused } from "../errors.js";
+import { Refused, type StepRefused } from "../errors.js";
 
 export const MESSAGE_TOO_LARGE = "message_too_large";
 export const TOO_MANY_ATTRIBUTES = "too_many_attributes";
@@ -46,6 +46,7 @@ export function lacksReaderVersion(error: unknown): boolean {
 }
 
 /** Returns whether a topic has refused a message for its schema, which has no code of its own. */
-export function concernsSchema(error: Refused): boolean {
-  return error.kind === "invalid" && /\bschema\b/.test(error.message);
+export function concernsSchema(error: Refused | StepRefused): boolean {
+  const isInvalid = error instanceof Refused ? error.kind === "invalid" : error.type === "Invalid";
+  return isInvalid && /\bschema\b/.test(error.message);
 }

@@ -14,6 +14,12 @@ export function mark(value: Uint8Array | bigint | number): string {
   return `${MARK}:${typeof value === "object" ? `bytes:${toBase64(value)}` : `${typeof value}:${value}`}`;
 }
 
+/** Returns the number for which a string is the placeholder, if it is one. */
+export function markedNumber(text: string): number | undefined {
+  const prefix = `${MARK}:number:`;
+  return text.startsWith(prefix) ? Number(text.slice(prefix.length)) : undefined;
+}
+
 /** Replaces the marks with the forms of a schema type, or of plain JSON. Throws `TypeError` if there is none. */
 export function unmark(json: string, schemaType?: string): string {
   return json.replace(MARKED, (_, kind: string, text: string) => {
