@@ -304,6 +304,9 @@ impl ReplayPlan {
         };
         join_all(batch.letters.iter_mut().map(|letter| letter.plan_steps(&self, &deps))).await;
         for letter in &mut batch.letters {
+            if self.only.as_ref().is_some_and(|only| only.payload.is_some()) {
+                letter.encode_replacement(&deps, &self.caller).await;
+            }
             letter.warn_of_lost_session(&deps.catalog.view());
         }
         if !self.dry_run {

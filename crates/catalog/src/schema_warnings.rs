@@ -54,6 +54,17 @@ pub fn unreadable_messages(version: Option<u32>, topics: &[String]) -> String {
     }
 }
 
+/// Warns if a topic's settings `new` replace the subject of `old` with another.
+pub fn changed_subject(old: &SchemaConfig, new: &SchemaConfig) -> Option<String> {
+    let old = old.subject.as_deref()?;
+    let new = new.subject.as_deref().filter(|new| *new != old)?;
+    Some(format!(
+        "the subject changes from `{old}` to `{new}`. Running producers are refused, or their \
+         messages are stored under `{new}`, where a pinned version is another definition. Stored \
+         messages keep `{old}`, so consumers must read both"
+    ))
+}
+
 /// Warns if the settings `new` accept messages that `old` refuses or reports.
 pub fn weakened_validation(old: &SchemaConfig, new: &SchemaConfig) -> Option<String> {
     let old_policy = effective_policy(old);

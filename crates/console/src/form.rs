@@ -20,6 +20,9 @@ const MULTILINE_ARGUMENTS: &[&str] = &["manifest", "schema", "message", "payload
 /// button. If its operation fails, such a form is shown again with the user's input.
 pub(crate) const FULL_FORM_FIELD: &str = "whole";
 
+/// The argument by which some operations are confirmed. The confirmation page takes its place.
+pub(crate) const CONFIRM_ARGUMENT: &str = "confirm";
+
 /// Operations that need confirmation but delete no data, so their buttons are not red.
 const NON_DELETING_OPS: &[OpPath] =
     &[("topics", "replay-dlq"), ("topics", "seek"), ("tasks", "accept")];
@@ -117,6 +120,7 @@ pub(crate) fn render(
     let command = op.command();
     let ids = command.get_arguments().map(|argument| argument.get_id().as_str().to_owned());
     let named_fields = ids.filter(|id| id != "namespace" || !has(properties, "topic"));
+    let named_fields = named_fields.filter(|id| id != CONFIRM_ARGUMENT);
     let named_fields = named_fields.filter_map(|id| Some((id.clone(), properties?.get(&id)?)));
     let manifest = properties
         .and_then(|properties| Some(("manifest".to_owned(), properties.get("manifest")?)));

@@ -81,9 +81,14 @@ async fn run_operation(
             ));
     }
     let then = local_target(request.field("then")).map(str::to_owned);
-    if op.destroys(&arguments) && request.field("confirmed") != Some("yes") {
-        let page = confirm(shared, op, arguments, then.as_deref()).await?;
-        return Ok(FormResponse::Page(Box::new(page)));
+    if op.destroys(&arguments) {
+        if request.field("confirmed") != Some("yes") {
+            let page = confirm(shared, op, arguments, then.as_deref()).await?;
+            return Ok(FormResponse::Page(Box::new(page)));
+        }
+        if op.input_schema()["properties"].get(form::CONFIRM_ARGUMENT).is_some() {
+            arguments.insert(form::CONFIRM_ARGUMENT.to_owned(), Value::Bool(true));
+        }
     }
     let line = op.command_line(&arguments);
     let logged = op.command_line(&without_message_content(&arguments));

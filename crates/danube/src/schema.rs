@@ -8,7 +8,7 @@ use danube_commands::eprint_line;
 use danube_commands::failure::Failure;
 use danube_commands::wire;
 use danube_core::{SubjectName, TopicName};
-use danube_ops::flags;
+use danube_ops::{flags, topic_subject};
 use danube_schema::{AvroJson, SchemaType};
 use danube_sdk::{Client, Schema};
 use danube_wire::proto::control::CheckSchemaRequest;
@@ -27,11 +27,11 @@ pub struct SchemaArguments {
     /// validated against any other
     #[arg(long, value_name = "SUBJECT")]
     schema_subject: Option<String>,
-    /// Use this schema version [default: the latest]
-    #[arg(long, value_name = "N", requires = "schema_subject")]
+    /// Use this version of --schema-subject, or of the topic's subject [default: the latest]
+    #[arg(long, value_name = "N")]
     schema_version: Option<u32>,
     /// Use the latest schema version, which must be at least N
-    #[arg(long, value_name = "N", requires = "schema_subject", conflicts_with = "schema_version")]
+    #[arg(long, value_name = "N", conflicts_with = "schema_version")]
     schema_min_version: Option<u32>,
     /// Register this schema definition and use it; the subject defaults to the topic name with `-`
     /// for each `/`
@@ -77,6 +77,9 @@ impl SchemaArguments {
         let subject = match (&self.schema_subject, &self.schema_file) {
             (Some(subject), _) => subject.clone(),
             (None, Some(_)) => topic.as_str().trim_start_matches('/').replace('/', "-"),
+            (None, None) if self.schema_version.or(self.schema_min_version).is_some() => {
+                topic_subject(broker.connect().await?, topic).await?
+            }
             (None, None) => return Ok(None),
         };
         let subject = SubjectName::parse(&subject)?.to_string();

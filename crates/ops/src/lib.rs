@@ -43,6 +43,7 @@ pub mod templates;
 pub mod text_file;
 pub mod tier;
 pub mod tools;
+mod topic_subject;
 pub mod topics;
 pub mod view;
 pub mod workers;
@@ -56,6 +57,7 @@ pub use operation::{Call, Op, Operation, Output, Reply, Spec};
 pub use reference::reference;
 pub use session::Session;
 pub use tonic::transport::Channel;
+pub use topic_subject::topic_subject;
 
 #[cfg(test)]
 use test_limit as _;

@@ -14,7 +14,7 @@ const OUTPUT_LEN_MAX: usize = 8 << 20;
 /// Nor after this time, so that other schema work gets its turn.
 const TIME_SLICE: Duration = Duration::from_millis(100);
 
-const LIMITS: PayloadLimits = PayloadLimits {
+pub(crate) const LIMITS: PayloadLimits = PayloadLimits {
     work_max: STEPS_MAX,
     depth_max: 100,
     unpacked_len_max: 4 * MESSAGE_LEN_MAX as usize,

@@ -23,6 +23,7 @@ pub mod native;
 mod producers;
 mod references;
 pub mod register;
+pub mod replace;
 mod schemas;
 pub mod topic_config;
 mod verdict;

@@ -70,7 +70,18 @@ impl PayloadReader {
             return schema::read(message.topic(), writer, &message.payload());
         };
         let reader = self.reader_schema(writer.id(), version).await?;
-        schema::read_from(message.topic(), &reader, writer, &message.payload())
+        let mut value = schema::read_from(message.topic(), &reader, writer, &message.payload());
+        if let Err(Error::Payload { why, .. }) = &mut value
+            && version == ReaderVersion::Latest
+            && writer.version() > reader.version()
+        {
+            *why = format!(
+                "{why}; `ReaderVersion::Latest` was fixed at version {} when this consumer started \
+                 to read, and a restart takes the newer version",
+                reader.version()
+            );
+        }
+        value
     }
 
     async fn reader_schema(&self, id: u64, version: ReaderVersion) -> Result<Arc<Schema>, Error> {

@@ -4,6 +4,8 @@ use super::{ReplayPlan, audience, repeats};
 use crate::deps::AdminDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::Caller;
+use danube_broker_registry::TaggedPayload;
+use danube_broker_registry::replace::replacement;
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_core::failure_cause;
@@ -233,6 +235,30 @@ impl ReplayCandidate {
         }
         match deps.partitions.plan_retry(to, retry::steps_only(attributes)).await {
             Ok(planned) => self.report.plan = planned,
+            Err(fault) => {
+                self.report.error = Some(fault.message);
+                self.publish = None;
+            }
+        }
+    }
+
+    /// Encodes a replaced payload with the schema version of the dead letter. A mismatch becomes
+    /// the error of the dead letter, which stays pending.
+    pub(super) async fn encode_replacement(&mut self, deps: &AdminDeps, caller: &Caller) {
+        let Some((to, ReplayMessage { message, .. })) = &mut self.publish else { return };
+        let given = TaggedPayload {
+            schema_id: message.schema_id,
+            schema_version: message.schema_version,
+            payload: &message.payload,
+        };
+        match replacement(&deps.schemas, caller, to, given).await {
+            Ok(None) => {}
+            Ok(Some(encoded)) => {
+                message.payload = encoded.bytes.into();
+                if let Some(warning) = encoded.warning {
+                    self.report.plan.get_or_insert_default().warnings.push(warning);
+                }
+            }
             Err(fault) => {
                 self.report.error = Some(fault.message);
                 self.publish = None;

@@ -86,7 +86,15 @@ impl Decoder {
         };
         let value = value.unwrap_or_else(|error| {
             let version = writer.version();
-            eprint_line!("warning: a message of version {version} is shown undecoded: {error}");
+            let mut warning = format!("a message of version {version} is shown undecoded: {error}");
+            if self.reader_version == Some(ReaderVersion::Latest) && version > reader.version() {
+                warning = format!(
+                    "{warning}; `latest` was fixed at version {} when this command started to \
+                     read, and a restart takes the newer version",
+                    reader.version()
+                );
+            }
+            eprint_line!("warning: {warning}");
             None
         });
         Ok(binary_kind.zip(value).map(|(kind, value)| Decoded { kind, value }))

@@ -154,7 +154,8 @@ fn help_of_produce() {
                                               message
                   --schema-subject <SUBJECT>  Schema subject of the messages; JSON input is encoded with an Avro
                                               or Protobuf schema, and validated against any other
-                  --schema-version <N>        Use this schema version [default: the latest]
+                  --schema-version <N>        Use this version of --schema-subject, or of the topic's subject
+                                              [default: the latest]
                   --schema-min-version <N>    Use the latest schema version, which must be at least N
                   --schema-file <FILE>        Register this schema definition and use it; the subject defaults
                                               to the topic name with `-` for each `/`

@@ -2,6 +2,7 @@
 //! message, topic search, CSRF protection, access modes and sign-in.
 
 use crate::harness::{Node, address, danube_ok};
+use crate::puller::ctl;
 use crate::tools::topics_ok;
 use danube_sdk::{Client, Consumer, NewMessage, Position};
 use std::io::{Read, Write};
@@ -315,4 +316,24 @@ fn a_secured_console_requires_signing_in_with_a_token() {
         signed_out.head
     );
     assert_eq!(browser.get("/topics").status, 303);
+}
+
+#[test]
+fn the_confirmation_of_a_schema_deletion_names_the_topics() {
+    let node = Node::start();
+    for kind in ["int", "long"] {
+        ctl(&node, &format!(r#"schemas register order --schema-type avro --schema "{kind}""#));
+    }
+    ctl(&node, "topics create orders --intent event_stream --schema-subject order");
+    let browser = Browser { node: &node };
+    let path = "/operations/schemas/delete";
+    let form = browser.get(path);
+    assert!(!form.body.contains("arg.confirm"), "{}", form.body);
+    let fields = "arg.subject=order&arg.version=2";
+    let page = browser.request("POST", path, "", &format!("token={}&{fields}", form.token())).body;
+    for expected in ["version 2 become unreadable", "may be in /default/orders", ">Confirm<"] {
+        assert!(page.contains(expected), "{expected}: {page}");
+    }
+    let done = browser.send(path, fields);
+    assert!(done.contains("Deleted: order version 2"), "{done}");
 }

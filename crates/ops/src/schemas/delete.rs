@@ -7,13 +7,13 @@ use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::schema_warnings::unreadable_messages;
-use danube_core::SubjectName;
 use danube_wire::proto::control::{
     DeleteSubjectRequest, DescribeSubjectRequest, DescribeSubjectResponse,
 };
 use danube_wire::proto::danube_schema::DeleteSchemaVersionRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
+use tonic::Status;
 
 /// Delete one or all versions of a subject; stored messages that use a deleted version become
 /// unreadable
@@ -23,9 +23,12 @@ pub struct Delete {
     subject: SubjectArg,
     #[command(flatten)]
     what: VersionSelector,
-    /// Confirm the deletion (required); without it, the error names the affected topics
+    /// Confirm the deletion (required without --dry-run)
     #[arg(short = 'y', long, visible_alias = "yes")]
     confirm: bool,
+    /// Only show the versions and affected topics
+    #[arg(long)]
+    dry_run: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -39,11 +42,12 @@ struct VersionSelector {
     all: bool,
 }
 
-/// The schema versions that were deleted.
+/// The schema versions that were deleted, or would be in a dry run.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deleted {
     subject: String,
     versions: Vec<u32>,
+    dry_run: bool,
     #[serde(skip)]
     consequences: Vec<String>,
 }
@@ -59,7 +63,28 @@ impl Operation for Delete {
 
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {
         let subject = self.subject.name()?;
-        let consequences = consequences(self.what.version, describe(&subject, session).await);
+        let context = format!("failed to delete from subject `{subject}`");
+        let failed = |status| channel::error(&context, &status);
+        let request =
+            DescribeSubjectRequest { subject: subject.to_string(), with_storing_topics: true };
+        let mut control = session.control().await?;
+        let described = match call(control.describe_subject(request)).await {
+            // The deletion reports the error, and the audit log should name it if it is denied.
+            Err(_) if self.confirm && !self.dry_run => DescribeSubjectResponse::default(),
+            described => described.map_err(failed)?,
+        };
+        let consequences = consequences(self.what.version, &described);
+        if self.dry_run {
+            let versions = match self.what.version {
+                None => described.versions,
+                Some(version) if described.versions.contains(&version) => vec![version],
+                Some(version) => {
+                    return Err(failed(Status::not_found(format!("it has no version {version}"))));
+                }
+            };
+            let subject = subject.to_string();
+            return Ok(Deleted { subject, versions, dry_run: true, consequences });
+        }
         if !self.confirm {
             return Err(OpError::usage(format!(
                 "deleting from subject `{subject}` cannot be undone"
@@ -67,8 +92,6 @@ impl Operation for Delete {
             .details(&consequences)
             .help("give --confirm to proceed"));
         }
-        let context = format!("failed to delete from subject `{subject}`");
-        let failed = |status| channel::error(&context, &status);
         let versions = match (self.what.version, self.what.all) {
             (Some(version), false) => {
                 let subject = subject.to_string();
@@ -80,26 +103,16 @@ impl Operation for Delete {
             (None, true) => {
                 let request =
                     session.request(DeleteSubjectRequest { subject: subject.to_string() });
-                let mut control = session.control().await?;
                 call(control.delete_subject(request)).await.map_err(failed)?.versions
             }
             _ => return Err(OpError::usage("give either --version or --all")),
         };
-        Ok(Deleted { subject: subject.to_string(), versions, consequences })
+        Ok(Deleted { subject: subject.to_string(), versions, dry_run: false, consequences })
     }
 }
 
-/// Describes the subject. Returns `None` on an error, which the deletion then reports.
-async fn describe(subject: &SubjectName, session: &Session) -> Option<DescribeSubjectResponse> {
-    let request =
-        DescribeSubjectRequest { subject: subject.to_string(), with_storing_topics: true };
-    let mut control = session.control().await.ok()?;
-    call(control.describe_subject(request)).await.ok()
-}
-
 /// Says what deleting one version, or all if `version` is `None`, does to messages and producers.
-fn consequences(version: Option<u32>, subject: Option<DescribeSubjectResponse>) -> Vec<String> {
-    let subject = subject.unwrap_or_default();
+fn consequences(version: Option<u32>, subject: &DescribeSubjectResponse) -> Vec<String> {
     // Brokers before 0.4.0 list only the topics that use the subject now.
     let topics =
         if subject.storing_topics.is_empty() { &subject.topics } else { &subject.storing_topics };
@@ -117,7 +130,12 @@ fn consequences(version: Option<u32>, subject: Option<DescribeSubjectResponse>) 
 impl Output for Deleted {
     fn text(&self) -> String {
         let versions: Vec<String> = self.versions.iter().map(u32::to_string).collect();
-        format!("Deleted: {} version {}", self.subject, versions.join(", "))
+        let verb = if self.dry_run { "Would delete" } else { "Deleted" };
+        format!("{verb}: {} version {}", self.subject, versions.join(", "))
+    }
+
+    fn pending(&self) -> bool {
+        self.dry_run
     }
 
     fn notes(&self) -> Vec<String> {

@@ -6,8 +6,10 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
+use crate::topics::describe_topic;
 use crate::view::time;
 use danube_catalog::access::{self, Effect};
+use danube_core::TopicName;
 use danube_wire::proto::task::{self as wire, SetScheduleRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -53,14 +55,22 @@ impl Operation for Schedule {
         let Schedule { topic, name, cron, every, timezone, message, key, attribute } = self;
         let message = message.unwrap_or_default();
         let attributes = pairs(&attribute)?;
-        set_schedule(
-            session,
-            &topic,
-            name,
-            Some(wire::Schedule { cron, every, timezone, message, key, attributes }),
-        )
-        .await
+        let schedule = wire::Schedule { cron, every, timezone, message, key, attributes };
+        let mut scheduled = set_schedule(session, &topic, name, Some(schedule)).await?;
+        scheduled.warnings.extend(schema_warning(&topic.name()?, session).await);
+        Ok(scheduled)
     }
+}
+
+/// Warns if `topic` enforces a schema, which a scheduled message cannot name.
+async fn schema_warning(topic: &TopicName, session: &Session) -> Option<String> {
+    let described = describe_topic(topic, session).await.ok()?;
+    let is_enforced = described.validation_policy.as_deref() == Some("enforce");
+    let subject = described.schema_subject.filter(|_| is_enforced)?;
+    Some(format!(
+        "warning: a scheduled message has no schema, so the broker skips it while `{topic}` \
+         enforces the subject `{subject}`; schedule it on a topic that does not"
+    ))
 }
 
 /// Creates or replaces a schedule, or removes it if `schedule` is `None`.

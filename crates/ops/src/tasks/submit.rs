@@ -94,7 +94,9 @@ async fn prepare(session: &Session, publish: &mut Publish) -> Result<Destination
     }
     // A key's limits hold within one partition, so route by it as the client libraries do.
     publish.key = publish.key.take().or(attributes.remove(attribute::FAIRNESS_KEY));
-    let has_schema = publish.schema_subject.is_some() || queue.enforced_subject.is_some();
+    let has_schema = publish.schema_subject.is_some()
+        || publish.schema_version.is_some()
+        || queue.enforced_subject.is_some();
     if !has_schema && !attributes.contains_key(CONTENT_TYPE) {
         let value = match serde_json::from_str::<IgnoredAny>(&publish.message) {
             Ok(_) => "application/json",

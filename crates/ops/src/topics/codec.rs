@@ -103,7 +103,7 @@ impl ClientPort {
 pub(super) struct Codec {
     pub(super) id: u64,
     pub(super) version: u32,
-    pub(super) subject: String,
+    subject: String,
     schema: Schema,
 }
 

@@ -91,7 +91,7 @@ fn survives(topic: &DescribeTopicResponse) -> String {
 }
 
 /// Fetches a topic's full description from the broker.
-async fn describe_topic(
+pub(crate) async fn describe_topic(
     topic: &TopicName,
     session: &Session,
 ) -> Result<DescribeTopicResponse, OpError> {

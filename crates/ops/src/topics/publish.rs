@@ -9,7 +9,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::{attributes, choices, flags};
+use crate::{attributes, choices, flags, topic_subject};
 use danube_catalog::access::{self, Effect, Permission};
 use danube_core::quantity::finite_duration_ms;
 use danube_core::task::TaskId;
@@ -51,9 +51,9 @@ pub struct Publish {
     /// validation policy is `enforce`]
     #[arg(long, value_name = "SUBJECT")]
     pub(crate) schema_subject: Option<String>,
-    /// Version of --schema-subject to use [default: the latest]
-    #[arg(long, value_name = "N", requires = "schema_subject")]
-    schema_version: Option<u32>,
+    /// Version of the named or topic's subject [default: the latest]
+    #[arg(long, value_name = "N")]
+    pub(crate) schema_version: Option<u32>,
     /// JSON form in which --message gives an Avro value [default: natural]
     #[arg(long, value_name = "FORM", value_parser = choices::avro_json())]
     avro_json: Option<String>,
@@ -132,7 +132,11 @@ impl Publish {
         let delay_ms = self.delay_ms()?;
         let mut attributes = attributes::converted(pairs(&self.attribute)?)?;
         let mut warnings = attributes::warnings(&attributes);
-        let codec = match self.schema_subject.as_ref().or(to.enforced_subject.as_ref()) {
+        let mut subject = self.schema_subject.clone().or_else(|| to.enforced_subject.clone());
+        if subject.is_none() && self.schema_version.is_some() {
+            subject = Some(topic_subject(to.port.channel.clone(), &self.topic.name()?).await?);
+        }
+        let codec = match &subject {
             Some(subject) => {
                 let subject = Which::Subject(SubjectName::parse(subject)?.to_string());
                 Some(to.port.codec(subject, self.schema_version).await?)
@@ -168,8 +172,8 @@ impl Publish {
             && let Some(version) = port.older_version_for(codec, &self.message, form).await
         {
             error.message = format!("{}; it fits version {version}", error.message);
-            let flags = format!("--schema-subject {} --schema-version {version}", codec.subject);
-            error.help = (!self.is_plain).then(|| format!("to use that version, add {flags}"));
+            let help = format!("to use that version, add --schema-version {version}");
+            error.help = (!self.is_plain).then_some(help);
         }
         encoded
     }

@@ -89,7 +89,7 @@ pub struct ReplayDlq {
     /// Replay only the dead letter at this offset, even if it was already replayed
     #[arg(long, value_name = "N", conflicts_with_all = ["limit", "rate", "again", "start_offset"])]
     offset: Option<u64>,
-    /// Replace the payload of the dead letter selected with --offset
+    /// Replace the payload at --offset; JSON for Avro or Protobuf
     #[arg(long, value_name = "TEXT", requires = "offset")]
     payload: Option<String>,
     #[command(flatten)]
@@ -119,7 +119,7 @@ pub struct ReplayReport {
     /// For up to 50 recorded steps, the number of tasks that run them again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     repeated_steps: BTreeMap<String, u64>,
-    /// Up to 50 different warnings about the steps of the retries.
+    /// Up to 50 different warnings about the retries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
     /// Subscriptions that also get a message that has failed in another one.

@@ -36,6 +36,13 @@ impl TopicSchemaChange {
         Ok(TopicSchemaChange { current: fetch_schema_settings(topic, session).await?, previous })
     }
 
+    /// Returns the warning for a replaced subject.
+    fn subject_change(&self) -> Option<String> {
+        let previous = config(self.previous.as_ref()?)?;
+        let warning = schema_warnings::changed_subject(&previous, &config(&self.current)?)?;
+        Some(format!("warning: {warning}"))
+    }
+
     /// Returns the warning for a weakened check, with the command that restores it.
     fn weakening(&self) -> Option<String> {
         let previous = self.previous.as_ref()?;
@@ -75,6 +82,7 @@ impl Output for TopicSchemaChange {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.weakening().into_iter().chain(self.current.notes()).collect()
+        let warnings = self.subject_change().into_iter().chain(self.weakening());
+        warnings.chain(self.current.notes()).collect()
     }
 }

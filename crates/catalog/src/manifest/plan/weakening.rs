@@ -1,18 +1,21 @@
-//! Finds the checks that a step of a plan weakens, and the messages that it makes unreadable.
+//! Finds the checks that a step of a plan weakens, and the producers and messages that it strands.
 
 use crate::object_fields::first;
 use crate::schema_warnings::{
-    deleted_template, unreadable_messages, weakened_compatibility, weakened_validation,
+    changed_subject, deleted_template, unreadable_messages, weakened_compatibility,
+    weakened_validation,
 };
 use crate::{Catalog, CompatibilitySettings, ObjectKey, SchemaConfig, Subject};
 
 /// Compares the object `key` in the catalogs before and after its step.
 pub(super) fn warning(before: &Catalog, after: &Catalog, key: &ObjectKey) -> Option<String> {
     match key {
-        ObjectKey::Topic(name) => weakened_validation(
-            &first(before, name)?.schema_config(),
-            &first(after, name)?.schema_config(),
-        ),
+        ObjectKey::Topic(name) => {
+            let old = first(before, name)?.schema_config();
+            let new = first(after, name)?.schema_config();
+            let warnings = [changed_subject(&old, &new), weakened_validation(&old, &new)];
+            warnings.into_iter().flatten().reduce(|one, other| format!("{one}; also, {other}"))
+        }
         ObjectKey::Template(pattern) => {
             let old = before.template(pattern)?.schema.as_ref()?;
             let Some(template) = after.template(pattern) else {

@@ -3,9 +3,12 @@
 
 use super::{ctl, json_of, stdout_of};
 use crate::harness::{Node, Run, address, command, danube};
+use crate::puller::Puller;
 use danube_sdk::{Client, Outcome, Position, ReaderVersion, SchemaChoice, Task, TaskResult};
+use danube_wire::proto::queue::Nack;
+use danube_wire::proto::queue::settlement::Action;
 use serde_json::{Value, json};
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
 use std::time::Duration;
@@ -107,6 +110,7 @@ fn consume_reads_messages_as_the_reader_version() {
     let older = consume("--reader-version 1");
     assert_eq!(payloads(&older)[0], json!({"id": 1, "name": "Ann"}));
     assert_contains(&older.stderr, "warning: a message of version 2 is shown undecoded");
+    assert!(!older.stderr.contains("restart"), "{older:?}");
 
     let missing = consume("-m billing --reader-version 9");
     assert!(missing.code == 1 && missing.stdout.is_empty(), "{missing:?}");
@@ -127,6 +131,119 @@ fn consume_validates_json_against_the_reader_version_and_shows_it_unchanged() {
         assert_eq!(payloads(&consumed), ["{}"]);
         assert_eq!(consumed.stderr.contains("warning"), warns, "{consumed:?}");
     }
+}
+
+#[test]
+fn a_version_without_a_subject_is_one_of_the_topics_subject() {
+    let node = start("avro", &[FIRST, SECOND]);
+    stdout_of(run(&node, "topics create plain --intent task_queue"));
+    let commands = ["produce -t", "topics publish", "tasks submit"];
+    for policy in ["enforce", "warn"] {
+        stdout_of(run(&node, &format!("topics set-validation-policy orders --policy {policy}")));
+        for command in commands {
+            stdout_of(run(&node, &format!("{command} orders --schema-version 1 -m {OLD}")));
+        }
+        stdout_of(run(&node, &format!("produce -t orders --schema-min-version 1 -m {NEW}")));
+    }
+    let stored = json_of(run(&node, "topics peek orders -o json"));
+    let stored = stored.as_array().expect("a list");
+    let versions: Vec<&Value> = stored.iter().map(|message| &message["schema_version"]).collect();
+    assert_eq!(versions, [1, 1, 1, 2, 1, 1, 1, 2]);
+    for message in stored {
+        assert_eq!(message["encoding"], "avro");
+        assert_eq!(message["attributes"].get("content-type"), None);
+    }
+
+    for command in commands {
+        let refused = run(&node, &format!("{command} plain --schema-version 1 -m {OLD}"));
+        assert_eq!(refused.code, 2, "{refused:?}");
+        assert_contains(&refused.stderr, "name the subject with --schema-subject");
+    }
+    assert_eq!(json_of(run(&node, "topics peek plain -o json")), json!([]));
+}
+
+/// Publishes `message` to `orders` with version 1 of its subject, and makes it dead letter 0.
+async fn dead_letter(node: &Node, message: &str) {
+    for line in [
+        "topics create-subscription orders -s workers",
+        "topics set-failure-policy orders -s workers --max-redelivery-count 0",
+        &format!("topics publish orders --schema-version 1 -m {message}"),
+    ] {
+        stdout_of(run(node, line));
+    }
+    let puller = Puller::connect(node).await;
+    let leased = puller.take("/default/orders", 1).await;
+    puller.settle(&leased, Action::Nack(Nack::default())).await.expect("is settled");
+    while json_of(run(node, "topics peek orders-dlq -o json")) == json!([]) {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+fn replay(node: &Node, payload: &str) -> Run {
+    ctl(node, &["topics", "replay-dlq", "orders", "--offset", "0", "--payload", payload])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_payload_is_encoded_with_the_version_of_its_dead_letter() {
+    let proto = r#"syntax = "proto3"; message Order { int32 id = 1; string name = 2; }"#;
+    let edited = json!({"id": 3, "name": "Cy"});
+    for (kind, versions, encoded) in [
+        ("avro", &[FIRST, SECOND][..], "\u{6}\u{4}Cy"),
+        ("protobuf", &[proto], "\u{8}\u{3}\u{12}\u{2}Cy"),
+    ] {
+        let node = start(kind, versions);
+        dead_letter(&node, OLD).await;
+        for policy in ["none", "enforce --enable-payload-validation"] {
+            let line = format!("topics set-validation-policy orders --policy {policy}");
+            stdout_of(run(&node, &line));
+            stdout_of(replay(&node, &edited.to_string()));
+            stdout_of(replay(&node, encoded));
+            for (payload, why) in [(NEW, "does not fit version 1"), ("{id", "it is not JSON")] {
+                let refused = replay(&node, payload);
+                assert_eq!(refused.code, 1, "{refused:?}");
+                assert_contains(&refused.stderr, why);
+            }
+        }
+        let stored = run(&node, "topics peek orders --from offset:1 -o json");
+        let mut stored = json_of(stored);
+        let stored = stored.as_array_mut().expect("a list").iter_mut();
+        let stored: Vec<Value> = stored.map(|message| message["payload"].take()).collect();
+        assert_eq!(stored, vec![edited.clone(); 4], "{kind}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_payload_is_checked_as_a_published_one_is() {
+    let node = start("json_schema", &[r#"{"required":["id"]}"#]);
+    dead_letter(&node, OLD).await;
+    stdout_of(replay(&node, NEW));
+    assert_contains(&replay(&node, "{}").stderr, "does not fit version 1");
+    stdout_of(run(&node, "topics set-validation-policy orders --policy warn"));
+    stdout_of(replay(&node, "{}"));
+
+    let node = start("avro", &[r#"{"type":"int","logicalType":"time-millis"}"#]);
+    dead_letter(&node, "1000").await;
+    assert_contains(&replay(&node, "123000000").stderr, "outside the 24 hours after midnight");
+}
+
+#[test]
+fn consume_says_that_its_latest_version_is_outdated() {
+    let node = start("avro", &[FIRST]);
+    stdout_of(run(&node, &format!("topics publish orders -m {OLD}")));
+    let mut consumer = command()
+        .args(["consume", "-s", &node.addresses().broker])
+        .args("-t orders --from earliest --count 2 -o json --reader-version latest".split(' '))
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the binary was built for this test");
+    let mut output = BufReader::new(consumer.stdout.take().expect("is piped"));
+    output.read_line(&mut String::new()).expect("the first message");
+    register(&node, "avro", SECOND);
+    stdout_of(run(&node, &format!("topics publish orders -m {NEW}")));
+    let consumed: Run = consumer.wait_with_output().expect("ends").into();
+    assert_contains(&consumed.stderr, "`latest` was fixed at version 1 when");
+    assert_contains(&consumed.stderr, "a restart takes the newer version");
 }
 
 #[test]
@@ -185,6 +302,11 @@ async fn the_sdk_reads_as_the_reader_version_and_names_the_options() {
     register(&node, "avro", THIRD);
     pinned.send(&old).await.expect("is stored");
     assert_eq!(newest.next().await.expect("arrives").value().expect("stays 2"), &expected);
+    let third = open(SchemaChoice::latest("order")).await;
+    third.send(&json!({"id": 3})).await.expect("is stored");
+    let error = newest.next().await.expect("arrives").into_value().expect_err("has no customer");
+    assert_contains(&error.to_string(), "`ReaderVersion::Latest` was fixed at version 2 when");
+    assert_contains(&error.to_string(), "a restart takes the newer version");
 
     let missing = consumer("missing").reader_version(9).subscribe().await;
     let missing = missing.expect("subscribes").typed::<Order>();
@@ -337,6 +459,7 @@ async fn the_roles_producer_and_consumer_leave_no_denial_in_the_audit_log() {
     let reader = client(&consumer).consumer("orders", "workers").reader_version(2);
     let reader = reader.subscribe().await.expect("subscribes").typed::<Value>();
     assert_eq!(reader.next().await.expect("arrives").value().expect("fits"), &old_as_second());
+    stdout_of(run_with(&producer, &format!("produce -t orders --schema-version 1 -m {OLD}")));
 
     // The log is written in order, so any earlier denial is there once this one is.
     assert_eq!(run_with(&consumer, "namespaces create other").code, 1);
@@ -350,4 +473,10 @@ async fn the_roles_producer_and_consumer_leave_no_denial_in_the_audit_log() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     assert_eq!(denials.len(), 1, "{denials:?}");
+
+    for flag in ["", "--dry-run", "--confirm"] {
+        let denied = run_with(&producer, &format!("schemas delete order --version 1 {flag}"));
+        assert_eq!(denied.code, 1, "{denied:?}");
+        assert_contains(&denied.stderr, "lacks ManageSchema");
+    }
 }

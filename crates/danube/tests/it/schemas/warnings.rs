@@ -173,6 +173,37 @@ fn a_command_that_weakens_a_check_warns() {
 }
 
 #[test]
+fn a_change_of_the_subject_warns() {
+    let fixture = Fixture::start();
+    let manifest = |subject: &str| {
+        format!(
+            "schemas: [{{subject: a, type: string}}, {{subject: b, type: string}}]\n\
+             topics: [{{name: /default/orders, schema: {{subject: {subject}, validation: warn}}}}]"
+        )
+    };
+    let changes = ["the subject changes from `a` to `b`", "Running producers are refused"];
+    assert_no_warning(&fixture.manifest(&["apply"], &manifest("a"), 0));
+    assert_contains(&fixture.manifest(&["apply", "--dry-run"], &manifest("b"), 10), &changes);
+
+    let configure = "topics configure-schema orders --subject b";
+    let changed = fixture.run(configure, 0).stderr;
+    assert_contains(&changed, &changes);
+    assert_contains(&changed, &["from `warn` to `none`"]);
+    assert_no_warning(&fixture.run(configure, 0).stderr);
+}
+
+#[test]
+fn a_schedule_that_the_schema_stops_gets_a_warning() {
+    let fixture = Fixture::start();
+    fixture.submit("register", WITHOUT_COUPON);
+    fixture.run("topics create jobs --intent task_queue --schema-subject order", 0);
+    let schedule = r#"tasks schedule jobs sweep --every 24h -m {"id":1}"#;
+    assert_no_warning(&fixture.run(schedule, 0).stderr);
+    fixture.run("topics set-validation-policy jobs --policy enforce", 0);
+    assert_contains(&fixture.run(schedule, 0).stderr, &["skips it", "the subject `order`"]);
+}
+
+#[test]
 fn a_manifest_that_weakens_a_check_warns() {
     let fixture = Fixture::start();
     let manifest = |mode: &str, schema: &str| {
@@ -209,11 +240,14 @@ fn a_deletion_names_the_topics_whose_messages_become_unreadable() {
     fixture.run("topics create unrelated --intent task_queue", 0);
     let topics = "may be in /default/jobs, /default/jobs-dlq\n";
 
-    for (confirm, code) in [("", 2), ("--confirm", 0)] {
+    for (confirm, code) in [("", 2), ("--dry-run", 10), ("--dry-run -y", 10), ("--confirm", 0)] {
         let run = fixture.run(&format!("schemas delete order --version 2 {confirm}"), code);
         let parts = ["version 2 become unreadable", topics, "version 1 becomes the latest"];
         assert_contains(&run.stderr, &parts);
     }
+
+    let gone = fixture.run("schemas delete order --version 2 --dry-run", 1);
+    assert_contains(&gone.stderr, &["no version 2"]);
 
     // The topic keeps its messages when it gets another subject.
     let file = write(fixture.dir.path(), "other.avsc", WITH_NOTE);

@@ -4,6 +4,7 @@ mod durable_tasks;
 mod refusals;
 mod releases;
 mod reunion;
+mod schemas;
 
 use super::traffic::Traffic;
 use super::{Cluster, TIMEOUT};
@@ -61,6 +62,9 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
     if checks_workflows {
         refusals::submit_order(&cluster);
     }
+    if !is_secured {
+        schemas::create_topic(&cluster);
+    }
 
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     let client = cluster.client(0);
@@ -97,6 +101,9 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
         traffic.await_progress(&cluster, TOPICS.len());
         if step == 0 && !is_secured && released_level < EXPIRY_LEVEL {
             refusals::assert_refuses_expiry(&cluster.nodes[at]);
+        }
+        if step == 0 && !is_secured {
+            schemas::assert_finds_subject(&mut cluster, at);
         }
         if step == 0 && released_level < ORDER_LEVEL {
             refusals::assert_refuses_order(&mut cluster, at);

@@ -12,7 +12,7 @@ const ORDERS: &str = "/default/orders";
 const REMEDY: &str = "finalize-upgrade";
 
 /// Sends a request such as `GET /path`, and returns the response with its status line and headers.
-fn send(node: &Node, request: &str, header: &str, body: &str) -> String {
+pub(super) fn send(node: &Node, request: &str, header: &str, body: &str) -> String {
     let host = address(&node.addresses().http).to_owned();
     let mut stream = TcpStream::connect(&host).expect("the broker listens");
     stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout is not zero");
@@ -31,7 +31,7 @@ fn post(node: &Node, path: &str, body: &Value) -> String {
     send(node, &format!("POST /v1{path}"), "Content-Type: application/json", &body.to_string())
 }
 
-fn json_body(response: &str) -> Value {
+pub(super) fn json_body(response: &str) -> Value {
     let (_, body) = response.split_once("\r\n\r\n").expect("a body");
     serde_json::from_str(body).expect("JSON")
 }
