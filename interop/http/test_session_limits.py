@@ -129,6 +129,87 @@ class SessionLimits(BrokerCase):
         self.broker.ctl(*seek)
         self.assertEqual(self.queue.take()["id"], task)
 
+    def finish_chain(self) -> None:
+        """Runs a chain of four tasks, and waits until the limits have ended."""
+        self.create("event_stream")
+        self.api.publish(self.topic)
+        for _ in range(3):
+            self.queue.continue_after()
+        self.finish_next()
+        self.forget_finished_tasks()
+        wait_until(lambda: not self.is_limited())
+
+    def test_a_signal_does_not_restrict_a_later_replay(self) -> None:
+        self.create("event_stream")
+        task = self.queue.signal("hello")
+        self.finish_next()
+        self.forget_finished_tasks()
+        wait_until(lambda: not self.is_limited())
+        self.broker.ctl("topics", "create-subscription", self.topic, "-s", "audit", "--start", "earliest")
+        self.assertEqual(Queue(self.api, self.topic, "audit").take()["id"], task)
+
+    def test_no_seek_or_subscription_runs_a_finished_chain_again(self) -> None:
+        self.finish_chain()
+        self.broker.restart()
+        later = self.api.publish(self.topic)
+        self.finish_next()
+        self.assertIn(f"seeks before {self.topic}@4", self.broker.ctl("topics", "describe", self.topic))
+        seek = ["topics", "seek", self.topic, "--yes", "--to"]
+        subscribe = ["topics", "create-subscription", self.topic, "-s", "audit", "--start"]
+        refusal = "finished chains of continued tasks before offset 4"
+        for command in [*seek, "earliest", "-s", "workers"], [*seek, "offset:2", "-s", "workers"], [*subscribe, "earliest"]:
+            with self.assertRaisesRegex(AssertionError, refusal):
+                self.broker.ctl(*command)
+        early = {"subscription": "audit", "position": "earliest"}
+        self.assert_error(self.api.post(f"{self.path}:pull", json=early), 409, refusal)
+        self.assert_error(self.api.post(f"{self.path}:attach", json=early | {"consumer": "c", "type": "shared"}), 409, refusal)
+        self.broker.ctl(*seek, "offset:4", "-s", "workers")
+        self.assertEqual(self.queue.take()["id"], later)
+        self.broker.ctl(*subscribe, "latest")
+        with self.assertRaisesRegex(AssertionError, refusal):
+            self.broker.ctl(*seek, "earliest", "-s", "audit")
+        # The restriction ends with the chain's messages.
+        self.broker.ctl("topics", "purge", self.topic, "--yes")
+        wait_until(lambda: "chain_ends" not in self.broker.ctl_json("topics", "describe", self.topic))
+        self.broker.ctl(*seek, "earliest", "-s", "audit")
+
+    def test_a_subscription_in_place_of_the_old_one_skips_a_finished_chain(self) -> None:
+        self.finish_chain()
+        self.broker.ctl("topics", "unsubscribe", self.topic, "-s", "workers", "--yes")
+        later = self.api.publish(self.topic)
+        with self.assertRaisesRegex(AssertionError, "before offset 4 have ended"):
+            self.broker.ctl("topics", "create-subscription", self.topic, "-s", "workers", "--start", "earliest")
+        self.assertEqual([one["id"] for one in self.api.pull(self.topic, position="earliest", max=9)], [later])
+
+    def test_a_branch_of_a_finished_chain_gets_a_warning(self) -> None:
+        self.finish_chain()
+        [warning] = self.broker.ctl_json("topics", "branch", self.topic, f"{self.topic}-again")["warnings"]
+        self.assertIn("starts the rest of a chain again", warning)
+
+    def test_no_pattern_takes_the_names_from_a_topic_whose_limits_have_ended(self) -> None:
+        namespace = self.topic
+        self.topic = f"{namespace}/jobs"
+        self.queue = Queue(self.api, self.topic)
+        self.create("event_stream")
+        self.broker.ctl("topics", "create", f"{namespace}/events", "--intent", "event_stream")
+        self.queue.start()
+        self.finish_next()
+        self.forget_finished_tasks()
+        wait_until(lambda: not self.is_limited())
+        self.assertIn("no pattern adds a second subscription", self.broker.ctl("topics", "describe", self.topic))
+        pattern = f"/topics{namespace}/*"
+        remedy = f"create-subscription {self.topic} -s audit"
+        attach = {"subscription": "audit", "consumer": "c", "type": "shared"}
+        [left_out] = self.api.call(f"{pattern}:pull", subscription="audit", wait_ms=0)["left_out"]
+        self.assertIn(remedy, left_out)
+        listed = self.api.call(f"{pattern}:attach", **attach)
+        self.assertEqual(listed["topics"], [f"{namespace}/events"])
+        self.assertIn(remedy, listed["warning"])
+        self.assertEqual(self.queue.start("b"), f"{self.topic}@1")
+        self.finish_next()
+        self.assert_limits_end()
+        self.assertIn(self.topic, self.api.call(f"{pattern}:attach", **attach)["topics"])
+
     def test_a_dead_letter_is_replayed_without_its_name_to_a_queue_with_two_subscriptions(self) -> None:
         self.create("task_queue")
         self.queue.start()

@@ -4,7 +4,7 @@ use crate::deps::AdminDeps;
 use danube_broker_registry as schema;
 use danube_catalog as catalog;
 use danube_catalog::settings::UnsubscribedOutcome;
-use danube_core::{Fault, TopicName};
+use danube_core::{Fault, TopicId, TopicName};
 use danube_wire::proto::{control, danube_admin as proto};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -84,12 +84,21 @@ pub(super) async fn native(
         pause: view.pause(&name).map(crate::pause::to_proto),
         is_ordered: first.overrides.ordered == Some(true),
         has_names: first.has_names,
+        keeps_patterns_out: first.keeps_patterns_out(),
+        chain_ends: Default::default(),
         unheard: UnsubscribedOutcome::of(&view, &name, first)
             .map(|outcome| outcome.describe(&name)),
     };
     for (_, described) in deps.partitions.describe(&name).await? {
         response.partitions.extend(described.partitions);
         response.subscriptions.extend(described.subscriptions);
+    }
+    for partition in &response.partitions {
+        if let Some((_, topic)) = view.topic_by_id(TopicId(partition.topic_id))
+            && partition.start_offset < topic.chains_end.0
+        {
+            response.chain_ends.insert(partition.name.clone(), topic.chains_end.0);
+        }
     }
     Ok(response)
 }

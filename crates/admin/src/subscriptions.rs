@@ -79,11 +79,12 @@ pub(super) async fn create(
         starts = super::start_offsets(deps, &topic, position).await?;
     }
     for (partition, start) in starts.iter().filter(|_| position.is_some()) {
-        let lowest = view.topic(partition).map_or(*start, |one| one.lowest_start(&subscription));
+        let lowest =
+            view.topic(partition).map_or(*start, |one| one.allowed_start(&subscription, *start));
         if *start < lowest {
             return Err(Fault::precondition(format!(
-                "`{partition}` has named tasks, and those before offset {lowest} have ended; a \
-                 subscription that runs them must start there or later"
+                "`{partition}` has named or continued tasks, and those before offset {lowest} have \
+                 ended; a subscription that runs them must start there or later"
             )));
         }
     }

@@ -645,7 +645,7 @@ impl Catalog {
         let level = self.level;
         self.footprints.resize_subscriptions(topic, 0, footprint::SUBSCRIPTION_BYTES);
         let record = self.topic_mut(topic).expect("the caller has found the topic");
-        let start = start.max(record.lowest_start(name));
+        let start = record.allowed_start(name, start);
         record.subscribe(topic, name, kind, start, at, level)?;
         Ok(record.subscriptions.get_mut(name).expect("it was just created"))
     }

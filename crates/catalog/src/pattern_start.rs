@@ -6,7 +6,7 @@
 use crate::change::{Change, Command};
 use crate::topic::DeletedSubscription;
 use crate::{Catalog, ORDER_LEVEL, Topic};
-use danube_core::{Offset, SubscriptionName, TopicId, TopicName, TopicPattern, WallMs};
+use danube_core::{Fault, Offset, SubscriptionName, TopicId, TopicName, TopicPattern, WallMs};
 
 /// Maximum number of deleted subscriptions that a topic remembers; the oldest is forgotten first.
 const DELETED_SUBSCRIPTIONS_MAX: usize = 8;
@@ -43,6 +43,33 @@ impl Catalog {
             }
             _ => false,
         }
+    }
+
+    /// Fails if a pattern would add `subscription` as the second one of a queue that has or had
+    /// named or continued tasks. The queue would then refuse all further ones.
+    pub fn check_pattern_may_join(
+        &self,
+        partition: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Result<(), Fault> {
+        let Some(topic) = self.topic(partition) else { return Ok(()) };
+        if topic.subscriptions.contains_key(subscription) || subscription.is_export() {
+            return Ok(());
+        }
+        topic.check_second_runner(partition, subscription)?;
+        // A partition that was added after the limits ended has no mark of its own.
+        let base = partition.base();
+        let is_kept_out = self.first_partition(&base).is_some_and(|first| {
+            first.keeps_patterns_out() && !first.subscriptions.contains_key(subscription)
+        });
+        if is_kept_out && topic.runners().next().is_some() {
+            return Err(Fault::precondition(format!(
+                "queue `{base}` has had named or continued tasks, and a second subscription would \
+                 exclude further ones, so no pattern adds it; to add it, run `danube ctl topics \
+                 create-subscription {base} -s {subscription}`"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns when `subscription` was first created on a topic that `pattern` selects and

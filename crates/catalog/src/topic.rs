@@ -115,6 +115,16 @@ pub struct Topic {
     /// level 22.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) names_released: bool,
+    /// Whether the owner has ever released `has_names`. The next named task needs the queue to have
+    /// one subscription still, so no [pattern](Catalog::check_pattern_may_join) adds a second.
+    /// Needs format level 22.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) had_names: bool,
+    /// Tasks below this offset may have continued as successors that the name table has forgotten.
+    /// Running one again would fork its chain, so no subscription may start or seek below it. Needs
+    /// format level 22.
+    #[serde(default = "no_offset", skip_serializing_if = "is_no_offset")]
+    pub chains_end: Offset,
     /// The ID that the next new subscription will get.
     pub(crate) next_subscription: SubscriptionId,
 }
@@ -154,11 +164,11 @@ pub struct UndoneFailures {
     pub tasks_end: Offset,
 }
 
-fn no_offset() -> Offset {
+pub(crate) fn no_offset() -> Offset {
     Offset(0)
 }
 
-fn is_no_offset(offset: &Offset) -> bool {
+pub(crate) fn is_no_offset(offset: &Offset) -> bool {
     *offset == no_offset()
 }
 
@@ -196,6 +206,7 @@ impl Topic {
     pub(crate) fn needs_order_level(&self) -> bool {
         self.overrides.ordered.is_some()
             || self.names_released
+            || self.had_names
             || !self.deleted_subscriptions.is_empty()
             || self.subscriptions.values().any(Subscription::has_order_or_filter)
     }
@@ -236,12 +247,40 @@ impl Topic {
         Ok(())
     }
 
-    /// Returns the lowest offset at which the new subscription `name` may start. In a queue with
+    /// Returns where the new subscription `name` starts if it asks for `start`. In a queue with
     /// named tasks, it must skip the tasks that ended with a deleted subscription, because their
-    /// names may have been reused.
-    pub fn lowest_start(&self, name: &SubscriptionName) -> Offset {
-        let will_run_names = self.has_names && !self.is_subscribed() && !name.is_export();
-        if will_run_names { self.unsubscribed_from } else { Offset(0) }
+    /// names may have been reused. It does so too instead of starting among finished chains.
+    pub fn allowed_start(&self, name: &SubscriptionName, start: Offset) -> Offset {
+        let meets_sessions = self.has_names || start < self.chains_end;
+        if meets_sessions && !self.is_subscribed() && !name.is_export() {
+            return start.max(self.unsubscribed_from).max(self.chains_end);
+        }
+        start
+    }
+
+    /// Fails if the subscription `name` of the partition `topic` could fork a finished chain of
+    /// continued tasks by running the tasks from `start` on.
+    pub fn check_after_chains(
+        &self,
+        topic: &TopicName,
+        name: &SubscriptionName,
+        start: Offset,
+    ) -> Result<(), Fault> {
+        let end = self.chains_end;
+        if start < end && !name.is_export() {
+            return Err(Fault::precondition(format!(
+                "`{topic}` may have finished chains of continued tasks before offset {end}, and \
+                 `{name}` would start the rest of a chain again from each of its tasks; use offset \
+                 {end} or later, or read the topic without a subscription"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns whether named or continued tasks are, or were, a reason to keep the queue at the one
+    /// subscription that it has.
+    pub fn keeps_patterns_out(&self) -> bool {
+        (self.has_names || self.had_names) && self.runners().count() == 1
     }
 
     /// Returns whether an exporter uses, or may use, the subscription `name`. That requires an
@@ -283,6 +322,8 @@ impl Topic {
             restored_from: None,
             has_names: false,
             names_released: false,
+            had_names: false,
+            chains_end: no_offset(),
             next_subscription: SubscriptionId(1),
         }
     }
@@ -427,6 +468,7 @@ impl Topic {
         level: u32,
     ) -> Result<(), Fault> {
         self.check_second_runner(topic, name)?;
+        self.check_after_chains(topic, name, start)?;
         let subscription = Subscription {
             id: self.take_subscription_id()?,
             kind,

@@ -12,6 +12,7 @@ mod copies;
 mod depth;
 mod dormant;
 mod expiry;
+mod finished_chains;
 mod handover;
 mod history;
 mod idle;

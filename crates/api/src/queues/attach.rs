@@ -3,6 +3,7 @@
 
 use super::deps::QueueDeps;
 use super::find_ready::PULLED_TOPICS_MAX;
+use super::notices::Notices;
 use super::selection::Selection;
 use super::{Attach, Attached, PullSource};
 use danube_broker_access::guard::{CallContext, Caller};
@@ -84,13 +85,21 @@ async fn list(deps: &QueueDeps, caller: &Caller, request: &Attach) -> Result<Att
             "`{source}` matches more than {PULLED_TOPICS_MAX} topics; use a narrower pattern"
         )));
     }
+    let notices = Notices::default();
     if let Some(pattern) = selection.pattern() {
+        // Do not list these topics, because a client that attached by name would be subscribed.
+        topics.retain(|name| {
+            let allowed = view.check_pattern_may_join(name, &request.subscription);
+            allowed.inspect_err(|fault| notices.leave_out(name.as_str(), fault)).is_ok()
+        });
         let changes = new_subscriptions(deps, &view, pattern, &topics, request, may_consume);
         let postponed = commit_all(deps, changes).await;
         // A client that attached to such a topic by name would start at its end.
         topics.retain(|name| !postponed.contains(name));
     }
-    Ok(Attached::Topics(topics))
+    let left_out = notices.take_left_out();
+    let warning = (!left_out.is_empty()).then(|| left_out.join("\n"));
+    Ok(Attached::Topics { topics, warning })
 }
 
 /// Returns the changes that subscribe to those of `topics` that are new to `pattern`. The client
@@ -110,7 +119,6 @@ fn new_subscriptions(
             && topic.delivery == Delivery::Reliable
             && !topic.subscriptions.contains_key(subscription)
             && view.check_subscription_count(name, subscription, deps.catalog.defaults()).is_ok()
-            && !(topic.has_names && topic.is_subscribed())
         {
             unsubscribed.push((name, topic));
         }

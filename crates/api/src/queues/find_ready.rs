@@ -189,6 +189,9 @@ impl Search<'_> {
         let name = TopicName::parse(topic)?;
         self.caller.check(&self.deps.access, Permission::Consume, &name)?;
         self.deps.catalog.catch_up_if_missing(&name).await;
+        if self.request.is_pattern && !self.request.must_exist {
+            self.deps.catalog.view().check_pattern_may_join(&name, self.subscription)?;
+        }
         let if_missing = self.if_missing(&name);
         let Search { deps, caller, subscription, options, .. } = *self;
         let prepared =

@@ -323,7 +323,11 @@ pub enum Attached {
     },
     /// The topics or partitions behind a pattern or a partitioned topic. The client must attach to
     /// each.
-    Topics(Vec<TopicName>),
+    Topics {
+        topics: Vec<TopicName>,
+        /// Says which topics the pattern leaves out, and why.
+        warning: Option<String>,
+    },
 }
 
 /// Takes the next messages of an attached consumer.

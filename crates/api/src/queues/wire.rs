@@ -413,9 +413,9 @@ pub(super) fn encode_attached(attached: Attached) -> proto::AttachResponse {
         Attached::Consumer { handle, warning, knows_starts } => {
             proto::AttachResponse { handle, topics: Vec::new(), warning, knows_starts }
         }
-        Attached::Topics(topics) => {
+        Attached::Topics { topics, warning } => {
             let topics = topics.iter().map(ToString::to_string).collect();
-            proto::AttachResponse { topics, ..proto::AttachResponse::default() }
+            proto::AttachResponse { topics, warning, ..proto::AttachResponse::default() }
         }
     }
 }
@@ -427,7 +427,8 @@ pub(super) fn decode_attached(response: Response<Bytes>) -> Result<Attached, Fau
         return Ok(Attached::Consumer { handle, warning, knows_starts });
     }
     let topics = response.topics.iter().map(|name| TopicName::parse(name));
-    topics.collect::<Result<_, Fault>>().map(Attached::Topics)
+    let topics = topics.collect::<Result<_, Fault>>()?;
+    Ok(Attached::Topics { topics, warning: response.warning })
 }
 
 pub(super) fn parse_receive(request: proto::ReceiveRequest) -> Result<Receive, Fault> {
@@ -672,7 +673,8 @@ mod tests {
         assert_eq!(parse_attach(decode(attach.to_wire().encoded()).unwrap()), Ok(attach));
         let warning = Some("changed".into());
         let consumer = Attached::Consumer { handle: "1f".into(), warning, knows_starts: true };
-        for attached in [consumer, Attached::Topics(vec![topic()])] {
+        let listed = Attached::Topics { topics: vec![topic()], warning: Some("left out".into()) };
+        for attached in [consumer, listed] {
             assert_eq!(decode_attached(response(encode_attached(attached.clone()))), Ok(attached));
         }
         let handle = "1f".into();

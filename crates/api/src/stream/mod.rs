@@ -11,6 +11,7 @@ mod adapter;
 mod consumers;
 mod deps;
 mod frame_memory;
+mod left_out;
 mod locate;
 mod outbox;
 mod patterns;

@@ -2,6 +2,7 @@
 //! topics, and setting the workers' subscription and retry policy.
 
 use super::{Outcome, Stamp, TopicRef};
+use crate::topic::{is_no_offset, no_offset};
 use crate::{Catalog, Companion, NAMES_LIMIT_ENDS, ObjectKey, Topic, is_companion_topic};
 use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Offset, TopicId};
@@ -35,7 +36,13 @@ pub enum UpdateQueue {
     KeepNames { topic: TopicId },
     /// Records that the owner of `epoch` has found no named or continued task in a partition. The
     /// release of the last partition removes the queue's mark.
-    ReleaseNames { topic: TopicId, epoch: Epoch },
+    ReleaseNames {
+        topic: TopicId,
+        epoch: Epoch,
+        /// The partition's [`Topic::chains_end`], unless that is higher already.
+        #[serde(default = "no_offset", skip_serializing_if = "is_no_offset")]
+        chains_end: Offset,
+    },
     /// Applies `retry` to a subscription's failure policy, unless an operator has set that policy.
     Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
     /// Creates a `Shared` subscription. An existing one keeps its type.
@@ -88,12 +95,14 @@ impl Catalog {
 
     /// Applies [`UpdateQueue::ReleaseNames`]. It has no effect if the partition has got another
     /// owner since `epoch`, because that owner may have stored a named task.
-    fn release_names(&mut self, name: &TopicName, epoch: Epoch) {
+    fn release_names(&mut self, name: &TopicName, epoch: Epoch, chains_end: Offset) {
         let Some(record) = self.topic_mut(name) else { return };
         if record.epoch != epoch || !record.has_names {
             return;
         }
         record.names_released = true;
+        record.had_names = true;
+        record.chains_end = record.chains_end.max(chains_end);
         let partitions = self.partitions(&name.base());
         if partitions.iter().filter_map(|name| self.topic(name)).any(Topic::holds_names) {
             return;
@@ -218,7 +227,9 @@ impl UpdateQueue {
                     }
                 }
             }
-            UpdateQueue::ReleaseNames { epoch, .. } => catalog.release_names(&name, *epoch),
+            UpdateQueue::ReleaseNames { epoch, chains_end, .. } => {
+                catalog.release_names(&name, *epoch, *chains_end);
+            }
             UpdateQueue::Subscribe { subscription, start, .. } => {
                 let mut topics = Vec::new();
                 let queue = catalog.topic(&name).expect("it was found by its ID");

@@ -1,5 +1,6 @@
 //! `topics branch`: creates a topic that starts with the messages of another.
 
+use super::describe_topic;
 use crate::args::{TopicArg, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -7,7 +8,7 @@ use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
-use danube_core::{Position, WallMs};
+use danube_core::{Position, TopicName, WallMs};
 use danube_wire::proto::danube_admin::BranchTopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -77,6 +78,22 @@ pub struct Branched {
     segments: u32,
     /// Number of newer messages, outside those segments, that are shared with the source.
     messages: u64,
+    /// What can go wrong when a subscription runs the shared messages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+/// Warns if a branch of `source` may share continued tasks with it. The branch exists already, so a
+/// failure to find that out is no error.
+async fn chain_warning(source: &TopicName, session: &Session) -> Option<String> {
+    let described = describe_topic(source, session).await.ok()?;
+    (described.has_names || !described.chain_ends.is_empty()).then(|| {
+        format!(
+            "`{source}` may have chains of continued tasks, and a worker that runs the shared \
+             messages starts the rest of a chain again from each of its tasks; to run a chain \
+             once, end the branch at its first task with --at"
+        )
+    })
 }
 
 impl Operation for Branch {
@@ -109,6 +126,7 @@ impl Operation for Branch {
             last_offset: response.branched_up_to_offset,
             segments: response.copied_segments,
             messages: response.copied_local_messages,
+            warnings: chain_warning(&source, session).await.into_iter().collect(),
         })
     }
 }
@@ -120,5 +138,9 @@ impl Output for Branched {
              read it: danube consume --topic {} --subscription NAME --from earliest",
             self.topic, self.source, self.last_offset, self.topic
         )
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.warnings.clone()
     }
 }

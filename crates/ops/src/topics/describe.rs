@@ -15,6 +15,7 @@ use danube_core::intent::Persistence;
 use danube_wire::proto::control;
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// Show a topic's settings and partitions, and the progress of its subscriptions
 #[derive(Debug, clap::Args)]
@@ -58,6 +59,14 @@ pub struct DescribedTopic {
     /// subscription, and its partitions cannot change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_named_tasks: bool,
+    /// Present and true if no pattern adds a second subscription, because the topic has or had
+    /// named or continued tasks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    keeps_patterns_out: bool,
+    /// For each partition that may still have finished chains of continued tasks, the offset before
+    /// which no subscription can start or seek.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    chain_ends: BTreeMap<String, u64>,
     schema_subject: Option<String>,
     schema_id: Option<u64>,
     schema_version: Option<u32>,
@@ -197,6 +206,8 @@ impl From<control::DescribeTopicResponse> for DescribedTopic {
             persistence: wire.persistence,
             ordered: wire.is_ordered,
             has_named_tasks: wire.has_names,
+            keeps_patterns_out: wire.keeps_patterns_out,
+            chain_ends: wire.chain_ends.into_iter().collect(),
             schema_subject: wire.schema_subject,
             schema_id: wire.schema_id,
             schema_version: wire.schema_version,
@@ -338,6 +349,14 @@ fn text(topic: &DescribedTopic) -> String {
     if topic.has_named_tasks {
         lines.push("Named or continued tasks: one subscription, and fixed partitions".into());
         lines.push(format!("  {NAMES_LIMIT_ENDS}"));
+    } else if topic.keeps_patterns_out {
+        lines.push("Had named or continued tasks: no pattern adds a second subscription".into());
+    }
+    for (partition, end) in &topic.chain_ends {
+        lines.push(format!(
+            "Finished chains of tasks: no subscription starts or seeks before {partition}@{end} \
+             while earlier messages are kept"
+        ));
     }
     lines.extend(topic.template.iter().map(|pattern| format!("Template: {pattern}")));
     lines.extend(topic.branch_of.iter().map(|source| format!("Branch of: {source}")));

@@ -110,6 +110,8 @@ impl Topics {
         let topic = due.topic.id;
         // Without a quorum, fail before any request has to wait.
         catalog.current_view().await?;
+        // A chain that ends after this search keeps its entry, and so prevents the release.
+        let chains_end = self.chains_end(due).await?;
         let Some(lock) = self.deps.mark_locks.try_exclude(topic) else { return Ok(()) };
         if self.table.contains(topic) {
             let changing = || Fault::retry("the queue is being loaded or unloaded");
@@ -119,7 +121,7 @@ impl Topics {
         if sessions::has_work(&due.log) || sessions::has_names(&due.log) {
             return Ok(());
         }
-        let release = UpdateQueue::ReleaseNames { topic, epoch: due.topic.epoch };
+        let release = UpdateQueue::ReleaseNames { topic, epoch: due.topic.epoch, chains_end };
         let command = Command::new(release.into(), Clock::wall());
         catalog.commit_holding(command, Hold::new(lock)).await.map(drop)
     }

@@ -116,9 +116,9 @@ pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
             warning,
             knows_starts: (reports_starts && knows_starts).then_some(true),
         },
-        Attached::Topics(topics) => {
+        Attached::Topics { topics, warning } => {
             let topics = topics.iter().map(ToString::to_string).collect();
-            AttachResponse { handle: None, topics, warning: None, knows_starts: None }
+            AttachResponse { handle: None, topics, warning, knows_starts: None }
         }
     };
     Ok(json_response(&response))

@@ -14,7 +14,18 @@ fn keep(partition: u32) -> Change {
 }
 
 pub(super) fn release(partition: u32, epoch: u32) -> Change {
-    UpdateQueue::ReleaseNames { topic: TopicId(partition), epoch: Epoch(epoch) }.into()
+    let chains_end = Offset(0);
+    UpdateQueue::ReleaseNames { topic: TopicId(partition), epoch: Epoch(epoch), chains_end }.into()
+}
+
+fn release_after_chains(end: u64) -> Change {
+    UpdateQueue::ReleaseNames { topic: TopicId(1), epoch: Epoch(1), chains_end: Offset(end) }.into()
+}
+
+fn subscribe_at(name: &str, start: u64) -> Change {
+    let starts = [(topic(JOBS), Offset(start))].into();
+    let kind = SubscriptionType::Shared;
+    CreateSubscription { topic: topic(JOBS), subscription: subscription(name), kind, starts }.into()
 }
 
 /// Returns whether a queue of two partitions refuses a third after it was marked, and `changes`.
@@ -83,4 +94,47 @@ fn a_release_by_another_owner_or_before_the_mark_has_no_effect() {
     let repeated = [release(2, 1), keep(1), release(1, 1)];
     assert!(is_fixed_after([&ended[..], &repeated[..]].concat()));
     assert!(release(1, 1).needs_fence());
+}
+
+#[test]
+fn no_second_subscription_starts_among_finished_chains() {
+    let mut changes = vec![queue(JOBS).into(), subscribe_at("workers", 0)];
+    changes.extend([keep(1), release_after_chains(4), keep(1), release(1, 1)]);
+    let catalog = after(changes);
+    assert_eq!(refusal(&catalog, subscribe_at("audit", 3)), Some(FaultKind::Precondition));
+    assert_eq!(refusal(&catalog, subscribe_at("audit", 4)), None);
+}
+
+#[test]
+fn a_new_first_subscription_skips_finished_chains() {
+    let ends = [(topic(JOBS), Offset(9))].into();
+    let delete = DeleteSubscription { topic: topic(JOBS), subscription: subscription("old"), ends };
+    let mut changes = vec![queue(JOBS).into(), subscribe_at("old", 0)];
+    changes.extend([keep(1), release_after_chains(4), delete.into()]);
+    for (requested, expected) in [(0, 9), (3, 9), (4, 4)] {
+        let catalog = after([changes.clone(), vec![subscribe_at("new", requested)]].concat());
+        let created = catalog.subscription(&topic(JOBS), &subscription("new")).unwrap();
+        assert_eq!(created.start, Offset(expected));
+    }
+}
+
+#[test]
+fn no_pattern_adds_the_second_subscription_of_a_queue_that_had_names() {
+    let joinable = |changes: &[Change], name: &str| {
+        let catalog = after(changes.to_vec());
+        let partitions = catalog.partitions(&topic(JOBS));
+        let may_join =
+            |one: &&TopicName| catalog.check_pattern_may_join(one, &subscription(name)).is_ok();
+        partitions.iter().filter(may_join).count()
+    };
+    let jobs = CreateTopic { partitions: Some(2), ..queue(JOBS) };
+    let mut changes = vec![jobs.into(), keep(1), release(1, 1), release(2, 1), grow(3)];
+    assert_eq!(joinable(&changes, "audit"), 3);
+    changes.insert(1, subscribe_at("workers", 0));
+    assert_eq!(joinable(&changes[..2], "audit"), 2);
+    assert_eq!(joinable(&changes[..3], "audit"), 0);
+    assert_eq!(joinable(&changes, "audit"), 0);
+    assert_eq!(joinable(&changes, "workers"), 3);
+    changes.push(subscribe_at("analytics", 0));
+    assert_eq!(joinable(&changes, "audit"), 3);
 }

@@ -180,10 +180,10 @@ impl Dispatch for ReliableTopic {
         to: Offset,
         reply: Reply<()>,
     ) -> Option<Offset> {
-        if let Some((_, topic)) = self.deps.catalog.view().topic_by_id(self.topic.id)
+        if let Some((name, topic)) = self.deps.catalog.view().topic_by_id(self.topic.id)
             && let Some(sub) = self.subscriptions.get(subscription)
             && let Err(fault) =
-                check_seek(topic, &self.log, subscription, sub.engine.progress(), to)
+                check_seek(name, topic, &self.log, subscription, sub.engine.progress(), to)
         {
             let _ = reply.send(Err(fault));
             return None;

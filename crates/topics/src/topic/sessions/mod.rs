@@ -17,6 +17,7 @@ pub(super) use claims::SessionState;
 pub(crate) use mark::MarkLocks;
 pub use mark::SessionPermit;
 pub(super) use seeks::check_seek;
+pub(crate) use seeks::finished_end;
 pub use signal::Signal;
 pub use start::{Start, Starter};
 pub(crate) use table::{EntryChange, first_logs, has_work};

@@ -171,7 +171,7 @@ impl LiveStream {
         };
         match self.backend.queues.attach(&self.credentials, request).await? {
             Attached::Consumer { handle, .. } => Ok(handle),
-            Attached::Topics(_) => Err(self.deleted()),
+            Attached::Topics { .. } => Err(self.deleted()),
         }
     }
 
