@@ -39,6 +39,11 @@ COMMANDS = [
 ]
 
 
+def lacked(text: str) -> list[str]:
+    """Returns the permissions that the denials in `text` name."""
+    return re.findall(r" lacks (\w+)", text)
+
+
 def console(broker: Broker, token: str | None = None, **query: str) -> requests.Response:
     with requests.Session() as session:
         session.trust_env = False
@@ -92,6 +97,24 @@ class NamePermissions(unittest.TestCase):
 
             self.assertGreater(self.assert_alike(verb, status), {403}, verb)
 
+    def test_a_denial_names_the_permission_that_the_id_needs(self) -> None:
+        looker = self.enterContext(Api(self.broker, self.tokens["Lookup"]))
+        tasks = self.finished_task()
+        for verb, body in ROUTES:
+            method = "GET" if body is None else "POST"
+            by_id, by_name = (lacked(looker.request(method, f"/tasks{task}{verb}", json=body).text) for task in tasks)
+            self.assertEqual((by_name, len(by_id)), (by_id, 1), verb)
+        resolve = f"/tasks{tasks[1]}:resolve"
+        for permission in "Produce", "Consume", "ReadPayload", "ManageTopic":
+            denial = looker.get(f"{resolve}?for_permission={permission}").text
+            self.assertEqual(lacked(denial), [permission])
+            self.assertNotIn("enough too", denial)
+        # Naming a permission that the caller has does not admit the call.
+        for query in "", "?for_permission=Lookup", "?for_permission=nonsense":
+            denied = looker.get(resolve + query)
+            self.assertEqual(denied.status_code, 403)
+            self.assertIn("Consume, ReadPayload or ManageTopic is enough too", denied.text)
+
     def test_a_denial_does_not_show_whether_a_queue_exists(self) -> None:
         def denial(verb: str, body: object) -> str:
             with Api(self.broker, self.tokens["Lookup"]) as api:
@@ -106,13 +129,13 @@ class NamePermissions(unittest.TestCase):
     def test_commands(self) -> None:
         for command in COMMANDS:
 
-            def outcome(token: str, task: str, command: str = command) -> tuple[int, bool]:
+            def outcome(token: str, task: str, command: str = command) -> tuple[int, str]:
                 words = (command if "TASK" in command else f"{command} TASK").replace("TASK", task).split()
                 line = [str(DANUBE), "ctl", "tasks", *words, "--ca", str(self.broker.ca), "--token", token]
                 environment = self.broker.client_environment()
                 done = subprocess.run(line, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
                 self.assertNotIn("Usage:", done.stderr)
-                return done.returncode, " lacks " in done.stderr
+                return done.returncode, " ".join(lacked(done.stderr))
 
             self.assertGreater(len(self.assert_alike(command, outcome)), 1, command)
 
@@ -146,7 +169,15 @@ class NamePermissions(unittest.TestCase):
         for other in others:
             for response in holder.get(f"{other.path}:output"), holder.post(f"{other.path}:cancel", json={}):
                 denials.add((response.status_code, response.json()["error"]["message"]))
-        self.assertEqual([status for status, _ in denials], [403])
+        own = session.task()["id"]
+        self.assertEqual(denials, {(403, f"this task token is valid only for task `{own}` and its successors")})
+        other_call = (
+            "a task token can only read the output of its task or cancel it, and this call needs an ordinary token; "
+            "get one with `danube ctl security tokens issue`"
+        )
+        for path in session.path, f"{session.path}:resolve", f"{others[0].path}:resolve":
+            refused = holder.get(path)
+            self.assertEqual((refused.status_code, refused.json()["error"]["message"]), (401, other_call), path)
         with holder.get(f"{session.path}:output", stream=True) as output:
             self.assertEqual(output.status_code, 200)
         holder.call(f"{session.path}:cancel")

@@ -1,5 +1,6 @@
 """Each call that takes a task's id takes its name, with the same permissions."""
 
+import re
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -7,7 +8,7 @@ from danube_tasks import Client, Context, Refused, named, worker
 from danube_tasks.testing import local_broker
 from support import Case
 
-ROLES = ["Produce", "Consume", "ReadPayload", "ManageTopic,ReadPayload"]
+ROLES = ["Produce", "Consume", "ReadPayload", "ManageTopic,ReadPayload", "Lookup"]
 
 
 @worker("jobs")
@@ -39,7 +40,8 @@ async def outcome(call: Awaitable[object]) -> str:
     try:
         await call
     except Refused as refusal:
-        return "denied" if " lacks " in str(refusal) else "refused"
+        lacked = re.search(r"lacks \w+", str(refusal))
+        return lacked[0] if lacked else "refused"
     return "done"
 
 
@@ -69,4 +71,4 @@ class NamePermissions(Case):
             by_id = {role: await outcome(call(client, task)) for role, client in clients.items()}
             by_name = {role: await outcome(call(client, named("jobs", "order-42"))) for role, client in clients.items()}
             self.assertEqual(by_name, by_id, what)
-            self.assertGreater(set(by_id.values()), {"denied"}, what)
+            self.assertEqual({found.startswith("lacks") for found in by_id.values()}, {True, False}, what)

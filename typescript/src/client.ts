@@ -221,7 +221,7 @@ export class Client implements AsyncDisposable {
     const reason = options.reason ?? "";
     if (!(root instanceof TaskName)) return cancelTree(transport, root, topics, reason);
     if (!topics.length) return cancelNamed(transport, root, reason);
-    return cancelTree(transport, await fullRoot(transport, root), topics, reason);
+    return cancelTree(transport, await fullRoot(transport, root, "Consume"), topics, reason);
   }
 
   /**
@@ -284,7 +284,7 @@ export class Client implements AsyncDisposable {
 
   /** Returns a task's state, attempts and result. */
   async get(task: string | TaskName): Promise<TaskInfo> {
-    const { id } = await resolveTask(this.#backend.transport, task);
+    const { id } = await resolveTask(this.#backend.transport, task, "ReadPayload");
     const { tasks, gaps } = await listTasks(this.#backend.transport, { task: id });
     if (!tasks[0]) throw gaps.length ? new Refused(gaps.join("; ")) : noTask(id);
     for (const gap of gaps) {

@@ -8,7 +8,7 @@ import { named, Refused, worker } from "danube-tasks";
 import { localBroker } from "danube-tasks/testing";
 import { connect } from "./support.js";
 
-const ROLES = ["Produce", "Consume", "ReadPayload", "ManageTopic,ReadPayload"];
+const ROLES = ["Produce", "Consume", "ReadPayload", "ManageTopic,ReadPayload", "Lookup"];
 const CALLS = {
   get: (client, task) => client.get(task),
   result: (client, task) => client.result(task),
@@ -29,7 +29,7 @@ async function outcome(call) {
     return "done";
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
-    return error.kind;
+    return error.kind === "denied" ? /lacks \w+/.exec(error.message)[0] : error.kind;
   }
 }
 
@@ -56,6 +56,6 @@ test("a name has the outcome of its id under each permission", async (t) => {
     const outcomes = (given) => Promise.all(clients.map((client) => outcome(call(client, given))));
     const byId = await outcomes(task);
     assert.deepEqual(await outcomes(named("jobs", "order-42")), byId, what);
-    assert.ok(byId.includes("denied") && byId.some((one) => one !== "denied"), `${what}: ${byId.join()}`);
+    assert.equal(new Set(byId.map((one) => one.startsWith("lacks"))).size, 2, `${what}: ${byId.join()}`);
   }
 });

@@ -151,7 +151,7 @@ class Client:
         Raises `TaskFailed`, `ResultExpired` or `TimeoutError`. With `timeout=0` it checks once, and with None it has no limit.
         A task that was retried or continued has the result of its last retry or successor.
         """
-        task = await self._id_of(task, None if timeout is None else seconds(timeout) or self._timeout_s)
+        task = await self._id_of(task, "Produce", None if timeout is None else seconds(timeout) or self._timeout_s)
         return await waiting_for_task(split_task_id(task)[0], partial(self._result, task, timeout, result_type, subscription))
 
     async def _result(self, task: str, timeout: Duration | None, result_type: Any, subscription: str) -> Any:
@@ -254,7 +254,7 @@ class Client:
         if isinstance(root, TaskName):
             if not topics:
                 return await self._by_name(root, Trees(self._call).cancel_named(root, reason))
-            root = await self._root(root)
+            root = await self._root(root, "Consume")
         return await Trees(self._call).cancel(root, topics, reason)
 
     async def resume(self, task: TaskRef, answer: Any = None) -> None:
@@ -311,7 +311,7 @@ class Client:
 
     async def steps(self, task: TaskRef, *, subscription: str = "") -> list[StepEntry]:
         """Returns the step log of a task. Raises `ResultExpired` if it is no longer kept."""
-        task = await self._id_of(task, self._timeout_s)
+        task = await self._id_of(task, "Consume", self._timeout_s)
         entries: list[StepEntry] = []
         while True:
             page = await _needing_steps(self._call("ReadSteps", task=task_id(task), subscription=subscription, after=len(entries)))
@@ -337,7 +337,7 @@ class Client:
 
         `base_url` is the broker's HTTP address as the browser reaches it: by default DANUBE_HTTP_ADDR, or else port 8080.
         """
-        task = task_id(await self._id_of(task, self._timeout_s))
+        task = task_id(await self._id_of(task, "Produce", self._timeout_s))
         issued = await _needing_steps(self._call("IssueTaskToken", task=task, ttl_ms=max(1, millis(ttl)), may_cancel=may_cancel))
         base = self._backend().cluster.http_url(base_url or os.environ.get("DANUBE_HTTP_ADDR"))
         return f"{base}/v1/tasks{quote(task, safe='/@')}:output" + (issued.token and f"?access_token={quote(issued.token)}")
@@ -451,7 +451,7 @@ class Client:
         """
         if isinstance(new_keys, str):
             raise TypeError("`new_keys` takes a list of names")
-        task = await self._id_of(task, self._timeout_s)
+        task = await self._id_of(task, "ReadPayload", self._timeout_s)
         options = {"from_step": from_step, "from_start": from_start, "new_keys": new_keys, "again": again}
         audience = {"subscription": subscription or None, "only_failed_subscription": only_failed_subscription}
         request = {"task": task_id(task), **audience, **options}
@@ -480,11 +480,11 @@ class Client:
         async with running(self, workers, seconds(grace)) as group:
             await on_io(group.serve())
 
-    async def _id_of(self, task: TaskRef, limit_s: float | None) -> str:
-        """Resolves a name, for a call whose requests must all concern the same task."""
+    async def _id_of(self, task: TaskRef, permission: str, limit_s: float | None) -> str:
+        """Resolves a name, for a call that needs `permission` and whose requests must all concern the same task."""
         if (name := as_name(task)) is None:
             return cast(str, task)
-        found = await self._within("ResolveTask", on_io(self._backend().names.resolve(str(name)), limit_s), limit_s)
+        found = await self._within("ResolveTask", on_io(self._backend().names.resolve(str(name), permission), limit_s), limit_s)
         typed: str = expecting(found, expected_from(name._queue))
         return typed
 
@@ -497,9 +497,10 @@ class Client:
                 raise Refused(NO_SESSIONS) from None
             raise
 
-    async def _root(self, root: TaskRef) -> str:
+    async def _root(self, root: TaskRef, permission: str = "ReadPayload") -> str:
         if isinstance(root, TaskName):
-            if first := await self._within("ResolveTask", on_io(self._backend().names.first_task(str(root)), self._timeout_s)):
+            lookup = self._backend().names.first_task(str(root), permission)
+            if first := await self._within("ResolveTask", on_io(lookup, self._timeout_s)):
                 return first
             info = await self.get(root)
             return info.first_task or info.id

@@ -61,7 +61,7 @@ interface RetryResponse {
  */
 export async function retryTask(transport: Transport, task: string, options: RetryTaskOptions): Promise<Retried> {
   checkNames(options, ["fromStep", "fromStart", "newKeys", "again", "subscription", "onlyFailedSubscription"]);
-  const { id } = await resolveTask(transport, task);
+  const { id } = await resolveTask(transport, task, "ReadPayload");
   if ((await listTasks(transport, { task: id })).is_truncated === undefined) {
     throw new Refused("the broker runs a version that lacks this call; upgrade it, or use `danube ctl`", "unsupported");
   }

@@ -48,7 +48,7 @@ export class Listing {
     if (options.taskName !== undefined) checkTaskName(options.taskName);
     const filters = {
       topic: topic && topicName(topic),
-      root: await fullRoot(transport, options.root ?? ""),
+      root: await fullRoot(transport, options.root ?? "", "ReadPayload"),
       key: options.key ?? "",
       state: choice(options.state ?? ""),
       signal: options.signal ?? "",

@@ -41,7 +41,7 @@ export class Results {
 
   /** Returns the task in whatever state it is. */
   async check(task: TaskId | NamedTask, subscription: string, limits: Limits): Promise<Task> {
-    const { id, partition, offset } = await resolveTask(this.transport, task.id, limits);
+    const { id, partition, offset } = await resolveTask(this.transport, task.id, "Produce", limits);
     const { tasks } = await this.transport.call<Found>(
       topicPath(partition, "results"),
       { offsets: [offset], subscription },
@@ -66,7 +66,7 @@ export class Results {
   #watchNamed({ id }: NamedTask, subscription: string, limits: Limits): Promise<Task> {
     return this.transport.within(`task ${id}`, limits, async (signal) => {
       const rest = { timeoutMs: Infinity, signal };
-      return this.watch(await resolveTask(this.transport, id, rest), subscription, rest);
+      return this.watch(await resolveTask(this.transport, id, "Produce", rest), subscription, rest);
     });
   }
 

@@ -6,6 +6,9 @@ import type { NewMessage, NewSignal, Task } from "../transport/wire.js";
 import { type NamedTask, parseTask, parseTaskId, type TaskId, taskPath, topicPath } from "../values/names.js";
 import { checkMessageSize } from "./publisher.js";
 
+/** The permission that a call needs with a task's id. A denial of the name's lookup names it. */
+export type Permission = "Produce" | "Consume" | "ReadPayload" | "ManageTopic";
+
 /** Each request under way needs a connection. */
 const REQUESTS_MAX = 64;
 
@@ -51,15 +54,25 @@ export class Starter {
  * Resolves a task's id or name to its id. A call with several requests must use the id, because a name may pass to
  * another task meanwhile.
  */
-export async function resolveTask(transport: Transport, task: unknown, limits?: Limits): Promise<TaskId> {
+export async function resolveTask(
+  transport: Transport,
+  task: unknown,
+  permission: Permission,
+  limits?: Limits,
+): Promise<TaskId> {
   const given = parseTask(task);
-  return "offset" in given ? given : parseTaskId((await holderOf(transport, given, limits)).task);
+  return "offset" in given ? given : parseTaskId((await holderOf(transport, given, permission, limits)).task);
 }
 
 /** Finds the task that has a name, and the first task of its chain. Any permission on tasks is enough. */
-export async function holderOf(transport: Transport, { id, topic }: NamedTask, limits?: Limits): Promise<Holder> {
+export async function holderOf(
+  transport: Transport,
+  { id, topic }: NamedTask,
+  permission: Permission,
+  limits?: Limits,
+): Promise<Holder> {
   try {
-    return await transport.call<Holder>(taskPath(id, "resolve"), undefined, limits);
+    return await transport.call<Holder>(`${taskPath(id, "resolve")}?for_permission=${permission}`, undefined, limits);
   } catch (error) {
     if (!(error instanceof Refused && mayLackResolve(error))) throw error;
   }

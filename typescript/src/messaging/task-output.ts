@@ -107,7 +107,7 @@ export async function outputUrl(transport: Transport, task: string, options: Out
   // Send at least 1 ms, because the broker reads 0 as its default lifetime.
   const body = { ttl_ms: Math.max(1, millis(ttl)), may_cancel: mayCancel };
   // Resolve a name to an id: a token covers one task and its successors, not a later task with the same name.
-  const { id } = await resolveTask(transport, task);
+  const { id } = await resolveTask(transport, task, "Produce");
   const { token } = await transport.call<{ token: string }>(taskPath(id, "token"), body).catch(explainOldBroker);
   return baseUrl.replace(/\/$/, "") + taskPath(id, "output") + queryOf({ access_token: token });
 }

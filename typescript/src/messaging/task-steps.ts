@@ -91,7 +91,7 @@ export function readPage(
 }
 
 export async function readSteps(transport: Transport, task: string, subscription: string): Promise<StepEntry[]> {
-  const { id } = await resolveTask(transport, task);
+  const { id } = await resolveTask(transport, task, "Consume");
   const all: StepEntry[] = [];
   for (;;) {
     const { entries, len, is_expired } = await readPage(transport, id, subscription, all.length);

@@ -5,7 +5,7 @@ import { TaskName } from "../queue.js";
 import type { Transport } from "../transport/transport.js";
 import type { TaskList } from "../transport/wire.js";
 import { baseName, isSpelledName, namedTask, parseTaskId, topicPath } from "../values/names.js";
-import { byName, holderOf } from "./sessions.js";
+import { byName, holderOf, type Permission } from "./sessions.js";
 
 const SHORT_ID = /^[^/].*@\d{1,15}$/;
 const FULL_ID = /^\/[^/]+\/.+@\d{1,15}$/;
@@ -16,8 +16,14 @@ export function listTasks(transport: Transport, query: Record<string, string>): 
 }
 
 /** Expands a short task id. A tree may have any name, so an existing tree that is called `jobs@7` wins. */
-export async function fullRoot(transport: Transport, root: string | TaskName, topics: string[] = []): Promise<string> {
-  if (root instanceof TaskName) return (await holderOf(transport, namedTask(root.topic, root.text))).first_task;
+export async function fullRoot(
+  transport: Transport,
+  root: string | TaskName,
+  permission: Permission,
+  topics: string[] = [],
+): Promise<string> {
+  if (root instanceof TaskName)
+    return (await holderOf(transport, namedTask(root.topic, root.text), permission)).first_task;
   if (isSpelledName(root))
     transport.logger.warn(`${JSON.stringify(root)} stands for a tree here; for a name, pass named(queue, text)`);
   if (!SHORT_ID.test(root)) return root;
@@ -37,7 +43,7 @@ export async function cancelTree(
   reason: string,
 ): Promise<number> {
   if (!given) throw new Refused("name the task or the tree to cancel");
-  const root = await fullRoot(transport, given, topics);
+  const root = await fullRoot(transport, given, "Consume", topics);
   const cancelled = new Set<string>();
   let interrupted = 0;
   // Until it is interrupted, a task may submit another to a topic that had none.

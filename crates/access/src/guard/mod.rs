@@ -98,6 +98,7 @@ pub struct AuthRequest<'a> {
     resource: Result<AuthResource, Fault>,
     secondary_topic: Result<Option<(Permission, TopicName)>, Fault>,
     single_task: Option<TaskRef>,
+    permission_to_name: Option<Permission>,
 }
 
 impl AuthRequest<'_> {
@@ -114,6 +115,7 @@ impl AuthRequest<'_> {
             resource: request.resource(&control.catalog.view()),
             secondary_topic: request.secondary_topic(),
             single_task: request.single_task(),
+            permission_to_name: request.permission_to_name(),
         })
     }
 
@@ -127,6 +129,7 @@ impl AuthRequest<'_> {
             resource: Ok(AuthResource::Cluster),
             secondary_topic: Ok(None),
             single_task: None,
+            permission_to_name: None,
         })
     }
 }
@@ -141,7 +144,14 @@ pub async fn admit(
     access: &'static Access,
     auth_request: Option<AuthRequest<'_>>,
 ) -> Result<Admitted, Fault> {
-    let Some(AuthRequest { headers, peer, resource, secondary_topic, single_task }) = auth_request
+    let Some(AuthRequest {
+        headers,
+        peer,
+        resource,
+        secondary_topic,
+        single_task,
+        permission_to_name,
+    }) = auth_request
     else {
         return Ok(Admitted::default());
     };
@@ -164,7 +174,7 @@ pub async fn admit(
                 if control.is_edge(&view, claims, headers)
                     && view.may_use_subject(&claims.principal, subject.as_str()));
         if !reads_usable_schema && !reads_schema_as_edge {
-            control.authorize_call(&view, claims, access, target)?;
+            control.authorize_call(&view, claims, access, target, permission_to_name)?;
         }
         target.check(access)?;
         resource.clone()?;
@@ -522,21 +532,31 @@ impl AccessControl {
         headers.contains_key(EDGE_HEADER) && Permission::PUBLISHING.into_iter().any(has)
     }
 
-    /// Like [`authorize`](Self::authorize), for any permission that admits the call.
+    /// Like [`authorize`](Self::authorize), for any permission that admits the call. A denial
+    /// names `permission_to_name` if that is one of them.
     fn authorize_call(
         &self,
         view: &Catalog,
         claims: &TokenClaims,
         access: &Access,
         resource: &AuthResource,
+        permission_to_name: Option<Permission>,
     ) -> Result<(), Fault> {
-        if alternative_permissions(access)
-            .iter()
-            .any(|other| self.may(view, claims, *other, resource))
-        {
+        let alternatives = alternative_permissions(access);
+        if alternatives.iter().any(|other| self.may(view, claims, *other, resource)) {
             return Ok(());
         }
-        self.authorize(view, claims, access.permission, resource)
+        let Err(mut denial) = self.authorize(view, claims, access.permission, resource) else {
+            return Ok(());
+        };
+        if let Some(other) = permission_to_name.filter(|other| alternatives.contains(other)) {
+            return self.authorize(view, claims, other, resource);
+        }
+        if access.call == RESOLVE_TASK.call && permission_to_name != Some(access.permission) {
+            denial.message += ". To look up a task's name, Consume, ReadPayload or ManageTopic is \
+                               enough too: grant the one that the operation needs with an id";
+        }
+        Err(denial)
     }
 
     /// Checks that the token has `permission` on the resource.

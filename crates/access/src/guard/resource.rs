@@ -154,6 +154,11 @@ pub trait AuthorizableRequest {
     fn single_task(&self) -> Option<TaskRef> {
         None
     }
+
+    /// Returns which of the permissions that the RPC accepts a denial should name.
+    fn permission_to_name(&self) -> Option<Permission> {
+        None
+    }
 }
 
 fn topic(name: &str) -> Result<AuthResource, Fault> {
@@ -294,6 +299,16 @@ impl AuthorizableRequest for task::CancelTasksRequest {
     }
 }
 
+impl AuthorizableRequest for task::ResolveTaskRequest {
+    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
+        task_topic(&self.task)
+    }
+
+    fn permission_to_name(&self) -> Option<Permission> {
+        Permission::parse(&self.for_permission).ok()
+    }
+}
+
 impl AuthorizableRequest for task::ReadOutputRequest {
     fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
         task_topic(&self.task)
@@ -422,7 +437,6 @@ resources! {
     task::ResumeTaskRequest: |req, _| task_topic(&req.task);
     task::SignalTaskRequest: |req, _| task_topic(&req.task);
     task::StartTaskRequest: |req, _| topic(&req.topic);
-    task::ResolveTaskRequest: |req, _| task_topic(&req.task);
     task::ReadStepsRequest: |req, _| task_topic(&req.task);
     task::AcceptChangeRequest: |req, _| {
         if req.task.is_empty() { topic(&req.topic) } else { task_topic(&req.task) }

@@ -1,6 +1,9 @@
 //! The checks on a call's connection, and those that precede the reading of its body.
 
-use super::{AccessControl, AuthResource, CallContext, StreamAuthorization, denied, entry, origin};
+use super::{
+    AccessControl, AuthResource, CallContext, RESOLVE_TASK, StreamAuthorization, denied, entry,
+    origin,
+};
 use crate::peer::{Identity, Peer};
 use crate::shares::Holder;
 use crate::slots::Priority;
@@ -121,14 +124,17 @@ impl AccessControl {
     ) -> Result<(), Fault> {
         super::task_token::check_call(claims, head.call)?;
         let has = |permission| self.may(view, claims, permission, &AuthResource::Unknown);
+        let has_any = || Permission::ALL.into_iter().any(has);
         match CALLS.iter().find(|access| access.call == head.call) {
             Some(access) if access.resource == Resource::Caller => Ok(()),
+            // Only the request says which permission a denial of a name's lookup should name.
+            Some(access) if *access == RESOLVE_TASK && has_any() => Ok(()),
             // Edge brokers make lookup RPCs without the `Lookup` permission, so any permission is
             // enough for those RPCs here.
             Some(access) if access.permission != Permission::Lookup => {
-                self.authorize_call(view, claims, access, target)
+                self.authorize_call(view, claims, access, target, None)
             }
-            _ if Permission::ALL.into_iter().any(has) => Ok(()),
+            _ if has_any() => Ok(()),
             _ => self.authorize(view, claims, Permission::Lookup, &AuthResource::Unknown),
         }
     }

@@ -52,7 +52,8 @@ impl Operation for Cancel {
     }
 
     async fn run(mut self, session: &Session) -> Result<Cancelled, OpError> {
-        self.root = resolve_named_root(session, &self.root, &self.within).await?;
+        self.root =
+            resolve_named_root(session, Self::SPEC.access, &self.root, &self.within).await?;
         if let Some(id) = self.unreadable_task(session).await? {
             self.root = id.to_string();
             self.within.topic = Some(id.topic.base().to_string());

@@ -114,7 +114,7 @@ impl Operation for Export {
     };
 
     async fn run(self, session: &Session) -> Result<TaskExport, OpError> {
-        let id = self.task.id(session).await?;
+        let id = self.task.id(session, Self::SPEC.access).await?;
         let subscription = self.subscription.unwrap_or_default();
         let failed = |status| log_error("the task cannot be exported", &status);
         let mut client = session.tasks().await?;

@@ -45,7 +45,8 @@ impl Operation for Get {
     };
 
     async fn run(self, session: &Session) -> Result<TaskDetails, OpError> {
-        let found = find_one_with_gaps(session, &self.task.id(session).await?).await?;
+        let found =
+            find_one_with_gaps(session, &self.task.id(session, Self::SPEC.access).await?).await?;
         let mut tasks = Vec::new();
         for task in found.tasks {
             let steps = if task.steps > 0 && self.steps > 0 {

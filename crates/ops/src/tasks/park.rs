@@ -41,7 +41,7 @@ impl Operation for Park {
     };
 
     async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
-        let task = self.task.id(session).await?.to_string();
+        let task = self.task.id(session, Self::SPEC.access).await?.to_string();
         let request = ParkTaskRequest {
             task: task.clone(),
             subscription: self.subscription.unwrap_or_default(),

@@ -57,7 +57,11 @@ impl Operation for GetResult {
 
     async fn run(self, session: &Session) -> Result<TaskOutcome, OpError> {
         self.wait
-            .outcome(session, &self.task.id(session).await?, self.subscription.unwrap_or_default())
+            .outcome(
+                session,
+                &self.task.id(session, Self::SPEC.access).await?,
+                self.subscription.unwrap_or_default(),
+            )
             .await
     }
 }

@@ -65,7 +65,8 @@ impl Operation for Retry {
     };
 
     async fn run(self, session: &Session) -> Result<Retried, OpError> {
-        let id = self.task.id(session).await?;
+        // The first call with the ID reads the task.
+        let id = self.task.id(session, access::of("/danube.task.v1.Tasks/ListTasks")).await?;
         if self.only_failed_subscription {
             require_order_level(session, "--only-failed-subscription").await?;
         }

@@ -46,7 +46,7 @@ impl Operation for GetStep {
     };
 
     async fn run(self, session: &Session) -> Result<StepValue, OpError> {
-        let task = self.task.id(session).await?.to_string();
+        let task = self.task.id(session, Self::SPEC.access).await?.to_string();
         let request = ReadStepsRequest {
             task: task.clone(),
             subscription: self.subscription.unwrap_or_default(),

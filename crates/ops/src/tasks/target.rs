@@ -5,6 +5,7 @@ use crate::args::topic_name;
 use crate::channel::call;
 use crate::error::OpError;
 use crate::session::Session;
+use danube_catalog::access::Access;
 use danube_core::task::{TaskId, TaskRef};
 use danube_wire::proto::task::{ListTasksRequest, ResolveTaskRequest};
 
@@ -25,13 +26,18 @@ impl TaskArg {
         Ok(qualified.parse()?)
     }
 
-    /// Returns the given ID, or that of the task which has the given name now.
-    pub(super) async fn id(&self, session: &Session) -> Result<TaskId, OpError> {
+    /// Returns the given ID, or that of the task which has the given name now. A denial names the
+    /// permission of `access`, the call that the ID is for.
+    pub(super) async fn id(&self, session: &Session, access: Access) -> Result<TaskId, OpError> {
         let task = self.parse()?;
         if let TaskRef::Id(id) = task {
             return Ok(id);
         }
-        let request = ResolveTaskRequest { task: task.to_string(), with_first_task: false };
+        let request = ResolveTaskRequest {
+            task: task.to_string(),
+            with_first_task: false,
+            for_permission: access.permission.as_str().to_owned(),
+        };
         let found = call(session.tasks().await?.resolve_task(request)).await;
         let found = found.map_err(|status| log_error("the name cannot be resolved", &status))?;
         Ok(found.task.parse()?)
@@ -43,6 +49,7 @@ impl TaskArg {
 /// task.
 pub(super) async fn resolve_named_root(
     session: &Session,
+    access: Access,
     root: &str,
     within: &TopicScopeArg,
 ) -> Result<String, OpError> {
@@ -50,7 +57,7 @@ pub(super) async fn resolve_named_root(
     if !matches!(task.parse(), Ok(TaskRef::Name(_))) {
         return Ok(root.to_owned());
     }
-    match task.id(session).await {
+    match task.id(session, access).await {
         Ok(id) => Ok(id.to_string()),
         Err(_) if is_tree(session, root, within).await.unwrap_or(false) => Ok(root.to_owned()),
         Err(error) => Err(error),

@@ -34,7 +34,7 @@ impl Operation for Tree {
     };
 
     async fn run(self, session: &Session) -> Result<TaskList, OpError> {
-        let root = resolve_named_root(session, &self.root, &self.within).await?;
+        let root = resolve_named_root(session, Self::SPEC.access, &self.root, &self.within).await?;
         let root = resolve_root(session, &root, &self.within).await?;
         let request = ListTasksRequest { root, limit: u32::MAX, ..self.within.request()? };
         let mut found = find(session, request.clone()).await?;

@@ -93,7 +93,7 @@ impl Client {
     /// Fails if the task has not failed, or was already retried. The request is sent only once,
     /// because a repeat could run the task again: after a transient error, check the task.
     pub async fn retry(&self, task: impl Display, how: TaskRetry) -> Result<Retried, Error> {
-        let id = self.resolve(task.to_string()).await?;
+        let id = self.resolve(task.to_string(), "ManageTopic").await?;
         if how.0.only_failed_subscription {
             self.check_only_failed_subscription(&id).await?;
         }

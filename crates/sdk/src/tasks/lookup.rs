@@ -177,7 +177,7 @@ impl Client {
     /// # Errors
     /// Fails if there is no such task, or if the caller may not produce to its topic.
     pub async fn task(&self, id: impl Display) -> Result<TaskInfo, Error> {
-        let id = self.resolve(id.to_string()).await?;
+        let id = self.resolve(id.to_string(), "Produce").await?;
         self.fetch_task(&id, Duration::ZERO).await?.ok_or_else(|| no_such_task(&id))
     }
 
@@ -193,7 +193,7 @@ impl Client {
         id: impl Display,
         timeout: Duration,
     ) -> Result<Option<TaskResult>, Error> {
-        let id = self.resolve(id.to_string()).await?;
+        let id = self.resolve(id.to_string(), "Produce").await?;
         let ended = if timeout.is_zero() {
             self.fetch_task(&id, Duration::from_millis(1)).await?
         } else {

@@ -94,7 +94,7 @@ impl Client {
     /// Cancels the task that has `name`, like [`cancel_task_tree`](Self::cancel_task_tree).
     pub async fn cancel_named(&self, name: &TaskName, reason: Option<&str>) -> Result<u32, Error> {
         // Cancel the task by its id, because a resend must not cancel the next task of that name.
-        let id = self.resolve(name.to_string()).await?;
+        let id = self.resolve(name.to_string(), "Consume").await?;
         self.cancel_task_tree(&name.queue, &id.to_string(), reason).await
     }
 
@@ -108,13 +108,18 @@ impl Client {
         Ok(Started { task: started.task, is_new: started.is_new })
     }
 
-    /// Parses an id, or returns the id of the task that has a name now.
-    pub(super) async fn resolve(&self, task: String) -> Result<TaskId, Error> {
+    /// Parses an id, or returns the id of the task that has a name now. A denial names the
+    /// `permission` that the call with the id needs.
+    pub(super) async fn resolve(&self, task: String, permission: &str) -> Result<TaskId, Error> {
         let task = parse_task(&task)?;
         if let TaskRef::Id(id) = task {
             return Ok(id);
         }
-        let request = proto::ResolveTaskRequest { task: task.to_string(), with_first_task: false };
+        let request = proto::ResolveTaskRequest {
+            task: task.to_string(),
+            with_first_task: false,
+            for_permission: permission.to_owned(),
+        };
         let found = self
             .call_with_retry(task.topic().as_str(), request, |mut tasks, request| async move {
                 tasks.resolve_task(request).await

@@ -109,7 +109,7 @@ impl Client {
         ttl: Duration,
         may_cancel: bool,
     ) -> Result<TaskToken, Error> {
-        let id = self.resolve(task.to_string()).await?;
+        let id = self.resolve(task.to_string(), "Produce").await?;
         let ttl_ms = millis(ttl).max(1);
         let request = proto::IssueTaskTokenRequest { task: id.to_string(), ttl_ms, may_cancel };
         let issued = self

@@ -293,7 +293,7 @@ impl Client {
         task: String,
         subscription: &str,
     ) -> Result<StepLog, Error> {
-        let id = self.resolve(task).await?;
+        let id = self.resolve(task, "Consume").await?;
         let mut log = StepLog::default();
         loop {
             let request = proto::ReadStepsRequest {

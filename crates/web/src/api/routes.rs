@@ -273,7 +273,7 @@ pub(super) static ROUTES: &[Route] = &[
         rpc: Some(of_method("Tasks", "resolve_task")),
         description: "Returns the id of the task that has a name, or of a task's last retry or \
                       successor. Needs `Produce`, `Consume`, `ReadPayload` or `ManageTopic`.",
-        query: &[],
+        query: &[text("for_permission", "The one of these permissions that a denial names.")],
         headers: &[],
         request: Content::None,
         response: Content::Json(schema::<sessions::ResolveResponse>),

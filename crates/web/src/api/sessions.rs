@@ -6,6 +6,7 @@ use super::json::steps::SignalRequest;
 use super::publish::refuse_message_options;
 use super::response::json_response;
 use axum::response::Response;
+use danube_catalog::access::Permission;
 use danube_core::task::{TaskId, TaskRef};
 use danube_core::{Fault, FaultKind};
 use danube_wire::proto::task as proto;
@@ -62,7 +63,11 @@ pub(super) struct ResolveResponse {
 }
 
 pub(super) async fn resolve(call: Call) -> Result<Response, Fault> {
-    let request = proto::ResolveTaskRequest { task: call.name.clone(), with_first_task: true };
+    let request = proto::ResolveTaskRequest {
+        task: call.name.clone(),
+        with_first_task: true,
+        for_permission: call.query.text("for_permission"),
+    };
     let proto::ResolveTaskResponse { task, first_task } =
         call.backend.tasks.resolve_task(&call.credentials, request).await?;
     if first_task.is_empty() {
@@ -75,10 +80,15 @@ pub(super) async fn resolve(call: Call) -> Result<Response, Fault> {
 }
 
 /// Returns the id of the task in the request's path. If the path has a task name, resolves it.
-pub(super) async fn task_id(call: &Call) -> Result<TaskId, Fault> {
+/// A denial names `permission`, which the route needs with an id.
+pub(super) async fn task_id(call: &Call, permission: Permission) -> Result<TaskId, Fault> {
     if let TaskRef::Id(id) = call.name.parse()? {
         return Ok(id);
     }
-    let request = proto::ResolveTaskRequest { task: call.name.clone(), with_first_task: false };
+    let request = proto::ResolveTaskRequest {
+        task: call.name.clone(),
+        with_first_task: false,
+        for_permission: permission.as_str().to_owned(),
+    };
     call.backend.tasks.resolve_task(&call.credentials, request).await?.task.parse()
 }

@@ -5,6 +5,7 @@ use super::json::tasks as json;
 use super::response::json_response;
 use super::sessions::task_id;
 use axum::response::Response;
+use danube_catalog::access::Permission;
 use danube_core::task::{DiscardReason, TaskRef, TaskState};
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::proto::task as proto;
@@ -20,7 +21,7 @@ pub(super) const LIMIT: RangeInclusive<u64> = 1..=1_000;
 pub(super) async fn get(call: Call) -> Result<Response, Fault> {
     let wait = Duration::from_millis(call.query.number("wait_ms", WAIT_MS)?);
     let deadline = Instant::now() + wait;
-    let id = task_id(&call).await?;
+    let id = task_id(&call, Permission::Produce).await?;
     let subscription = call.query.text("subscription");
     loop {
         let wait_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;

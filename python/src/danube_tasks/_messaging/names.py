@@ -56,12 +56,14 @@ class Names:
         """Returns the id of the task that has a name. A denial names `permission`, which the call with the id needs."""
         return await self._call(_RESOLVE_TASK, task=name, for_permission=permission)
 
-    async def first_task(self, name: str) -> str:
+    async def first_task(self, name: str, permission: str) -> str:
         """Returns the first task in the chain of the task that has a name, or "" if a broker before 0.4.0 does not tell it."""
         try:
-            return str((await self._cluster.call(_RESOLVE_TASK, task=name, with_first_task=True)).first_task)
+            found = await self._cluster.call(_RESOLVE_TASK, task=name, with_first_task=True, for_permission=permission)
+            return str(found.first_task)
         except Refused as refusal:
-            if refusal._code in (_DENIED, UNIMPLEMENTED):
+            # Only an older broker names another permission than the given one. It admits only `Produce` to this call.
+            if refusal._code == UNIMPLEMENTED or (refusal._code == _DENIED and f" lacks {permission} " not in str(refusal)):
                 return ""
             raise
 
