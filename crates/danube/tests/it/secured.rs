@@ -288,6 +288,7 @@ fn attack_17_an_invalid_certificate_does_not_replace_the_current_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux has the address 127.0.0.2")]
 async fn attack_18_half_open_connections_do_not_lock_out_other_clients() {
     let wrapper = [ENV, OPEN_METRICS, SH, "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
     let node = block_in_place(|| Node::start_under(&wrapper, &["--auth-mode", "auto-tls"]));
