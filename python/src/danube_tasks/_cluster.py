@@ -5,6 +5,8 @@ Law: a token goes over TLS, or to this machine.
 
 import asyncio
 import logging
+import time
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import nullcontext, suppress
 from typing import Any, TypeVar
@@ -12,11 +14,13 @@ from urllib.parse import urlsplit
 
 from google.protobuf.message import DecodeError
 
+from ._transport.brokers import Brokers
 from ._transport.dial import is_this_machine
 from ._errors import Away, DanubeError, Refused
 from ._transport.grpc import Channel
 from ._transport.outage import Outages, Retries
 from ._transport.identity import process_header
+from ._transport.io import spawn
 from ._session import Session
 from ._transport.session_stream import SessionStream
 from ._transport.token import TokenSource
@@ -31,18 +35,26 @@ LOOKUP_S = 2.0
 GROWTH_CHECK_S = 2.0
 # Lookups that run at a time. With more, they would time out waiting for each other.
 LOOKUPS_MAX = 64
+# The interval between checks of a broker that has the client's calls, in seconds.
+CHECK_S = 3.0
+# The interval between requests for the list of brokers, in seconds. After a denial it is longer, because each is audited.
+REFRESH_S = 9.0
+DENIED_REFRESH_S = 300.0
+# What a broker says that cannot serve any call.
+_CANNOT_SERVE = "connect to another broker"
 
 
 class Cluster:
     def __init__(self, url: str, token: str | Callable[[], str] | None, ca: bytes | None, timeout_s: float) -> None:
         self.outages = Outages(timeout_s / 2)
         self.token, self._ca = TokenSource(token), ca
-        # The first is asked first; the others are learnt from lookups.
-        self._urls = [url if "://" in url else f"{'https' if token or ca else 'http'}://{url}"]
-        self._given = self._urls[0]
+        self._given = url if "://" in url else f"{'https' if token or ca else 'http'}://{url}"
+        self._brokers = Brokers(self._given)
         self._is_standalone = False
-        # Whether the brokers list the given address as one of their own. If not, it may be a proxy's.
-        self._is_given_listed = False
+        self._watching: asyncio.Task[None] | None = None
+        self._refresh_at = 0.0
+        # The addresses that have had a call since the last check.
+        self._called: set[str] = set()
         # The brokers that were reached only at the given address.
         self._hidden: set[str] = set()
         self._searching = asyncio.Lock()
@@ -90,29 +102,35 @@ class Cluster:
     async def call_once(self, name: str, limit_s: float, fields: dict[str, Any]) -> Any:
         """Calls one broker. After `Away`, the next call goes to another."""
         metadata = await self._metadata()
-        url, (asked, answered) = self._urls[0], messages_of(name)
+        url, (asked, answered) = self._brokers.current, messages_of(name)
+        if limit_s != LOOKUP_S:
+            self._called.add(url)
         try:
             response, headers = await self._channel(url).unary(name, metadata, asked(**fields).SerializeToString(), limit_s)
             answer = answered.FromString(response)
-        except Away:
-            self._pass_over(url)
+        except Away as why:
+            self._pass_over(url, is_down=not why._code or _CANNOT_SERVE in str(why))
             raise
         except DecodeError:
-            self._pass_over(url)
+            self._pass_over(url, is_down=True)
             raise Away(f"broker at {url}: the response is not a broker's; check the address") from None
         self._learn_brokers(headers)
         if b"x-danube-no-lease" in headers:
             # The answer may name a former owner, so a retry asks another broker.
-            self._pass_over(url)
+            self._pass_over(url, is_down=False)
         return answer
 
-    def _pass_over(self, url: str) -> None:
-        if self._urls[0] == url:
-            self._urls.append(self._urls.pop(0))
-            # A proxy's address may be the only one that this client can reach.
-            if url != self._given and self._is_behind_proxy():
-                self._urls.sort(key=lambda other: other != self._given)
+    def _pass_over(self, url: str, is_down: bool) -> None:
+        now = time.monotonic()
+        if is_down:
+            self._brokers.mark_down(url, now)
+        if url == self._brokers.current:
+            self._brokers.leave(url, now, self._is_behind_proxy())
             self._bootstrap = None
+
+    def _is_direct(self, url: str) -> bool:
+        """Whether all connections to this address lead to the same broker."""
+        return url in self._brokers.listed and not self._is_behind_proxy()
 
     def _is_behind_proxy(self) -> bool:
         return any(channel.proxy for channel in self._channels.values())
@@ -121,23 +139,61 @@ class Cluster:
         if b"x-danube-alone" in headers:
             self._is_standalone = True
         elif listed := headers.get(b"x-danube-brokers"):
-            others = listed.decode().split(",")
-            self._is_standalone, self._is_given_listed = False, self._given in others
-            self._urls += [other for other in others if other and other not in self._urls and self._may_call(other)]
+            self._is_standalone = False
+            if self._brokers.listed and b"x-danube-no-lease" in headers:
+                # The list may be older than the one that the client has.
+                return
+            self._brokers.learn([url for url in listed.decode().split(",") if url and self._may_call(url)])
+            self._refresh_at = time.monotonic() + REFRESH_S
+            if self._watching is None and not self._is_closed:
+                self._watching = spawn(_watch(weakref.ref(self)))
+
+    async def check_brokers(self) -> None:
+        """Leaves the brokers that have calls but cannot serve them, and refreshes the list of brokers if that is due."""
+        busy = self._called | {url for url, channel in self._channels.items() if channel.has_calls()}
+        self._called = set()
+        if self._is_standalone:
+            return
+        await asyncio.gather(*(self._check(url) for url in busy if self._is_direct(url)))
+        if time.monotonic() < self._refresh_at:
+            return
+        self._refresh_at = time.monotonic() + REFRESH_S
+        # A broker with a session is connected already. It also serves topics, so its list is current.
+        connected = {url for (url, _, _), session in self._sessions.items() if not session.error}
+        for url in sorted(self._brokers.urls, key=lambda url: url not in connected):
+            if await self._check(url):
+                return
+
+    async def _check(self, url: str) -> bool:
+        """Opens an empty session, which needs no topic and lists the brokers. Returns False if another broker must be asked."""
+        channel = self._channel(url)
+        try:
+            self._learn_brokers(await channel.greet(await self._metadata()))
+        except Refused:
+            self._refresh_at = time.monotonic() + DENIED_REFRESH_S
+        except Away as why:
+            if self._is_direct(url) and _CANNOT_SERVE in str(why):
+                self._pass_over(url, is_down=True)
+                channel.end_calls(why)
+            return False
+        return True
 
     async def ask_bootstrap(self, ask: Callable[[Session], Awaitable[T]]) -> T | None:
         """Runs `ask` on the session with the broker that answers lookups. None means that a lookup is needed after all."""
         metadata = await self._metadata()
-        url, session = self._urls[0], self._bootstrap
+        url, session = self._brokers.current, self._bootstrap
         try:
             async with asyncio.timeout(LOOKUP_S):
                 if session is None or session.error:
                     session = await self._session_at(url, "", metadata)
-                self._learn_brokers(await session.headers())
+                headers = await session.headers()
+                # The headers of an old session must not replace a newer list.
+                if not self._brokers.listed:
+                    self._learn_brokers(headers)
                 return await ask(session) if session.broker_url else None
         except TimeoutError:
             self.trouble = Away(f"broker at {url}: no response within {LOOKUP_S:g} s")
-            self._pass_over(url)
+            self._pass_over(url, is_down=True)
         except (Away, Refused) as error:
             log.debug("%s; looking the topic up", error)
         return None
@@ -172,10 +228,10 @@ class Cluster:
         """
         try:
             found = await self.call("/danube.Discovery/TopicLookup", LOOKUP_S, topic=topic)
-            url, behind = found.connect_url or self._urls[0], found.broker_url if found.proxy else ""
+            url, behind = found.connect_url or self._brokers.current, found.broker_url if found.proxy else ""
             is_bootstrap = found.response_type == found.Connect
         except Refused:
-            url, behind, is_bootstrap = self._urls[0], "", True
+            url, behind, is_bootstrap = self._brokers.current, "", True
         kind = kind if self._is_behind_proxy() else None
         session = await self._reach(url, behind, kind)
         if is_bootstrap and kind is None:
@@ -190,7 +246,7 @@ class Cluster:
     async def _reach(self, url: str, behind: str, kind: type | None) -> Session:
         """Returns a session with the broker that has named this address, which may be unreachable from behind a proxy."""
         if self._is_standalone:
-            url, behind = self._urls[0], behind if url == self._urls[0] else ""
+            url, behind = self._brokers.current, behind if url == self._brokers.current else ""
         if session := self._live_session(url, behind, kind):
             return session
         metadata, broker = await self._metadata(), behind or url
@@ -199,7 +255,7 @@ class Cluster:
         try:
             return await self._session_at(url, behind, metadata, kind)
         except (Away, Refused):
-            if url == self._given or self._is_given_listed or not (session := await self._through_given(broker, metadata, kind)):
+            if url == self._given or self._given in self._brokers.listed or not (session := await self._through_given(broker, metadata, kind)):
                 raise
             return session
 
@@ -208,7 +264,7 @@ class Cluster:
         # A load balancer takes turns, so each broker may need a try, and concurrent searches would take each other's turns.
         async with self._searching:
             with suppress(Away, Refused, TimeoutError):
-                for _ in range(len(self._urls)):
+                for _ in range(len(self._brokers.urls)):
                     async with asyncio.timeout(LOOKUP_S):
                         session = await self._session_at(self._given, broker, metadata, kind)
                         await session.headers()
@@ -238,11 +294,18 @@ class Cluster:
             return session
         target = [("x-danube-broker-url", behind)] if behind else []
         stream = await channel.open(SESSION, [*metadata, process_header(), *target])
+        stream.ended.add_done_callback(lambda ended: self._session_ended(url, behind, ended.result()))
         session = self._sessions[url, behind, kind] = Session(url, SessionStream(channel, stream, [*metadata, *target]))
         return session
 
+    def _session_ended(self, url: str, behind: str, error: DanubeError | None) -> None:
+        if isinstance(error, Away) and not behind and self._is_direct(url):
+            self._pass_over(url, is_down=True)
+
     async def close(self) -> None:
         self._is_closed = True
+        if self._watching:
+            self._watching.cancel()
         while self._channels:
             self._channels.popitem()[1].close()
 
@@ -264,6 +327,19 @@ class Cluster:
                 raise Refused(f"a token is not sent to {url}, where anybody on the way could read it; use https://")
             self._channels[url] = Channel(url, self._ca)
         return self._channels[url]
+
+
+async def _watch(reference: weakref.ref[Cluster]) -> None:
+    """Checks a cluster's brokers until its client is closed, or is garbage."""
+    while True:
+        await asyncio.sleep(CHECK_S)
+        if (cluster := reference()) is None:
+            return
+        try:
+            await cluster.check_brokers()
+        except Exception as error:
+            log.debug("cannot check the brokers: %s", error)
+        del cluster
 
 
 async def cancel(*tasks: asyncio.Task[Any]) -> None:

@@ -466,6 +466,16 @@ class Channel:
             raise error or Away(f"broker at {self._url}: the response of {self.proxy or 'the server'} is empty")
         return responses[0], stream.headers
 
+    def has_calls(self) -> bool:
+        """Whether a unary call waits for its response."""
+        return any(stream.is_unary for connection in self._connections for stream in connection.streams.values())
+
+    def end_calls(self, why: Away) -> None:
+        """Fails the unary calls that wait for a response. They may still take effect."""
+        for connection in self._connections:
+            for stream in [stream for stream in connection.streams.values() if stream.is_unary]:
+                connection.end(stream, Away(str(why)))
+
     def close(self) -> None:
         self._is_closed = True
         for connection in self._connections:
