@@ -4,16 +4,16 @@ use crate::peer::Peer;
 use axum::http::HeaderMap;
 use danube_broker_telemetry::Clock;
 use danube_core::{Fault, FaultKind};
-use danube_keys::{BrokerTrust, PeerAuthError};
+use danube_keys::{CertificateError, PeerAuthError, TlsServer};
 use danube_wire::peer::FORWARDED;
 
 /// Verifies the TLS certificate and the identity header of another broker. If the cluster has no
 /// authentication, accepts every caller.
-pub struct BrokerAuth(Option<BrokerTrust>);
+pub struct BrokerAuth(Option<TlsServer>);
 
 impl BrokerAuth {
-    pub fn new(trust: Option<BrokerTrust>) -> BrokerAuth {
-        BrokerAuth(trust)
+    pub fn new(tls: Option<TlsServer>) -> BrokerAuth {
+        BrokerAuth(tls)
     }
 
     /// Checks that the caller is a broker of this cluster. Success is cached for the connection.
@@ -21,7 +21,7 @@ impl BrokerAuth {
     /// # Errors
     /// `Unauthenticated`, with the reason.
     pub fn admit(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<(), Fault> {
-        let Some(trust) = &self.0 else {
+        let Some(tls) = &self.0 else {
             if let Some(peer) = peer {
                 peer.establish_as_broker();
             }
@@ -35,6 +35,10 @@ impl BrokerAuth {
         } else {
             let header =
                 headers.get(FORWARDED).and_then(|header| header.to_str().ok()).unwrap_or_default();
+            let credentials = tls.credentials();
+            let Some(trust) = &credentials.trust else {
+                return Err(not_a_broker(CertificateError::UntrustedIssuer.into()));
+            };
             trust.check(peer.certificates(), header, Clock::wall()).map_err(not_a_broker)?;
             peer.authenticate_as_broker();
         }

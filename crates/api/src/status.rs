@@ -107,7 +107,7 @@ impl BrokerStatus {
             connections: self.connections.counts(),
             limits: self.limit_stats(),
             handshakes_failed: self.connections.failures(),
-            certificate_days: tls.map(|tls| days(tls.certificate().expires_at())),
+            certificate_days: tls.map(|tls| days(tls.credentials().certificate.expires_at())),
             backup_age_ms: backups
                 .last_good
                 .as_ref()

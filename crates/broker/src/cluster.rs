@@ -42,10 +42,7 @@ pub(crate) async fn join(
     let dir = options.data_dir.join("replicas");
     release_reserves(&dir, &options.log_dir());
     let raft_address = raft_address(options, &listener)?;
-    let host = options.advertised_host().map_or_else(
-        || cluster.raft_addr.ip().to_string(),
-        |host| host.trim_matches(['[', ']']).to_owned(),
-    );
+    let host = options.peer_host(cluster);
     let links =
         Arc::new(PeerConnections::new(&options.security, host).map_err(StartError::Options)?);
     let guard = PeerGuard::new(Arc::clone(links.auth()), PeerBudget::new(&options.security.limits));

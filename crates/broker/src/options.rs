@@ -239,6 +239,14 @@ impl Default for Policies {
 }
 
 impl BrokerOptions {
+    /// Returns the name for which the other brokers verify this broker's certificate.
+    pub fn peer_host(&self, cluster: &ClusterOptions) -> String {
+        self.advertised_host().map_or_else(
+            || cluster.raft_addr.ip().to_string(),
+            |host| host.trim_matches(['[', ']']).to_owned(),
+        )
+    }
+
     /// Returns the host name of `advertised_addr`.
     pub(crate) fn advertised_host(&self) -> Option<&str> {
         let (host, _) = self.advertised_addr.as_deref()?.rsplit_once(':')?;

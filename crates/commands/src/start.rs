@@ -112,6 +112,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
     let data_dir = settings.broker.data_dir.display().to_string();
     let certificates = secrets::open(&settings.auth, &mut settings.broker)?;
+    let hangups = certificates.is_some().then(crate::signals::hangups).transpose()?;
     let scheme = if certificates.is_some() { "https" } else { "http" };
 
     let access = settings.console;
@@ -155,6 +156,12 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
         has_unique_ids: arguments.restore_unique_ids,
     };
     restore(&settings.broker, arguments.restore_from, arguments.store_options, chosen).await?;
+    let bootstrap_flags =
+        certificates.as_ref().and_then(secrets::CertificateReloader::bootstrap_flags);
+    // Reload from now on, because a broker may wait for peers whose CA it does not trust yet.
+    if let Some((certificates, hangups)) = certificates.zip(hangups) {
+        tokio::spawn(certificates.run(hangups));
+    }
     crate::memory::start_releasing();
     let progress = |progress| tracing::info!("{progress}");
     let start = Broker::start_with_pages(settings.broker, console, progress);
@@ -166,7 +173,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     };
     let at = broker.addresses();
     let exporter = exporter.map(Exporter::start);
-    let mqtt_scheme = if certificates.is_some() { "mqtts" } else { "mqtt" };
+    let mqtt_scheme = if requires_sign_in { "mqtts" } else { "mqtt" };
     let mqtt = broker.mqtt_address().map(|at| format!(" mqtt={mqtt_scheme}://{at}"));
     print_ready_line(&format!(
         "broker={scheme}://{} admin={scheme}://{} http={scheme}://{}{} data_dir={data_dir}",
@@ -176,11 +183,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
         mqtt.unwrap_or_default()
     ));
 
-    if let Some(certificates) = certificates {
-        if let Some(command) = certificates.first_command(at.admin) {
-            tracing::info!("authentication is on; connect as the bootstrap admin: {command}");
-        }
-        tokio::spawn(certificates.run());
+    if let Some(flags) = bootstrap_flags {
+        log_first_command(at.admin, &flags);
     }
     notify::ready();
     let mut next_rebuild = Instant::now();
@@ -233,6 +237,17 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     })?;
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Logs a sample `danube ctl` command for the admin listener at `address`.
+fn log_first_command(mut address: std::net::SocketAddr, flags: &str) {
+    if address.ip().is_unspecified() {
+        address.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+    }
+    tracing::info!(
+        "authentication is on; connect as the bootstrap admin: danube ctl --endpoint \
+         https://{address} {flags} topics list"
+    );
 }
 
 /// Runs the lakehouse exporter without a broker, until a signal ends it.

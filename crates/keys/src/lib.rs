@@ -16,8 +16,8 @@ mod token;
 
 pub use audit::{AuditChain, AuditChainError, AuditEntry, AuditLine};
 pub use certificate::{
-    BrokerTrust, Certificate, CertificateError, ClusterCa, PeerAuthError, PemKeyPair, TlsServer,
-    expiry,
+    BrokerTrust, Certificate, CertificateError, ClusterCa, PeerAuthError, PemKeyPair,
+    TlsCredentials, TlsServer, expiry,
 };
 pub use cluster::{CLUSTER_SECRET_LEN_MIN, ClusterSecret, ClusterSecretError};
 pub use rustls::pki_types::{CertificateDer, ServerName};

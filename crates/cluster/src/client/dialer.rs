@@ -1,7 +1,7 @@
 //! Opens one connection to another broker, directly or through a given chain of relaying brokers.
 
 use super::relay;
-use danube_keys::{Certificate, TlsServer};
+use danube_keys::{TlsCredentials, TlsServer};
 use danube_wire::connect::peer::PeerConnectError;
 use danube_wire::connect::{Channel, Connector};
 use futures::future::BoxFuture;
@@ -36,18 +36,21 @@ impl Path {
 
 pub(super) struct Dialer {
     pub connector: Connector,
-    /// Provides the client certificate in a secured cluster.
+    /// Provides the client certificate and the trusted CAs in a secured cluster.
     pub tls: Option<TlsServer>,
 }
 
 impl Dialer {
-    pub(super) fn certificate(&self) -> Option<Arc<Certificate>> {
-        self.tls.as_ref().map(TlsServer::certificate)
+    pub(super) fn credentials(&self) -> Option<Arc<TlsCredentials>> {
+        self.tls.as_ref().map(TlsServer::credentials)
     }
 
     fn connector(&self) -> Connector {
         let mut connector = self.connector.clone();
-        connector.credentials.identity = self.certificate().as_deref().map(Certificate::identity);
+        if let Some(TlsCredentials { certificate, trust }) = self.credentials().as_deref() {
+            connector.credentials.identity = Some(certificate.identity());
+            connector.credentials.ca = trust.as_ref().map(|trust| trust.authority_pem().to_vec());
+        }
         connector
     }
 

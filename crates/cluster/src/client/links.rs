@@ -1,15 +1,14 @@
 //! Opens and caches connections to other brokers. `danube-keys` defines how brokers authenticate
 //! each other.
 //!
-//! Invariant: in a secured cluster both ends present their current certificate, also after a
-//! rotation.
+//! Invariant: in a secured cluster both ends present their current certificate and trust the
+//! current CAs, also after a reload.
 
 use super::dialer::{Dialer, Path};
 use super::replica_streams::ReplicaStreams;
 use super::routes::Routes;
 use danube_broker_access::{BrokerAuth, SecurityOptions};
-use danube_broker_telemetry::Clock;
-use danube_keys::{BrokerTrust, Certificate};
+use danube_keys::{TlsCredentials, TlsServer};
 use danube_meta::MemberAddresses;
 use danube_wire::connect::peer::PeerConnectError;
 use danube_wire::connect::{Channel, Connector, Credentials};
@@ -36,12 +35,12 @@ pub struct PeerConnections {
     channels: Mutex<HashMap<String, CachedChannel>>,
 }
 
-/// A channel reconnects with the certificate and on the path that it was created with, so it must
+/// A channel reconnects with the credentials and on the path that it was created with, so it must
 /// be replaced when either changes.
 struct CachedChannel {
     channel: Channel,
     replica_streams: Arc<ReplicaStreams>,
-    certificate: Option<Arc<Certificate>>,
+    credentials: Option<Arc<TlsCredentials>>,
     path: Arc<Path>,
 }
 
@@ -52,48 +51,32 @@ impl PeerConnections {
     /// A message for the operator if other brokers could not authenticate this one with these
     /// settings.
     pub fn new(security: &SecurityOptions, host: String) -> Result<PeerConnections, String> {
-        let (credentials, introduction, secured) = match (
-            &security.tls,
-            &security.tokens,
-            &security.authority,
-        ) {
-            (None, None, _) => (Credentials::default(), host, None),
-            (Some(tls), Some(key), Some(path)) => {
-                let unreadable = |why: String| format!("cannot read {}: {why}", path.display());
-                let ca = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
-                let trust = BrokerTrust::new(&ca, key.clone())
-                    .map_err(|error| unreadable(error.to_string()))?;
-                trust.check_own(&tls.certificate(), &host, Clock::wall()).map_err(|why| {
-                    format!(
-                        "other brokers would reject this broker's certificate for `{host}`: \
-                         {why}; use another certificate (--tls-cert)"
-                    )
-                })?;
-                let credentials = Credentials { tls: true, ca: Some(ca), ..Credentials::default() };
-                (credentials, trust.peer_credential(&host), Some((tls.clone(), trust)))
-            }
-            _ => return Err(
+        let tls = security.tls.clone();
+        let introduction = if tls.is_none() && security.tokens.is_none() {
+            host
+        } else {
+            let credentials = tls.as_ref().map(TlsServer::credentials);
+            let trust = credentials.as_ref().and_then(|current| current.trust.as_ref()).ok_or(
                 "brokers of a secured cluster need a CA certificate to verify each other; set it \
-                 with --ca-cert"
-                    .to_owned(),
-            ),
+                 with --ca-cert",
+            )?;
+            trust.peer_credential(&host)
         };
         let introduction = Some(
             introduction.parse().map(Arc::new).map_err(|_| "--advertised-addr names no host")?,
         );
         let connector = Connector {
             client: "danube-broker",
-            credentials,
+            credentials: Credentials { tls: tls.is_some(), ..Credentials::default() },
             connect_timeout: CONNECT_TIMEOUT,
             keep_alive: KEEP_ALIVE,
             introduction,
         };
-        let (tls, trust) = secured.unzip();
         Ok(PeerConnections {
-            dialer: Arc::new(Dialer { connector, tls }),
+            dialer: Arc::new(Dialer { connector, tls: tls.clone() }),
             routes: Arc::default(),
             ping_timeout: None,
-            auth: Arc::new(BrokerAuth::new(trust)),
+            auth: Arc::new(BrokerAuth::new(tls)),
             channels: Mutex::default(),
         })
     }
@@ -133,7 +116,7 @@ impl PeerConnections {
         PeerConnections { ping_timeout: Some(BULK_PING_TIMEOUT), ..self.separate_pool() }
     }
 
-    /// Returns the channel to `address`, if there is one with the current certificate and path.
+    /// Returns the channel to `address`, if there is one with the current credentials and path.
     pub(crate) fn cached(&self, address: &str) -> Option<Channel> {
         self.with_cached(address, |cached| cached.channel.clone())
     }
@@ -144,10 +127,10 @@ impl PeerConnections {
     }
 
     fn with_cached<T>(&self, address: &str, read: impl FnOnce(&CachedChannel) -> T) -> Option<T> {
-        let certificate = self.dialer.certificate();
+        let credentials = self.dialer.credentials();
         let path = self.routes.path(address);
         let is_current = |cached: &&CachedChannel| {
-            cached.certificate.as_ref().map(Arc::as_ptr) == certificate.as_ref().map(Arc::as_ptr)
+            cached.credentials.as_ref().map(Arc::as_ptr) == credentials.as_ref().map(Arc::as_ptr)
                 && Arc::ptr_eq(&cached.path, &path)
         };
         self.channels.lock().get(address).filter(is_current).map(read)
@@ -159,11 +142,11 @@ impl PeerConnections {
         if let Some(channel) = self.cached(address) {
             return Ok(channel);
         }
-        let certificate = self.dialer.certificate();
+        let credentials = self.dialer.credentials();
         let path = self.routes.path(address);
         let channel = self.dialer.connect(address, &path, self.ping_timeout).await?;
         let replica_streams = Arc::new(ReplicaStreams::new(channel.clone()));
-        let cached = CachedChannel { channel: channel.clone(), replica_streams, certificate, path };
+        let cached = CachedChannel { channel: channel.clone(), replica_streams, credentials, path };
         self.channels.lock().insert(address.to_owned(), cached);
         Ok(channel)
     }

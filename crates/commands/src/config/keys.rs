@@ -220,8 +220,8 @@ const FIXED_KEYS: &[Key] = &[
         "auth.tls.ca_file",
         "ca-cert",
         Kind::Text,
-        "CA certificate (PEM). The broker verifies its own certificate against it, and names \
-         the file to clients that need it.",
+        "CA certificate (PEM). The broker verifies its own certificate and other brokers \
+         against it, and reloads it.",
     ),
     with_flag(
         "auth.jwt.secret_key",

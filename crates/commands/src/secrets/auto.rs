@@ -183,7 +183,8 @@ impl CertificateIssuer {
         let ca = files::read_if_exists(&tls_files.authority())?.unwrap_or_default();
         let later = WallMs(now.0 + RENEW_BEFORE_MS);
         let is_valid = found.is_some_and(|found| {
-            found.check(&ca, later).is_ok() && tls_files.names.iter().all(|name| found.is_for(name))
+            [now, later].into_iter().all(|time| found.check(&ca, time).is_ok())
+                && self.has_all_names(&found)
         });
         if is_valid {
             return Ok(());
@@ -191,6 +192,15 @@ impl CertificateIssuer {
         let generated = authority.issue(&tls_files.names, now);
         files::write(&key, &generated.key, FileReaders::Owner)?;
         files::write(&certificate, &generated.certificate, FileReaders::All)
+    }
+
+    /// Returns whether `ca` is this issuer's certificate, and `certificate` has the broker's names.
+    pub fn could_issue(&self, certificate: &Certificate, ca: &[u8]) -> bool {
+        self.authority.owns_certificate(ca) && self.has_all_names(certificate)
+    }
+
+    fn has_all_names(&self, certificate: &Certificate) -> bool {
+        self.tls_files.names.iter().all(|name| certificate.is_for(name))
     }
 }
 

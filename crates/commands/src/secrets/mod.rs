@@ -1,5 +1,5 @@
 //! Loads or generates the broker's TLS certificate and token signing secret, and reloads the
-//! certificate when it changes.
+//! certificates when they change.
 //!
 //! Invariant: a missing or invalid secret fails startup; the broker never falls back to no
 //! authentication.
@@ -7,6 +7,7 @@
 mod auto;
 mod files;
 mod reload;
+mod tls_files;
 
 pub use reload::CertificateReloader;
 
@@ -16,6 +17,7 @@ use danube_broker::{BrokerOptions, SecurityOptions};
 use danube_core::WallMs;
 use danube_keys::TokenKey;
 use std::time::SystemTime;
+use tls_files::TlsFiles;
 use zeroize::Zeroizing;
 
 /// Loads or generates the credentials for `auth` and stores them in `options`. Returns the
@@ -24,7 +26,8 @@ pub fn open(
     auth: &Auth,
     options: &mut BrokerOptions,
 ) -> Result<Option<CertificateReloader>, Failure> {
-    let (reloader, tokens, super_admins, authority) = match auth {
+    let peer_host = options.cluster.as_ref().map(|cluster| options.peer_host(cluster));
+    let (files, super_admins) = match auth {
         Auth::None { insecure } => {
             let mut listeners =
                 [Some(options.broker_addr), options.admin_addr, options.extra_admin_addr]
@@ -45,28 +48,15 @@ pub fn open(
             let tls_files = auto::AutoTlsFiles::of(options, names);
             let certificate = tls_files.certificate();
             let key = tls_files.key();
-            let authority = tls_files.authority();
+            let authority = Some(tls_files.authority());
             let (tokens, issuer) =
                 tls_files.open(cluster_secret.as_ref().map(Hidden::expose), now())?;
             let super_admins =
                 super_admins.iter().cloned().chain([auto::bootstrap_admin()]).collect();
-            (
-                CertificateReloader::new(certificate, key, Some(issuer))?,
-                tokens,
-                super_admins,
-                Some(authority),
-            )
+            let issuer = Some(issuer);
+            (TlsFiles { certificate, key, authority, tokens, peer_host, issuer }, super_admins)
         }
         Auth::Tls { cert, key, ca, secret, super_admins } => {
-            let reloader = CertificateReloader::new(cert.clone(), key.clone(), None)?;
-            if let Some(ca) = ca {
-                let pem = files::read(ca)?;
-                reloader.tls().certificate().check(&pem, now()).map_err(|error| {
-                    let cert = cert.display();
-                    let ca = ca.display();
-                    Failure::usage(format!("{cert} cannot be verified with {ca}: {error}"))
-                })?;
-            }
             let (secret, source) = match secret {
                 TokenSecret::Text(text) => {
                     (text.expose().as_bytes().to_vec(), "--jwt-secret".into())
@@ -76,9 +66,20 @@ pub fn open(
             let secret = Zeroizing::new(secret.trim_ascii_end().to_vec());
             let tokens = TokenKey::new(&secret);
             let tokens = tokens.map_err(|error| Failure::usage(format!("{source}: {error}")))?;
-            (reloader, tokens, super_admins.clone(), ca.clone())
+            let files = TlsFiles {
+                certificate: cert.clone(),
+                key: key.clone(),
+                authority: ca.clone(),
+                tokens,
+                peer_host,
+                issuer: None,
+            };
+            (files, super_admins.clone())
         }
     };
+    let tokens = files.tokens.clone();
+    let authority = files.authority.clone();
+    let reloader = CertificateReloader::new(files, now())?;
     options.security = SecurityOptions {
         tokens: Some(tokens),
         super_admins,

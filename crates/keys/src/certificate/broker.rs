@@ -26,6 +26,7 @@ pub enum PeerAuthError {
 /// The CA certificates and token key with which the brokers of a cluster authenticate each other.
 #[derive(Debug, Clone)]
 pub struct BrokerTrust {
+    authority_pem: Vec<u8>,
     authority: Vec<CertificateDer<'static>>,
     key: TokenKey,
 }
@@ -36,7 +37,17 @@ impl BrokerTrust {
     /// # Errors
     /// [`CertificateError::NoCertificate`] if `authority` contains no certificate.
     pub fn new(authority: &[u8], key: TokenKey) -> Result<BrokerTrust, CertificateError> {
-        Ok(BrokerTrust { authority: chain(authority)?, key })
+        Ok(BrokerTrust { authority_pem: authority.to_vec(), authority: chain(authority)?, key })
+    }
+
+    /// Returns the CA certificates as PEM, for a TLS client.
+    pub fn authority_pem(&self) -> &[u8] {
+        &self.authority_pem
+    }
+
+    /// Returns the number of trusted CA certificates.
+    pub fn authority_count(&self) -> usize {
+        self.authority.len()
     }
 
     /// Returns the credential that the broker at `host` sends with each peer RPC: its host name and

@@ -10,7 +10,7 @@ mod tests;
 
 pub use authority::{ClusterCa, PemKeyPair};
 pub use broker::{BrokerTrust, PeerAuthError};
-pub use server::TlsServer;
+pub use server::{TlsCredentials, TlsServer};
 
 use danube_core::ids::WallMs;
 use rustls::crypto::CryptoProvider;

@@ -1,7 +1,7 @@
-//! A broker's TLS server configuration, with a certificate that can be replaced at run time.
-//! Existing connections are unaffected; new handshakes use the new certificate.
+//! A broker's TLS server configuration, with certificates that can be replaced at run time.
+//! Existing connections are unaffected; new handshakes use the new certificates.
 
-use super::{Certificate, crypto_provider};
+use super::{BrokerTrust, Certificate, crypto_provider};
 use arc_swap::ArcSwap;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -24,6 +24,15 @@ const PREFERRED_SUITES: [CipherSuite; 3] = [
     CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
 ];
 
+/// A broker's own certificate and the CAs that it trusts. They are checked against each other, and
+/// so are replaced together.
+#[derive(Debug)]
+pub struct TlsCredentials {
+    pub certificate: Certificate,
+    /// Verifies other brokers. `None` if no CA file is configured.
+    pub trust: Option<BrokerTrust>,
+}
+
 /// Builds rustls server configurations that share one replaceable certificate.
 #[derive(Debug, Clone)]
 pub struct TlsServer {
@@ -32,13 +41,13 @@ pub struct TlsServer {
 
 #[derive(Debug)]
 struct CertificateResolver {
-    current: ArcSwap<Certificate>,
+    current: ArcSwap<TlsCredentials>,
     refused: AtomicU64,
 }
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.current.load().certified_key))
+        Some(Arc::clone(&self.current.load().certificate.certified_key))
     }
 }
 
@@ -91,9 +100,9 @@ impl ClientCertVerifier for KeyPossessionVerifier {
 
 impl TlsServer {
     /// Creates a server for TLS 1.2 and 1.3 that offers HTTP/2 and HTTP/1.1 by ALPN.
-    pub fn new(certificate: Certificate) -> TlsServer {
+    pub fn new(credentials: TlsCredentials) -> TlsServer {
         let resolver = Arc::new(CertificateResolver {
-            current: ArcSwap::from_pointee(certificate),
+            current: ArcSwap::from_pointee(credentials),
             refused: AtomicU64::new(0),
         });
         TlsServer { resolver }
@@ -106,7 +115,7 @@ impl TlsServer {
 
     /// Returns a rustls configuration that requests an optional client certificate, for ports that
     /// other brokers use. The handshake proves only possession of the key;
-    /// [`BrokerTrust`](super::BrokerTrust) must verify the certificate.
+    /// [`BrokerTrust`] must verify the certificate.
     pub fn mutual_config(&self) -> Arc<ServerConfig> {
         self.config_with(Arc::new(KeyPossessionVerifier(
             crypto_provider().signature_verification_algorithms,
@@ -127,9 +136,9 @@ impl TlsServer {
         Arc::new(config)
     }
 
-    /// Uses `certificate` for all new TLS handshakes.
-    pub fn replace(&self, certificate: Certificate) {
-        self.resolver.current.store(Arc::new(certificate));
+    /// Uses `credentials` for all new connections.
+    pub fn replace(&self, credentials: TlsCredentials) {
+        self.resolver.current.store(Arc::new(credentials));
     }
 
     /// Increments the count of certificate reloads that failed because the new certificate was
@@ -144,8 +153,8 @@ impl TlsServer {
         self.resolver.refused.load(Relaxed)
     }
 
-    /// Returns the certificate currently presented in TLS handshakes.
-    pub fn certificate(&self) -> Arc<Certificate> {
+    /// Returns the credentials for a new connection. Do not keep them for later ones.
+    pub fn credentials(&self) -> Arc<TlsCredentials> {
         self.resolver.current.load_full()
     }
 }

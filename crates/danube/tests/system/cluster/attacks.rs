@@ -29,20 +29,20 @@ const TAKE_MANY: &str = "/danube.peer.v1.Peer/TakeMany";
 const TUNNEL: &str = "/danube.peer.v1.Peer/Tunnel";
 
 const SECRET: &str = "what-the-brokers-of-this-test-sign-with";
-const SERVER_AND_CLIENT: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
+pub(super) const SERVER_AND_CLIENT: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
 const JOBS: &str = "/default/jobs";
 
 /// A PEM certificate and its private key.
 type Identity = (Vec<u8>, Vec<u8>);
 
 /// A certificate authority that also issues certificates to non-brokers, like a corporate CA.
-struct Authority {
+pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    pem: Vec<u8>,
+    pub pem: Vec<u8>,
 }
 
 impl Authority {
-    fn new() -> Authority {
+    pub(super) fn new() -> Authority {
         let mut params = CertificateParams::default();
         let key = KeyPair::generate().expect("a key");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -52,7 +52,12 @@ impl Authority {
         }
     }
 
-    fn issue(&self, name: &str, usages: &[ExtendedKeyUsagePurpose], until_year: i32) -> Identity {
+    pub(super) fn issue(
+        &self,
+        name: &str,
+        usages: &[ExtendedKeyUsagePurpose],
+        until_year: i32,
+    ) -> Identity {
         let mut params = CertificateParams::new([name.to_owned()]).expect("a name");
         let key = KeyPair::generate().expect("a key");
         params.extended_key_usages = usages.into();

@@ -3,6 +3,7 @@
 mod attacks;
 mod backup;
 mod bursts;
+mod certificates;
 mod confirmations;
 mod damage;
 mod disasters;
