@@ -1,10 +1,10 @@
 //! Validates the section `mqtt`.
 
 use super::layer::{MappingLayer, MqttLayer};
-use super::resolve::{ConfigValidator, defaulted};
+use super::resolve::{ConfigValidator, defaulted, is_off};
 use crate::failure::Failure;
 use danube_broker::{EdgeOptions, MqttOptions, TopicMapping};
-use danube_core::{Fault, SubjectName, TopicName, ValidationPolicy, choice};
+use danube_core::{Fault, SubjectName, TopicName, ValidationPolicy};
 use std::collections::BTreeMap;
 
 /// Returns `None` if the listener is off. Gives `edge` the schema subjects of the mappings.
@@ -32,7 +32,7 @@ pub fn resolve(
             subjects(&options.topic_mappings).map_err(|fault| check.with_source(fault))?;
     }
     match mqtt.listener {
-        Some(address) if choice::matches(&address, "off") => return Ok(None),
+        Some(address) if is_off(&address) => return Ok(None),
         Some(address) => options.listener = check.address("mqtt.listener", &address)?,
         None if options.edge_name.is_none() && options.topic_mappings.is_empty() => {
             return Ok(None);

@@ -11,8 +11,9 @@ use danube_broker::{
 use danube_console::Access;
 use danube_core::{Fault, Intent, NamespaceName, choice};
 use figment::Figment;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
+use tonic::transport::Uri;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
 
@@ -75,8 +76,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let http_addr = check.address("http_addr", &defaulted(layer.http_addr))?;
     let admin_addr =
         layer.admin_addr.map(|address| check.address("admin_addr", &address)).transpose()?;
-    let extra_admin_addr =
-        layer.extra_admin_addr.filter(|address| !choice::matches(address, "off"));
+    let extra_admin_addr = layer.extra_admin_addr.filter(|address| !is_off(address));
     let extra_admin_addr =
         extra_admin_addr.map(|address| check.address("extra_admin_addr", &address)).transpose()?;
     let extra_admin_addr = extra_admin_addr.filter(|_| admin_addr.is_none()).map(|extra| {
@@ -201,6 +201,24 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
 /// Unwraps the value of a key that has a default.
 pub fn defaulted<T>(value: Option<T>) -> T {
     value.expect("this key has a default")
+}
+
+/// Returns whether `word` is `off`, or the `false` that Helm and other tools for YAML 1.1 write in
+/// its place.
+pub fn is_off(word: &str) -> bool {
+    choice::matches(word, "off") || choice::matches(word, "false")
+}
+
+/// Returns whether `text` is a host and a port as a URL has them: an IPv6 address is in brackets.
+fn is_host_and_port(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let is_host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(literal) => literal.split('%').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok()),
+        None => !host.is_empty() && !host.contains([':', '[', ']']),
+    };
+    is_host
+        && port.parse::<u16>().is_ok_and(|port| port != 0)
+        && Uri::try_from(format!("http://{text}")).is_ok_and(|uri| uri.host() == Some(host))
 }
 
 /// A listener's address, and the configuration key that sets it.
@@ -328,6 +346,9 @@ impl ConfigValidator<'_> {
     }
 
     fn log_level(&self, directives: String) -> Result<String, Failure> {
+        if is_off(&directives) {
+            return Ok("off".to_owned());
+        }
         if EnvFilter::try_new(&directives).is_ok() && unknown_level(&directives).is_none() {
             return Ok(directives);
         }
@@ -354,6 +375,7 @@ impl ConfigValidator<'_> {
     }
 
     fn console(&self, word: &str, http: SocketAddr, auth: &Auth) -> Result<Access, Failure> {
+        let word = choice::boolean(word).map_or(word, |is_on| if is_on { "on" } else { "off" });
         match choice::canonical(word, &["auto", "on", "read-only", "off"]) {
             "auto" if matches!(auth, Auth::None { .. }) => Ok(Access::default_for_address(http)),
             // With authentication, each user's token limits what the console can do.
@@ -402,17 +424,15 @@ impl ConfigValidator<'_> {
     fn host_and_port(&self, key: &str, text: &str, example: &str) -> Result<String, Failure> {
         let bare = text.trim_start_matches("http://").trim_start_matches("https://");
         let bare = bare.trim_end_matches('/');
-        let well_formed = bare.rsplit_once(':').is_some_and(|(host, port)| {
-            !host.is_empty()
-                && !host.contains(['/', ' '])
-                && port.parse::<u16>().is_ok_and(|port| port != 0)
-        });
-        if well_formed {
+        if is_host_and_port(bare) {
             return Ok(bare.to_owned());
         }
-        Err(self
-            .refuse(key, text.escape_debug(), "is not a host and a port")
-            .help(format!("give an address that other machines can reach, such as `{example}`")))
+        let help = if bare.matches(':').count() > 1 {
+            "write an IPv6 address in brackets before its port, as in `[2001:db8::1]:6650`".into()
+        } else {
+            format!("give an address that other machines can reach, such as `{example}`")
+        };
+        Err(self.refuse(key, text.escape_debug(), "is not a host and a port").help(help))
     }
 
     pub fn positive(&self, key: &str, value: u64) -> Result<u64, Failure> {

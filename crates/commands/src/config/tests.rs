@@ -83,6 +83,42 @@ fn the_extra_admin_address_is_no_more_exposed_than_the_broker_address() {
 }
 
 #[test]
+fn on_and_off_work_as_helm_rewrites_them() {
+    let load_text = |text: &str| {
+        let file = file(text);
+        let flags = Flags { config_file: Some(file.path().into()), ..Flags::default() };
+        load(&flags, &[]).expect("well formed")
+    };
+    let off = load_text(
+        "console: false\nextra_admin_addr: false\nlog_level: false\nmqtt: {listener: false}\n",
+    );
+    assert_eq!(off.console, danube_console::Access::Off);
+    assert_eq!(off.broker.extra_admin_addr, None);
+    assert_eq!(off.log_level.as_deref(), Some("off"));
+    assert_eq!(off.broker.mqtt, None);
+    let on = load_text("console: true\nhttp_addr: 0.0.0.0:8080\n");
+    assert_eq!(on.console, danube_console::Access::On);
+}
+
+#[test]
+fn an_address_for_other_machines_must_be_valid_in_a_url() {
+    for variable in ["DANUBE_ADVERTISED_ADDR", "DANUBE_CONNECT_URL", "DANUBE_SEED_NODES"] {
+        let load_with = |address| load(&Flags::default(), &[(variable, address)]);
+        for address in ["[::1]:6650", "https://[2001:db8::1]:1/", "10.0.0.1:1", "my_Broker.a.:1"] {
+            assert!(load_with(address).is_ok(), "{variable}={address}");
+        }
+        for address in ["::1:6650", "::1", "[::1]", "[::1:6650", "2001:db8::1:6650"] {
+            let failure = load_with(address).expect_err(address);
+            assert!(failure.message.contains(variable), "{failure:?}");
+            assert!(failure.help.is_some_and(|help| help.contains("in brackets")), "{address}");
+        }
+        for address in ["[broker]:1", "ann@broker:1", "a?b:1", "a#b:1", "a/b:1", "a b:1", ":1"] {
+            assert!(load_with(address).is_err(), "{variable}={address}");
+        }
+    }
+}
+
+#[test]
 fn config_file_flag_overrides_the_environment_variable() {
     let one = file("data_dir: one\n");
     let two = file("data_dir: two\n");
