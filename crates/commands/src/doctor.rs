@@ -10,7 +10,9 @@ use danube_ops::flags;
 use danube_ops::view::Table;
 use danube_store::OpenError;
 use danube_store::disk::{Disk, OsDisk};
-use danube_store::doctor::{self, DoctorReport, LogProblem, LostRange, RepairOutcome};
+use danube_store::doctor::{
+    self, DoctorReport, InspectedDisk, LogProblem, LostRange, RepairOutcome,
+};
 use danube_store::started;
 use danube_tier::TieredDisk;
 use serde_json::{Value, json};
@@ -44,19 +46,17 @@ pub struct Arguments {
 /// Inspects the directory, repairs it if requested, and prints the report. Fails if the directory
 /// is in use, unreadable or damaged.
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
-    // Segments offloaded to the object store must not be reported as missing.
-    let disk: Arc<dyn Disk> =
-        Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
+    let disk = tiered(OsDisk);
     if arguments.accept_lost_log {
         return accept(&*disk, &arguments.data_dir);
     }
     let layout = DataDirLayout::find(&arguments.data_dir)?;
-    let has_other_copy = layout.journal.join(danube_tier::OWNER_FILE).exists();
+    let has_other_copy =
+        !danube_store::disk::is_missing(&layout.journal.join(danube_tier::OWNER_FILE));
     if arguments.repair {
         // Mark the log as repaired before repairing it. Otherwise its next upload would overwrite
         // the intact remote copy.
-        let is_marked = has_other_copy
-            && may_lose_data(&doctor::examine(&disk, &layout.journal).map_err(refused)?);
+        let is_marked = has_other_copy && may_lose_data(&examine(&layout.journal)?);
         if is_marked {
             danube_tier::mark_repaired(&layout.journal).map_err(|error| {
                 Failure::refused(format!("cannot write to {}: {error}", layout.journal.display()))
@@ -68,9 +68,25 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         output::print(arguments.output, &document, &text)?;
         return exit_status(&repaired.before, &repaired.after, true, is_marked);
     }
-    let report = doctor::examine(&disk, &layout.journal).map_err(refused)?;
+    let report = examine(&layout.journal)?;
     output::print(arguments.output, &document(&layout, &report), &text(&layout, &report))?;
     exit_status(&report, &report, false, has_other_copy && may_lose_data(&report))
+}
+
+/// Wraps `disk`, so that segments offloaded to the object store are not reported as missing.
+fn tiered(disk: impl Disk + 'static) -> Arc<dyn Disk> {
+    Arc::new(TieredDisk::new(Arc::new(disk), tokio::runtime::Handle::current()))
+}
+
+/// Inspects the log in `journal`, which need not be writable.
+fn examine(journal: &Path) -> Result<DoctorReport, Failure> {
+    doctor::examine(&tiered(InspectedDisk), journal).map_err(|error| match error {
+        OpenError::Io { action, path, error } => {
+            Failure::refused(format!("cannot {action} {}: {error}", path.display()))
+                .help("the log was not inspected; check that the disk is mounted and readable")
+        }
+        error => refused(error),
+    })
 }
 
 /// Returns whether a repair may remove anything. It does not if it only rewrites one copy of the

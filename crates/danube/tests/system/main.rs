@@ -11,6 +11,7 @@ mod crash_many_topics;
 mod disk_full;
 mod mocks;
 mod python_surface;
+mod read_only;
 #[path = "../api_surface/records.rs"]
 mod records;
 #[path = "../support/mod.rs"]

@@ -6,6 +6,7 @@
 
 mod chains;
 mod explain;
+mod inspected_disk;
 mod read_only;
 mod repair;
 mod unmigrated;
@@ -27,6 +28,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use inspected_disk::InspectedDisk;
 use read_only::ReadOnlyDisk;
 pub use repair::{RepairOutcome, repair};
 
