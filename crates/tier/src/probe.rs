@@ -16,6 +16,7 @@ use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutMode};
+use parking_lot::Mutex;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
@@ -159,7 +160,7 @@ pub async fn probe_for_backups(store: &RemoteStore) -> ProbeReport {
 
 async fn run_checks(store: &RemoteStore, has_races: bool, timeout: Duration) -> ProbeReport {
     let prefix = Path::from(format!("{PROBE_PREFIX}/{:016x}", random()));
-    let probe_run = ProbeRun { store, prefix, has_races };
+    let probe_run = ProbeRun { store, prefix, has_races, write_error: Mutex::default() };
     let mut findings = Vec::new();
     for CheckInfo { check, .. } in CHECKS {
         if check == ProbeCheck::Race && !has_races {
@@ -167,8 +168,11 @@ async fn run_checks(store: &RemoteStore, has_races: bool, timeout: Duration) -> 
         }
         let began = Instant::now();
         let result = tokio::time::timeout(timeout, probe_run.run(check)).await;
-        let result =
-            result.unwrap_or_else(|_| Err(CheckFailure::RequestFailed("timed out".to_owned())));
+        let write_error = probe_run.write_error.lock().take();
+        let result = result.unwrap_or_else(|_| {
+            let cause = write_error.map(|error| format!(" after this error: {error}"));
+            Err(CheckFailure::RequestFailed(format!("timed out{}", cause.unwrap_or_default())))
+        });
         let (fault, should_continue) = match result {
             Ok(()) => (None, true),
             Err(CheckFailure::Violation(fault)) => (Some(fault), true),
@@ -206,6 +210,8 @@ struct ProbeRun<'a> {
     /// Prefix of all objects that this probe run writes.
     prefix: Path,
     has_races: bool,
+    /// The last failure of a create in the current check, which a timeout reports as its cause.
+    write_error: Mutex<Option<String>>,
 }
 
 impl ProbeRun<'_> {
@@ -230,7 +236,10 @@ impl ProbeRun<'_> {
         match self.store.put_opts(&self.object(name), content.into(), mode).await {
             Ok(_) => Ok(true),
             Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
-            Err(error) => Err(error),
+            Err(error) => {
+                *self.write_error.lock() = Some(crate::causes::with_causes(&error));
+                Err(error)
+            }
         }
     }
 

@@ -4,7 +4,7 @@
 //! The client's read timeout does that for responses, but it runs during the whole upload of a
 //! request body. Large uploads therefore use a second client, and their progress is tracked here.
 
-use super::retries::{FirstResponse, Retries};
+use super::retries::{FirstResponse, Retries, fail_if_unsupported};
 use crate::lifecycle::Lifecycle;
 use crate::objects::LARGE_UPLOAD_BYTES;
 use async_trait::async_trait;
@@ -80,7 +80,8 @@ struct Service {
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let mut response = self.first_response.watch(self.send(request)).await?;
+        let response = self.first_response.watch(self.send(request)).await?;
+        let mut response = fail_if_unsupported(response).await?;
         let lifecycle = Lifecycle::from_headers(response.headers());
         response.extensions_mut().insert(lifecycle);
         Ok(response)

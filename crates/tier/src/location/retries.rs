@@ -1,7 +1,8 @@
 //! How long the requests to a bucket are retried.
 
-use object_store::client::{HttpError, HttpErrorKind};
+use object_store::client::{HttpError, HttpErrorKind, HttpResponse};
 use object_store::{BackoffConfig, RetryConfig};
+use reqwest::StatusCode;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,6 +41,21 @@ impl Retries {
             RetryConfig { max_retries: usize::MAX, retry_timeout: LONG_RETRY_TIMEOUT, backoff }
         }
     }
+}
+
+/// Turns a response that says that the store lacks a feature into an error that is not retried.
+/// `object_store` would take it for an outage, as it does every status from 500.
+pub(super) async fn fail_if_unsupported(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let status = response.status();
+    if !matches!(status, StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED) {
+        return Ok(response);
+    }
+    let body = response.into_body().bytes().await.unwrap_or_default();
+    let why = format!(
+        "the object store does not support this request: {status}: {}",
+        String::from_utf8_lossy(&body)
+    );
+    Err(HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(why)))
 }
 
 /// Ends long retries early if the endpoint has never responded.

@@ -88,3 +88,21 @@ async fn objects_are_deleted_a_thousand_to_a_request() {
     assert_eq!(delete_all(&server.store(), paths).await.unwrap(), 3600);
     assert_eq!(server.requests.lock().len(), 4);
 }
+
+#[tokio::test]
+async fn a_request_that_the_store_does_not_implement_is_not_retried() {
+    let answer = "<Error><Code>NotImplemented</Code></Error>";
+    let server = MockServer::start(move |request| {
+        if request.head.contains("if-none-match") {
+            response(501, "", answer.len(), answer)
+        } else {
+            response(404, "", 0, "")
+        }
+    });
+    let store = server.location().open_with(Retries::Long).unwrap();
+    let fault = crate::probe_for_backups(&store).await.fault().unwrap();
+    assert!(fault.contains("501") && fault.contains(answer), "{fault}");
+    let requests = server.requests.lock();
+    let writes = requests.iter().filter(|request| request.head.starts_with("put "));
+    assert_eq!(writes.count(), 3, "only the probe's own attempts");
+}

@@ -32,7 +32,7 @@ impl SharedProbe {
 
     fn folder(&self, owner: NodeId) -> ProbeRun<'_> {
         let prefix = Path::from(format!("probe/{:016x}/{owner}", self.id));
-        ProbeRun { store: &self.store, prefix, has_races: false }
+        ProbeRun { store: &self.store, prefix, has_races: false, write_error: Default::default() }
     }
 
     /// Creates this broker's object.

@@ -158,3 +158,10 @@ async fn unclear_responses_do_not_fail_a_correct_store_or_hide_a_faulty_one() {
     let fault = probe(&store(StoreDefect::ThrottlesAndOverwrites)).await.fault().unwrap();
     assert!(fault.starts_with("create: the object store overwrote"), "{fault}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_check_that_times_out_among_retries_reports_the_last_error() {
+    let store: RemoteStore = Arc::new(FaultyStore(InMemory::new(), StoreDefect::Unreachable));
+    let fault = run_checks(&store, false, RETRY_DELAY / 2).await.fault().unwrap();
+    assert!(fault.starts_with("create: timed out") && fault.contains("refused"), "{fault}");
+}
