@@ -63,7 +63,8 @@ async fn dispatch(backend: &Arc<Backend>, request: Request) -> Result<Response, 
             // Report the unknown route as invalid, because a client would take a 404 to mean "no
             // task has this name".
             return Fault::invalid(format!(
-                "`{path}` is not a route; write a colon in a task's name as `%3A`"
+                "`{path}` is not a route; write a colon in a task's name as `%3A`, or if a proxy \
+                 decodes it, address the task as `QUEUE@named?task_name=NAME`"
             ));
         }
         Fault::not_found(format!(
@@ -84,12 +85,18 @@ async fn dispatch(backend: &Arc<Backend>, request: Request) -> Result<Response, 
     if matches!(route.request, Content::None) && !body.bytes.is_empty() {
         return Err(Fault::invalid(format!("`{path}` takes no body; use query parameters")));
     }
-    let allowed: Vec<_> = route.query.iter().map(|parameter| parameter.name).collect();
+    let named_queue = url::queue_of_named(target, name);
+    let mut allowed: Vec<_> = route.query.iter().map(|parameter| parameter.name).collect();
+    allowed.extend(named_queue.map(|_| url::TASK_NAME));
     let query = Query::parse(request.uri.query().unwrap_or_default(), &allowed)?;
+    let name = match named_queue {
+        Some(queue) => url::named_task(queue, &query)?,
+        None => name.to_owned(),
+    };
     let mut response = (route.handler)(Call {
         backend: Arc::clone(backend),
         credentials,
-        name: name.to_owned(),
+        name,
         query,
         headers: request.headers,
         body,

@@ -249,7 +249,8 @@ pub(super) static ROUTES: &[Route] = &[
         rpc: Some(of_method("Tasks", "start_task")),
         description: "Publishes a task under a name, unless another has it, and can signal \
                       whichever runs. In the path of a task, `name:` and the percent-encoded name \
-                      can then replace the offset. Needs `Produce`.",
+                      can then replace the offset, or `named` with the name in the query parameter \
+                      `task_name`, which no proxy changes. Needs `Produce`.",
         query: &[],
         headers: &[],
         request: Content::Json(schema::<sessions::StartRequest>),

@@ -1,7 +1,7 @@
 //! Property tests of the HTTP API's parsers and encoders.
 
 use super::json::payload::Payload;
-use super::url::{Query, Target, decode_path};
+use super::url::{self, Query, Target, decode_path};
 use super::{events, openapi, publish, settle};
 use crate::body::parse_json;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -60,6 +60,19 @@ proptest! {
                 prop_assert_eq!(Target::parse(&path, &encoded), (target, task.as_str()));
             }
         }
+    }
+
+    #[test]
+    fn a_task_name_in_the_query_is_taken_as_it_is(text in "(steps|named|[:@/%.+&é ]){1,6}") {
+        let query = format!("task_name={}", utf8_percent_encode(&text, NON_ALPHANUMERIC));
+        let query = Query::parse(&query, &[url::TASK_NAME])?;
+        for path in ["/v1/tasks/a/b@named", "/v1/tasks/a/b@named:steps"] {
+            let (target, task) = Target::parse(path, path);
+            prop_assert_eq!(url::queue_of_named(target, task), Some("/a/b"));
+        }
+        prop_assert_eq!(url::named_task("/a/b", &query)?, format!("/a/b@name:{text}"));
+        let in_path = format!("/a/b@name:{text}@named");
+        prop_assert_eq!(url::queue_of_named(Target::Task, &in_path), None);
     }
 
     #[test]

@@ -47,6 +47,24 @@ pub(super) fn task_name(task: &str) -> Option<&str> {
     task.split_once('@')?.1.strip_prefix(TaskName::PREFIX)
 }
 
+/// The query parameter with the name of the task `QUEUE@named`.
+pub(super) const TASK_NAME: &str = "task_name";
+
+/// Returns the queue of a task address `QUEUE@named`, whose name is in the query. A proxy may
+/// decode and normalize a path, and so turn one name into another, but leaves the query alone.
+pub(super) fn queue_of_named<'a>(target: Target<'_>, task: &'a str) -> Option<&'a str> {
+    let (queue, selector) = task.split_once('@')?;
+    (matches!(target, Target::Task | Target::TaskVerb(_)) && selector == "named").then_some(queue)
+}
+
+/// Returns the address `QUEUE@name:TEXT` of the task whose name is in `query`.
+pub(super) fn named_task(queue: &str, query: &Query) -> Result<String, Fault> {
+    let text = query.get(TASK_NAME).ok_or_else(|| {
+        Fault::invalid(format!("`{queue}@named` needs the query parameter `{TASK_NAME}`"))
+    })?;
+    Ok(format!("{queue}@{}{text}", TaskName::PREFIX))
+}
+
 /// Returns the topic name or task id that follows `prefix` in `path`. A name begins with a slash,
 /// so a doubled slash, as from `PREFIX/$NAME` in a script, is accepted too.
 fn name_after<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
