@@ -184,8 +184,14 @@ pub(super) async fn revoke_token(
     request: proto::RevokeTokenRequest,
 ) -> Result<proto::RevokeTokenResponse, Fault> {
     let subject = PrincipalName::parse(&request.subject)?;
-    let message =
+    let mut message =
         format!("all existing tokens of `{subject}` are revoked; tokens issued later are valid");
+    if Clock::is_ignoring_jump() {
+        message.push_str(
+            "; this broker's system clock has just jumped, so revoke them again in 10 minutes to \
+             cover tokens that were dated by the new time",
+        );
+    }
     let super_admins = deps.access.security().super_admins.clone();
     // A revocation covers only tokens with an earlier date, so wait for those that are dated ahead.
     let now = Clock::wall();

@@ -5,7 +5,7 @@
 //! principal's permissions, and waits for its quota and the topic's rate limit.
 //!
 //! Invariant: the message and its scheduled time are written in one log record, so no scheduled
-//! time fires twice, even after a crash or failover.
+//! time fires twice, even after a crash or failover, unless the clock is set back.
 
 use crate::queues::{Message, QueueDeps, QueueService};
 use danube_broker_access::SecurityOptions;
@@ -14,6 +14,7 @@ use danube_broker_telemetry::Clock;
 use danube_broker_topics::topic::ScheduleMark;
 use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule};
 use danube_core::ids::partition_of;
+use danube_core::position::Rfc3339;
 use danube_core::task::{KeyHash, attribute};
 use danube_core::{Fault, TopicId, TopicName, WallMs};
 use danube_wire::record::header;
@@ -161,7 +162,19 @@ async fn fire(
             marks.push(ScheduleMark { key: *key, fired: Some(now) });
             continue;
         };
-        let last = last.max(topic.fired_before_restore(schedule_name).unwrap_or(last));
+        if schedule.restarts(last, now) {
+            tracing::warn!(
+                topic = %name,
+                schedule = schedule_name,
+                last_firing = %Rfc3339(last),
+                "a schedule last fired in the future, so the clock is or was wrong; it continues \
+                 from now"
+            );
+            marks.push(ScheduleMark { key: *key, fired: Some(now) });
+            continue;
+        }
+        let restored = topic.fired_before_restore(schedule_name);
+        let last = last.max(restored.filter(|at| !schedule.restarts(*at, now)).unwrap_or(last));
         if let Some(why) = suspension(access.security(), &view, name, schedule_name) {
             if !logged.contains(schedule_name) {
                 tracing::warn!(

@@ -8,6 +8,7 @@
 //! Invariant: every write acknowledged before a shutdown survives it, and shutdown ends within five
 //! seconds after MQTT clients and webhook requests have been drained.
 
+use crate::clock_record;
 use crate::cluster;
 use crate::edge::EdgeServices;
 use crate::error::STOP_TIMEOUT;
@@ -24,6 +25,7 @@ use danube_broker_access::connections::{self};
 use danube_broker_cluster::{drain, register};
 use danube_broker_node::Addresses;
 use danube_broker_node::data_dir;
+use danube_broker_node::watchdog::{self, WatchdogThread};
 use danube_broker_telemetry::Clock;
 use danube_catalog::OUTCOMES_LEVEL;
 use danube_catalog::change::{
@@ -33,11 +35,12 @@ use danube_core::{FaultKind, NamespaceName};
 use danube_meta::{Meta, MetaError, MetaOptions};
 use danube_store::OpenError;
 use danube_store::disk::OsDisk;
-use danube_store::started::StartMarker;
+use danube_store::started::{self, StartMarker};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -60,6 +63,7 @@ pub struct Broker {
     edge: EdgeServices,
     servers: JoinSet<()>,
     stop: CancellationToken,
+    _watchdog: WatchdogThread,
 }
 
 impl Broker {
@@ -89,7 +93,12 @@ impl Broker {
         connections::check().map_err(StartError::Options)?;
         let mut listeners = Listeners::bind(&options).await?;
         listeners.pin_ports(&mut options);
+        let watchdog = WatchdogThread::start().map_err(|error| {
+            StartError::Options(format!("cannot start the watchdog's thread: {error}"))
+        })?;
+        clock_record::resume(&options.log_dir());
         make_dir(&options.data_dir)?;
+        started::make_room(&OsDisk, &options.log_dir());
         let (meta, membership) = match (&options.cluster, listeners.raft.take()) {
             (Some(cluster), Some(listener)) => {
                 let public = listeners.public();
@@ -138,6 +147,7 @@ impl Broker {
         // Record the start in the log before the catalog, so that a crash in between is not
         // mistaken for a mismatch.
         StartMarker { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
+        let record_time = clock_record::start(&log_dir);
         commit(&meta, OpenLog { incarnation }).await?;
         if membership.is_some() {
             log_identity::record(&log_dir, meta.node());
@@ -159,9 +169,11 @@ impl Broker {
             broker_url,
         };
         let parts = Parts::start(&options, opened);
+        let watching = watchdog::run(Arc::clone(&parts.availability), Handle::current());
+        watchdog.spawn(parts.stopping.clone().run_until_cancelled_owned(watching));
         crate::restore::wait_for_first_upload(&log_dir, &parts.catalog, &parts.storage, progress)
             .await;
-        crate::cluster_tasks::start(&options, &parts);
+        crate::cluster_tasks::start(&options, &parts, &watchdog);
         let schedule = Arc::clone(&parts.admin_deps.backups).run_schedule();
         tokio::spawn(parts.stopping.clone().run_until_cancelled_owned(schedule));
         if is_new_member {
@@ -174,7 +186,8 @@ impl Broker {
             Ok(edge) => edge,
             Err(fault) => {
                 let edge = EdgeServices::default();
-                let broker = Broker { parts, addresses, options, edge, servers, stop };
+                let broker =
+                    Broker { parts, addresses, options, edge, servers, stop, _watchdog: watchdog };
                 if let Err(error) = broker.stop().await {
                     tracing::warn!(%error, "cannot stop cleanly after a failed start");
                 }
@@ -191,7 +204,7 @@ impl Broker {
         );
         let schedules = danube_broker_api::schedules::run(parts.queues.clone());
         let children = danube_broker_api::children::run(&parts.queues, parts.task_deps.clone());
-        for task in [webhooks, schedules, children] {
+        for task in [record_time, webhooks, schedules, children] {
             let stopping = parts.stopping.clone();
             servers.spawn(async move { _ = stopping.run_until_cancelled(task).await });
         }
@@ -204,7 +217,7 @@ impl Broker {
         });
         Servers { options: &options, parts: &parts, addresses, tasks: &mut servers, stop: &stop }
             .serve(listeners, in_process, pages);
-        Ok(Broker { parts, addresses, options, edge, servers, stop })
+        Ok(Broker { parts, addresses, options, edge, servers, stop, _watchdog: watchdog })
     }
 
     /// Returns the broker's components, for tests and benchmarks that bypass the network.
@@ -222,14 +235,22 @@ impl Broker {
         self.edge.mqtt_address()
     }
 
-    /// Waits until this broker has found damage in its log that its replicas do not have. It then
-    /// serves no topic until it is [restarted](Broker::restart).
-    pub async fn until_log_needs_rebuild(&self) {
-        self.parts.storage.until_log_is_given_up().await;
+    /// Waits until this broker serves no topic because of something that only a
+    /// [restart](Broker::restart) repairs. Returns what the restart is for.
+    pub async fn until_restart_is_needed(&self) -> &'static str {
+        let catalog_dir = self.options.data_dir.join("raft");
+        tokio::select! {
+            () = self.parts.storage.until_log_is_given_up() => {
+                "rebuild the damaged log from its replicas"
+            }
+            () = watchdog::until_catalog_disk_recovers(&self.parts.availability, &catalog_dir) => {
+                "open the catalog, whose disk works again"
+            }
+        }
     }
 
-    /// Stops this broker and starts it again on the same ports, which rebuilds a damaged log. The
-    /// arguments are those of [`start_with_pages`](Broker::start_with_pages).
+    /// Stops this broker and starts it again on the same ports. The arguments are those of
+    /// [`start_with_pages`](Broker::start_with_pages).
     ///
     /// # Errors
     /// See [`StartError`].

@@ -11,6 +11,7 @@
 pub mod bench_support;
 mod broker;
 mod catch_up;
+mod clock_record;
 mod cluster;
 mod cluster_tasks;
 mod edge;
@@ -33,6 +34,7 @@ pub use danube_broker_access::shares::{Holder, Pool, Resource, SharedLimits};
 pub use danube_broker_access::{BrowserGuard, Quota, SecurityOptions};
 pub use danube_broker_admin::ConfigFiles;
 pub use danube_broker_cluster::{ClusterOptions, Recovery};
+pub use danube_broker_node::watchdog::serving_thread_names;
 pub use danube_broker_node::{Addresses, StorageOptions};
 pub use danube_broker_telemetry::logs::{LogLine, Logs};
 pub use danube_broker_telemetry::metrics::{MetricsOptions, metrics_contract, metrics_page};

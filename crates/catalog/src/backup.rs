@@ -4,6 +4,7 @@
 
 use crate::owner_index::OwnerIndex;
 use crate::{Catalog, Storage, TopicRestores};
+use danube_core::clock::is_in_future;
 use danube_core::fault::Fault;
 use danube_core::ids::{NodeId, WallMs};
 use danube_core::intent::Persistence;
@@ -115,10 +116,13 @@ impl BackupState {
         number <= self.last_number && !self.is_running(number)
     }
 
-    /// Returns the schedule if its next backup may begin at `now`.
+    /// Returns the schedule if its next backup may begin at `now`. A due time that is more than one
+    /// interval away comes from a clock that was ahead, and is not waited for.
     pub fn due_schedule(&self, now: WallMs) -> Option<&BackupSchedule> {
-        let is_due = self.running.is_none() && self.due_at.is_some_and(|due| due <= now);
-        self.schedule.as_ref().filter(|_| is_due)
+        let schedule = self.schedule.as_ref().filter(|_| self.running.is_none())?;
+        let due = self.due_at?;
+        let latest = WallMs(now.0.saturating_add(schedule.every_ms));
+        (due <= now || is_in_future(due, latest)).then_some(schedule)
     }
 }
 

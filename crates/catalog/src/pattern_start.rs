@@ -6,6 +6,7 @@
 use crate::change::{Change, Command};
 use crate::topic::DeletedSubscription;
 use crate::{Catalog, ORDER_LEVEL, Topic};
+use danube_core::clock::is_in_future;
 use danube_core::{Fault, Offset, SubscriptionName, TopicId, TopicName, TopicPattern, WallMs};
 
 /// Maximum number of deleted subscriptions that a topic remembers; the oldest is forgotten first.
@@ -99,9 +100,11 @@ impl Catalog {
 }
 
 impl Topic {
-    /// Returns whether the topic appeared after a pattern was first followed, at `since`.
-    pub fn is_new_since(&self, since: Option<WallMs>) -> bool {
-        since.is_some_and(|since| since <= self.created_at)
+    /// Returns whether the topic appeared after a pattern was first followed, at `since`. If the
+    /// clock has been set back since then, the order is unknown. The topic then counts as new, so
+    /// that no message is skipped.
+    pub fn is_new_since(&self, since: Option<WallMs>, now: WallMs) -> bool {
+        since.is_some_and(|since| since <= self.created_at || is_in_future(since, now))
     }
 
     /// Returns where a pattern's subscription starts on a topic that is new to it. That skips what

@@ -6,6 +6,7 @@
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
+use danube_core::clock::is_in_future;
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::input;
@@ -21,6 +22,9 @@ pub(crate) const SCHEDULES_MAX: usize = 256;
 /// Maximum combined size of a schedule's payload, key, attributes and cron expression, in bytes.
 const SCHEDULE_LEN_MAX: usize = 16 << 10;
 const NAME_LEN_MAX: usize = 128;
+/// If the clock is set back by less than this, a schedule does not repeat its only firing of that
+/// period. Vixie cron has the same limit.
+const SETBACK_MS_MAX: u64 = 3 * 3_600_000;
 /// How cron expressions fire across a daylight saving change: lists and ranges count as fixed times
 /// of day, like single values. Only `*` and `/` count as intervals.
 const FIRING_RULE: FixedTimeRule = FixedTimeRule::NoWildcard;
@@ -112,6 +116,13 @@ impl Schedule {
         self.timing(FIRING_RULE).ok()?.after(at)
     }
 
+    /// Returns whether the schedule must continue from `now`, because a clock that was ahead has
+    /// recorded its `last` firing. Waiting for that time would skip the firings before it.
+    pub fn restarts(&self, last: WallMs, now: WallMs) -> bool {
+        is_in_future(last, now)
+            && (last.0 - now.0 > SETBACK_MS_MAX || self.after(now).is_some_and(|next| next < last))
+    }
+
     /// Returns the firing time that is due at `now`, given that all firings up to `last` are done.
     /// If several were missed, returns only the latest.
     pub fn due(&self, last: WallMs, now: WallMs) -> Option<WallMs> {
@@ -186,6 +197,23 @@ mod tests {
             cron: Some(cron.into()),
             timezone: Some("Europe/Vienna".into()),
             ..Schedule::default()
+        }
+    }
+
+    #[test]
+    fn a_firing_in_the_future_does_not_stop_a_schedule() {
+        let now = time("2027-01-04T00:30:00Z");
+        let daily = cron("0 2 * * *");
+        let minutely = cron("* * * * *");
+        for (schedule, last, restarts) in [
+            (&minutely, "2027-01-03T00:30:00Z", false),
+            // Another broker's clock may be a little ahead.
+            (&minutely, "2027-01-04T00:31:00Z", false),
+            (&minutely, "2027-01-04T01:30:00Z", true),
+            (&daily, "2027-01-04T01:00:00Z", false),
+            (&daily, "2027-01-05T01:00:00Z", true),
+        ] {
+            assert_eq!(schedule.restarts(time(last), now), restarts, "{last}");
         }
     }
 

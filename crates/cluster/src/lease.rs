@@ -53,7 +53,7 @@ impl BrokerLease for Lease {
 
     fn is_held(&self) -> bool {
         self.clock.now().0 < self.until_tick.load(Acquire)
-            && Clock::wall().0 < self.until_wall.load(Acquire)
+            && Clock::unguarded_wall().0 < self.until_wall.load(Acquire)
     }
 }
 
@@ -79,7 +79,7 @@ impl Lease {
         let mut was_held = true;
         loop {
             let tick = self.clock.now();
-            let wall = Clock::wall();
+            let wall = Clock::unguarded_wall();
             if let Some(ms) = request_lease(self.catalog.meta()).await {
                 let ms = ms.saturating_add(extra_ms);
                 self.until_tick.store(tick.0.saturating_add(ms), Release);

@@ -5,10 +5,11 @@
 
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage;
+use danube_broker_telemetry::Clock;
 use danube_catalog::Storage;
 use danube_core::NodeId;
 use danube_tier::RemoteStore;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Interval between scans for retired logs.
 const SCAN_INTERVAL: Duration = Duration::from_mins(10);
@@ -57,7 +58,8 @@ async fn delete(catalog: &CatalogClient) -> Result<(), BoxError> {
     let brokers = storage::brokers(&prefixes).into_iter().chain([NodeId::STANDALONE]);
     for broker in brokers.filter(|broker| view.broker(*broker).is_none()) {
         let store = object_store_of(storage, broker)?;
-        let objects = danube_tier::delete_retired(&store, SystemTime::now()).await?;
+        let now = UNIX_EPOCH + Duration::from_millis(Clock::horizon().confirmed().0);
+        let objects = danube_tier::delete_retired(&store, now).await?;
         if objects > 0 {
             tracing::info!(%broker, objects, "deleted the log of a removed broker");
         }

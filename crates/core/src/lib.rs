@@ -9,6 +9,7 @@
 
 pub mod choice;
 pub mod chunk_map;
+pub mod clock;
 pub mod delivery;
 pub mod edge;
 pub mod failure_cause;

@@ -6,11 +6,11 @@
 use crate::error::MaintenanceError;
 use crate::format::header::{file_number, is_progress_file};
 use crate::journal::space::{ensure_reserve_file, reserve_bytes};
-use crate::options::clock::RetentionClock;
 use crate::options::space_limits::Reclaim;
 use crate::read::FileCache;
+use crate::shared::drain_space::TaskCount;
 use crate::shared::{SharedLog, WriterCommand};
-use danube_core::{Tick, WallMs};
+use danube_core::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,10 +20,14 @@ use std::time::Duration;
 pub(crate) mod adopt;
 pub(crate) mod checkpoint;
 mod decide;
+mod drain;
 mod limits;
 mod progress;
+mod reclaim;
 mod release;
+mod replace;
 mod retained;
+mod retention_time;
 mod rewrite;
 mod seal;
 pub(crate) mod snapshot;
@@ -34,6 +38,7 @@ mod trim;
 use decide::{CompactionRules, SegmentUsage, plan_compaction};
 use progress::ProgressFiles;
 use retained::{RetainedOffsets, reclaimable_bytes};
+use retention_time::RetentionTime;
 use throttle::CompactionThrottle;
 pub(crate) use throttle::flush;
 
@@ -73,7 +78,8 @@ pub(crate) struct Compactor {
     shared: Arc<SharedLog>,
     files: FileCache,
     throttle: CompactionThrottle,
-    wall: RetentionClock,
+    /// The time of the last maintenance pass.
+    time: RetentionTime,
     /// Maps the file number of each sealed segment to the bytes of messages that it held when it
     /// was sealed.
     sealed: BTreeMap<u64, u64>,
@@ -116,6 +122,10 @@ pub(crate) struct Compactor {
     compacted_since_snapshot: u64,
     /// Whether the space limits have postponed a compaction.
     awaits_snapshot: bool,
+    /// The sealed segments that are only in the object store, if the log keeps drain space.
+    offloaded: BTreeSet<u64>,
+    /// Until this time, compaction frees space as eagerly as on a full disk.
+    reclaims_until: Tick,
 }
 
 impl Compactor {
@@ -128,7 +138,7 @@ impl Compactor {
             shared,
             files,
             throttle,
-            wall: RetentionClock::default(),
+            time: RetentionTime::default(),
             sealed: recovered.files,
             sealed_below: recovered.below,
             pending_compaction: BTreeSet::new(),
@@ -147,8 +157,12 @@ impl Compactor {
             spares_prepared: false,
             compacted_since_snapshot: 0,
             awaits_snapshot: false,
+            offloaded: BTreeSet::new(),
+            reclaims_until: Tick(0),
         };
+        compactor.renew_budget();
         let usage = compactor.segment_usage(None);
+        compactor.watch_space();
         compactor.pending_compaction = plan_compaction(&usage, &compactor.rules()).1;
         compactor.publish_counts();
         compactor
@@ -166,6 +180,7 @@ impl Compactor {
     /// while the disk is full.
     pub(crate) fn run_round(&mut self) -> Result<(), MaintenanceError> {
         self.files.close_idle();
+        self.watch_space();
         if self.rounds_to_skip > 0 {
             self.rounds_to_skip -= 1;
             return self.throttle.sync_if_due();
@@ -212,7 +227,13 @@ impl Compactor {
 
     /// Seals all full journal files, without any other maintenance.
     pub(crate) fn seal_all(&mut self) -> Result<(), MaintenanceError> {
-        self.seal(usize::MAX, self.shared.options.clock.wall())
+        let now = self.read_time();
+        self.seal(usize::MAX, &now)
+    }
+
+    fn read_time(&mut self) -> RetentionTime {
+        self.time.advance(self.shared.options.clock.horizon(), self.sealed.keys().copied());
+        self.time.clone()
     }
 
     /// Runs all maintenance that is due.
@@ -233,7 +254,10 @@ impl Compactor {
             let spares = self.shared.space.take_spares_beyond(0);
             remove(&self.shared, spares);
         }
-        if !self.out_of_space && !self.shared.space.is_full() {
+        // The budget refuses publishes while the disk still has space for the reserves.
+        let has_space = !self.shared.space.is_full()
+            || (self.shared.drain.is_low() && self.shared.drain.admit_results(0));
+        if !self.out_of_space && has_space {
             ensure_reserve_file(&self.shared);
             let SharedLog { disk, options, .. } = &*self.shared;
             // Reserve extra disk space for the checkpoint, which has to hold the latest
@@ -246,6 +270,7 @@ impl Compactor {
             self.prepare_spares();
         }
         self.roll_if_reclaimable();
+        self.watch_space();
         self.publish_counts();
         result
     }
@@ -254,17 +279,26 @@ impl Compactor {
         self.throttle.sync_if_due()?;
         let obsolete = self.shared.space.take_obsolete();
         remove(&self.shared, obsolete);
-        let clock = &self.shared.options.clock;
-        let now = self.wall.now(clock.wall(), clock.tick());
+        let now = &self.read_time();
         // Stays set if this pass fails early.
         self.has_more = true;
+        self.renew_budget();
         self.seal(files_max, now)?;
         self.dirty |= self.shared.has_deleted.swap(false, Relaxed);
         let usage = self.segment_usage(Some(now));
         let (groups, waiting) = plan_compaction(&usage, &self.rules());
         self.pending_compaction = waiting;
-        let groups =
-            if self.may_compact() { self.within_limits(groups, &usage) } else { Vec::new() };
+        let is_low = self.shared.drain.is_low();
+        if self.dirty && is_low {
+            // The space that this frees decides which compactions fit.
+            self.checkpoint()?;
+        }
+        let groups = if self.may_compact() {
+            let groups = self.within_limits(groups, &usage);
+            self.within_budget(groups, &usage)
+        } else {
+            Vec::new()
+        };
         self.roll_if_mostly_dead(now);
         if self.dirty && !groups.is_empty() {
             // Checkpoint first: the files that it frees may provide the space that compaction
@@ -280,6 +314,10 @@ impl Compactor {
             if !self.may_compact() {
                 break;
             }
+            if self.dirty && self.shared.lacks_free_space(2 * group.bytes) {
+                // Free the files that the previous group has replaced.
+                self.checkpoint()?;
+            }
             let outcome = self.rewrite(group, now);
             // If the disk is full, try the next group, which may need less space.
             if !self.out_of_space {
@@ -291,7 +329,7 @@ impl Compactor {
         if self.dirty {
             self.checkpoint()?;
         }
-        self.has_more = has_more || rewritten.is_err();
+        self.has_more = has_more || rewritten.is_err() || (is_low && !groups.is_empty());
         rewritten
     }
 
@@ -305,6 +343,7 @@ impl Compactor {
         let is_full =
             space.is_full() || self.backoff_rounds > 1 || self.reclaim() == Reclaim::Urgently;
         let allowed = tuned.space_limits().map_or(u64::MAX, |limits| limits.compaction_bytes_max);
+        let allowed = allowed.min(tuned.fitting_file_bytes().saturating_mul(2));
         // On a full disk, compact recent files too instead of waiting for more acks.
         let keep = if is_full { 0 } else { options.journal_files_keep as u64 };
         CompactionRules {
@@ -317,7 +356,7 @@ impl Compactor {
 
     /// Computes how much of each sealed segment is still retained. If `now` is given, first removes
     /// from each topic the extents that have expired by that time.
-    fn segment_usage(&mut self, now: Option<WallMs>) -> Vec<SegmentUsage> {
+    fn segment_usage(&mut self, now: Option<&RetentionTime>) -> Vec<SegmentUsage> {
         let segments = self.sealed.iter();
         let segments = segments.map(|(file, written)| {
             (*file, SegmentUsage { file: *file, written: *written, ..SegmentUsage::default() })
@@ -325,8 +364,17 @@ impl Compactor {
         let mut usage: BTreeMap<u64, SegmentUsage> = segments.collect();
         let mut segment_bytes = 0;
         self.ranges_checked = 0;
+        let measured = self.shared.measure_space(0);
+        let has_budget = measured.is_some();
+        // Once the room for results runs out, even a file that is being consumed is compacted.
+        let is_eager = measured.is_some_and(|space| space.budget.is_short(space.room.results));
+        let written_before = self.shared.drain.tasks_written();
+        let mut tasks = TaskCount { written_before, ..TaskCount::default() };
         for topic in self.shared.all_topics() {
             let mut state = topic.state.lock();
+            if has_budget {
+                drain::count_tasks(&mut tasks, &state, &self.offloaded);
+            }
             let is_damaged = state.damage.is_some();
             let damaged = state.damage.as_ref().and_then(|damage| file_number(&damage.file));
             if let Some(file) = damaged.and_then(|file| usage.get_mut(&file)) {
@@ -346,8 +394,9 @@ impl Compactor {
             for extent in &extents {
                 segment_bytes += extent.bytes;
                 let Some(file) = usage.get_mut(&extent.file) else { continue };
-                file.live +=
-                    retained.as_ref().map_or(extent.bytes, |retained| retained.live_bytes(extent));
+                file.live += retained
+                    .as_ref()
+                    .map_or(extent.bytes, |retained| retained.live_bytes(extent, is_eager));
                 file.frames += u64::from(extent.frames);
                 file.extents += 1;
                 file.lacks_index |= extent.entries == 0;
@@ -356,6 +405,7 @@ impl Compactor {
             self.ranges_checked += retained.map_or(0, |retained| retained.ranges_read());
         }
         self.shared.counters.segment_bytes.store(segment_bytes, Relaxed);
+        self.shared.drain.set_task_count(tasks);
         usage.into_values().collect()
     }
 

@@ -15,3 +15,4 @@ pub(crate) mod input;
 pub(crate) mod lineage;
 pub(crate) mod step;
 mod task;
+pub(crate) mod time_search;

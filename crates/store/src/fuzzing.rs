@@ -13,11 +13,12 @@ use crate::format::extras::{self, FrameExtras};
 use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, records_are_well_formed};
 use crate::format::header::{FILE_HEADER_LEN, FileHeader, compacted_number, file_path};
 use crate::format::step;
+use crate::format::time_search::TimeSearch;
 use crate::segment::{ExtentReader, read_directory};
 use crate::{ReadLimit, Store, StoreOptions};
 use bytes::Bytes;
 use danube_core::delivery::Progress;
-use danube_core::{Epoch, Incarnation, Offset, SubscriptionId, TopicId, WalSyncMode};
+use danube_core::{Epoch, Incarnation, Offset, SubscriptionId, TopicId, WalSyncMode, WallMs};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -111,7 +112,7 @@ pub fn segment(bytes: &[u8]) {
             continue;
         };
         let _ = reader.read(extent.base.midpoint(extent.end), &mut |_| false);
-        let _ = (reader.salvage(), reader.offset_at(1));
+        let _ = (reader.salvage(), reader.offset_at(TimeSearch::new(1, WallMs(0))));
     }
 }
 

@@ -7,6 +7,7 @@
 //! data has moved meanwhile, in which case the read is retried at its new location.
 
 use crate::error::ReadError;
+use crate::format::time_search::TimeSearch;
 use crate::segment::{Allocation, ExtentItem, ExtentReader, FrameMessages};
 use crate::shared::{ReadKind, ReadRequest, SharedLog, complete};
 use crate::topic::export::ExportedFrames;
@@ -227,17 +228,19 @@ impl Readers {
     }
 
     fn offset_at(&self, topic: &Topic, time: u64) -> Result<u64, ReadError> {
+        let search = TimeSearch::new(time, self.shared.options.clock.wall());
         loop {
             let state = topic.state.lock();
             check_readable(topic, &state)?;
-            let at = state.extents.partition_point(|extent| extent.last_time < time);
-            let Some(extent) = state.extents.get(at).copied() else {
-                return Ok(state.offset_at(time));
+            let Some(extent) = state.extent_at(search) else {
+                return Ok(state.offset_at(search));
             };
             drop(state);
             let range = ReadRange { extent, index: None };
             let found = self.open_extent(topic, &range).and_then(|(_, mut reader)| {
-                reader.offset_at(time).map_err(|error| ReadFailure::io(&range, extent.base, error))
+                reader
+                    .offset_at(search)
+                    .map_err(|error| ReadFailure::io(&range, extent.base, error))
             });
             match found {
                 Ok(found) => return Ok(found.unwrap_or(extent.end)),

@@ -6,16 +6,18 @@
 //! the broker refuses to start until the operator runs `danube doctor --accept-lost-log`.
 //! `docs/formats/log-start.md` has the layout.
 
-use crate::disk::{Disk, read_available, write_atomically};
+use crate::disk::{Disk, is_full, read_available, write_atomically};
 use crate::error::OpenError;
-use crate::format::header::file_number;
+use crate::format::header::{drain_reserve_path, file_number, is_spare, reserve_path};
 use crate::recover::lock::DirLock;
 use danube_core::Incarnation;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"DANUBEST";
 const LEN: usize = 20;
+/// The free space with which a broker can start.
+const START_BYTES: u64 = 256 << 10;
 
 /// The contents of the start marker file in a log directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,7 +113,7 @@ pub fn check(
 }
 
 /// Returns the path of the start marker file in `dir`.
-pub(crate) fn path(dir: &Path) -> PathBuf {
+pub fn path(dir: &Path) -> PathBuf {
     dir.join("started")
 }
 
@@ -156,15 +158,41 @@ impl StartMarker {
         StartMarker::decode(&bytes[..filled]).ok_or_else(damaged).map(Some)
     }
 
-    /// Atomically and durably writes the start marker in `dir`.
+    /// Atomically and durably writes the start marker in `dir`. On a full disk it overwrites the
+    /// old one, which is atomic too because it lies within one sector.
     ///
     /// # Errors
     /// Returns [`OpenError::Io`] if a write fails.
     pub fn write(self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
         let path = path(dir);
-        write_atomically(disk, &path, &path.with_extension("new"), &self.encode())
+        let bytes = self.encode();
+        let overwrite = |error: io::Error| {
+            if !is_full(&error) {
+                return Err(error);
+            }
+            let file = disk.open(&path).map_err(|_| error)?;
+            file.write_at(0, &mut [IoSlice::new(&bytes)]).and_then(|()| file.sync_data())
+        };
+        write_atomically(disk, &path, &path.with_extension("new"), &bytes)
+            .or_else(overwrite)
             .and_then(|()| disk.sync_dir(dir))
             .map_err(|error| OpenError::io("write", &path, &error))
+    }
+}
+
+/// Frees space that the log in `dir` has only reserved, so that a broker can start on a full disk.
+/// Does nothing if there is no log, or if a process has it open.
+pub fn make_room(disk: &dyn Disk, dir: &Path) {
+    let paths = disk.list(dir).unwrap_or_default();
+    if !paths.contains(&path(dir)) {
+        return;
+    }
+    let Ok(_lock) = DirLock::take(disk, dir) else { return };
+    let _ = disk.remove(&drain_reserve_path(dir));
+    for path in paths.into_iter().filter(|path| is_spare(path)).chain([reserve_path(dir)]) {
+        if disk.free_bytes(dir).is_ok_and(|free| free < START_BYTES) {
+            let _ = disk.remove(&path);
+        }
     }
 }
 

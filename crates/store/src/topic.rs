@@ -11,6 +11,7 @@ use crate::format::chain::RecordedProgress;
 use crate::format::directory::{RecordedDamage, TopicSnapshot};
 use crate::format::extent::{BatchLocation, Extent, ExtentBuilder, IndexEntry};
 use crate::format::lineage::{Lineage, TopicAncestry};
+use crate::format::time_search::TimeSearch;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use crate::topic::unreplicated::Unreplicated;
 use danube_core::delivery::progress::{Progress, ProgressRecord, ProgressStep};
@@ -83,6 +84,8 @@ pub(crate) struct TopicState {
     /// The locations of the topic's batches in unsealed journal files, in offset order; all at or
     /// above `sealed`.
     pub index: VecDeque<BatchLocation>,
+    /// Whether the timestamps in `index` may decrease somewhere, because a clock was set back.
+    pub has_setback: bool,
     /// Half-open offset ranges that were skipped and will never hold messages.
     pub gaps: VecDeque<(u64, u64)>,
     /// The ancestors whose frames this topic shares, if it is a branch.
@@ -100,6 +103,8 @@ pub(crate) struct TopicState {
     pub unreplicated: Option<Box<Unreplicated>>,
     /// The retention policy. Nothing is deleted until it is set.
     pub retention: Option<Retention>,
+    /// Whether the messages are tasks, for whose results disk space is kept. It is not stored.
+    pub holds_tasks: bool,
     /// The offset from which the retention policy deletes nothing. It is not stored.
     pub hold: Option<u64>,
     /// The current subscriptions and their start offsets. Nothing is deleted until they are set.
@@ -295,6 +300,8 @@ impl TopicState {
 
     /// Adds the location of the topic's newest batch. A quiet topic gets room for only one.
     pub(crate) fn push_location(&mut self, batch: BatchLocation) {
+        self.has_setback =
+            self.index.back().is_some_and(|last| self.has_setback || batch.time < last.time);
         self.index.reserve_exact(self.index.is_empty().into());
         self.index.push_back(batch);
     }
@@ -381,10 +388,24 @@ impl TopicState {
         }
     }
 
-    /// Returns the first offset in the unsealed journal whose timestamp is `time` or later.
-    pub(crate) fn offset_at(&self, time: u64) -> u64 {
-        let at = self.index.partition_point(|batch| batch.time < time);
-        self.index.get(at).map_or(self.committed_end, |batch| batch.first)
+    /// Returns the extent in which `search` ends, or `None` if it ends in the unsealed journal.
+    pub(crate) fn extent_at(&self, search: TimeSearch) -> Option<Extent> {
+        let at = search.count_passed(self.extents.iter().map(|extent| extent.last_time));
+        let has_ended = self.extents.range(at..).any(|extent| search.ends_at(extent.last_time));
+        self.extents.get(at).copied().filter(|_| has_ended || self.batches_passed(search) == 0)
+    }
+
+    /// Returns the offset in the unsealed journal at which `search` ends.
+    pub(crate) fn offset_at(&self, search: TimeSearch) -> u64 {
+        self.index.get(self.batches_passed(search)).map_or(self.committed_end, |batch| batch.first)
+    }
+
+    fn batches_passed(&self, search: TimeSearch) -> usize {
+        if self.has_setback {
+            search.count_passed(self.index.iter().map(|batch| batch.time))
+        } else {
+            self.index.partition_point(|batch| search.passes(batch.time))
+        }
     }
 
     /// Serves a read from the in-memory cache of recent batches. Returns `None` if it needs the

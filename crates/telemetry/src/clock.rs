@@ -1,7 +1,9 @@
 //! The broker's monotonic clock and wall clock.
 
+use crate::wall_clock;
+use danube_core::clock::Horizon;
 use danube_core::{Tick, WallMs};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 /// A monotonic clock for delays and latencies, measured from its creation.
 #[derive(Debug, Clone, Copy)]
@@ -36,10 +38,31 @@ impl Clock {
         (self.origin + Duration::from_millis(tick.0)).into()
     }
 
-    /// Returns the wall-clock time in milliseconds since the Unix epoch.
+    /// Returns the broker's wall-clock time, which follows a jump of the system clock only once
+    /// that has lasted. To decide what is old, use [`horizon`](Self::horizon) instead.
     pub fn wall() -> WallMs {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        WallMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+        wall_clock::now()
+    }
+
+    /// Returns what decides whether stored data has reached an age.
+    pub fn horizon() -> Horizon {
+        wall_clock::with_guard(|guard| guard.horizon())
+    }
+
+    /// Returns the time of the system clock, with all its jumps.
+    pub fn unguarded_wall() -> WallMs {
+        wall_clock::system()
+    }
+
+    /// Returns whether the broker's time differs from that of the system clock.
+    pub fn is_ignoring_jump() -> bool {
+        wall_clock::with_guard(|guard| guard.is_ignoring_jump())
+    }
+
+    /// Tells the clock the last confirmed time of the broker's previous run. Returns how many
+    /// milliseconds it is ahead of that, unless the difference is small.
+    pub fn resume(previous: WallMs) -> Option<i64> {
+        wall_clock::with_guard(|guard| guard.resume(previous))
     }
 }
 
@@ -53,6 +76,10 @@ impl Clock {
 impl danube_store::Clock for Clock {
     fn wall(&self) -> WallMs {
         Clock::wall()
+    }
+
+    fn horizon(&self) -> Horizon {
+        Clock::horizon()
     }
 
     fn tick(&self) -> Tick {

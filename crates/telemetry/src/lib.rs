@@ -7,6 +7,7 @@ mod clock;
 pub mod logs;
 pub mod metrics;
 pub mod traces;
+mod wall_clock;
 
 pub use clock::Clock;
 

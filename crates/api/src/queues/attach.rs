@@ -8,6 +8,7 @@ use super::selection::Selection;
 use super::{Attach, Attached, PullSource};
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_access::workers::{Client, Protocol};
+use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_catalog::change::CreateSubscription;
@@ -131,7 +132,8 @@ fn new_subscriptions(
     } else {
         view.pattern_followed_since(pattern, subscription, may_consume)
     };
-    let new = unsubscribed.into_iter().filter(|(_, topic)| topic.is_new_since(since));
+    let new =
+        unsubscribed.into_iter().filter(|(_, topic)| topic.is_new_since(since, Clock::wall()));
     new.map(|(name, topic)| CreateSubscription {
         topic: name.clone(),
         subscription: subscription.clone(),

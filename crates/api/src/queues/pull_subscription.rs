@@ -3,6 +3,7 @@
 use super::SubscriptionOptions;
 use super::deps::QueueDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::IfMissing;
 use danube_broker_topics::topic::Subscribe;
 use danube_catalog::Topic;
@@ -40,7 +41,9 @@ impl SubscriptionOptions {
     ) -> IfMissing {
         match self.start {
             None => IfMissing::CreateAtEarliest,
-            Some(start) if start == Position::Earliest || !topic.is_new_since(since) => {
+            Some(start)
+                if start == Position::Earliest || !topic.is_new_since(since, Clock::wall()) =>
+            {
                 IfMissing::CreateAt(start)
             }
             Some(_) => IfMissing::CreateAt(Position::Offset(topic.start_as_new(subscription))),

@@ -6,6 +6,7 @@
 //! Invariant: a topic is matched at most once per consumer, even if several of its patterns match.
 //! If the consumer later leaves the topic, the client must rejoin it by name.
 
+use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_core::{Fault, TopicId, TopicName, TopicPattern, WallMs};
 use std::ops::Range;
@@ -131,7 +132,9 @@ impl Patterns {
                 entry.joining += usize::from(is_older);
                 let initial_match_of = is_older.then(|| entry.pattern.clone());
                 let is_new = !is_older
-                    || view.topic(topic).is_some_and(|own| own.is_new_since(entry.followed_since));
+                    || view
+                        .topic(topic)
+                        .is_some_and(|own| own.is_new_since(entry.followed_since, Clock::wall()));
                 let topic = topic.clone();
                 let pattern = entry.pattern.clone();
                 return Some(PatternMatch {

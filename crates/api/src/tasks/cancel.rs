@@ -177,9 +177,10 @@ async fn needs_expired_tombstones(
     };
     let retention_ms = deps.catalog.settings(&view, name, topic).retention_time_ms.value;
     let kept_ms = (retention_ms > 0).then_some(retention_ms);
-    let horizon = WallMs(Clock::wall().0.saturating_sub(kept_ms.unwrap_or(TOMBSTONE_TTL_MS_MIN)));
+    let horizon = Clock::horizon();
+    let kept_from = horizon.expired_before(kept_ms.unwrap_or(TOMBSTONE_TTL_MS_MIN));
     if let Some(oldest) = topic.cancelled.displaced_by(root)
-        && (horizon <= oldest.at || has_unfinished(deps, name, topic, oldest.at).await?)
+        && (kept_from <= oldest.at || has_unfinished(deps, name, topic, oldest.at).await?)
     {
         return Err(Fault::exhausted(format!(
             "topic `{name}` has reached its limit of cancelled task trees and still needs \
@@ -188,7 +189,10 @@ async fn needs_expired_tombstones(
             oldest.root.escape_debug()
         )));
     }
-    Ok(kept_ms.is_some() && has_unfinished(deps, name, topic, horizon).await?)
+    let Some(kept_ms) = kept_ms else { return Ok(false) };
+    // The catalog measures a tombstone's age by the change's time, which includes any jump.
+    let has_jumped = horizon.apparent_age_ms(kept_ms) > kept_ms;
+    Ok(has_jumped || has_unfinished(deps, name, topic, kept_from).await?)
 }
 
 /// Checks whether a message published before `at` may still be delivered.

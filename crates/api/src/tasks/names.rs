@@ -110,7 +110,7 @@ fn is_kept(
     let kept_ms = finished_kept_ms(&policy.and_then(Result::ok).unwrap_or_default());
     let recorded_end = row.map(|row| WallMs(row.since)).filter(|at| at.0 > 0);
     let entry = NameEntry { ended_at: recorded_end.or(entry.ended_at), ..entry };
-    entry.aged(true, as_of, kept_ms).is_some()
+    entry.aged(true, as_of, Clock::horizon().apparent_age_ms(kept_ms)).is_some()
 }
 
 /// Returns the task that currently has `name`, if any. Call it at the owner of the name's

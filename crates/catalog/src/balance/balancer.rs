@@ -30,7 +30,8 @@ impl Balancer {
     /// Returns the topic moves to start now, given the current broker loads.
     pub fn decide(&mut self, mut model: LoadModel<'_>, now: WallMs) -> Vec<PlannedMove> {
         let rules = model.catalog.load_manager().rules();
-        let is_within = |seconds: u64, at: WallMs| now.0.saturating_sub(at.0) / 1000 < seconds;
+        // A time far ahead comes from a clock that has been set back, and must not stop moves.
+        let is_within = |seconds: u64, at: WallMs| now.0.abs_diff(at.0) / 1000 < seconds;
         if self.last_check.is_some_and(|at| is_within(rules.check_interval_seconds, at)) {
             return Vec::new();
         }

@@ -3,9 +3,9 @@
 use super::Compactor;
 use super::decide::{CompactionGroup, CompactionRules, SegmentUsage, plan_compaction};
 use super::retained::retained_bytes;
+use super::retention_time::RetentionTime;
 use crate::options::space_limits::Reclaim;
 use crate::shared::{SharedLog, WriterCommand};
-use danube_core::WallMs;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The active journal file is rotated early only once it has reached its maximum size divided by
@@ -14,6 +14,9 @@ const EARLY_ROLL_DIVISOR: u64 = 16;
 
 impl Compactor {
     pub(super) fn reclaim(&self) -> Reclaim {
+        if self.shared.drain.is_low() {
+            return Reclaim::Urgently;
+        }
         self.shared.tuned.space_limits().map_or(Reclaim::Lazily, |limits| limits.reclaim)
     }
 
@@ -51,7 +54,7 @@ impl Compactor {
 
     /// Asks the writer to start a new journal file if most of the active one is no longer needed,
     /// unless disk space is reclaimed lazily.
-    pub(super) fn roll_if_mostly_dead(&self, now: WallMs) {
+    pub(super) fn roll_if_mostly_dead(&self, now: &RetentionTime) {
         let SharedLog { files, counters, tuned, commands, .. } = &*self.shared;
         let before = counters.bytes_before_active.load(Relaxed);
         let written = counters.bytes.load(Relaxed).saturating_sub(before);

@@ -3,10 +3,10 @@
 //! Invariant: nothing is deleted until the topic's retention policy and its subscriptions are
 //! known.
 
+use super::retention_time::RetentionTime;
 use super::trim::{AckedOffsets, RetentionCut, RetentionSpan, count_if_sparse, cut};
 use crate::format::extent::{BatchLocation, Extent};
 use crate::topic::{Topic, TopicState};
-use danube_core::WallMs;
 use danube_core::delivery::Progress;
 use danube_core::small_map::SmallMap;
 
@@ -19,14 +19,14 @@ pub(super) struct RetainedOffsets {
 
 impl RetainedOffsets {
     /// Evaluates the topic's retention policy at time `now`. A damaged topic keeps everything.
-    pub(super) fn of(state: &TopicState, now: WallMs) -> RetainedOffsets {
+    pub(super) fn of(state: &TopicState, now: &RetentionTime) -> RetainedOffsets {
         let may_delete = state.subscriptions.is_some() && state.damage.is_none();
         let Some(retention) = state.retention.filter(|_| may_delete) else {
             let finished = AckedOffsets::new(Vec::new());
             return RetainedOffsets { cut: RetentionCut::default(), finished };
         };
         let finished = AckedOffsets::new(progress(state));
-        let mut cut = cut(&retention, &spans(state), &finished, now);
+        let mut cut = cut(&retention, &spans(state, now), &finished, &now.horizon);
         let hold = state.hold.unwrap_or(u64::MAX);
         cut.keep_finished_from = cut.keep_finished_from.min(hold);
         cut.keep_from = cut.keep_from.min(hold).max(state.purged());
@@ -39,12 +39,17 @@ impl RetainedOffsets {
     }
 
     /// Returns the size of `extent`, or an estimate of its retained part if that is so small that
-    /// rewriting the extent is worthwhile.
-    pub(super) fn live_bytes(&self, extent: &Extent) -> u64 {
+    /// rewriting the extent is worthwhile. With `is_eager`, any smaller part is.
+    pub(super) fn live_bytes(&self, extent: &Extent, is_eager: bool) -> u64 {
         if extent.end > self.cut.keep_finished_from {
             return extent.bytes;
         }
-        let retained = count_if_sparse(&RetentionSpan::of(extent), extent.records, &self.finished);
+        let span = RetentionSpan::of(extent);
+        let retained = if is_eager {
+            Some(self.finished.unfinished_in(&span)).filter(|count| *count < extent.records)
+        } else {
+            count_if_sparse(&span, extent.records, &self.finished)
+        };
         retained.map_or(extent.bytes, |count| extent.bytes / extent.records.max(1) * count)
     }
 
@@ -76,8 +81,12 @@ fn progress(state: &TopicState) -> Vec<Progress> {
 
 /// Returns the ranges of the topic's messages that retention can delete as a unit, oldest first:
 /// one for each extent in a sealed segment, then one for each unsealed journal file.
-fn spans(state: &TopicState) -> Vec<RetentionSpan> {
-    let mut spans: Vec<RetentionSpan> = state.extents.iter().map(RetentionSpan::of).collect();
+fn spans(state: &TopicState, now: &RetentionTime) -> Vec<RetentionSpan> {
+    let span_of = |extent: &Extent| RetentionSpan {
+        last_time: now.stored_by(extent),
+        ..RetentionSpan::of(extent)
+    };
+    let mut spans: Vec<RetentionSpan> = state.extents.iter().map(span_of).collect();
     let mut file = None;
     for batch in &state.index {
         let BatchLocation { first: base, time: last_time, .. } = *batch;
@@ -86,7 +95,7 @@ fn spans(state: &TopicState) -> Vec<RetentionSpan> {
         match spans.last_mut() {
             Some(last) if file == Some(batch.file) => {
                 last.end = end;
-                last.last_time = last_time;
+                last.last_time = last.last_time.max(last_time);
                 last.bytes += bytes;
             }
             _ => spans.push(RetentionSpan { base, end, bytes, last_time }),
@@ -97,7 +106,7 @@ fn spans(state: &TopicState) -> Vec<RetentionSpan> {
 }
 
 /// Returns the size of the batches of `topic` in journal file `file` that retention keeps at `now`.
-pub(super) fn retained_bytes(topic: &Topic, file: u64, now: WallMs) -> u64 {
+pub(super) fn retained_bytes(topic: &Topic, file: u64, now: &RetentionTime) -> u64 {
     let state = topic.state.lock();
     if state.index.back().is_none_or(|batch| batch.file < file) {
         return 0;

@@ -6,6 +6,7 @@
 use super::Compactor;
 use super::decide::CompactionGroup;
 use super::retained::RetainedOffsets;
+use super::retention_time::RetentionTime;
 use crate::disk::is_full;
 use crate::error::MaintenanceError;
 use crate::format::directory::TopicDirectory;
@@ -15,7 +16,6 @@ use crate::read::{ReadFailure, classify_failure};
 use crate::segment::{ExtentItem, ExtentReader, FrameMessages, SegmentWriter};
 use crate::shared::SharedLog;
 use crate::topic::{ReadRange, Topic, TopicState};
-use danube_core::WallMs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -34,13 +34,14 @@ impl Compactor {
     pub(super) fn rewrite(
         &mut self,
         group: &CompactionGroup,
-        now: WallMs,
+        now: &RetentionTime,
     ) -> Result<(), MaintenanceError> {
         self.count += 1;
         let number = compacted_number(group.level, self.count);
         let shared = Arc::clone(&self.shared);
         let SharedLog { disk, options, counters, .. } = &*shared;
         let path = shared.path(number);
+        self.make_room(group.bytes + group.bytes / 8 + self.checkpoint_bytes);
         let created =
             SegmentWriter::begin(&**disk, &options.dir, number, options.incarnation, group.bytes);
         let mut writer = created.map_err(|error| self.write_failed(&path, &error))?;
@@ -82,7 +83,7 @@ impl Compactor {
         &mut self,
         writer: &mut SegmentWriter,
         group: &CompactionGroup,
-        now: WallMs,
+        now: &RetentionTime,
     ) -> Result<Vec<ExtentReplacement>, MaintenanceError> {
         let mut replacements = Vec::new();
         for topic in self.shared.all_topics() {
@@ -193,7 +194,7 @@ impl Compactor {
     }
 
     /// Syncs the compacted file and renames it to its final name.
-    fn finish(
+    pub(super) fn finish(
         &mut self,
         writer: SegmentWriter,
         path: &Path,

@@ -10,18 +10,23 @@
 
 use super::Compactor;
 use super::retained::RetainedOffsets;
+use super::retention_time::RetentionTime;
 use crate::error::MaintenanceError;
 use crate::format::directory::{TopicDirectory, TopicSnapshot};
 use crate::format::extent::ExtentBuilder;
 use crate::segment;
 use crate::shared::SharedLog;
-use danube_core::{TopicId, WallMs};
+use danube_core::TopicId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 impl Compactor {
     /// Seals up to `files_max` full journal files, oldest first.
-    pub(super) fn seal(&mut self, files_max: usize, now: WallMs) -> Result<(), MaintenanceError> {
+    pub(super) fn seal(
+        &mut self,
+        files_max: usize,
+        now: &RetentionTime,
+    ) -> Result<(), MaintenanceError> {
         let due = self.full_files();
         due.into_iter().take(files_max).try_for_each(|file| self.seal_file(file, now))
     }
@@ -43,7 +48,7 @@ impl Compactor {
         self.lsn
     }
 
-    fn seal_file(&mut self, number: u64, now: WallMs) -> Result<(), MaintenanceError> {
+    fn seal_file(&mut self, number: u64, now: &RetentionTime) -> Result<(), MaintenanceError> {
         let shared = Arc::clone(&self.shared);
         let SharedLog { disk, counters, .. } = &*shared;
         let mut written = 0;
@@ -74,6 +79,8 @@ impl Compactor {
             }
         }
         if !parts.is_empty() {
+            // The trailer has indexes, and at most the topics of a checkpoint.
+            self.make_room(written / 8 + self.checkpoint_bytes);
             let lsn = self.lsn();
             let throttle = &mut self.throttle;
             let sealed = disk.open(&shared.path(number)).and_then(|file| {

@@ -4,8 +4,9 @@
 //! allows it.
 
 use crate::format::extent::Extent;
+use danube_core::clock::Horizon;
 use danube_core::delivery::progress::Progress;
-use danube_core::{Offset, Retention, WallMs};
+use danube_core::{Offset, Retention};
 use std::cell::OnceCell;
 use std::ops::Range;
 
@@ -20,7 +21,7 @@ pub(super) struct RetentionSpan {
     pub base: u64,
     pub end: u64,
     pub bytes: u64,
-    /// Timestamp of the span's last message, in milliseconds since the Unix epoch.
+    /// The latest timestamp of the span's messages, in milliseconds since the Unix epoch.
     pub last_time: u64,
 }
 
@@ -76,7 +77,7 @@ impl AckedOffsets {
     }
 
     /// Returns how many offsets of `span` some subscription has not acknowledged.
-    fn unfinished_in(&self, span: &RetentionSpan) -> u64 {
+    pub(super) fn unfinished_in(&self, span: &RetentionSpan) -> u64 {
         let within = self.after(span.base).iter().take_while(|range| range.start < span.end);
         let finished: u64 =
             within.map(|range| range.end.min(span.end) - range.start.max(span.base)).sum();
@@ -116,13 +117,14 @@ pub(super) fn cut(
     retention: &Retention,
     extents: &[RetentionSpan],
     acked: &AckedOffsets,
-    now: WallMs,
+    horizon: &Horizon,
 ) -> RetentionCut {
     let mut left: u64 = extents.iter().map(|extent| extent.bytes).sum();
     let protected = if retention.past_unfinished { None } else { acked.first_unfinished() };
+    let expired_before = retention.time_ms.map_or(0, |ms| horizon.expired_before(ms).0);
     let mut cut = RetentionCut::default();
     for extent in extents {
-        let old = retention.time_ms.is_some_and(|ms| extent.last_time.saturating_add(ms) < now.0);
+        let old = extent.last_time < expired_before;
         let large = retention.bytes.is_some_and(|bytes| left - extent.bytes >= bytes);
         let is_protected = protected.is_some_and(|offset| extent.end > offset);
         if !(old || large) || (is_protected && retention.is_contiguous) {
@@ -154,6 +156,7 @@ pub(super) fn count_if_sparse(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use danube_core::WallMs;
     use danube_core::delivery::progress::ProgressStep;
 
     fn extents() -> Vec<RetentionSpan> {
@@ -186,7 +189,7 @@ mod tests {
         ];
         for (retention, now, from) in table {
             assert_eq!(
-                cut(&retention, &extents(), &at(&[]), WallMs(now)).keep_from,
+                cut(&retention, &extents(), &at(&[]), &Horizon::at(WallMs(now))).keep_from,
                 from,
                 "{retention:?} at {now}"
             );
@@ -199,7 +202,7 @@ mod tests {
         let past = Retention { past_unfinished: true, ..retention };
         let contiguous = Retention { is_contiguous: true, ..retention };
         for (cursors, from) in [(&[25, 40][..], 20), (&[20], 20), (&[0, 40], 0), (&[99], 40)] {
-            let cut = |retention| cut(retention, &extents(), &at(cursors), WallMs(0));
+            let cut = |retention| cut(retention, &extents(), &at(cursors), &Horizon::at(WallMs(0)));
             assert_eq!(cut(&retention), RetentionCut { keep_from: from, keep_finished_from: 40 });
             assert_eq!(
                 cut(&contiguous),

@@ -56,7 +56,7 @@ pub(crate) struct Extent {
     /// Number of messages in the extent. Can be less than `end - base`, because of compaction or
     /// offsets lost in a crash.
     pub records: u64,
-    /// Timestamp of the extent's last message, in milliseconds since the Unix epoch.
+    /// The latest timestamp of the extent's messages, in milliseconds since the Unix epoch.
     pub last_time: u64,
     /// Byte offset in the file of the extent's first frame.
     pub from: u64,
@@ -144,7 +144,7 @@ impl ExtentBuilder {
         }
         let extent = &mut self.extent;
         extent.end = batch.end();
-        extent.last_time = time;
+        extent.last_time = extent.last_time.max(time);
         extent.to = to;
         extent.bytes += batch.frame_len();
         extent.records += u64::from(batch.count);

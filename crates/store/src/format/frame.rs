@@ -93,8 +93,8 @@ pub(crate) struct FrameHeader {
     /// Number of preceding frames that were not known to be durable when this one was written.
     /// Saturates at `u32::MAX`.
     pub unsynced: u32,
-    /// Time of the write, in milliseconds since the Unix epoch. Never decreases within a topic's
-    /// messages.
+    /// Time of the write, in milliseconds since the Unix epoch. Within a topic's messages, it
+    /// decreases only after a time that was in the future.
     pub time: u64,
 }
 

@@ -15,6 +15,7 @@ use crate::format::extras;
 use crate::format::frame::{FRAME_HEADER_LEN, FRAME_MAGIC, FrameHeader, FrameKind};
 use crate::format::header::original_number;
 use crate::format::lineage::TopicAncestry;
+use crate::format::time_search::TimeSearch;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -196,17 +197,22 @@ impl ExtentReader {
         Ok(())
     }
 
-    /// Returns the first offset in the extent whose timestamp is `time` or later.
-    pub(crate) fn offset_at(&mut self, time: u64) -> io::Result<Option<u64>> {
+    /// Returns the offset in the extent at which `search` ends.
+    pub(crate) fn offset_at(&mut self, search: TimeSearch) -> io::Result<Option<u64>> {
+        let passed = search.count_passed(self.index.iter().map(|entry| entry.time));
         // Start one entry early: a later frame within it may already match.
-        let at = self.index.partition_point(|entry| entry.time < time).saturating_sub(1);
-        let from = self.index[at].first.max(self.extent.base);
+        let from = self.index[passed.saturating_sub(1)].first.max(self.extent.base);
+        // Do not read through a long run of timestamps in the future.
+        let until = self.index.get(passed + 1).map_or(u64::MAX, |entry| entry.first);
         let mut found = None;
         self.read(from, &mut |item| {
-            if let ExtentItem::Messages(FrameMessages { first, time: when, .. }) = item {
-                found = (when >= time).then_some(first);
+            let ExtentItem::Messages(FrameMessages { first, time, .. }) = item else { return true };
+            if search.passes(time) {
+                found = None;
+                return true;
             }
-            found.is_none()
+            found.get_or_insert(first);
+            !search.ends_at(time) && first < until
         })?;
         Ok(found)
     }

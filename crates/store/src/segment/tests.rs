@@ -6,8 +6,10 @@ use crate::format::batch::RecordBatchBuilder;
 use crate::format::directory::TopicSnapshot;
 use crate::format::extent::Extent;
 use crate::format::header::{compacted_number, file_path};
+use crate::format::time_search::TimeSearch;
 use bytes::BufMut;
 use danube_core::Incarnation;
+use danube_core::WallMs;
 use expect_test::expect_file;
 use proptest::prelude::*;
 use std::fmt::Write as _;
@@ -102,7 +104,7 @@ fn reads_start_at_any_offset_and_timestamps_are_found() {
         assert_eq!(read(&mut extent, from, 30_000), (expected, vec![]), "from {from}");
     }
     for time in 0..46 {
-        let found = extent.offset_at(time).expect("reads");
+        let found = extent.offset_at(TimeSearch::new(time, WallMs(50))).expect("reads");
         assert_eq!(found, offsets.iter().copied().find(|offset| offset / 2 >= time), "at {time}");
     }
     assert_eq!(read(&mut open(dir.path(), 6, extents[1]).0, 0, 3).0, [1]);

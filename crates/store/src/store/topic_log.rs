@@ -4,10 +4,11 @@
 //! Calls that take a callback complete it exactly once and never block on the disk.
 
 use crate::error::{Damage, ReadError};
+use crate::format::time_search::TimeSearch;
 use crate::read::READ_COST;
 use crate::shared::completion::CompletionSink;
 use crate::shared::queue::Refused;
-use crate::shared::{ReadKind, ReadRequest, SharedLog};
+use crate::shared::{ReadKind, ReadRequest, SharedLog, WritePurpose};
 use crate::topic::Topic;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::Progress;
@@ -32,6 +33,7 @@ pub(crate) mod lost_tail;
 pub(crate) mod restate;
 pub(crate) mod spans;
 mod stored_at;
+pub(crate) mod verify;
 
 /// The range of readable offsets of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +52,7 @@ pub struct TopicLog {
     pub(crate) topic: Arc<Topic>,
     pub(crate) epoch: Epoch,
     pub(crate) sink: Option<Arc<dyn CompletionSink>>,
+    pub(crate) purpose: WritePurpose,
 }
 
 impl TopicLog {
@@ -117,6 +120,7 @@ impl TopicLog {
         time: WallMs,
         done: impl FnOnce(Result<Offset, ReadError>) + Send + 'static,
     ) {
+        let search = TimeSearch::new(time.0, self.shared.options.clock.wall());
         let state = self.topic.state.lock();
         let purged = Offset(state.purged());
         let done = move |found: Result<Offset, _>| done(found.map(|offset| offset.max(purged)));
@@ -124,10 +128,10 @@ impl TopicLog {
             Some(Err(ReadError::TopicDeleted(self.topic.id)))
         } else if let Some(damage) = &state.damage {
             Some(Err(ReadError::Damaged(damage.clone())))
-        } else if state.extents.back().is_some_and(|last| last.last_time >= time.0) {
+        } else if state.extent_at(search).is_some() {
             None
         } else {
-            Some(Ok(Offset(state.offset_at(time.0))))
+            Some(Ok(Offset(state.offset_at(search))))
         };
         drop(state);
         match immediate {
@@ -152,6 +156,12 @@ impl TopicLog {
     /// [`set_subscriptions`](Self::set_subscriptions) have been called.
     pub fn set_retention(&self, retention: Retention) {
         self.topic.state.lock().retention = Some(retention);
+    }
+
+    /// Sets whether the topic's messages are tasks, for whose results the log keeps disk space.
+    /// This is not stored.
+    pub fn set_holds_tasks(&self, holds_tasks: bool) {
+        self.topic.state.lock().holds_tasks = holds_tasks;
     }
 
     /// Keeps the retention policy from deleting any message that has not been

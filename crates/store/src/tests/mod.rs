@@ -3,6 +3,7 @@
 
 mod atomic_frames;
 mod branch;
+mod clock_jumps;
 mod completions;
 mod copy;
 mod crash;
@@ -32,6 +33,7 @@ mod sequence;
 mod ship;
 mod spares;
 mod stalls;
+mod verification;
 
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use crate::{AppendError, ReadError, Store, StoreOptions};

@@ -43,7 +43,7 @@ fn open_at(dir: &Path, clock: &Arc<ManualClock>) -> Store {
     Store::open(options, &mut |_| {}).expect("opens")
 }
 
-fn offset_at(log: &TopicLog, time: u64) -> u64 {
+pub(super) fn offset_at(log: &TopicLog, time: u64) -> u64 {
     let (tx, rx) = mpsc::sync_channel(1);
     log.offset_at(WallMs(time), move |outcome| tx.send(outcome).expect("the receiver is alive"));
     wait(&rx).expect("finds an offset").0
@@ -80,7 +80,7 @@ fn offsets_are_found_by_time_in_sealed_files_and_journal_and_after_a_restart() {
     drop(store);
     let store = open_at(dir.path(), &clock);
     check(&topic(&store, 1));
-    // Timestamps never decrease, even if the clock is set back.
+    // A clock that is behind hides no earlier message.
     clock.wall.store(5, Ordering::Relaxed);
     put(&topic(&store, 1), "late");
     assert_eq!(offset_at(&topic(&store, 1), 1_059_000), 59);
@@ -168,17 +168,6 @@ fn a_topic_that_begins_at_a_later_offset_recovers_without_damage() {
     assert_eq!(texts(&log), ["a", "b"]);
     store.delete_topic(log.id());
     assert_eq!(log.next_offset(), Offset(9));
-}
-
-#[test]
-fn a_wall_clock_jump_expires_nothing() {
-    let dir = tempfile::tempdir().expect("directory");
-    let (clock, store, log) = filled(dir.path());
-    log.set_retention(Retention { time_ms: Some(500_000), ..Retention::FOREVER });
-    log.set_subscriptions([]);
-    clock.wall.fetch_add(1 << 40, Ordering::Relaxed);
-    store.run_maintenance().expect("runs maintenance");
-    assert_eq!(log.bounds().start, Offset(0));
 }
 
 #[test]

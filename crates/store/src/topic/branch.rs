@@ -44,6 +44,7 @@ impl TopicState {
             synced_mode: true,
             extents: extents.map(shared_part).collect(),
             index: index.map(|batch| batch.below(end)).collect(),
+            has_setback: self.has_setback,
             gaps: gaps.map(|(first, until)| (*first, end.min(*until))).collect(),
             lineage: ancestry.branch(end),
             progress: purged.map(|tracked| (SubscriptionId::PURGED, tracked)).into_iter().collect(),
@@ -55,7 +56,7 @@ impl TopicState {
     /// inherits from its source topic. Anything already restored from a checkpoint takes
     /// precedence.
     pub(crate) fn init_branch(&mut self, shared: TopicState) {
-        let TopicState { committed_end, time, mut index, .. } = shared;
+        let TopicState { committed_end, time, mut index, has_setback, .. } = shared;
         self.recorded = true;
         if committed_end == 0 {
             return;
@@ -71,6 +72,7 @@ impl TopicState {
             index.retain(|batch| batch.first >= self.sealed);
         }
         self.index = index;
+        self.has_setback = has_setback;
         self.committed_end = committed_end.max(self.committed_end);
         self.written_end = self.committed_end;
         self.time = self.time.max(time);

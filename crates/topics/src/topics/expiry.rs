@@ -22,7 +22,7 @@ use danube_catalog::change::{
 };
 use danube_catalog::{Catalog, Companion};
 use danube_core::ownership::DrainReason;
-use danube_core::{Fault, Position, Tick, TopicId, TopicName, WallMs};
+use danube_core::{Fault, Position, Tick, TopicId, TopicName};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,7 +184,7 @@ impl Topics {
                 }
                 let kept_ms = companion.overrides.retention_time_ms.filter(|ms| *ms > 0);
                 let kept_ms = kept_ms.unwrap_or(u64::MAX);
-                let kept_from = Position::Time(WallMs(Clock::wall().0.saturating_sub(kept_ms)));
+                let kept_from = Position::Time(Clock::horizon().expired_before(kept_ms));
                 let log = self.deps.store.topic(companion.id, companion.epoch);
                 let first_kept = scan::locate(&log, kept_from).await;
                 if !first_kept.is_ok_and(|first| first >= log.bounds().next) {

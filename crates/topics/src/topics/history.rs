@@ -121,7 +121,7 @@ impl Topics {
         let log = self.log_of(&kind.topic(queue), history)?;
         let index = self.history_index(history.id, history.epoch);
         let kept_ms = history.overrides.retention_time_ms.filter(|_| !search.includes_expired);
-        let kept_from = Clock::wall().0.saturating_sub(kept_ms.unwrap_or(u64::MAX));
+        let kept_from = Clock::horizon().expired_before(kept_ms.unwrap_or(u64::MAX)).0;
         let bounds = log.bounds();
         let gaps = log.gaps();
         index.lock().forget_below(bounds.start.0);

@@ -6,7 +6,7 @@
 
 use super::Topics;
 use super::step_sweep::{DueQueue, next_review};
-use crate::sweep_agenda::FollowUp;
+use crate::sweep_agenda::{FollowUp, Sweep};
 use crate::topic::sessions::{self, EntryChange};
 use danube_broker_node::Hold;
 use danube_broker_telemetry::Clock;
@@ -21,10 +21,11 @@ use std::ops::Bound;
 const SLICE_LEN: usize = 2_048;
 
 fn changes(queue: &DueQueue<'_>, slice: &[(KeyHash, NameEntry)]) -> Vec<EntryChange> {
-    let now = Clock::wall();
+    let horizon = Clock::horizon();
+    let kept_ms = horizon.apparent_age_ms(queue.kept_ms);
     let given = |is_finished: &dyn Fn(Offset) -> bool| {
         let change = |&(key, before): &(KeyHash, NameEntry)| {
-            let after = before.aged(is_finished(before.task), now, queue.kept_ms);
+            let after = before.aged(is_finished(before.task), horizon.now(), kept_ms);
             (after != Some(before)).then_some(EntryChange { key, before, after })
         };
         slice.iter().filter_map(change).collect()
@@ -59,6 +60,8 @@ impl Topics {
             });
             let Some((last, _)) = slice.last() else { return Ok(()) };
             after = Bound::Excluded(*last);
+            // An entry may belong to a chain that ends after the tasks that a search has covered.
+            self.deps.sweeps.of(Sweep::Steps).lock().set_chain_search(due.topic.id, None);
             let changes = changes(due, &slice);
             // Changed entries do not count towards the sweep's rate limit, so that a busy queue
             // frees its names in time.
@@ -111,7 +114,7 @@ impl Topics {
         // Without a quorum, fail before any request has to wait.
         catalog.current_view().await?;
         // A chain that ends after this search keeps its entry, and so prevents the release.
-        let chains_end = self.chains_end(due).await?;
+        let Some(chains_end) = self.chains_end(due).await? else { return Ok(()) };
         let Some(lock) = self.deps.mark_locks.try_exclude(topic) else { return Ok(()) };
         if self.table.contains(topic) {
             let changing = || Fault::retry("the queue is being loaded or unloaded");

@@ -27,7 +27,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, Companion, Topic};
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::task::{TaskId, attribute};
-use danube_core::{Fault, Offset, Position, SubscriptionId, TopicId, TopicName, WallMs};
+use danube_core::{Fault, Offset, Position, SubscriptionId, TopicId, TopicName};
 use danube_store::TopicLog;
 use danube_wire::peer::Copies;
 use danube_wire::proto::task::{HandoverRecord, TaskEvent};
@@ -222,7 +222,7 @@ impl Topics {
             let settings = self.deps.catalog.settings(view, &name, view.topic(&name)?);
             Some(settings.retention_time_ms.value)
         }));
-        let kept_from = WallMs(Clock::wall().0.saturating_sub(kept_ms));
+        let kept_from = Clock::horizon().expired_before(kept_ms);
         let cursor = scan::locate(log, Position::Time(kept_from)).await?;
         let step = ProgressStep::Moved { cursor };
         let purge = ProgressRecord { subscription: SubscriptionId::PURGED, step };

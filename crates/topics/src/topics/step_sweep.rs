@@ -323,7 +323,7 @@ impl Topics {
             let Some((oldest, _)) = oldest else { continue };
             let stored_at = *due.log.stored_between(oldest.task).start();
             next.repeat_by(WallMs(stored_at.0.saturating_add(*age_ms)));
-            let kept_from = WallMs(Clock::wall().0.saturating_sub(*age_ms));
+            let kept_from = Clock::horizon().expired_before(*age_ms);
             if oldest.task < scan::locate(&due.log, Position::Time(kept_from)).await?
                 && let Some(queue) = self.get_by_id(due.topic.id).await?
             {
@@ -337,7 +337,9 @@ impl Topics {
         let before = swept.hold();
         let advance = || {
             let floor = swept.floor();
-            before.advance(Mark { at: Clock::wall(), floor }, swept.kept_ms)
+            let horizon = Clock::horizon();
+            let kept_ms = horizon.apparent_age_ms(swept.kept_ms);
+            before.advance(Mark { at: horizon.now(), floor }, kept_ms)
         };
         let mut after = advance();
         // Fence the queue's actor before deleting, because it may be about to commit records that
@@ -359,7 +361,7 @@ impl Topics {
     }
 
     async fn copy_old_logs(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
-        let kept_from = WallMs(Clock::wall().0.saturating_sub(swept.kept_ms));
+        let kept_from = Clock::horizon().expired_before(swept.kept_ms);
         let old_end = scan::locate(&swept.records, Position::Time(kept_from)).await?;
         if old_end <= swept.records.bounds().start {
             return Ok(());

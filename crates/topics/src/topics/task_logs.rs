@@ -168,7 +168,7 @@ impl Topics {
             && let Some(topic) = self.deps.catalog.view().companion(queue, kind)
             && let Some(keep_ms) = topic.overrides.retention_time_ms
         {
-            reader.kept_from = WallMs(Clock::wall().0.saturating_sub(keep_ms));
+            reader.kept_from = Clock::horizon().expired_before(keep_ms);
             reader.ended_at = ended_at;
         }
         let page = reader.page(head, after).await?;

@@ -166,6 +166,6 @@ impl ChainRead<'_> {
 
 /// Returns whether a task is unfinished, or has ended within the last `keep_ms`.
 fn is_kept(logs: &TaskLogs, keep_ms: u64) -> bool {
-    let kept_from = Clock::wall().0.saturating_sub(keep_ms);
+    let kept_from = Clock::horizon().expired_before(keep_ms).0;
     !logs.is_expired && logs.ended_at().is_none_or(|at| kept_from <= at.0)
 }

@@ -76,6 +76,8 @@ fn only_scheduled_backups_move_the_next_one_and_a_failure_is_retried_within_a_mi
     }
     assert_eq!(catalog.backups().due_schedule(WallMs(7_260_009)), None);
     assert!(catalog.backups().due_schedule(WallMs(7_260_010)).is_some());
+    let after_setback = catalog.backups().due_schedule(WallMs(10));
+    assert!(after_setback.is_some(), "a due time from a clock that was ahead is not waited for");
     assert_eq!(catalog.backups().last_failure, None);
 }
 

@@ -14,9 +14,10 @@ use crate::shared::Appended;
 use crate::shared::completion::{Completions, WriteCallback};
 use crate::shared::{AttachedProgressWrite, ProgressCondition, WritePayload, WriteRequest};
 use crate::topic::Topic;
+use danube_core::clock::is_in_future;
 use danube_core::intent::Persistence;
 use danube_core::prefetch::CacheLines;
-use danube_core::{Epoch, Offset, TopicId, WalSyncMode};
+use danube_core::{Epoch, Offset, TopicId, WalSyncMode, WallMs};
 use std::sync::Arc;
 
 /// A write that has been assigned its offsets and its position in the journal.
@@ -125,7 +126,11 @@ impl Writer {
             state.tail_lost = false;
         }
         state.written_end = first.saturating_add(batch.len() as u64);
-        let time = imported.map_or(self.now, |imported| imported.time).max(state.time);
+        let time = imported.map_or(self.now, |imported| imported.time);
+        // A topic's time does not decrease, unless a clock that was ahead has set it. A log without
+        // a clock cannot tell.
+        let is_setback = is_in_future(WallMs(state.time), WallMs(self.now)) && self.now > 0;
+        let time = if is_setback { time } else { time.max(state.time) };
         Ok(Placement { first, offset_gap, time })
     }
 
@@ -140,7 +145,7 @@ impl Writer {
         start: u64,
     ) -> FramedWrite {
         let Placement { first, offset_gap, time } = placement;
-        let WriteRequest { topic, epoch, sync, is_staged, mut work } = write;
+        let WriteRequest { topic, epoch, sync, is_staged, mut work, .. } = write;
         drop_unclaimed_progress(&mut work, first);
         place_progress(&mut work, Offset(first));
         let position = start + self.group.len();

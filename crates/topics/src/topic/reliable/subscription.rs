@@ -411,7 +411,7 @@ impl ReliableSubscription {
         let now = turn.now;
         self.engine.set_clock(now, wall);
         if self.expiry.is_some() {
-            self.check_expiry(turn, wall);
+            self.check_expiry(turn);
             if self.awaits_expiry() {
                 return;
             }

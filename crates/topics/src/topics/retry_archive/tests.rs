@@ -7,6 +7,7 @@ use crate::topics::tests::{on_store, standalone_catalog};
 use crate::{IfMissing, reconcile};
 use danube_broker_node::CatalogClient;
 use danube_catalog::KEPT_BY_DEFAULT_MS;
+use danube_core::WallMs;
 use danube_core::delivery::PullDemand;
 use danube_core::{Delivery, Incarnation, Intent, ProducerId, SubscriptionName, Tick};
 use danube_store::{Store, StoreOptions};

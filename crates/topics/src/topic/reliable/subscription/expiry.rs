@@ -10,7 +10,7 @@ use crate::topic::reliable::Completion;
 use crate::topic::survey::DepthCall;
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::EngineEvent;
-use danube_core::{Offset, Tick, WallMs};
+use danube_core::{Offset, Tick};
 use danube_store::ReadError;
 
 /// The number of searches for expired messages per `expire_after`. Their interval stays between
@@ -109,7 +109,7 @@ impl ReliableSubscription {
 
     /// Starts a search for expired messages if one is due, and resumes the work that has waited for
     /// an up-to-date result.
-    pub(super) fn check_expiry(&mut self, turn: &Turn<'_>, wall: WallMs) {
+    pub(super) fn check_expiry(&mut self, turn: &Turn<'_>) {
         let Some(expiry) = self.expiry.as_deref_mut() else { return };
         if self.engine.progress().backlog(turn.log.end()) == 0 {
             expiry.state = ExpiryState::Drained;
@@ -121,7 +121,7 @@ impl ReliableSubscription {
             let completions = turn.completions.clone();
             let subscription = self.id;
             let age_ms = expiry.age_ms;
-            turn.log.offset_at(WallMs(wall.0.saturating_sub(age_ms)), move |result| {
+            turn.log.offset_at(Clock::horizon().expired_before(age_ms), move |result| {
                 completions.send(Completion::ExpiredFound { subscription, age_ms, result });
             });
         }
