@@ -16,10 +16,13 @@ use crate::random::random;
 use danube_broker_telemetry::Clock;
 use danube_core::Fault;
 use danube_core::rate::RateLimit;
+use danube_wire::brokers::{KnownBrokers, REFRESH_INTERVAL, refresh_interval};
+use danube_wire::peer::BROKERS;
 use danube_wire::proto::stream::OpenProducer;
 use parking_lot::Mutex;
 use producer::Opening;
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -50,6 +53,7 @@ pub(crate) struct Link {
     bootstrap: watch::Sender<Option<Arc<Session>>>,
     /// The sessions other than the bootstrap session, by broker URL.
     others: Mutex<HashMap<String, SessionSlot>>,
+    brokers: Mutex<KnownBrokers>,
     rate: Mutex<RateLimit>,
     clock: Clock,
     stopped: CancellationToken,
@@ -63,6 +67,7 @@ impl Link {
             options: options.clone(),
             bootstrap: watch::Sender::new(None),
             others: Mutex::default(),
+            brokers: Mutex::new(KnownBrokers::new(vec![options.cluster_url.clone()])),
             rate: Mutex::new(RateLimit::new(rate)),
             clock: Clock::start(),
             stopped: CancellationToken::new(),
@@ -75,22 +80,18 @@ impl Link {
     pub(crate) async fn run(&self) {
         let _stop = self.stopped.clone().drop_guard();
         let mut backoff = Backoff::default();
-        let mut brokers = Vec::<String>::new();
         loop {
-            let url = &self.options.cluster_url;
-            let mut connected = Session::connect(&self.options, url, url, &self.stopped).await;
-            if let (Err(_), Some(other)) = (&connected, pick(&brokers)) {
-                let fallback = Session::connect(&self.options, other, other, &self.stopped).await;
-                connected = fallback.or(connected);
-            }
-            let fault = match connected {
+            let fault = match self.connect().await {
                 Ok(session) => {
                     tracing::info!(broker = session.broker_url, "connected to the cluster");
-                    brokers.clone_from(&session.brokers);
                     self.error.clear();
                     self.bootstrap.send_replace(Some(Arc::clone(&session)));
                     let began = Instant::now();
-                    let fault = session.ended().await;
+                    let fault = tokio::select! {
+                        fault = session.ended() => fault,
+                        never = self.keep_brokers_current(&session) => match never {},
+                    };
+                    self.brokers.lock().failed(&session.broker_url, Instant::now());
                     if began.elapsed() >= STABLE_AFTER {
                         backoff.reset();
                     }
@@ -101,6 +102,61 @@ impl Link {
             self.error.set(fault.message);
             self.bootstrap.send_replace(None);
             tokio::time::sleep(backoff.pause(random())).await;
+        }
+    }
+
+    /// Connects to the configured address, unless its broker has just failed, and else to one other
+    /// broker.
+    async fn connect(&self) -> Result<Arc<Session>, Fault> {
+        let urls = self.brokers.lock().in_order(Instant::now());
+        let first = urls.first().unwrap_or(&self.options.cluster_url);
+        let mut connected = self.connect_to(first).await;
+        if connected.is_err()
+            && let Some(other) = self.other_broker(first)
+        {
+            connected = self.connect_to(&other).await.or(connected);
+        }
+        connected
+    }
+
+    async fn connect_to(&self, url: &str) -> Result<Arc<Session>, Fault> {
+        let connected = Session::connect(&self.options, url, url, &self.stopped).await;
+        let mut brokers = self.brokers.lock();
+        match &connected {
+            Ok(session) => {
+                brokers.learn(&session.headers);
+            }
+            Err(_) => brokers.failed(url, Instant::now()),
+        }
+        connected
+    }
+
+    /// Picks an address other than `url` at random, and prefers brokers that have not just failed.
+    fn other_broker(&self, url: &str) -> Option<String> {
+        let now = Instant::now();
+        let brokers = self.brokers.lock();
+        if !brokers.has_discovered() {
+            return None;
+        }
+        let others = brokers.in_order(now).into_iter().filter(|other| other != url);
+        let (avoided, working): (Vec<_>, Vec<_>) =
+            others.partition(|other| brokers.is_avoided(other, now));
+        pick(&working).or(avoided.first()).cloned()
+    }
+
+    /// Refreshes the list of brokers, because a session can outlast all brokers that it has listed.
+    async fn keep_brokers_current(&self, session: &Session) -> Infallible {
+        if !session.headers.contains_key(BROKERS) {
+            return std::future::pending().await;
+        }
+        let mut interval = REFRESH_INTERVAL;
+        loop {
+            tokio::time::sleep(interval).await;
+            let listed = session.list_brokers().await;
+            interval = refresh_interval(listed.as_ref().err());
+            if let Ok(headers) = listed {
+                self.brokers.lock().learn(&headers);
+            }
         }
     }
 
@@ -141,18 +197,18 @@ impl Link {
                 }
                 Opening::Elsewhere(owner) => owner,
             };
-            session =
-                match (owner.filter(|owner| !owner.connect_url.is_empty()), pick(&session.brokers))
-                {
-                    (Some(owner), _) => {
-                        request.topic = owner.topic;
-                        self.session(&owner.connect_url, &owner.broker_url).await?
-                    }
-                    // The contacted broker did not name the topic's owner. It may be cut off from
-                    // its cluster, so try another broker.
-                    (None, Some(other)) => self.session(other, other).await?,
-                    (None, None) => break,
-                };
+            session = match owner.filter(|owner| !owner.connect_url.is_empty()) {
+                Some(owner) => {
+                    request.topic = owner.topic;
+                    self.session(&owner.connect_url, &owner.broker_url).await?
+                }
+                // The contacted broker did not name the topic's owner. It may be cut off from its
+                // cluster, so try another broker.
+                None => {
+                    let Some(other) = self.other_broker(&session.broker_url) else { break };
+                    self.session(&other, &other).await?
+                }
+            };
         }
         Err(Fault::retry("no broker of the cluster serves the topic now"))
     }

@@ -347,7 +347,7 @@ impl ClientBuilder {
         connector.check(&self.url)?;
         connector.credentials = std::mem::take(&mut connector.credentials).beyond(&self.url);
         Ok(Client {
-            cluster: Arc::new(ClusterConnections::new(self.url, self.options)),
+            cluster: ClusterConnections::new(self.url, self.options),
             topic_cache: Arc::default(),
         })
     }

@@ -13,6 +13,8 @@
 //! are adopted with their names and numbers; extensions go into `danube.control.v1` and the other
 //! versioned packages. A golden test pins every field number and method path.
 
+#[doc(hidden)]
+pub mod brokers;
 pub mod connect;
 pub mod convert;
 pub mod delivery;

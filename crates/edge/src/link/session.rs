@@ -8,9 +8,10 @@ use danube_broker_telemetry::Clock;
 use danube_core::Fault;
 use danube_core::edge::EDGE_HEADER;
 use danube_core::secret::redact_urls;
+use danube_wire::brokers;
 use danube_wire::connect::Channel;
 use danube_wire::limit::REQUEST_LEN_MAX;
-use danube_wire::peer::{BROKERS, SESSION_BROKER};
+use danube_wire::peer::SESSION_BROKER;
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::{self, BrokerFrame, ClientFrame};
 use futures::StreamExt;
@@ -22,8 +23,8 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::metadata::MetadataValue;
-use tonic::{Request, Streaming};
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Request, Status, Streaming};
 use tower::util::MapRequest;
 
 /// A producer id that is reserved for pings, and never opened. Every outgoing frame includes a
@@ -70,8 +71,8 @@ struct State {
 pub(crate) struct Session {
     pub(crate) channel: Channel,
     pub(super) broker_url: String,
-    /// The URLs of the cluster's brokers. Empty if the remote broker is standalone.
-    pub(super) brokers: Vec<String>,
+    /// The response headers, which list the cluster's brokers.
+    pub(super) headers: MetadataMap,
     /// A fair lock at which the topics that want to send a batch queue up.
     pub(super) send_lock: Arc<tokio::sync::Mutex<()>>,
     frames: mpsc::Sender<ClientFrame>,
@@ -118,11 +119,10 @@ impl Session {
                 "the cluster runs a release that does not support edges; upgrade it",
             )
         })?;
-        let brokers = header(BROKERS).unwrap_or_default().split_terminator(',');
         let session = Arc::new(Session {
             channel,
             broker_url: broker_url.to_owned(),
-            brokers: brokers.map(str::to_owned).collect(),
+            headers: response.metadata().clone(),
             send_lock: Arc::default(),
             frames,
             state: Mutex::default(),
@@ -135,6 +135,14 @@ impl Session {
         let has_new_token = move || options.read_token().is_ok_and(|current| current != token);
         tokio::spawn(Arc::clone(&session).read(response.into_inner(), has_new_token));
         Ok(session)
+    }
+
+    /// Returns response headers with the current list of the cluster's brokers.
+    pub(super) async fn list_brokers(&self) -> Result<MetadataMap, Status> {
+        let (headers, ..) = edge_request(()).into_parts();
+        let listed = timeout(CONNECT_TIMEOUT, brokers::request_list(self.channel.clone(), headers));
+        let response = listed.await.map_err(|_| Status::deadline_exceeded("no response"))??;
+        Ok(response.into_parts().0)
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -298,6 +298,9 @@ impl BrokerSession {
             served = self.serve(&cluster) => served,
             () = self.stop.notified() => Ok(()),
         };
+        if served.as_ref().is_err_and(Error::is_retryable) {
+            cluster.avoid(&self.route);
+        }
         let failure = match served {
             Err(error) => SessionFailure::from_error(error),
             Ok(()) => {

@@ -10,8 +10,9 @@ use crate::error::Error;
 use crate::session::broker_session::BrokerSession;
 use crate::session::executor::ConnectionExecutor;
 use crate::session::schema_cache::SchemaCache;
+use danube_wire::brokers::{self, KnownBrokers, REFRESH_INTERVAL};
 use danube_wire::connect::Channel;
-use danube_wire::peer::{ALONE, BROKERS};
+use danube_wire::peer::ALONE;
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::stream::PartitionOwner;
 use futures::future::BoxFuture;
@@ -22,9 +23,10 @@ use proto::discovery_client::DiscoveryClient;
 use proto::topic_lookup_response::LookupType;
 use std::collections::HashMap;
 use std::error::Error as _;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
@@ -43,8 +45,10 @@ const HEDGE_DELAY: Duration = Duration::from_millis(500);
 pub(crate) struct ClusterConnections {
     url: String,
     pub(crate) options: ClientOptions,
-    /// URLs of the other brokers in the cluster, from the last lookup or session response.
-    other_brokers: Mutex<Vec<String>>,
+    brokers: Mutex<KnownBrokers>,
+    /// The task that keeps `brokers` current. It starts when a cluster has first listed them.
+    refresher: Mutex<Option<JoinHandle<()>>>,
+    this: Weak<ClusterConnections>,
     /// The route to the broker, cached if the last lookup reported a standalone (non-clustered)
     /// broker. Such a broker serves every topic, so later lookups are skipped. It can join a
     /// cluster only by restarting, which ends its sessions and clears this cache.
@@ -92,19 +96,20 @@ fn is_refused_for_now(status: &Status) -> bool {
 }
 
 impl ClusterConnections {
-    pub(crate) fn new(url: String, options: ClientOptions) -> ClusterConnections {
-        let (others, standalone, channels, sessions) = Default::default();
-        ClusterConnections {
+    pub(crate) fn new(url: String, options: ClientOptions) -> Arc<ClusterConnections> {
+        Arc::new_cyclic(|this| ClusterConnections {
+            brokers: Mutex::new(KnownBrokers::new(vec![url.clone()])),
+            refresher: Mutex::default(),
+            this: Weak::clone(this),
             url,
             options,
-            other_brokers: others,
-            standalone,
+            standalone: Mutex::default(),
             bootstrap: Mutex::default(),
             is_bootstrap_silent: AtomicBool::new(false),
-            channels,
-            sessions,
+            channels: Mutex::default(),
+            sessions: Mutex::default(),
             schemas: SchemaCache::default(),
-        }
+        })
     }
 
     /// Returns the service address that the client was configured with.
@@ -130,8 +135,8 @@ impl ClusterConnections {
         topic: &'a str,
     ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
         Box::pin(async move {
-            let call = |mut discovery: DiscoveryClient| async move {
-                discovery.topic_partitions(lookup(topic)).await
+            let call = |channel| async move {
+                DiscoveryClient::new(channel).topic_partitions(lookup(topic)).await
             };
             let (url, response) = self.call_any_broker(call).await?;
             let found = response.map_err(|status| {
@@ -168,8 +173,8 @@ impl ClusterConnections {
             if let Some(route) = standalone.filter(|route| self.live_session(route).is_some()) {
                 return Ok(route);
             }
-            let call = |mut discovery: DiscoveryClient| async move {
-                let response = discovery.topic_lookup(lookup(topic)).await?;
+            let call = |channel| async move {
+                let response = DiscoveryClient::new(channel).topic_lookup(lookup(topic)).await?;
                 let is_standalone = response.metadata().contains_key(ALONE);
                 Ok(response.map(|found| (found, is_standalone)))
             };
@@ -203,9 +208,11 @@ impl ClusterConnections {
     }
 
     /// Returns the session with the bootstrap broker, starting one if none is open. Returns `None`
-    /// while that broker is silent.
+    /// while that broker is silent, or has just failed.
     pub(crate) fn bootstrap_session(self: &Arc<ClusterConnections>) -> Option<Arc<BrokerSession>> {
-        if self.is_bootstrap_silent.load(Ordering::Relaxed) {
+        if self.is_bootstrap_silent.load(Ordering::Relaxed)
+            || self.brokers.lock().is_avoided(&self.url, Instant::now())
+        {
             return None;
         }
         let route = self.bootstrap.lock().clone();
@@ -216,7 +223,7 @@ impl ClusterConnections {
     /// Awaits a response of the bootstrap broker. If other brokers are known, gives up after
     /// `HEDGE_DELAY`, so that a silent broker does not block their topics.
     pub(crate) async fn unless_silent<T>(&self, response: impl Future<Output = T>) -> Option<T> {
-        if self.other_brokers.lock().is_empty() {
+        if !self.brokers.lock().has_discovered() {
             return Some(response.await);
         }
         let response = tokio::time::timeout(HEDGE_DELAY, response).await.ok();
@@ -228,20 +235,29 @@ impl ClusterConnections {
         find_session(&self.sessions.lock(), route)
     }
 
-    /// Sends a hedged discovery RPC and returns the first response with the URL of its broker.
-    ///
-    /// The address that the client was configured with is tried first, then each other known broker
-    /// once the previous one has failed or `HEDGE_DELAY` has passed. If all fail, returns the first
-    /// reason that a broker gave, or else the error from the configured address.
-    async fn call_any_broker<T, F: Future<Output = Result<Response<T>, Status>>>(
+    /// Sends a hedged RPC that any broker can answer, and returns the first response with the URL
+    /// of its broker. The configured address is tried first, unless its broker has just failed.
+    pub(super) async fn call_any_broker<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
-        call: impl Fn(DiscoveryClient) -> F,
+        call: impl Fn(Channel) -> F,
+    ) -> Result<(String, Result<T, Status>), Error> {
+        let urls = self.brokers.lock().in_order(Instant::now());
+        self.call_in_turn(urls, call).await
+    }
+
+    /// Tries each of `urls` once the previous one has failed or `HEDGE_DELAY` has passed. If all
+    /// fail, returns the first reason that a broker gave, or else the error from the configured
+    /// address, which must be among them.
+    async fn call_in_turn<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        urls: Vec<String>,
+        call: impl Fn(Channel) -> F,
     ) -> Result<(String, Result<T, Status>), Error> {
         let call = &call;
         let call_broker = |url: String| async move {
             let response = match self.channel(&url).await {
                 Ok(channel) => {
-                    let pending = call(DiscoveryClient::new(channel));
+                    let pending = call(channel);
                     Ok(self
                         .options
                         .call(pending.inspect_ok(|reply| self.update_brokers(reply.metadata())))
@@ -251,8 +267,8 @@ impl ClusterConnections {
             };
             (url, response)
         };
-        let mut others = self.other_brokers.lock().clone().into_iter();
-        let mut pending = FuturesUnordered::from_iter([call_broker(self.url.clone())]);
+        let mut urls = urls.into_iter();
+        let mut pending = FuturesUnordered::from_iter(urls.next().map(call_broker));
         let mut first = None;
         let mut refusal = None;
         loop {
@@ -276,15 +292,41 @@ impl ClusterConnections {
                 }
                 Ok(Some(_)) | Err(_) => {}
             }
-            pending.extend(others.next().map(call_broker));
+            pending.extend(urls.next().map(call_broker));
         }
     }
 
     /// Stores the broker list from the metadata of a lookup or session response.
     pub(crate) fn update_brokers(&self, response: &MetadataMap) {
-        if let Some(urls) = response.get(BROKERS).and_then(|urls| urls.to_str().ok()) {
-            let others = urls.split(',').filter(|url| *url != self.url);
-            *self.other_brokers.lock() = others.map(str::to_owned).collect();
+        if !self.brokers.lock().learn(response) {
+            return;
+        }
+        let mut refresher = self.refresher.lock();
+        // The task ends with its runtime, which a client can outlive.
+        if refresher.as_ref().is_none_or(JoinHandle::is_finished) {
+            *refresher = Some(tokio::spawn(keep_brokers_current(Weak::clone(&self.this))));
+        }
+    }
+
+    /// Asks for the list of brokers, and returns when to do that again. A broker with an open
+    /// session is asked first: it is connected already, and serves topics, so its list is current.
+    fn refresh_brokers(&self) -> BoxFuture<'_, Duration> {
+        Box::pin(async move {
+            let mut urls = self.brokers.lock().in_order(Instant::now());
+            urls.sort_by_cached_key(|url| self.live_session(&BrokerRoute::direct(url)).is_none());
+            let call = |channel| brokers::request_list(channel, MetadataMap::new());
+            match self.call_in_turn(urls, call).await {
+                Ok((_, response)) => brokers::refresh_interval(response.as_ref().err()),
+                Err(_) => REFRESH_INTERVAL,
+            }
+        })
+    }
+
+    /// Has lookups try the broker of `route` last for a while, because it has ended or refused a
+    /// session, or did not respond. Behind a proxy, a lookup cannot choose its broker.
+    pub(crate) fn avoid(&self, route: &BrokerRoute) {
+        if !route.proxied {
+            self.brokers.lock().failed(&route.connect_url, Instant::now());
         }
     }
 
@@ -307,6 +349,17 @@ impl ClusterConnections {
         let session = BrokerSession::start(self, route.clone());
         sessions.insert(route.clone(), Arc::clone(&session));
         session
+    }
+}
+
+/// Refreshes the list of brokers until the client is dropped. A client that is idle, or only holds
+/// its sessions, would otherwise not learn of the brokers that replace those it knows.
+async fn keep_brokers_current(cluster: Weak<ClusterConnections>) {
+    let mut interval = REFRESH_INTERVAL;
+    loop {
+        tokio::time::sleep(interval).await;
+        let Some(cluster) = cluster.upgrade() else { return };
+        interval = cluster.refresh_brokers().await;
     }
 }
 

@@ -64,14 +64,14 @@ impl ClusterConnections {
             Which::SchemaId(id) => format!("schema `{id}`"),
             Which::Subject(subject) => format!("schema subject `{subject}`"),
         };
-        let channel = self.channel(self.url()).await?;
-        let request = GetSchemaRequest { which: Some(which), version };
-        let mut schemas = SchemasClient::new(channel);
-        let response = self.options.call(schemas.get_schema(request)).await;
+        let request = &GetSchemaRequest { which: Some(which), version };
+        let call =
+            |channel| async move { SchemasClient::new(channel).get_schema(request.clone()).await };
+        let (url, response) = Box::pin(self.call_any_broker(call)).await?;
         let found = response.map_err(|status| {
             let version =
                 version.map_or("the latest version".to_owned(), |n| format!("version {n}"));
-            Error::from_status(self.url(), &format!("{version} of {which_text}"), &status)
+            Error::from_status(&url, &format!("{version} of {which_text}"), &status)
         })?;
         let schema = Arc::new(Schema::from_response(found));
         let mut cache = self.schemas.0.lock();

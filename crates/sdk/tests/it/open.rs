@@ -200,3 +200,43 @@ async fn a_late_open_is_closed_before_its_name_is_used_again() {
     assert_eq!(stream.open(0).await.producer_name, "p");
     wait_for("the producer", opening).await.expect("no panic").expect("opened");
 }
+
+#[tokio::test]
+async fn a_broker_that_has_ended_a_session_is_not_asked_first() {
+    let mut server = MockBroker::start().await;
+    let mut other = MockBroker::start().await;
+    set_header(&server, BROKERS, &format!("{},{}", server.url, other.url));
+    // A slow lookup would go to the next broker.
+    let _frozen = FrozenClock::start();
+    let (client, mut stream, _first) = connected(&mut server).await;
+    let opening = tokio::spawn(client.producer(TOPIC).open());
+    stream.next_open_request().await;
+    stream.fail(tonic::Status::unavailable("connect to another broker")).await;
+    let mut at_other = other.session().await;
+    assert_eq!(at_other.open(0).await.topic, TOPIC);
+    wait_for("the producer", opening).await.expect("no panic").expect("opened");
+    assert_eq!(take_discovery_calls(&server), 0);
+}
+
+#[tokio::test]
+async fn an_idle_client_learns_of_a_broker_that_replaces_all_that_it_knew() {
+    let mut server = MockBroker::start().await;
+    let mut new = MockBroker::start().await;
+    set_header(&server, BROKERS, &server.url);
+    let (client, _stream, first) = connected(&mut server).await;
+    drop(first);
+    set_header(&server, BROKERS, &new.url);
+    let give_up_at = std::time::Instant::now() + Duration::from_secs(60);
+    while !format!("{client:?}").contains(&new.url) {
+        assert!(std::time::Instant::now() < give_up_at, "the list was not refreshed");
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        tokio::time::resume();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    drop(server);
+    let opening = tokio::spawn(client.producer(TOPIC).open());
+    let mut at_new = new.session().await;
+    assert_eq!(at_new.open(0).await.topic, TOPIC);
+    wait_for("the producer", opening).await.expect("no panic").expect("opened");
+}

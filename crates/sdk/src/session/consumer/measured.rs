@@ -36,7 +36,7 @@ impl ReceiveDriver {
 
         let url = "http://127.0.0.1:6650".to_owned();
         let session = BrokerSession::new(BrokerRoute::direct(&url));
-        let cluster = Arc::new(ClusterConnections::new(url, ClientOptions::default()));
+        let cluster = ClusterConnections::new(url, ClientOptions::default());
         let credit = Credit { consumer: 0, messages: batch, bytes: u64::MAX };
         let open = OpenConsumer::default();
         let ack_linger = Duration::ZERO;
