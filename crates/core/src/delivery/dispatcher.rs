@@ -175,11 +175,6 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether a poison message before `offset` blocks the whole subscription.
-    pub fn is_behind_block(&self, offset: Offset) -> bool {
-        matches!(self, Dispatcher::InOrder(dispatcher) if !dispatcher.may_pass(offset))
-    }
-
     /// Makes a message eligible for dispatch after its evicted body was read again.
     pub fn on_body_loaded(&mut self, slots: &Slots, id: SlotId) {
         match self {

@@ -110,13 +110,15 @@ impl DeliveryEngine {
         }
     }
 
-    /// Takes back the leases behind a block that wait in a worker for their turn to run alone. A
+    /// After a block, takes back the leases that wait in a worker for their turn to run alone. A
     /// worker buffers no other tasks, and starts none of these without a confirmation.
     fn revoke_waiting_suspects(&mut self, out: &mut Vec<EngineEffect>) {
+        if self.slots.counts().blocked == 0 || self.config.kind == SubscriptionType::KeyShared {
+            return;
+        }
         let waiting: Vec<Offset> = (self.progress.tasks().suspicions.iter())
             .filter(|(_, suspicion)| suspicion.isolation == Isolation::Unstarted)
             .map(|(offset, _)| *offset)
-            .filter(|offset| self.dispatcher.is_behind_block(*offset))
             .collect();
         for offset in waiting {
             let Some(id) = self.slots.find(offset) else { continue };

@@ -167,14 +167,13 @@ impl Ledger {
     /// Ends the deliveries that are still in send queues.
     pub(super) fn withdraw(&mut self) {
         self.out.retain(|_, out| out.stage != Stage::Queued);
-        if self.config.kind == SubscriptionType::KeyShared {
+        let is_blocked = self.unfinished.iter().any(|offset| self.is_blocked(*offset));
+        if !is_blocked || self.config.kind == SubscriptionType::KeyShared {
             return;
         }
-        // A task that waits to run alone is taken back too, if it is behind a block.
-        let is_behind_block = |end: Offset| (0..end.0).any(|it| self.is_blocked(Offset(it)));
+        // A block also takes back the tasks that wait to run alone.
         let waiting = self.out.iter().filter(|(_, out)| out.awaits_start);
-        let waiting = waiting.map(|(offset, _)| *offset).filter(|it| is_behind_block(*it));
-        for offset in waiting.collect::<Vec<_>>() {
+        for offset in waiting.map(|(offset, _)| *offset).collect::<Vec<_>>() {
             self.release(offset);
         }
     }
