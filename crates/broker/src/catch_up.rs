@@ -92,8 +92,8 @@ impl RemoteLog {
         // Ignore the remote log if the local log has been accepted as its replacement, except after
         // a repair of the local log. Until the next upload, the remote log may have the only copy
         // of what the repair removed.
-        if danube_tier::is_given_up(&location, dir, end.last_start)
-            && !danube_tier::is_marked_repaired(dir)
+        if danube_tier::is_given_up(&location, dir, end.last_start).await?
+            && !danube_tier::is_marked_repaired(dir)?
         {
             return Ok(None);
         }

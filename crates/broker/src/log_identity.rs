@@ -10,7 +10,7 @@ use crate::error::StartError;
 use danube_broker_node::set_aside::SetAside;
 use danube_core::NodeId;
 use danube_meta::Meta;
-use danube_store::disk::OsDisk;
+use danube_store::disk::{OsDisk, read_if_present};
 use danube_store::started::{self, StartMarker};
 use std::fs;
 use std::io::{self, Write};
@@ -20,8 +20,12 @@ const FILE: &str = "broker-id";
 
 /// Reads the id of the broker that owns the log in `dir`. Returns `None` if the id file is missing
 /// or corrupt.
-fn read(dir: &Path) -> Option<NodeId> {
-    let text = fs::read_to_string(dir.join(FILE)).ok()?;
+fn read(dir: &Path) -> io::Result<Option<NodeId>> {
+    Ok(read_if_present(&dir.join(FILE))?.and_then(|bytes| decode(&bytes)))
+}
+
+fn decode(bytes: &[u8]) -> Option<NodeId> {
+    let text = std::str::from_utf8(bytes).ok()?;
     let node = NodeId(text.split(' ').next()?.parse().ok()?);
     (text == encode(node)).then_some(node)
 }
@@ -36,7 +40,7 @@ fn encode(node: NodeId) -> String {
 /// earlier member's. A failure, such as on a full disk, is only logged, and the next start tries
 /// again.
 pub(crate) fn record(dir: &Path, node: NodeId) {
-    if read(dir) == Some(node) {
+    if read(dir).is_ok_and(|found| found == Some(node)) {
         return;
     }
     let written = fs::File::create(dir.join(FILE)).and_then(|mut file| {
@@ -51,7 +55,8 @@ pub(crate) fn record(dir: &Path, node: NodeId) {
 /// Checks the log in `dir` before it is opened. A broker that is new to its cluster sets the log of
 /// an earlier membership aside.
 pub(crate) fn check(dir: &Path, meta: &Meta) -> Result<(), StartError> {
-    let Some(owner) = read(dir) else { return Ok(()) };
+    let owner = read(dir).map_err(|error| StartError::LogDir { path: dir.to_owned(), error })?;
+    let Some(owner) = owner else { return Ok(()) };
     let marker = StartMarker::read(&OsDisk, dir).ok().flatten();
     if marker.is_some_and(|marker| marker.accepted) {
         return Ok(());
@@ -104,15 +109,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_unreadable_record_is_not_taken_for_a_missing_one() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join(FILE)).unwrap();
+        read(dir.path()).expect_err("a directory cannot be read");
+    }
+
+    #[test]
     fn the_record_has_the_documented_bytes_and_a_corrupt_one_names_no_broker() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(read(dir.path()), None);
+        assert_eq!(read(dir.path()).unwrap(), None);
         record(dir.path(), NodeId(42));
         assert_eq!(fs::read(dir.path().join(FILE)).unwrap(), b"42 42\n");
-        assert_eq!(read(dir.path()), Some(NodeId(42)));
+        assert_eq!(read(dir.path()).unwrap(), Some(NodeId(42)));
         for damaged in ["43 42\n", "42 4", "4", ""] {
             fs::write(dir.path().join(FILE), damaged).unwrap();
-            assert_eq!(read(dir.path()), None, "{damaged:?}");
+            assert_eq!(read(dir.path()).unwrap(), None, "{damaged:?}");
         }
     }
 }

@@ -113,7 +113,8 @@ async fn open_with(
         marker => marker?,
     };
     let accepts_loss = marker.is_some_and(|marker| marker.accepted);
-    let is_repaired = danube_tier::is_marked_repaired(&dir);
+    let is_repaired = danube_tier::is_marked_repaired(&dir)
+        .map_err(|error| StartError::LogDir { path: dir.clone(), error })?;
     let mut must_keep_all = is_repaired && (!is_complete || accepts_loss);
     let mismatch = started::check(&dir, marker, view.incarnation(), recorded_start).err();
 
@@ -305,6 +306,7 @@ fn open_store(
     store.overlap_syncs = tokio::runtime::Handle::try_current()
         .is_ok_and(|runtime| runtime.metrics().num_workers() > 1);
     store.awaits_topics = true;
+    store.keeps_drain_space = true;
     store.file_bytes_max = options.storage.journal_file_bytes;
     store.space_limits = options.cluster.as_ref().and_then(|_| initial_space_limits(dir));
     store.flush_interval_ms = options.storage.flush_interval_ms;

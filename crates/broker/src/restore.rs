@@ -166,8 +166,12 @@ pub async fn restore(
         }
         Some(_) => return Ok(None),
         None => {
-            if let Some(dir) = [&raft, &log].into_iter().find(|dir| has_files(dir)) {
-                return Err(RestoreFailed::NotEmpty(dir.clone()));
+            for dir in [&raft, &log] {
+                if has_files(dir)
+                    .map_err(|error| RestoreFailed::Disk { path: dir.clone(), error })?
+                {
+                    return Err(RestoreFailed::NotEmpty(dir.clone()));
+                }
             }
         }
     }
@@ -381,7 +385,7 @@ pub(crate) async fn wait_for_first_upload(
     mut progress: impl FnMut(String),
 ) {
     let path = log_dir.join(RESTORED_FILE);
-    if path.exists() && catalog.view().storage().is_some() {
+    if !danube_store::disk::is_missing(&path) && catalog.view().storage().is_some() {
         progress("waiting for the restored log to be uploaded to remote storage".to_owned());
         if storage.wait_for_initial_upload().await {
             // If the removal fails, the next start merely waits again.
@@ -399,9 +403,12 @@ fn with_endpoint_override(configured: &WriteBuffer, buffer: Option<&str>) -> Wri
 }
 
 /// Returns whether `dir` contains anything other than `lost+found`.
-fn has_files(dir: &Path) -> bool {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.into_iter().any(|entry| entry.file_name() != "lost+found")
+fn has_files(dir: &Path) -> io::Result<bool> {
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    Ok(entries.iter().any(|entry| entry.file_name() != "lost+found"))
 }
 
 /// Deletes the files that an incomplete restore left in `dir`.

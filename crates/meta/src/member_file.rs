@@ -6,7 +6,7 @@
 //! both.
 
 use crate::error::MetaError;
-use crate::file::{CatalogFile, ClusterIdentity, FILE};
+use crate::file::{CatalogFile, ClusterIdentity};
 use danube_core::NodeId;
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
 use serde::{Deserialize, Serialize};
@@ -31,10 +31,14 @@ impl MemberFile {
     }
 
     /// Returns `None` if the file in `dir` is missing or corrupt.
-    fn read(dir: &Path) -> Option<MemberFile> {
-        let bytes = std::fs::read(dir.join(MEMBER_FILE)).ok()?;
-        let found: MemberFile = serde_json::from_slice(&bytes).ok()?;
-        (found == MemberFile::new(NodeId(found.node), found.cluster.clone())).then_some(found)
+    fn read(dir: &Path) -> io::Result<Option<MemberFile>> {
+        let bytes = match std::fs::read(dir.join(MEMBER_FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            bytes => bytes?,
+        };
+        let found = serde_json::from_slice::<MemberFile>(&bytes).ok();
+        Ok(found
+            .filter(|found| *found == MemberFile::new(NodeId(found.node), found.cluster.clone())))
     }
 
     /// Atomically and durably stores this identity in the catalog's directory.
@@ -42,7 +46,7 @@ impl MemberFile {
     /// # Errors
     /// Returns the I/O error of a write.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        if MemberFile::read(dir).as_ref() == Some(self) {
+        if MemberFile::read(dir).is_ok_and(|found| found.as_ref() == Some(self)) {
             return Ok(());
         }
         let temporary = dir.join(MEMBER_FILE).with_extension("new");
@@ -68,10 +72,15 @@ impl MemberFile {
     /// the corrupt one. Does nothing if there is no stored identity. Blocks on the disk.
     ///
     /// # Errors
-    /// Fails if the directory is in use or cannot be written.
+    /// Fails if the directory is in use, or cannot be read or written.
     pub fn replace_damaged_catalog(dir: &Path) -> Result<(), MetaError> {
-        let Some(member) = MemberFile::read(dir) else { return Ok(()) };
-        let existed = dir.join(FILE).exists();
+        let member = MemberFile::read(dir).map_err(|error| MetaError::Io {
+            doing: "read",
+            path: dir.join(MEMBER_FILE),
+            why: error.to_string(),
+        })?;
+        let Some(member) = member else { return Ok(()) };
+        let existed = CatalogFile::exists(dir)?;
         let file = match open_and_check(dir, member.node) {
             Ok(file) if existed => return member.restore_identity(&file),
             Ok(file) => {
@@ -120,12 +129,30 @@ fn open_and_check(dir: &Path, node: u64) -> Result<CatalogFile, MetaError> {
 
 /// Renames the file at `path` to a name that is not in use, and returns that name.
 fn set_aside(path: &Path) -> Result<PathBuf, MetaError> {
-    let mut names = (1..).map(|number: u32| path.with_added_extension(format!("damaged-{number}")));
-    let kept = names.find(|name| !name.exists()).expect("there is always another number");
-    std::fs::rename(path, &kept).map_err(|error| MetaError::Io {
+    let failed = |error: io::Error| MetaError::Io {
         doing: "rename",
         path: path.to_path_buf(),
         why: error.to_string(),
-    })?;
-    Ok(kept)
+    };
+    let name = |number: u32| path.with_added_extension(format!("damaged-{number}"));
+    let mut number = 1;
+    while name(number).try_exists().map_err(failed)? {
+        number += 1;
+    }
+    std::fs::rename(path, name(number)).map_err(failed)?;
+    Ok(name(number))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_identity_is_not_taken_for_a_missing_one() {
+        let dir = tempfile::tempdir().unwrap();
+        MemberFile::replace_damaged_catalog(dir.path()).expect("there is no identity");
+        std::fs::create_dir(dir.path().join(MEMBER_FILE)).unwrap();
+        let replaced = MemberFile::replace_damaged_catalog(dir.path());
+        assert!(matches!(replaced, Err(MetaError::Io { doing: "read", .. })), "{replaced:?}");
+    }
 }

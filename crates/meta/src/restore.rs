@@ -4,7 +4,7 @@
 //! receive the snapshot. An existing catalog is never overwritten.
 
 use crate::error::MetaError;
-use crate::file::{CatalogFile, ClusterIdentity, FILE};
+use crate::file::{CatalogFile, ClusterIdentity};
 use crate::raft_proto::{log_id, members};
 use crate::types::{Membership, SnapshotMeta, Vote};
 use danube_catalog::Catalog;
@@ -25,7 +25,7 @@ pub fn restore(
     NodeId(node): NodeId,
     cluster: Option<&str>,
 ) -> Result<(), MetaError> {
-    if dir.join(FILE).exists() {
+    if CatalogFile::exists(dir)? {
         let why = "a catalog already exists in this directory".to_owned();
         return Err(MetaError::NotStarted { dir: dir.to_path_buf(), why });
     }

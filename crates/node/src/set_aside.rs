@@ -28,8 +28,12 @@ impl SetAside {
     /// # Errors
     /// Returns the I/O error.
     pub fn create_log_dir(&self) -> io::Result<PathBuf> {
-        let mut names = (1..).map(|number: u32| self.dir.join(format!("{LOG}{number}")));
-        let unused = names.find(|name| !name.exists()).expect("there is always another number");
+        let name = |number: u32| self.dir.join(format!("{LOG}{number}"));
+        let mut number = 1;
+        while name(number).try_exists()? {
+            number += 1;
+        }
+        let unused = name(number);
         fs::create_dir_all(&unused)?;
         self.sync()?;
         Ok(unused)

@@ -15,6 +15,7 @@ mod macos;
 mod scratch;
 mod uncached;
 
+pub use crate::error::is_full;
 pub use scratch::ScratchDisk;
 pub use uncached::UncachedFile;
 
@@ -68,6 +69,14 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// Returns the underlying I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
+
+    /// Works like [`list`](Self::list), but leaves out files that take no space on this disk.
+    ///
+    /// # Errors
+    /// Returns the underlying I/O error.
+    fn list_local(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        self.list(dir)
+    }
 
     /// Atomically renames `from` to `to`, replacing any existing file. Both must be on the same
     /// file system. After a power loss the file has one of the two names.
@@ -224,9 +233,37 @@ fn check_short(file: &dyn DiskFile, at: u64, filled: usize, wanted: usize) -> io
     Ok(())
 }
 
-/// Returns whether `error` means that the disk is full or a quota is exceeded.
-pub fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+/// Returns whether there is certainly no file at `path`. `Path::exists` would also take a read
+/// error for that.
+pub fn is_missing(path: &Path) -> bool {
+    matches!(path.try_exists(), Ok(false))
+}
+
+/// Reads the file at `path`, or returns `None` if there is none.
+///
+/// # Errors
+/// Returns any other I/O error.
+pub fn read_if_present(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Tests a disk by writing, syncing and removing a small file in `dir`.
+///
+/// # Errors
+/// Returns the I/O error of the write or the sync.
+pub fn probe(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let path = dir.join("probe.new");
+    // A crash may have left the file behind.
+    let _ = disk.remove(&path);
+    let written = disk.create(&path).and_then(|file| {
+        file.write_at(0, &mut [IoSlice::new(b"danube")])?;
+        file.sync_data()
+    });
+    let _ = disk.remove(&path);
+    written
 }
 
 /// Atomically replaces `path` with `bytes`: writes and syncs `temporary` in the same directory,

@@ -199,7 +199,7 @@ impl SegmentAdoption {
     ) -> Result<(), RestoreError> {
         let uploads = &Semaphore::new(CONCURRENT_UPLOADS);
         let copies = futures::stream::iter(files).map(|(source, target)| async move {
-            if source.path.exists() {
+            if !matches!(tokio::fs::try_exists(&source.path).await, Ok(false)) {
                 let _permit = uploads.acquire().await;
                 upload_segment(&self.checkpoints.store, target).await?;
             } else {

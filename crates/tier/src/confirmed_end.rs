@@ -3,6 +3,7 @@
 //!
 //! The file is overwritten in place and never fsynced, so it is only a lower bound.
 
+use danube_store::disk::read_if_present;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::{fs, io};
@@ -24,10 +25,13 @@ pub fn write_confirmed_end(dir: &Path, end: u64) -> io::Result<()> {
 }
 
 /// Returns the recorded end of the log in `dir`, or 0 if the record is missing or corrupt.
-pub fn read_confirmed_end(dir: &Path) -> u64 {
-    let bytes = fs::read(dir.join(FILE)).unwrap_or_default();
+///
+/// # Errors
+/// Returns the I/O error of the read.
+pub fn read_confirmed_end(dir: &Path) -> io::Result<u64> {
+    let bytes = read_if_present(&dir.join(FILE))?.unwrap_or_default();
     let end = bytes.first_chunk().map_or(0, |end| u64::from_le_bytes(*end));
-    if bytes == encode(end) { end } else { 0 }
+    Ok(if bytes == encode(end) { end } else { 0 })
 }
 
 #[cfg(test)]
@@ -35,15 +39,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_unreadable_record_is_not_taken_for_a_missing_one() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join(FILE)).unwrap();
+        read_confirmed_end(dir.path()).expect_err("a directory cannot be read");
+    }
+
+    #[test]
     fn the_record_has_the_documented_bytes_and_a_corrupt_one_claims_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(read_confirmed_end(dir.path()), 0);
+        assert_eq!(read_confirmed_end(dir.path()).unwrap(), 0);
         write_confirmed_end(dir.path(), 0x0102).unwrap();
-        assert_eq!(read_confirmed_end(dir.path()), 0x0102);
+        assert_eq!(read_confirmed_end(dir.path()).unwrap(), 0x0102);
         let mut bytes = fs::read(dir.path().join(FILE)).unwrap();
         assert_eq!((bytes.len(), &bytes[..8]), (12, &[2, 1, 0, 0, 0, 0, 0, 0][..]));
         bytes[3] ^= 1;
         fs::write(dir.path().join(FILE), bytes).unwrap();
-        assert_eq!(read_confirmed_end(dir.path()), 0);
+        assert_eq!(read_confirmed_end(dir.path()).unwrap(), 0);
     }
 }

@@ -17,6 +17,7 @@ mod cluster_claim;
 mod committed;
 mod confirmed_end;
 mod cost;
+mod directory_io;
 mod fence_record;
 mod folder_access;
 mod inventory;

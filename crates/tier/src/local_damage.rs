@@ -7,6 +7,7 @@ use crate::objects::{DATA, segment_path};
 use crate::remote_store::RemoteStore;
 use crate::tiered_disk::find_stub_damage;
 use danube_core::TopicId;
+use danube_store::disk::{is_missing, read_if_present};
 use danube_store::{LogSnapshot, MaintenanceError, SnapshotSegment, Store};
 use futures::TryStreamExt;
 use object_store::path::Path;
@@ -37,8 +38,11 @@ pub fn mark_repaired(dir: &std::path::Path) -> io::Result<()> {
 }
 
 /// Returns whether [`mark_repaired`] was called for the log in `dir`.
-pub fn is_marked_repaired(dir: &std::path::Path) -> bool {
-    std::fs::read(dir.join(DAMAGED_FILE)).is_ok_and(|content| !content.is_empty())
+///
+/// # Errors
+/// Returns the I/O error of the read.
+pub fn is_marked_repaired(dir: &std::path::Path) -> io::Result<bool> {
+    Ok(read_if_present(&dir.join(DAMAGED_FILE))?.is_some_and(|content| !content.is_empty()))
 }
 
 /// Checks the data that an upload of `snapshot` would add to `store` for local damage. Returns the
@@ -52,7 +56,7 @@ pub(crate) async fn check_snapshot(
     let stored = stored_segments(store).await.unwrap_or_default();
     let check = move || {
         let is_new = |file: &&SnapshotSegment| {
-            !stored.contains(&(segment_path(file), file.len)) && file.path.exists()
+            !stored.contains(&(segment_path(file), file.len)) && !is_missing(&file.path)
         };
         match snapshot.find_damage(snapshot.files.iter().filter(is_new), &*is_protected) {
             Ok(damage) => Ok(damage.map_or(Ok(snapshot), Err)),

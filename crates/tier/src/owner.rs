@@ -7,6 +7,7 @@
 //! Invariant: a generation is begun only after the previous one is fenced.
 
 use crate::committed::{self, GenerationEnd};
+use crate::directory_io::run_in_order;
 use crate::fence_record::record_fence;
 use crate::objects::{
     LOGS, ObjectKind, RETRY_DELAY, create, create_with_retry, decode_object, encode_object,
@@ -18,6 +19,7 @@ use crate::survey::{remote_log_end, unsynced_chunk};
 use bytes::Bytes;
 use danube_core::Incarnation;
 use danube_core::upload::{LogFencer, ObjectContent, ObjectRequest, WriteId};
+use danube_store::disk::read_if_present;
 use futures::future::BoxFuture;
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt};
@@ -66,6 +68,8 @@ pub enum OwnershipError {
     Store(#[from] Error),
     #[error("cannot write {}: {error}", path.display())]
     Disk { path: PathBuf, error: io::Error },
+    #[error("cannot read {}: {error}", path.display())]
+    Unreadable { path: PathBuf, error: io::Error },
 }
 
 /// Identifies a log generation's ownership claim by generation number and write id.
@@ -110,9 +114,13 @@ impl ClaimBody {
         serde_json::from_slice(body).ok()
     }
 
-    async fn fetch(store: &RemoteStore, generation: u64) -> Option<ClaimBody> {
-        let object = store.get(&log_object_path(generation, 0)).await.ok()?;
-        ClaimBody::read(&decode_object(&object.bytes().await.ok()?)?.1)
+    /// Returns `None` if the claim is missing or corrupt.
+    async fn fetch(store: &RemoteStore, generation: u64) -> Result<Option<ClaimBody>, Error> {
+        let object = match store.get(&log_object_path(generation, 0)).await {
+            Err(Error::NotFound { .. }) => return Ok(None),
+            object => object?.bytes().await?,
+        };
+        Ok(decode_object(&object).and_then(|decoded| ClaimBody::read(&decoded.1)))
     }
 }
 
@@ -123,14 +131,34 @@ impl GenerationClaim {
 }
 
 impl OwnershipFile {
-    /// Reads the ownership file in `dir`. Returns no claims if it is missing, unreadable or for
-    /// another location.
-    fn read(dir: &std::path::Path, location: &str) -> OwnershipFile {
-        let read = fs::read(dir.join(OWNER_FILE)).ok();
+    /// Reads the ownership file in `dir`. Returns no claims if it is missing, corrupt or for
+    /// another location. Blocks on the disk.
+    fn read(dir: &std::path::Path, location: &str) -> Result<OwnershipFile, OwnershipError> {
+        let path = dir.join(OWNER_FILE);
+        let read =
+            read_if_present(&path).map_err(|error| OwnershipError::Unreadable { path, error })?;
         let owned = read.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        owned
+        Ok(owned
             .filter(|owned: &OwnershipFile| owned.place == location)
-            .unwrap_or_else(|| OwnershipFile::new(location, Vec::new()))
+            .unwrap_or_else(|| OwnershipFile::new(location, Vec::new())))
+    }
+
+    /// Like [`read`](Self::read), on another thread.
+    async fn load(dir: &std::path::Path, location: &str) -> Result<OwnershipFile, OwnershipError> {
+        let location = location.to_owned();
+        run_in_order(dir, move |dir| OwnershipFile::read(dir, &location)).await
+    }
+
+    /// Like [`write`](Self::write), on another thread.
+    async fn store(self, dir: &std::path::Path) -> Result<(), OwnershipError> {
+        run_in_order(dir, move |dir| self.write(dir)).await
+    }
+
+    fn check_never_begun(&self, dir: &std::path::Path) -> Result<(), OwnershipError> {
+        if self.claims.is_empty() || self.is_unconfirmed {
+            return Ok(());
+        }
+        Err(OwnershipError::Missing { location: self.place.clone(), path: dir.join(OWNER_FILE) })
     }
 
     fn new(location: &str, claims: Vec<GenerationClaim>) -> OwnershipFile {
@@ -257,18 +285,18 @@ pub enum LogOwner {
 /// Returns who began the newest generation at `location`, as seen from the journal in `dir`.
 ///
 /// # Errors
-/// Returns the first object store error.
+/// Returns the first error of the object store or the disk.
 pub async fn log_owner(
     store: &RemoteStore,
     location: &str,
     dir: &std::path::Path,
-) -> Result<LogOwner, Error> {
+) -> Result<LogOwner, OwnershipError> {
     let Some(generation) = newest_generation(store).await? else { return Ok(LogOwner::Other) };
-    let owned = OwnershipFile::read(dir, location);
+    let owned = OwnershipFile::load(dir, location).await?;
     if owned.own_claim(store, generation).await.is_some() {
         return Ok(LogOwner::ThisDisk);
     }
-    let since = ClaimBody::fetch(store, generation).await.and_then(|claim| claim.same_disk_since);
+    let since = ClaimBody::fetch(store, generation).await?.and_then(|claim| claim.same_disk_since);
     for claim in owned.claims.iter().filter(|claim| since.is_some_and(|since| claim.log >= since)) {
         if owned.own_claim(store, claim.log).await.is_some() {
             return Ok(LogOwner::LaterStart);
@@ -285,14 +313,14 @@ pub async fn log_owner(
 /// alone, whichever copy of the disk began the newest generation.
 ///
 /// # Errors
-/// Fails if the ownership file cannot be written.
+/// Fails if the ownership file cannot be read or written.
 pub fn record_local_end(
     location: &str,
     dir: &std::path::Path,
     end: u64,
     is_sole_writer: bool,
 ) -> Result<u64, OwnershipError> {
-    let mut owned = OwnershipFile::read(dir, location);
+    let mut owned = OwnershipFile::read(dir, location)?;
     if owned.resumed_at.is_none() && (is_sole_writer || !owned.claims.is_empty()) {
         owned.resumed_at = Some(end);
         owned.overrides_claims = is_sole_writer;
@@ -305,15 +333,21 @@ pub fn record_local_end(
 /// that call.
 ///
 /// # Errors
-/// Fails if the ownership file cannot be written.
+/// Fails if the ownership file cannot be read or written.
 pub fn forget_local_end(location: &str, dir: &std::path::Path) -> Result<(), OwnershipError> {
-    OwnershipFile { resumed_at: None, ..OwnershipFile::read(dir, location) }.write(dir)
+    OwnershipFile { resumed_at: None, ..OwnershipFile::read(dir, location)? }.write(dir)
 }
 
 /// Returns the end that [`record_local_end`] recorded, while the log at `location` may still be
 /// newer than the local one in `dir` because no generation has been begun since.
-pub fn uncompared_end(location: &str, dir: &std::path::Path) -> Option<u64> {
-    OwnershipFile::read(dir, location).resumed_at
+///
+/// # Errors
+/// Fails if the ownership file cannot be read.
+pub async fn uncompared_end(
+    location: &str,
+    dir: &std::path::Path,
+) -> Result<Option<u64>, OwnershipError> {
+    Ok(OwnershipFile::load(dir, location).await?.resumed_at)
 }
 
 /// Allows the local log in `dir`, which ends at `end`, to replace what the broker uploaded to
@@ -322,7 +356,7 @@ pub fn uncompared_end(location: &str, dir: &std::path::Path) -> Option<u64> {
 /// this permission back.
 ///
 /// # Errors
-/// Fails if the ownership file cannot be written.
+/// Fails if the ownership file cannot be read or written.
 pub fn accept_local_log(
     location: &str,
     dir: &std::path::Path,
@@ -330,7 +364,7 @@ pub fn accept_local_log(
     start: Incarnation,
     overrides_claims: bool,
 ) -> Result<(), OwnershipError> {
-    let mut owned = OwnershipFile::read(dir, location);
+    let mut owned = OwnershipFile::read(dir, location)?;
     owned.resumed_at = Some(end);
     owned.replaces_before = Some(start);
     owned.overrides_claims |= overrides_claims;
@@ -341,33 +375,32 @@ pub fn accept_local_log(
 /// that is known to have lost some or all of its generations.
 ///
 /// # Errors
-/// Fails if the ownership file cannot be written.
-pub fn forget_claims(location: &str, dir: &std::path::Path) -> Result<(), OwnershipError> {
-    OwnershipFile {
-        claims: Vec::new(),
-        overrides_claims: true,
-        ..OwnershipFile::read(dir, location)
-    }
-    .write(dir)
+/// Fails if the ownership file cannot be read or written.
+pub async fn forget_claims(location: &str, dir: &std::path::Path) -> Result<(), OwnershipError> {
+    let owned = OwnershipFile::load(dir, location).await?;
+    OwnershipFile { claims: Vec::new(), overrides_claims: true, ..owned }.store(dir).await
 }
 
 /// Returns whether [`accept_local_log`] has allowed the local log to replace a remote log that was
 /// last written by the broker incarnation `last_start`.
-pub fn is_given_up(location: &str, dir: &std::path::Path, last_start: Incarnation) -> bool {
-    OwnershipFile::read(dir, location).replaces_before > Some(last_start)
+///
+/// # Errors
+/// Fails if the ownership file cannot be read.
+pub async fn is_given_up(
+    location: &str,
+    dir: &std::path::Path,
+    last_start: Incarnation,
+) -> Result<bool, OwnershipError> {
+    Ok(OwnershipFile::load(dir, location).await?.replaces_before > Some(last_start))
 }
 
 /// Checks that the broker whose journal is in `dir` has never begun a remote log at `location`.
 /// Call it when no log is found there.
 ///
 /// # Errors
-/// Returns [`OwnershipError::Missing`] if it has.
+/// Returns [`OwnershipError::Missing`] if it has, or an error from reading the ownership file.
 pub fn check_never_begun(location: &str, dir: &std::path::Path) -> Result<(), OwnershipError> {
-    let owned = OwnershipFile::read(dir, location);
-    if owned.claims.is_empty() || owned.is_unconfirmed {
-        return Ok(());
-    }
-    Err(OwnershipError::Missing { location: location.to_owned(), path: dir.join(OWNER_FILE) })
+    OwnershipFile::read(dir, location)?.check_never_begun(dir)
 }
 
 /// Fences the previous log generation at `location`, begins a new one for the broker whose journal
@@ -382,10 +415,11 @@ pub async fn begin_generation(
     dir: &std::path::Path,
     now_ms: u64,
 ) -> Result<u64, OwnershipError> {
-    let owned = OwnershipFile::read(dir, location);
+    let owned = OwnershipFile::load(dir, location).await?;
+    let is_restored = is_restored(dir).await?;
     let newest = newest_generation(store).await?;
     if newest.is_none() {
-        check_never_begun(location, dir)?;
+        owned.check_never_begun(dir)?;
     }
     let mut before = Vec::new();
     if let Some(generation) = newest {
@@ -406,29 +440,35 @@ pub async fn begin_generation(
         before.push(claim);
     }
     let generation = newest.unwrap_or(0) + 1;
-    let id = random_write_id();
-    // Record the claim locally first, so that after a crash between the two writes this broker owns
-    // whichever generation is newest.
-    before.push(GenerationClaim::new(generation, id));
-    let owned = OwnershipFile::new(location, before);
-    OwnershipFile { is_unconfirmed: newest.is_none(), ..owned.clone() }.write(dir)?;
-    let same_disk_since = Some(match newest.filter(|_| !dir.join(RESTORED_FILE).exists()) {
+    let same_disk_since = Some(match newest.filter(|_| !is_restored) {
         Some(previous) => {
-            let claim = ClaimBody::fetch(store, previous).await;
+            let claim = ClaimBody::fetch(store, previous).await?;
             claim.and_then(|claim| claim.same_disk_since).unwrap_or(previous)
         }
         None => generation,
     });
     let owner = serde_json::to_vec(&ClaimBody { host: host(), at: now_ms, same_disk_since })
         .expect("a claim serializes to JSON");
+    let id = random_write_id();
+    // Record the claim locally first, so that after a crash between the two writes this broker owns
+    // whichever generation is newest.
+    before.push(GenerationClaim::new(generation, id));
+    let owned = OwnershipFile::new(location, before);
+    OwnershipFile { is_unconfirmed: newest.is_none(), ..owned.clone() }.store(dir).await?;
     let claim = encode_object(ObjectKind::Claim, id, &owner).into();
     if !create_with_retry(store, &log_object_path(generation, 0), id, claim).await {
         return Err(taken_error(store, location, generation).await);
     }
     if newest.is_none() {
-        owned.write(dir)?;
+        owned.store(dir).await?;
     }
     Ok(generation)
+}
+
+async fn is_restored(dir: &std::path::Path) -> Result<bool, OwnershipError> {
+    let path = dir.join(RESTORED_FILE);
+    let found = run_in_order(dir, |dir| dir.join(RESTORED_FILE).try_exists()).await;
+    found.map_err(|error| OwnershipError::Unreadable { path, error })
 }
 
 /// Writes the ownership file in `dir`, so that the broker using that directory may continue after
@@ -443,11 +483,11 @@ pub(crate) async fn take_ownership(
         Some(ObjectContent::Batch(id)) => id,
         _ => WriteId(0),
     };
-    OwnershipFile::new(location, vec![GenerationClaim::new(generation, id)]).write(dir)
+    OwnershipFile::new(location, vec![GenerationClaim::new(generation, id)]).store(dir).await
 }
 
 async fn taken_error(store: &RemoteStore, location: &str, generation: u64) -> OwnershipError {
-    let owner = ClaimBody::fetch(store, generation).await;
+    let owner = ClaimBody::fetch(store, generation).await.ok().flatten();
     let owner = owner.map_or("an unknown broker".to_owned(), |owner| {
         let at = danube_core::position::Rfc3339(danube_core::WallMs(owner.at));
         format!("a broker on {} (started at {at})", owner.host)
@@ -468,6 +508,29 @@ mod tests {
     use super::*;
     use object_store::memory::InMemory;
     use std::sync::Arc;
+
+    #[tokio::test]
+    async fn an_unreadable_ownership_file_is_not_taken_for_that_of_another_broker() {
+        let dir = tempfile::tempdir().unwrap();
+        let store: RemoteStore = Arc::new(InMemory::new());
+        let path = dir.path().join(OWNER_FILE);
+        assert_eq!(begin_generation(&store, "at", dir.path(), 1).await.unwrap(), 1);
+        let content = fs::read(&path).unwrap();
+        fs::remove_file(&path).and_then(|()| fs::create_dir(&path)).unwrap();
+        let errors = [
+            begin_generation(&store, "at", dir.path(), 2).await.unwrap_err(),
+            log_owner(&store, "at", dir.path()).await.unwrap_err(),
+            uncompared_end("at", dir.path()).await.unwrap_err(),
+            is_given_up("at", dir.path(), Incarnation(1)).await.unwrap_err(),
+            check_never_begun("at", dir.path()).unwrap_err(),
+            record_local_end("at", dir.path(), 5, false).unwrap_err(),
+        ];
+        for error in errors {
+            assert!(matches!(error, OwnershipError::Unreadable { .. }), "{error}");
+        }
+        fs::remove_dir(&path).and_then(|()| fs::write(&path, content)).unwrap();
+        assert_eq!(begin_generation(&store, "at", dir.path(), 3).await.unwrap(), 2);
+    }
 
     #[tokio::test]
     async fn a_crash_before_the_first_claim_is_not_taken_for_a_missing_volume() {

@@ -182,7 +182,7 @@ pub(crate) async fn upload_checkpoint(
 /// Returns whether an upload failed because the segment is offloaded and its object is lost.
 async fn is_irreplaceable(store: &RemoteStore, file: &SnapshotSegment, error: &Error) -> bool {
     matches!(error, Error::Generic { store: READ_ERROR, .. })
-        && !file.path.exists()
+        && matches!(tokio::fs::try_exists(&file.path).await, Ok(false))
         && object_state(store, &segment_path(file))
             .await
             .is_ok_and(|found| found != ObjectState::Readable { len: file.len })

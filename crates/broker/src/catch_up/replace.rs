@@ -2,17 +2,20 @@
 //! uploaded.
 //!
 //! Invariant: the replaced files are kept. They are set aside and reported unless the new log is
-//! known to have all their frames. An interrupted replacement is repeated at the next start.
+//! known to have all their frames intact. An interrupted replacement is repeated at the next start.
 
 use super::RemoteLog;
 use super::swap::{self, RESTORING_DIR, remove_dir};
 use crate::error::StartError;
+use crate::start_commit::commit;
 use danube_broker_node::storage;
-use danube_catalog::Catalog;
-use danube_core::Incarnation;
+use danube_catalog::change::{LOST_OFFSETS_LEVEL, RecordLostOffsets};
+use danube_catalog::{Catalog, LostOffsets};
+use danube_core::{Incarnation, Offset};
 use danube_meta::Meta;
 use danube_protocol::startup::holds_messages;
 use danube_store::disk::OsDisk;
+use danube_store::doctor::LostRange;
 use danube_store::started::StartMarker;
 use danube_store::{JournalSuffix, RebuildError};
 use danube_tier::{RestoreError, RestoreMode, RestoredLog};
@@ -68,6 +71,26 @@ struct Rebuilt {
     last_start: Incarnation,
     /// Whether the rebuilt log has everything that can be read from the local log.
     is_complete: bool,
+    /// The messages that the local log and the remote log have both lost.
+    lost: Vec<LostRange>,
+}
+
+/// Tells the former owners of topics, which may still have the `lost` messages, to republish them.
+async fn record_lost(meta: &Meta, lost: &[LostRange]) -> Result<(), ReplaceError> {
+    let view = meta.view();
+    for range in lost.iter().filter(|range| view.former_owners(range.topic).next().is_some()) {
+        if !view.accepts_level(LOST_OFFSETS_LEVEL) {
+            tracing::warn!(
+                topic_id = %range.topic,
+                "the topic's former owner may have the messages that the repair has removed; copy \
+                 its data directory before you start it, because it will delete them"
+            );
+            continue;
+        }
+        let lost = LostOffsets { first: Offset(range.first), end: Offset(range.end) };
+        commit(meta, RecordLostOffsets { topic: range.topic, lost }).await.map_err(interrupted)?;
+    }
+    Ok(())
 }
 
 impl RemoteLog {
@@ -85,12 +108,16 @@ impl RemoteLog {
         remove_dir(&restoring).map_err(interrupted)?;
         // If the local log was once allowed to override the remote one, the two can hold different
         // data at the same log sequence numbers.
-        let may_differ = danube_tier::is_given_up(&self.location, dir, self.end.last_start);
+        let may_differ = danube_tier::is_given_up(&self.location, dir, self.end.last_start)
+            .await
+            .map_err(interrupted)?;
         let rebuilt = self.rebuild(&view, dir, replacement).await;
         let rebuilt = rebuilt.inspect_err(|_| drop(remove_dir(&restoring)))?;
+        record_lost(meta, &rebuilt.lost).await?;
         // Carry over the record of how far uploads were confirmed. Without it, writes that a later
         // failover loses would not be recognised as acknowledged.
-        let confirmed_end = danube_tier::read_confirmed_end(dir).min(rebuilt.end);
+        let confirmed_end =
+            danube_tier::read_confirmed_end(dir).map_err(interrupted)?.min(rebuilt.end);
         danube_tier::write_confirmed_end(&restoring, confirmed_end).map_err(interrupted)?;
         let mut replaced = swap::run(dir).map_err(interrupted)?;
         let incarnation = rebuilt.last_start.max(view.log_opened_by(meta.node()));
@@ -154,7 +181,7 @@ impl RemoteLog {
         let restored =
             danube_tier::restore(&self.store, &self.location, &restoring, mode, buffer, |_| {})
                 .await?;
-        let mut rebuilt = self.append_local_suffix(dir, &restored)?;
+        let mut rebuilt = self.append_local_suffix(dir, &restored).await?;
         if rebuilt.end < replacement.min_end || rebuilt.last_start < replacement.min_last_start {
             return unusable("that one lacks acknowledged messages too");
         }
@@ -169,20 +196,27 @@ impl RemoteLog {
             );
         }
         if replacement.is_repaired {
-            let lost = danube_tier::salvage(&self.store, &restoring, mode).await?;
-            rebuilt.is_complete &= lost.is_empty();
+            rebuilt.lost = danube_tier::salvage(&self.store, &restoring, mode).await?;
+            rebuilt.is_complete &= rebuilt.lost.is_empty();
+        } else if view.storage().is_some() {
+            // The restore has not read these segments, and only replicas verify their own.
+            rebuilt.is_complete &= restored.segments.is_empty();
         }
         Ok(rebuilt)
     }
 
     /// Extends the log restored from remote storage with the newer frames of the local journal.
-    fn append_local_suffix(
+    async fn append_local_suffix(
         &self,
         dir: &Path,
         restored: &RestoredLog,
     ) -> Result<Rebuilt, ReplaceError> {
-        let mut rebuilt =
-            Rebuilt { end: restored.end, last_start: restored.last_start, is_complete: false };
+        let mut rebuilt = Rebuilt {
+            end: restored.end,
+            last_start: restored.last_start,
+            is_complete: false,
+            lost: Vec::new(),
+        };
         let suffix = match JournalSuffix::find(dir, restored.end) {
             Ok(suffix) => suffix,
             Err(error) => {
@@ -192,7 +226,8 @@ impl RemoteLog {
         };
         // If the local disk was rolled back and then written to, its frames differ from the remote
         // log's frames with the same sequence numbers.
-        let diverged_at = danube_tier::uncompared_end(&self.location, dir);
+        let diverged_at =
+            danube_tier::uncompared_end(&self.location, dir).await.map_err(interrupted)?;
         let diverged_at = diverged_at.filter(|end| *end < restored.end);
         if diverged_at.is_none()
             && suffix.last_start >= restored.last_start

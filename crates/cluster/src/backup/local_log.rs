@@ -12,6 +12,7 @@ use danube_broker_node::fault_points::reach;
 use danube_broker_node::storage::RemoteStorage;
 use danube_catalog::Storage;
 use danube_core::Fault;
+use danube_store::disk::is_missing;
 use danube_store::{JournalSnapshot, LogSnapshot, Store};
 use danube_tier::{DirectoryId, UploadedLog};
 use danube_wire::peer::backup_step::Step;
@@ -122,7 +123,7 @@ impl LocalLogBackup {
             let _permit = permit;
             snapshotter.take_with_journal().map(|(log, journal)| {
                 let mut local_files = journal.open_files();
-                let segments = log.files.iter().filter(|file| file.path.exists());
+                let segments = log.files.iter().filter(|file| !is_missing(&file.path));
                 local_files.extend(segments.map(|file| (file.path.clone(), file.len)));
                 Snapshot { log, journal, local_files }
             })
@@ -234,7 +235,7 @@ impl LocalLogBackup {
 }
 
 fn holds_needed_space(files: &[(PathBuf, u64)], dir: &Path, is_full: bool) -> bool {
-    let deleted: u64 = files.iter().filter(|(path, _)| !path.exists()).map(|(_, len)| len).sum();
+    let deleted: u64 = files.iter().filter(|(path, _)| is_missing(path)).map(|(_, len)| len).sum();
     let spare = |disk: rustix::fs::StatVfs| {
         if is_full { 0 } else { disk.f_bavail.saturating_mul(disk.f_frsize) }
     };

@@ -40,7 +40,9 @@ impl SuffixRecovery {
     /// Reads the local record of how far this broker's uploads were confirmed.
     pub(super) async fn confirmed_end(&self) -> Result<u64, Fault> {
         let dir = self.log_dir.clone();
-        blocking(move || danube_tier::read_confirmed_end(&dir)).await
+        let read = blocking(move || danube_tier::read_confirmed_end(&dir)).await?;
+        let dir = self.log_dir.display();
+        read.map_err(|error| Fault::retry(format!("cannot read from {dir}: {error}")))
     }
 
     pub(super) async fn report_lost_writes(&self, log_end: u64) -> Result<(), Fault> {

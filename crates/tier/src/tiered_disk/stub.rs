@@ -80,7 +80,8 @@ pub(crate) fn find_stub_damage(
     path: &Path,
     is_stored: impl Fn(ObjectPath, u64) -> bool,
 ) -> Option<String> {
-    let bytes = std::fs::read(stub_path(path)).ok().filter(|_| !path.exists())?;
+    let bytes =
+        std::fs::read(stub_path(path)).ok().filter(|_| danube_store::disk::is_missing(path))?;
     let is_intact = SegmentStub::decode(&bytes).is_some_and(|stub| {
         let object = ObjectPath::from(stub.object);
         matches_segment_path(&object, &stub.begin, &stub.end) && is_stored(object, stub.len)
