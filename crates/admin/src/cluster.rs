@@ -361,12 +361,15 @@ pub(super) async fn list(
     Ok(proto::BrokerListResponse { brokers: brokers.collect() })
 }
 
-/// Returns a broker's status label: `away` (unreachable), `silent` (not responding to Raft), or its
-/// state in the catalog.
+/// Returns a broker's status label: `away` (declared dead), `not_serving` (it reports why it cannot
+/// serve), `silent` (not responding to Raft), or its state in the catalog.
 pub(super) fn state(broker: &Broker, member: Option<&RaftMember>) -> &'static str {
     match member {
         _ if broker.unreachable_since.is_some() => "away",
-        Some(member) if !member.is_alive() => "silent",
+        Some(member) if member.health.cannot_serve.is_some() && broker.accepts_topics() => {
+            "not_serving"
+        }
+        Some(member) if !member.is_alive() && member.health.cannot_serve.is_none() => "silent",
         _ => broker.state.as_str(),
     }
 }

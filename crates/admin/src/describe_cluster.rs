@@ -18,7 +18,7 @@ pub(super) async fn call(
     deps: &AdminDeps,
     _: control::DescribeClusterRequest,
 ) -> Result<control::DescribeClusterResponse, Fault> {
-    let ClusterReport { members, diagnosis, replication: reports } =
+    let ClusterReport { members, unresponsive, diagnosis, replication: reports } =
         deps.status.health.diagnose().await?;
     let Diagnosis { health, findings, .. } = diagnosis;
     let view = deps.catalog.view();
@@ -35,7 +35,10 @@ pub(super) async fn call(
     Ok(control::DescribeClusterResponse {
         health: health.to_owned(),
         findings: findings.collect(),
-        members: members.iter().filter_map(|entry| member(deps, &view, entry)).collect(),
+        members: members
+            .iter()
+            .filter_map(|entry| member(deps, &view, entry, unresponsive.contains(&entry.node)))
+            .collect(),
         moves_total: leaving.len() as u64,
         moves,
         // A standalone broker always uses the newest format level that it supports.
@@ -47,12 +50,24 @@ pub(super) async fn call(
 
 /// Describes a cluster member. Returns `None` for a new member that has not registered its
 /// addresses yet.
-fn member(deps: &AdminDeps, view: &Catalog, member: &RaftMember) -> Option<ClusterMember> {
+fn member(
+    deps: &AdminDeps,
+    view: &Catalog,
+    member: &RaftMember,
+    is_unresponsive: bool,
+) -> Option<ClusterMember> {
     let (address, state, reason, level) = match view.broker(member.node) {
         Some(entry) => (&*entry.at.broker, state(entry, Some(member)), &*entry.reason, entry.level),
         None if !deps.catalog.in_cluster() => (deps.broker_url.as_str(), "active", "", LEVEL),
         None => return None,
     };
+    let cause = member.health.cannot_serve.as_ref();
+    let state = match state {
+        "active" if cause.is_some() => "not_serving",
+        "active" if is_unresponsive => "silent",
+        state => state,
+    };
+    let reason = cause.filter(|_| reason.is_empty()).map_or(reason, |cause| &cause.why);
     let role = match (member.is_leader && member.is_alive(), member.is_voter) {
         (true, _) => "leader",
         (false, true) => "voter",

@@ -67,7 +67,6 @@ async fn metrics(State(deps): State<HttpDeps>, request: Request) -> Response {
             return (status, challenge, format!("{}\n", fault.message)).into_response();
         }
     }
-    deps.status.health.probe_log();
     deps.status.refresh_health().await;
     ([(header::CONTENT_TYPE, OPEN_METRICS)], deps.status.scrape_with_depth().await).into_response()
 }

@@ -100,7 +100,7 @@ impl BrokerStatus {
             store: self.store.stats(),
             meta: self.catalog.meta().stats(),
             process: ProcessUsage::read(),
-            log_failing: self.store.disk_failure().is_some().into(),
+            log_failing: self.availability.is_log_failing().into(),
             upload_failing: problems.iter().any(is_own_upload).into(),
             health_problems: HEALTH_PROBLEM_LABELS.map(|code| count(code) as u64),
             replication: replication.unwrap_or_default(),
@@ -201,19 +201,7 @@ impl BrokerStatus {
         if self.stopping.is_cancelled() {
             return Some("stopping".to_owned());
         }
-        let presumed_dead = || self.availability.why_presumed_dead().map(str::to_owned);
-        // With a failed catalog, a standalone broker can keep serving, but a cluster member would
-        // forward calls to former topic owners.
-        let stale = || {
-            self.catalog
-                .meta()
-                .failure()
-                .filter(|_| self.catalog.in_cluster())
-                .map(|fault| fault.message.clone())
-        };
-        // An unready broker gets no traffic that would show that its disk has recovered.
-        self.health.probe_log();
-        self.health.log_failure().or_else(stale).or_else(presumed_dead)
+        self.availability.cannot_serve().map(|cause| cause.why)
     }
 }
 

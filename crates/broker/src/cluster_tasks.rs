@@ -8,11 +8,13 @@ use danube_broker_cluster::{
     replication, retired, reunion,
 };
 use danube_broker_node::storage::SpaceMonitor;
+use danube_broker_node::watchdog::WatchdogThread;
 use futures::FutureExt;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 
 /// Starts the background tasks of a cluster member. They end when the broker begins to stop.
-pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
+pub(crate) fn start(options: &BrokerOptions, parts: &Parts, watchdog: &WatchdogThread) {
     let Parts { catalog, store, topics, transfers, availability, stopping, .. } = parts;
     let (Some(lease), Some(cluster)) = (&parts.lease, &options.cluster) else { return };
     if cluster.recovery.seeds_are_survivors {
@@ -52,9 +54,10 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
         let availability = Arc::clone(availability);
         move || availability.must_fail_over()
     };
+    let detector = failure_detector::run(catalog.clone(), Handle::current(), must_fail_over);
+    watchdog.spawn(stopping.clone().run_until_cancelled_owned(detector));
     for task in [
         space.run().boxed(),
-        failure_detector::run(catalog.clone(), must_fail_over).boxed(),
         evacuation::run(
             catalog.clone(),
             Arc::clone(&parts.storage),
@@ -81,14 +84,14 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
         reunion::run(catalog.clone()).boxed(),
         retired::run(catalog.clone()).boxed(),
         pullers::keep_reporting(Arc::clone(&parts.admin_deps.partitions.gateway)).boxed(),
-        drain::when_failing(catalog.clone(), Arc::clone(store), Arc::clone(&parts.storage)).boxed(),
-        drain::when_stalled(
+        drain::when_failing(
             catalog.clone(),
             Arc::clone(store),
+            Arc::clone(&parts.storage),
             Arc::clone(availability),
-            Arc::clone(topics),
         )
         .boxed(),
+        drain::when_stepping_aside(Arc::clone(availability), Arc::clone(topics)).boxed(),
     ] {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(task));
     }

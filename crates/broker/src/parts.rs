@@ -111,7 +111,8 @@ impl Parts {
         let replicas = membership.as_ref().map(|membership| membership.replicas.clone());
         let store = Arc::new(store);
         let storage = Arc::new(RemoteStorage::new(replicas));
-        let availability = Arc::new(Availability::new(storage.clone()));
+        let availability =
+            Arc::new(Availability::new(catalog.clone(), store.clone(), storage.clone()));
         let tuner = Arc::new(LogTuner {
             catalog: catalog.clone(),
             store: store.clone(),
@@ -412,6 +413,7 @@ impl Parts {
                 Some(buffered.upgrade()?.buffer_wal_reader(from))
             }),
             fence: Box::new(move || topics.upgrade().iter().for_each(Topics::fence)),
+            verdict: self.availability.watch_verdict(),
             shared: Arc::clone(&self.storage),
             meta: self.catalog.meta().clone(),
             dir: options.log_dir(),
@@ -465,6 +467,7 @@ impl Parts {
             schemas: self.schemas.clone(),
             catalog: CatalogReader::new(self.catalog.clone()),
             access: self.access.clone(),
+            availability: self.availability.clone(),
             node: self.catalog.node(),
             started_at: Clock::wall(),
             starting_moves: Default::default(),

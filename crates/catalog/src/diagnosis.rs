@@ -5,7 +5,7 @@
 mod problem;
 mod tolerance;
 
-pub use problem::{Problem, ProblemKind};
+pub use problem::{BrokerHealth, CannotServe, Problem, ProblemKind};
 pub(crate) use tolerance::spare_voters;
 
 use crate::{BrokerState, COPIES, Catalog};
@@ -18,8 +18,10 @@ pub struct RaftMemberStatus {
     pub node: NodeId,
     /// Whether the member is a voter rather than a learner.
     pub is_voter: bool,
-    /// Whether the member is responding.
+    /// Whether the member takes part in Raft.
     pub is_alive: bool,
+    /// Whether the member is known to run, and to be unable to serve. The caller reports the cause.
+    pub cannot_serve: bool,
 }
 
 /// The folders in shared file system storage that one broker cannot access, keyed by the broker
@@ -161,13 +163,24 @@ impl Catalog {
         let suffixes = broker.into_iter().flat_map(|broker| broker.unreplicated_suffixes.values());
         let suffixes = suffixes.filter(|suffix| suffix.unshipped_from.is_some()).count();
         let dead_since = broker.and_then(|broker| broker.unreachable_since);
+        let is_running = member.is_alive || member.cannot_serve;
         let mut what = match dead_since.map(|since| now.0.saturating_sub(since.0) / 1000) {
-            Some(seconds) if member.is_alive => {
-                return problem(ProblemKind::NotServing, self.out_of_service(node, seconds));
+            Some(seconds) if is_running => {
+                return problem(ProblemKind::NotServing, self.out_of_service(member, seconds));
             }
             Some(seconds) => format!("Broker {node} has been unreachable for {seconds} s."),
-            None if !member.is_alive => format!("Broker {node} does not respond."),
-            None if suffixes == 0 => return None,
+            None if !is_running => format!("Broker {node} does not respond."),
+            None if suffixes == 0 => {
+                let kept = broker.map_or(0, |broker| broker.unreplicated_suffixes.size());
+                if kept == 0 || self.storage().is_none() {
+                    return None;
+                }
+                let what = format!(
+                    "Broker {node} keeps its copy of {} until the new owners have verified theirs.",
+                    format_topic_count(kept)
+                );
+                return problem(ProblemKind::Recovering, finding(what, ""));
+            }
             None => {
                 let what = format!(
                     "Broker {node} is republishing messages of {} that exist only on its disk.",
@@ -193,11 +206,16 @@ impl Catalog {
 
     /// Describes a broker that responds although it is declared dead. Its disk can still be
     /// reached, so the remedy does not suggest accepting data loss.
-    fn out_of_service(&self, node: NodeId, seconds: u64) -> Finding {
+    fn out_of_service(&self, member: &RaftMemberStatus, seconds: u64) -> Finding {
+        let node = member.node;
         let mut what =
             format!("Broker {node} responds, but has been out of service for {seconds} s.");
         if let pinned @ 1.. = self.pinned_count(node) {
             what += &format!(" Its disk has the only copy of {}.", format_topic_count(pinned));
+        }
+        if member.cannot_serve {
+            // The problem that names the cause has the remedy.
+            return finding(what, "");
         }
         finding(what, "it rejoins by itself once the cause is gone; read that broker's log")
     }

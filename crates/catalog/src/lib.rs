@@ -94,7 +94,9 @@ pub use companions::{
     is_companion_topic,
 };
 pub use deleted_queues::QUEUE_ENDS_LEVEL;
-pub use diagnosis::{Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus};
+pub use diagnosis::{
+    BrokerHealth, CannotServe, Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus,
+};
 pub use footprint::{Footprint, consumer_bytes};
 pub use issued_token::IssuedToken;
 pub use level::ORDER_LEVEL;

@@ -19,7 +19,6 @@ use danube_store::Store;
 use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Number of catalog changes that are proposed concurrently if each moves one topic.
@@ -36,7 +35,7 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The drain reason recorded at shutdown, spelled as in the upstream Danube project.
 const SHUTDOWN_REASON: &str = "sigterm_drain";
-/// Seconds for which the local log must fail or stall before the broker gives up its topics.
+/// Seconds for which the local log must reject writes before the broker moves its topics.
 const DISK_FAILURE_SECS: u32 = 10;
 
 /// Selects the topics to move. An internal companion topic is selected by the name of its queue.
@@ -197,63 +196,45 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
     }
 }
 
-/// Drains this broker whenever its log keeps rejecting writes. Never returns.
+/// Drains this broker whenever its disk stays full, or its log fails and has topics that cannot
+/// fail over. Never returns.
 ///
 /// The broker stays drained until an operator reactivates it. Otherwise the freed space would make
 /// topics move back and forth. A replicated log at its disk usage watermark is drained only if the
 /// other brokers have ample free space.
-pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>, storage: Arc<RemoteStorage>) {
+pub async fn when_failing(
+    catalog: CatalogClient,
+    store: Arc<Store>,
+    storage: Arc<RemoteStorage>,
+    availability: Arc<Availability>,
+) {
     let space = storage.space();
     let mut failing_secs = 0;
     let mut refusals = 0;
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        if store.disk_failure().is_some() {
-            let store = Arc::clone(&store);
-            let _ = blocking(move || store.probe()).await;
-        }
-        let is_failing = store.disk_failure().is_some();
+        let failure = store.disk_failure();
         let count = store.out_of_space_count() + space.avoidable_refusals();
         let has_refused = std::mem::replace(&mut refusals, count) != refusals;
         let is_full = space.problem().map_or(store.is_full(), |_| space.others_have_room());
-        failing_secs = if is_failing || is_full { failing_secs + 1 } else { 0 };
-        if failing_secs >= DISK_FAILURE_SECS && (is_failing || has_refused) {
+        failing_secs = if failure.is_some() || is_full { failing_secs + 1 } else { 0 };
+        let must_drain = failure.is_some_and(|failure| failure.is_full)
+            || (is_full && has_refused)
+            || availability.verdict().must_drain;
+        if failing_secs >= DISK_FAILURE_SECS && must_drain {
             failing_secs = 0;
             drain_self(&catalog, "its disk refuses writes").await;
         }
     }
 }
 
-/// Marks this broker as unreachable while fsync of its log hangs. Never returns.
-///
-/// This triggers a failover, which does not need the stalled disk, whereas a move would.
-pub async fn when_stalled(
-    catalog: CatalogClient,
-    store: Arc<Store>,
-    availability: Arc<Availability>,
-    topics: Arc<Topics>,
-) {
-    loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        // Failover requires remote storage or replication.
-        catalog.until(Catalog::has_remote_logs).await;
-        let (tx, mut rx) = oneshot::channel::<()>();
-        store.when_synced(move || drop(tx));
-        // Count one-second waits, so that time during which the process was frozen is not blamed on
-        // the disk.
-        let mut waited_secs = 0;
-        while timeout(Duration::from_secs(1), &mut rx).await.is_err() {
-            waited_secs += 1;
-            if waited_secs == DISK_FAILURE_SECS {
-                tracing::error!(
-                    "the log's disk has not responded for {DISK_FAILURE_SECS} s; this broker's \
-                     topics fail over to other brokers where possible"
-                );
-                availability.set_stalled(true);
-                topics.fence();
-            }
+/// Stops the topics that may fail over whenever this broker steps aside. Never returns.
+pub async fn when_stepping_aside(availability: Arc<Availability>, topics: Arc<Topics>) {
+    let mut verdicts = availability.watch_verdict();
+    while verdicts.changed().await.is_ok() {
+        if availability.verdict().has_stepped_aside {
+            topics.fence();
         }
-        availability.set_stalled(false);
     }
 }
 

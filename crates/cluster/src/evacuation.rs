@@ -24,7 +24,9 @@ pub async fn run(
             && are_followers_alive(&catalog.view(), catalog.node());
         let phase = storage.phase();
         let observation = if is_stranded || phase.is_broken() {
-            if !checks.has_uploading_peer().await {
+            if !checks.has_uploading_peer().await
+                || is_left_to_watchdog(&catalog, &availability).await
+            {
                 Observation::Undecided
             } else if is_stranded {
                 Observation::Stranded
@@ -43,6 +45,17 @@ pub async fn run(
         changes.iter().for_each(log_state_change);
         drain::commit_all(&catalog, changes).await;
     }
+}
+
+/// Returns whether the uploads fail because of a disk fault that the watchdog has found, or that
+/// all brokers share. An idle broker reports working uploads even then.
+async fn is_left_to_watchdog(catalog: &CatalogClient, availability: &Availability) -> bool {
+    let verdict = availability.verdict();
+    if verdict.cause.is_some() || !verdict.is_suspect {
+        return verdict.cause.is_some();
+    }
+    let members = catalog.meta().poll_members().await.unwrap_or_default();
+    members.iter().all(|member| member.health.is_suspect || !member.is_alive())
 }
 
 fn log_state_change(change: &Change) {

@@ -1,5 +1,8 @@
 //! Drives `danube_protocol::detector` with the Raft leader's view of the members.
 //!
+//! It runs on the watchdog's thread, so that a broker whose serving threads are blocked still
+//! declares itself and others dead.
+//!
 //! Invariant: a new leader declares no broker dead before it has had time to hear from it.
 
 use crate::lease::is_unlimited;
@@ -8,6 +11,7 @@ use danube_catalog::change::{LoseBroker, Outcome, RemoveBroker};
 use danube_core::{Fault, NodeId};
 use danube_protocol::detector::{CHECK_INTERVAL, Effect, Event, FailureDetector, Liveness};
 use std::collections::BTreeMap;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 /// What [`liveness`] keeps between checks.
@@ -16,18 +20,24 @@ struct Observer {
     removed_since: BTreeMap<NodeId, Instant>,
     /// Whether a test has asked that only a broker that refuses connections is declared dead.
     ignores_silence: bool,
+    /// The runtime for work that needs sockets or a disk.
+    serving: Handle,
 }
 
 /// Runs the failure detector. Never returns. `must_fail_over` tells whether this broker cannot
 /// serve its topics.
-pub async fn run(catalog: CatalogClient, must_fail_over: impl Fn() -> bool) {
+pub async fn run(catalog: CatalogClient, serving: Handle, must_fail_over: impl Fn() -> bool) {
     let mut detector = FailureDetector::new(catalog.node());
     let mut observer =
-        Observer { removed_since: BTreeMap::new(), ignores_silence: is_unlimited().await };
+        Observer { removed_since: BTreeMap::new(), ignores_silence: is_unlimited().await, serving };
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        // A stopped catalog commits nothing. The leader declares this broker dead for its silence.
+        if catalog.meta().failure().is_some() {
+            continue;
+        }
         let must_fail_over = must_fail_over();
         if let Err(fault) = check(&mut detector, &mut observer, &catalog, must_fail_over).await {
             tracing::debug!(%fault, "cannot determine which brokers are unreachable at the moment");
@@ -57,8 +67,8 @@ async fn check(
             }
             Effect::DeclareDead(broker) => {
                 // Warn only once for each broker, because a large failover declares it dead many
-                // times.
-                if reported.replace(broker) != Some(broker) {
+                // times. This broker has already logged its own reason.
+                if reported.replace(broker) != Some(broker) && broker != catalog.node() {
                     tracing::warn!(
                         %broker,
                         "a broker is unreachable; its topics fail over to other brokers where \
@@ -89,7 +99,7 @@ async fn liveness(
     catalog: &CatalogClient,
     observer: &mut Observer,
 ) -> Result<Vec<Liveness>, Fault> {
-    let Observer { removed_since, ignores_silence } = observer;
+    let Observer { removed_since, ignores_silence, serving } = observer;
     // Read the catalog before the Raft membership, so that every broker in this view has been a
     // Raft member.
     let view = catalog.view();
@@ -116,7 +126,7 @@ async fn liveness(
             all.push(Liveness { node: broker, silent_ms, refused_connections: 0 });
         } else if catalog.commit(RemoveBroker { broker }).await.is_ok() {
             let catalog = catalog.clone();
-            tokio::spawn(async move {
+            serving.spawn(async move {
                 if let Some(warning) = crate::retired::mark(&catalog, broker).await {
                     tracing::warn!(%broker, "{warning}");
                 }

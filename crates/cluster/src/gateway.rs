@@ -176,6 +176,12 @@ async fn wait_for_retry(
     len: usize,
     why: &str,
 ) -> Result<(), Fault> {
+    // A broker that cannot update its catalog would never learn of the topic's next owner.
+    if let Some(cause) = gateway.availability.why_stepped_aside()
+        && gateway.catalog.meta().is_failing()
+    {
+        return Err(Fault::retry(cause));
+    }
     let weight = 1 + (len / HELD_BYTES_PER_PERMIT) as u64;
     let held = gateway.access.shares().try_take(Resource::HeldCalls, holder, weight);
     let _held = held.map_err(|fault| Fault::exhausted(format!("{why}; {}", fault.message)))?;

@@ -5,6 +5,7 @@
 //! monitored sends nothing.
 
 mod copies;
+mod members;
 mod problems;
 mod uploaded;
 
@@ -16,11 +17,10 @@ use crate::storage_checks::StorageChecks;
 use danube_broker_node::storage::RemoteStorage;
 use danube_broker_node::{Availability, CatalogClient};
 use danube_broker_telemetry::Clock;
-use danube_catalog::{Diagnosis, Problem, ProblemKind, RaftMemberStatus};
-use danube_core::position::Rfc3339;
+use danube_catalog::{CannotServe, Diagnosis, Problem, ProblemKind};
 use danube_core::{Fault, NodeId};
 use danube_meta::RaftMember;
-use danube_store::{DiskFailure, Store};
+use danube_store::Store;
 use danube_wire::peer::peer_client::PeerClient;
 use danube_wire::peer::{Empty, StorageReport};
 use futures::future::{BoxFuture, join_all};
@@ -34,6 +34,8 @@ use tonic::Code;
 
 /// How long a diagnosis waits for a broker's report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for a broker that takes no part in Raft. It is usually down.
+const SILENT_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long [`HealthMonitor::refresh`] reuses a diagnosis.
 const DIAGNOSIS_TTL: Duration = Duration::from_secs(5);
 
@@ -55,6 +57,8 @@ pub struct HealthMonitor {
 /// The result of [`HealthMonitor::diagnose`].
 pub struct ClusterReport {
     pub members: Vec<RaftMember>,
+    /// The members that take part in Raft, but do not respond on their client port.
+    pub unresponsive: Vec<NodeId>,
     pub diagnosis: Diagnosis,
     pub replication: ReplicationReports,
 }
@@ -64,10 +68,6 @@ struct LastDiagnosis {
     problems: Vec<Problem>,
     /// The brokers that sent a report.
     responding: Vec<NodeId>,
-}
-
-fn member_status(member: &RaftMember) -> RaftMemberStatus {
-    RaftMemberStatus { node: member.node, is_voter: member.is_voter, is_alive: member.is_alive() }
 }
 
 impl HealthMonitor {
@@ -99,12 +99,21 @@ impl HealthMonitor {
     /// `Retry` if the catalog is closing.
     pub fn diagnose(&self) -> BoxFuture<'_, Result<ClusterReport, Fault>> {
         Box::pin(async move {
-            let members = self.catalog.meta().members().await?;
-            let statuses: Vec<_> = members.iter().map(member_status).collect();
-            let live = statuses.iter().filter(|member| member.is_alive);
-            let requests: Vec<_> = live.map(|member| self.request_report(member.node)).collect();
+            let mut members = self.catalog.meta().members().await?;
+            let statuses: Vec<_> = members.iter().map(members::status).collect();
+            let request = |member: &RaftMember| {
+                let limit = if member.is_alive() { REPORT_TIMEOUT } else { SILENT_REPORT_TIMEOUT };
+                self.request_report(member.node, limit)
+            };
+            let requests: Vec<_> = members.iter().map(request).collect();
             let (folders, responses) =
                 tokio::join!(self.checks.check_all_folders(&statuses), join_all(requests));
+            let responses = members::merge(&mut members, responses, self.catalog.in_cluster());
+            let unresponsive = responses.iter().filter(|(_, response)| response.is_err());
+            let unresponsive: Vec<NodeId> = unresponsive.map(|(node, _)| *node).collect();
+            let statuses = members::statuses(&members, &unresponsive);
+            let stale_view = self.availability.catalog_failure().filter(|_| members.len() > 1);
+            let stale_view = stale_view.map(|_| problems::stale_view_note(self.catalog.node()));
             let view = self.catalog.view();
             let replication = ReplicationReports::new(&view, &statuses, &responses);
             let lacks_copies = replication.lacks_copies(&view);
@@ -135,6 +144,7 @@ impl HealthMonitor {
                     .with_problems(silent)
                     .with_problems(reported)
                     .with_notes(problems::set_aside_notes(&reports))
+                    .with_notes(Vec::from_iter(stale_view))
             })
             .await?;
             let problems = diagnosis.problems.clone();
@@ -143,7 +153,7 @@ impl HealthMonitor {
                 problems,
                 responding,
             }));
-            Ok(ClusterReport { members, diagnosis, replication })
+            Ok(ClusterReport { members, unresponsive, diagnosis, replication })
         })
     }
 
@@ -187,25 +197,9 @@ impl HealthMonitor {
         problems::of_broker(&self.catalog.view(), self.catalog.node(), &self.own_report(), responds)
     }
 
-    /// Returns the reason if writes to the log are failing.
-    pub fn log_failure(&self) -> Option<String> {
-        let DiskFailure { since, why } = self.store.disk_failure()?;
-        Some(format!("log writes have been failing since {}: {why}", Rfc3339(since)))
-    }
-
-    /// If writes to the log are failing, starts a test of whether the disk has recovered.
-    pub fn probe_log(&self) {
-        if self.store.disk_failure().is_some() {
-            let store = Arc::clone(&self.store);
-            // Do not await the probe: a failing disk can block indefinitely.
-            drop(tokio::task::spawn_blocking(move || store.probe()));
-        }
-    }
-
-    /// Probes the log and remote storage, and returns this broker's report.
+    /// Probes remote storage, and returns this broker's report.
     pub(crate) fn report(&self) -> BoxFuture<'_, StorageReport> {
         Box::pin(async move {
-            self.probe_log();
             let store = Arc::clone(&self.store);
             if let Ok(damaged) = blocking(move || store.stats().topics_damaged).await {
                 self.damaged_topics.store(damaged, Relaxed);
@@ -222,17 +216,13 @@ impl HealthMonitor {
 
     fn own_report(&self) -> StorageReport {
         let is_full = self.store.is_full() && self.store.disk_failure().is_none();
-        let full = "large messages are rejected; small ones are still accepted";
+        let full = "publishes are refused, large ones first; acks and purges still work";
         let full = self.storage.space().problem().or_else(|| is_full.then(|| full.to_owned()));
         let damaged = self.damaged_topics.load(Relaxed);
-        // The text after the semicolon is advice for clients.
-        let presumed_dead =
-            self.availability.why_presumed_dead().and_then(|why| why.split(';').next());
-        let catalog_failure = self.catalog.meta().failure().map(|fault| fault.message.clone());
+        let cannot_serve = self.availability.cannot_serve();
+        let cannot_serve = cannot_serve.map(|CannotServe { kind, why }| (kind, Some(why)));
         let causes = [
-            (ProblemKind::LogFailing, self.log_failure()),
-            (ProblemKind::CatalogFailing, catalog_failure),
-            (ProblemKind::NotServing, presumed_dead.map(str::to_owned)),
+            (ProblemKind::CatalogFailing, self.availability.catalog_failure()),
             (ProblemKind::DiskFull, full),
             (ProblemKind::Damaged, (damaged > 0).then(|| format!("{damaged} cannot be served"))),
             (ProblemKind::BufferFailing, self.storage.buffer_failing()),
@@ -243,8 +233,8 @@ impl HealthMonitor {
             (ProblemKind::ReplicaDiverged, self.diverged_replicas()),
             (ProblemKind::LinkDown, self.peers.relayed_links()),
         ];
-        let problems =
-            causes.into_iter().filter_map(|(kind, why)| Some((kind.code().into(), why?)));
+        let causes = cannot_serve.into_iter().chain(causes);
+        let problems = causes.filter_map(|(kind, why)| Some((kind.code().into(), why?)));
         StorageReport { problems: problems.collect(), ..self.checks.report() }
     }
 
@@ -252,7 +242,11 @@ impl HealthMonitor {
     ///
     /// A broker that has been declared dead is asked too: one with a stalled or outdated disk
     /// declares itself dead, and only its report has the reason.
-    async fn request_report(&self, node: NodeId) -> (NodeId, Result<StorageReport, String>) {
+    async fn request_report(
+        &self,
+        node: NodeId,
+        limit: Duration,
+    ) -> (NodeId, Result<StorageReport, String>) {
         if node == self.catalog.node() {
             return (node, Ok(self.report().await));
         }
@@ -269,7 +263,7 @@ impl HealthMonitor {
                 Err(_) => Ok(StorageReport::default()),
             }
         };
-        let report = timeout(REPORT_TIMEOUT, request).await;
+        let report = timeout(limit, request).await;
         let report = report.unwrap_or_else(|_| Err("the request timed out".to_owned()));
         (node, report.map_err(|why| format!("{url} does not respond: {why}")))
     }

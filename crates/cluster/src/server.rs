@@ -17,10 +17,11 @@ use danube_broker_topics::Topics;
 use danube_core::Fault;
 use danube_wire::peer::peer_server::Peer;
 use danube_wire::peer::{
-    BackupProgress, BackupStep, Copies, CopiesStored, Empty, InspectRequest, InspectResponse,
-    LoadReport, LogPart, LogParts, OffloadedSegments, PartTaken, PartitionCall, PartitionResult,
-    PartsTaken, PullerReport, ReportRequest, SegmentOffer, SegmentsAdopted, StorageProbe,
-    StorageProbeResult, StorageReport, Tunnelled, UnusableFolders, WaitForUploadRequest,
+    AdoptedPart, BackupProgress, BackupStep, Copies, CopiesStored, Empty, FormerCopyPart,
+    FormerCopyRequest, InspectRequest, InspectResponse, LoadReport, LogPart, LogParts,
+    OffloadedSegments, PartTaken, PartitionCall, PartitionResult, PartsTaken, PullerReport,
+    ReportRequest, SegmentOffer, SegmentsAdopted, StorageProbe, StorageProbeResult, StorageReport,
+    Tunnelled, UnusableFolders, VerifiedPart, WaitForUploadRequest,
 };
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
@@ -71,6 +72,20 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
         respond(Arc::clone(&self.transfers).adopt_offered(request.into_inner()).await)
     }
 
+    async fn verify_adopted(
+        &self,
+        request: Request<AdoptedPart>,
+    ) -> Result<Response<VerifiedPart>, Status> {
+        respond(Arc::clone(&self.transfers).verify_adopted(request.into_inner()).await)
+    }
+
+    async fn read_former_copy(
+        &self,
+        request: Request<FormerCopyRequest>,
+    ) -> Result<Response<FormerCopyPart>, Status> {
+        respond(self.transfers.read_former_copy(request.into_inner()).await)
+    }
+
     async fn ping(&self, _: Request<Empty>) -> Result<Response<Empty>, Status> {
         Ok(Response::new(Empty {}))
     }
@@ -91,7 +106,9 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
     }
 
     async fn away(&self, _: Request<ReportRequest>) -> Result<Response<OffloadedSegments>, Status> {
-        respond(self.storage_checks.offloaded_segments().map(|count| OffloadedSegments { count }))
+        respond(
+            self.storage_checks.offloaded_segments().await.map(|count| OffloadedSegments { count }),
+        )
     }
 
     async fn check_folders(&self, _: Request<Empty>) -> Result<Response<UnusableFolders>, Status> {

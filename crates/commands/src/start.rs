@@ -33,9 +33,9 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 /// Number of restored bytes between progress log lines.
 const PROGRESS_BYTES: u64 = 256 << 20;
-/// Minimum time between two restarts that rebuild a damaged log, so that a bad disk does not keep
+/// Minimum time between two restarts that repair the broker, so that a bad disk does not keep
 /// its broker from voting in Raft. The broker's topics fail over meanwhile.
-const REBUILD_INTERVAL_MIN: Duration = Duration::from_secs(30);
+const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(30);
 
 /// Run a broker
 #[derive(Debug, clap::Args)]
@@ -187,27 +187,28 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
         log_first_command(at.admin, &flags);
     }
     notify::ready();
-    let mut next_rebuild = Instant::now();
+    let mut next_restart = Instant::now();
     let name = loop {
-        let needs_rebuild = async {
-            broker.until_log_needs_rebuild().await;
-            tokio::time::sleep_until(next_rebuild).await;
+        let needs_restart = async {
+            let purpose = broker.until_restart_is_needed().await;
+            tokio::time::sleep_until(next_restart).await;
+            purpose
         };
-        tokio::select! {
+        let purpose = tokio::select! {
             name = signals.next() => break name,
-            () = needs_rebuild => {}
-        }
-        tracing::warn!("restarting to rebuild the damaged log from its replicas");
+            purpose = needs_restart => purpose,
+        };
+        tracing::warn!("restarting to {purpose}");
         broker = tokio::select! {
             started = broker.restart(console, progress) => {
                 started.map_err(|error| Failure::refused(error.to_string()))?
             }
             name = signals.next() => {
-                return Err(Failure::refused(format!("stopped by {name} while it rebuilt its log")));
+                return Err(Failure::refused(format!("stopped by {name} while it restarted")));
             }
         };
         tracing::info!("the broker serves again");
-        next_rebuild = Instant::now() + REBUILD_INTERVAL_MIN;
+        next_restart = Instant::now() + RESTART_INTERVAL_MIN;
     };
     notify::stopping();
     tracing::info!(signal = name, "draining; a second signal exits immediately");

@@ -245,7 +245,7 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         "not_serving" => (
             StatusLevel::Bad,
             "Broker not serving",
-            "The broker is running, but rejects the clients of its topics that can fail over.",
+            "The broker is running, but cannot serve its topics.",
         ),
         "catalog_failing" => {
             (StatusLevel::Bad, "Catalog failing", "The broker cannot store topics or settings.")

@@ -100,6 +100,7 @@ fn run_in_runtime(command: Command) -> std::io::Result<Result<(), Failure>> {
     let mut threads = tokio::runtime::Builder::new_multi_thread();
     if let Command::Start(_) | Command::Bench(_) = command {
         threads.worker_threads(workers());
+        threads.thread_name_fn(danube_broker::serving_thread_names(workers()));
     }
     let runtime = threads.enable_all().build()?;
     let ended = runtime.block_on(run(command));

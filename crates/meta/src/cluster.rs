@@ -6,15 +6,18 @@
 
 pub(crate) mod addresses;
 mod contacts;
+mod health;
 mod members;
 mod raft_rpcs;
 pub(crate) mod vote_guard;
 mod voter_poll;
 
 pub(crate) use contacts::PeerContact;
+pub(crate) use health::Ping;
 
 use crate::cluster::addresses::MovedMembers;
 use crate::cluster::contacts::UnansweredCalls;
+use crate::cluster::health::ReportedHealth;
 use crate::cluster::vote_guard::VotePolicy;
 use crate::file::{CatalogFile, ClusterIdentity};
 use crate::peers::{
@@ -34,6 +37,7 @@ use openraft::raft::linearizable_read::LinearizerOption;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -63,11 +67,16 @@ impl PeerRpcHandler {
     /// Handles one peer RPC. Errors are part of the response.
     pub async fn handle(&self, request: ConsensusRequest) -> ConsensusResponse {
         let from = request.from;
+        let wants_disk_probe = request.wants_disk_probe;
         let response = self.0.dispatch(protobuf::decode_request(request)).await;
+        if wants_disk_probe && response.is_ok() {
+            self.0.published.is_probe_requested.store(true, Relaxed);
+        }
+        let health = protobuf::encode_health(self.0.published.health());
         let calls = self.0.unanswered().get(&from).copied();
         let unanswered = calls.map(|calls| calls.duration(Instant::now())).unwrap_or_default();
         let unanswered_ms = unanswered.as_millis() as u64;
-        ConsensusResponse { unanswered_ms, ..protobuf::encode_response(response) }
+        ConsensusResponse { unanswered_ms, health, ..protobuf::encode_response(response) }
     }
 
     /// Returns the other members that this broker knows of. It works while the broker is starting.
@@ -98,6 +107,7 @@ pub(crate) struct RaftCluster {
     raft: OnceLock<Raft>,
     contacts: Mutex<BTreeMap<u64, PeerContact>>,
     unanswered: Mutex<BTreeMap<u64, UnansweredCalls>>,
+    reported: ReportedHealth,
     snapshots: SnapshotReceiver,
     /// Held by the one membership change that this broker may run as the leader.
     changing_members: Arc<tokio::sync::Mutex<()>>,
@@ -132,6 +142,7 @@ impl RaftCluster {
             raft: OnceLock::new(),
             contacts: Mutex::default(),
             unanswered: Mutex::default(),
+            reported: ReportedHealth::default(),
             snapshots: SnapshotReceiver::default(),
             changing_members: Arc::default(),
             suspects: Mutex::default(),
@@ -236,7 +247,8 @@ impl RaftCluster {
             unanswered.insert(to, calls);
         }
         let address = found_at.as_deref().unwrap_or(address);
-        let response = peers.send(address, protobuf::encode_request(envelope)).await;
+        let mut response = peers.send(address, protobuf::encode_request(envelope)).await;
+        let health = response.as_mut().ok().and_then(|response| response.health.take());
         let unanswered_ms = response.as_ref().map_or(0, |response| response.unanswered_ms);
         let response = response.and_then(|response| decode_response(response, address));
         if let Some(to) = to {
@@ -252,6 +264,7 @@ impl RaftCluster {
                 self.unanswered().remove(&to);
             }
             let now = Instant::now();
+            self.reported.record(to, health.filter(|_| !is_absent), now);
             let unanswered = Duration::from_millis(unanswered_ms);
             let mut contacts = self.contacts();
             let contact = contacts.entry(to).or_insert(PeerContact::at(now));

@@ -17,6 +17,7 @@ pub(crate) struct DiskActivity(Mutex<Times>);
 #[derive(Debug, Default)]
 struct Times {
     writing_since: Option<Instant>,
+    writes: u64,
     election_ends: Option<Instant>,
 }
 
@@ -26,11 +27,19 @@ impl DiskActivity {
     }
 
     pub(crate) fn begin_write(&self) {
-        self.times().writing_since = Some(Instant::now());
+        let mut times = self.times();
+        times.writing_since = Some(Instant::now());
+        times.writes += 1;
     }
 
     pub(crate) fn end_write(&self) {
         self.times().writing_since = None;
+    }
+
+    /// Returns the number of the write that is in progress, if there is one.
+    pub(crate) fn pending_write(&self) -> Option<u64> {
+        let times = self.times();
+        times.writing_since.map(|_| times.writes)
     }
 
     pub(crate) fn is_stalled(&self) -> bool {

@@ -8,6 +8,8 @@ mod backend;
 
 use crate::error::MetaError;
 use crate::types::{Entry, LogId, SnapshotMeta, Vote};
+pub(crate) use backend::BackendFlags;
+
 use backend::WaitingBackend;
 use redb::backends::FileBackend;
 use redb::{
@@ -21,7 +23,6 @@ use std::fs::{File as OsFile, Permissions, TryLockError};
 use std::ops::{Bound, RangeBounds};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 pub(crate) const FILE: &str = "raft.redb";
@@ -92,8 +93,7 @@ impl<E: Into<redb::Error>> From<E> for CatalogFileError {
 pub(crate) struct CatalogFile {
     path: PathBuf,
     database: Database,
-    /// Whether a write to a full disk waits for space instead of failing.
-    pub waits_for_space: Arc<AtomicBool>,
+    pub flags: Arc<BackendFlags>,
     /// Held while waiting to begin a write transaction. Without it, redb lets one busy writer
     /// starve the others.
     next_writer: Mutex<()>,
@@ -105,6 +105,13 @@ pub(crate) struct CatalogFile {
 }
 
 impl CatalogFile {
+    /// Returns whether `dir` has a catalog file.
+    pub(crate) fn exists(dir: &Path) -> Result<bool, MetaError> {
+        let path = dir.join(FILE);
+        let found = path.try_exists();
+        found.map_err(|error| MetaError::Io { doing: "find", path, why: error.to_string() })
+    }
+
     /// Opens the catalog file in `dir`, creating both if missing. `node` is stored as the node id
     /// only in a new file.
     pub(crate) fn open(dir: &Path, node: u64) -> Result<CatalogFile, MetaError> {
@@ -116,14 +123,14 @@ impl CatalogFile {
         std::fs::create_dir_all(dir).map_err(|error| io("create directory", dir, error))?;
         let lock = lock(dir)?;
         let path = dir.join(FILE);
-        let waits_for_space = Arc::default();
+        let flags = Arc::default();
         match path.try_exists() {
             Ok(true) => {
-                let database = open_database(dir, &path, &waits_for_space)?;
+                let database = open_database(dir, &path, &flags)?;
                 let file = CatalogFile {
                     path,
                     database,
-                    waits_for_space,
+                    flags,
                     next_writer: Mutex::default(),
                     saving: Mutex::default(),
                     _lock: lock,
@@ -139,11 +146,11 @@ impl CatalogFile {
                     }
                     _ => {}
                 }
-                let database = open_database(dir, &unfinished, &waits_for_space)?;
+                let database = open_database(dir, &unfinished, &flags)?;
                 let file = CatalogFile {
                     path: path.clone(),
                     database,
-                    waits_for_space,
+                    flags,
                     next_writer: Mutex::default(),
                     saving: Mutex::default(),
                     _lock: lock,
@@ -436,7 +443,7 @@ fn lock(dir: &Path) -> Result<OsFile, MetaError> {
 fn open_database(
     dir: &Path,
     path: &Path,
-    waits_for_space: &Arc<AtomicBool>,
+    flags: &Arc<BackendFlags>,
 ) -> Result<Database, MetaError> {
     let empty = std::fs::metadata(path).is_ok_and(|found| found.len() == 0);
     if empty {
@@ -452,7 +459,7 @@ fn open_database(
         .set_cache_size(CACHE_BYTES_MAX)
         // Detect external modification now rather than failing later.
         .set_check_integrity_on_open(true)
-        .create_with_backend(WaitingBackend { file, waits_for_space: Arc::clone(waits_for_space) })
+        .create_with_backend(WaitingBackend { file, flags: Arc::clone(flags) })
         .inspect(|_| {
             // The catalog holds storage credentials, and copies inherit the file mode. This fails
             // unless the process owns the file; the broker also restricts the directory, and warns

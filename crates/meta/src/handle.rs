@@ -1,16 +1,17 @@
 //! [`Meta`], the public handle to the replicated catalog.
 
-use crate::cluster::RaftCluster;
+use crate::cluster::{Ping, RaftCluster};
 use crate::error::MetaError;
 use crate::node::{self, ClusterTask, NodeRequest, PROPOSALS_MAX};
 use crate::options::{ClusterOptions, MetaOptions};
 use crate::peers::{BoxedFuture, MembershipChange, RaftMember};
 use crate::published::{MetaStats, PublishedState};
-use danube_catalog::Catalog;
 use danube_catalog::change::{Change, Command, Outcome};
+use danube_catalog::{BrokerHealth, Catalog};
 use danube_core::{Fault, NodeId, TopicId, WallMs};
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -160,11 +161,37 @@ impl Meta {
     /// one if the leader is unavailable.
     ///
     /// # Errors
-    /// `Retry` if the catalog is closing.
+    /// `Retry` if the catalog is closing, or its thread is blocked.
     pub fn members(&self) -> BoxFuture<'_, Result<Vec<RaftMember>, Fault>> {
         Box::pin(async move {
+            if self.published.heartbeat.is_stalled() {
+                return Err(Fault::retry(
+                    "the catalog's disk is not responding; ask another broker",
+                ));
+            }
             self.with_cluster(|cluster| async move { cluster.member_status().await }).await
         })
+    }
+
+    /// Returns the members with the health that each one reports directly, and asks them to probe
+    /// their disks. It needs no leader, and works after this broker's catalog has stopped.
+    ///
+    /// # Errors
+    /// `Retry` if the catalog is closing.
+    pub async fn poll_members(&self) -> Result<Vec<RaftMember>, Fault> {
+        self.with_cluster(|cluster| async move { cluster.ping_members(Ping::WithProbe).await })
+            .await
+    }
+
+    /// Sets the health that this broker reports to the others. The catalog adds its own state.
+    pub fn report_health(&self, health: BrokerHealth) {
+        self.published.set_health(health);
+    }
+
+    /// Returns whether another broker has [polled](Meta::poll_members) this one since the last
+    /// call.
+    pub fn take_probe_request(&self) -> bool {
+        self.published.is_probe_requested.swap(false, Relaxed)
     }
 
     /// Asks the other brokers whether this one is still a member. Returns `None` if none of them
@@ -244,6 +271,36 @@ impl Meta {
     /// a restart clears it.
     pub fn failure(&self) -> Option<&Fault> {
         self.published.stopped()
+    }
+
+    /// Returns whether this broker is a cluster member whose catalog an error of its disk has
+    /// stopped. Opening the catalog again then clears the [failure](Meta::failure).
+    pub fn has_disk_failed(&self) -> bool {
+        self.failure().is_some() && self.published.has_file_failed()
+    }
+
+    /// Returns whether this broker takes no part in Raft, because its catalog has stopped or its
+    /// disk is stalled. [`Meta::view`] may then be out of date.
+    pub fn is_failing(&self) -> bool {
+        self.published.is_failing()
+    }
+
+    /// Returns a number for the write to the Raft log that is in progress, or else for an empty
+    /// task that the Raft thread has not run since the last call. Gives it the next such task.
+    pub fn pending_operation(&self) -> Option<u64> {
+        let heartbeat = self.published.heartbeat.pending_write();
+        if heartbeat.is_none() {
+            self.published.heartbeat.begin_write();
+            let task: ClusterTask = Box::new(|cluster| {
+                cluster.published.heartbeat.end_write();
+                Box::pin(async {})
+            });
+            if self.tasks.try_send(task).is_err() {
+                self.published.heartbeat.end_write();
+            }
+        }
+        let write = self.published.disk.pending_write();
+        write.map(|number| 2 * number).or(heartbeat.map(|number| 2 * number + 1))
     }
 
     /// Returns this broker's Raft node id.

@@ -13,7 +13,7 @@ use crate::cluster::{PeerRpcHandler, RaftCluster, into_fault};
 use crate::compaction::Compaction;
 use crate::elections;
 use crate::error::MetaError;
-use crate::file::{CatalogFile, ClusterIdentity, FILE};
+use crate::file::{CatalogFile, ClusterIdentity};
 use crate::log::{APPEND_BYTES_MAX, RaftLogStore};
 use crate::network::RaftClientFactory;
 use crate::options::{ClusterOptions, MetaOptions, StartupWait};
@@ -117,8 +117,7 @@ fn start(
         runtime.block_on(clock.follow());
     }
     let new = options_cluster.as_ref().map_or(STANDALONE_NODE, |cluster| cluster.new_node.0);
-    let is_member = options_cluster.is_some();
-    let is_restart = options.dir.join(FILE).exists();
+    let is_restart = CatalogFile::exists(&options.dir)?;
     let file = Arc::new(CatalogFile::open(&options.dir, new)?);
     let read = |error| file.error("read", &error);
     let node = file.node().map_err(read)?;
@@ -172,9 +171,7 @@ fn start(
         None => Ok(None),
         Some(Ok(raft)) => {
             published.set_metrics_source(raft.metrics(), term_before);
-            if is_member {
-                published.set_until_closing(Arc::clone(&file.waits_for_space));
-            }
+            published.watch_file(Arc::clone(&file.flags));
             Ok(Some((runtime, cluster)))
         }
         Some(Err(why)) => Err(match published.stopped() {

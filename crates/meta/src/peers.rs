@@ -11,6 +11,7 @@ pub(crate) mod protobuf;
 mod tests;
 
 use crate::types::{CommandBatch, Types};
+use danube_catalog::BrokerHealth;
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, NodeId};
 use danube_wire::peer::{
@@ -163,6 +164,8 @@ pub struct RaftMember {
     pub refused_connections: u32,
     /// Number of Raft log entries that the broker lags behind the leader, if known.
     pub lag: Option<u64>,
+    /// What the broker has recently reported about itself.
+    pub health: BrokerHealth,
 }
 
 /// Defines [`PeerReply`], with conversions from and to the content of each variant.

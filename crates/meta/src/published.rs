@@ -4,8 +4,9 @@
 //! Invariant: the view is updated before watchers are notified of a revision.
 
 use crate::disk_activity::DiskActivity;
+use crate::file::BackendFlags;
 use crate::types::MetricsReceiver;
-use danube_catalog::Catalog;
+use danube_catalog::{BrokerHealth, Catalog};
 use danube_core::{Fault, NodeId, TopicId};
 use openraft::async_runtime::WatchReceiver;
 use std::fmt;
@@ -26,13 +27,19 @@ pub(crate) struct PublishedState {
     /// Count of changes to the authorization settings.
     security: watch::Sender<u64>,
     is_closing: watch::Sender<bool>,
-    /// A flag that is cleared when the catalog starts closing.
-    until_closing: OnceLock<Arc<AtomicBool>>,
+    /// Set only for a cluster member.
+    file: OnceLock<Arc<BackendFlags>>,
+    /// What the broker's watchdog has last reported.
+    health: RwLock<BrokerHealth>,
+    /// Whether another broker has asked this one to probe its disk.
+    pub(crate) is_probe_requested: AtomicBool,
     stopped: OnceLock<Fault>,
     raft: OnceLock<RaftStatsSource>,
     snapshot_bytes: AtomicU64,
     commit_index: AtomicU64,
     pub(crate) disk: DiskActivity,
+    /// Times an empty task on the Raft thread, which blocks if a read of the catalog file hangs.
+    pub(crate) heartbeat: DiskActivity,
 }
 
 /// Source of the Raft statistics in [`MetaStats`].
@@ -76,12 +83,15 @@ impl PublishedState {
             next_topic: watch::Sender::new(TopicId(0)),
             security: watch::Sender::new(0),
             is_closing: watch::Sender::new(false),
-            until_closing: OnceLock::new(),
+            file: OnceLock::new(),
+            health: RwLock::default(),
+            is_probe_requested: AtomicBool::new(false),
             stopped: OnceLock::new(),
             raft: OnceLock::new(),
             snapshot_bytes: AtomicU64::new(0),
             commit_index: AtomicU64::new(0),
             disk: DiskActivity::default(),
+            heartbeat: DiskActivity::default(),
         }
     }
 
@@ -132,15 +142,33 @@ impl PublishedState {
     /// Signals that the catalog is closing.
     pub(crate) fn close(&self) {
         self.is_closing.send_replace(true);
-        if let Some(flag) = self.until_closing.get() {
-            flag.store(false, Relaxed);
+        if let Some(flags) = self.file.get() {
+            flags.waits_for_space.store(false, Relaxed);
         }
     }
 
-    /// Sets `flag` now, and clears it when the catalog starts closing. Code that blocks the Raft
-    /// thread checks the flag to know when to stop waiting.
-    pub(crate) fn set_until_closing(&self, flag: Arc<AtomicBool>) {
-        self.until_closing.get_or_init(|| flag).store(true, Relaxed);
+    /// Makes writes to the catalog file wait for disk space until the catalog starts closing, and
+    /// makes its errors known to [`has_file_failed`](Self::has_file_failed).
+    pub(crate) fn watch_file(&self, flags: Arc<BackendFlags>) {
+        self.file.get_or_init(|| flags).waits_for_space.store(true, Relaxed);
+    }
+
+    pub(crate) fn has_file_failed(&self) -> bool {
+        self.file.get().is_some_and(|flags| flags.has_failed.load(Relaxed))
+    }
+
+    /// Returns whether the catalog has stopped or its disk is stalled.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.stopped.get().is_some() || self.disk.is_stalled() || self.heartbeat.is_stalled()
+    }
+
+    pub(crate) fn health(&self) -> BrokerHealth {
+        let reported = self.health.read().unwrap_or_else(PoisonError::into_inner).clone();
+        BrokerHealth { is_catalog_failing: self.is_failing(), ..reported }
+    }
+
+    pub(crate) fn set_health(&self, health: BrokerHealth) {
+        *self.health.write().unwrap_or_else(PoisonError::into_inner) = health;
     }
 
     /// Waits until the catalog starts closing.

@@ -19,9 +19,10 @@ mod shared_read;
 pub mod storage;
 mod topic_changes;
 pub mod tuning;
+pub mod watchdog;
 
 pub use addresses::Addresses;
-pub use availability::{Availability, STALLED};
+pub use availability::Availability;
 pub use catalog::CatalogClient;
 pub use options::StorageOptions;
 pub use proposal::Hold;

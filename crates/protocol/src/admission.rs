@@ -52,7 +52,8 @@ pub enum Displacement {
 /// Why a broker must assume that the cluster continues without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PresumedDead {
-    StalledDisk,
+    /// Its [watchdog](crate::watchdog) has given up its topics.
+    SteppedAside,
     Displaced(Displacement),
     CutOff,
     /// An operator has removed this broker, so all its topics have other owners.
@@ -120,9 +121,9 @@ impl UploadPhase {
 
     /// Returns why the cluster may be continuing without this broker. Such a broker may never see
     /// the catalog change that takes its topics away, so it acts on its own evidence.
-    pub fn presumed_dead(self, is_disk_stalled: bool) -> Option<PresumedDead> {
+    pub fn presumed_dead(self, has_stepped_aside: bool) -> Option<PresumedDead> {
         match self {
-            _ if is_disk_stalled => Some(PresumedDead::StalledDisk),
+            _ if has_stepped_aside => Some(PresumedDead::SteppedAside),
             UploadPhase::Displaced(displacement) => Some(PresumedDead::Displaced(displacement)),
             UploadPhase::CutOff => Some(PresumedDead::CutOff),
             _ => None,
@@ -135,7 +136,7 @@ impl PresumedDead {
     pub fn must_fail_over(self) -> bool {
         matches!(
             self,
-            PresumedDead::StalledDisk
+            PresumedDead::SteppedAside
                 | PresumedDead::Displaced(Displacement::OutdatedDisk | Displacement::DamagedDisk)
         )
     }

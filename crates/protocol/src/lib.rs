@@ -24,6 +24,7 @@ pub mod suffix;
 pub mod takeover;
 #[cfg(test)]
 mod takeover_tests;
+pub mod watchdog;
 
 #[cfg(test)]
 mod regressions;

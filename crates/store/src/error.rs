@@ -113,6 +113,8 @@ pub enum AppendError {
         path: PathBuf,
         /// The text of the I/O error.
         error: String,
+        /// Whether the cause is a lack of space.
+        is_full: bool,
     },
     /// The log is closing or closed.
     #[error("the journal is closed; try again when the broker is up")]
@@ -166,9 +168,15 @@ pub enum AppendError {
     Damaged(#[from] Damage),
 }
 
+/// Returns whether `error` means that the disk is full or a quota is exceeded.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 impl AppendError {
     pub(crate) fn io(action: &'static str, path: &Path, error: &io::Error) -> AppendError {
-        AppendError::Io { action, path: path.to_path_buf(), error: error.to_string() }
+        let is_full = is_full(error);
+        AppendError::Io { action, path: path.to_path_buf(), error: error.to_string(), is_full }
     }
 
     /// Returns the error class, which tells the caller whether to retry.

@@ -7,6 +7,7 @@
 //!
 //! Invariant: a stalled write delays other tasks by about two [`CHECK_INTERVAL`]s.
 
+use danube_broker_node::watchdog::SERVING_THREAD;
 use danube_store::{PendingAppends, WriterWakeup};
 use std::cell::OnceCell;
 use std::io;
@@ -48,7 +49,7 @@ pub fn start_serving_thread() -> io::Result<Handle> {
     let watched = Arc::clone(&shared);
     let named = |name: &str| thread::Builder::new().name(name.to_owned());
     let standby = named("serving-standby").spawn(move || watched.stand_by())?;
-    named("serving").spawn(move || shared.serve(standby.thread()))?;
+    named(SERVING_THREAD).spawn(move || shared.serve(standby.thread()))?;
     Ok(handle)
 }
 

@@ -14,7 +14,6 @@ const DIAGNOSIS_WAIT: Duration = Duration::from_secs(5);
 /// at a broker that was queried in turn.
 pub(super) async fn items(deps: &AdminDeps, caller: &Caller, view: &Catalog) -> Vec<Attention> {
     let health = &deps.status.health;
-    health.probe_log();
     let is_first_broker = caller.unresponsive_brokers.is_some() || !deps.catalog.in_cluster();
     let mut problems = if is_first_broker {
         health.refresh(DIAGNOSIS_WAIT).await;
@@ -30,7 +29,10 @@ pub(super) async fn items(deps: &AdminDeps, caller: &Caller, view: &Catalog) -> 
         // as unresponsive even if it would respond.
         let is_reported = |problem: &Problem| {
             problem.broker == Some(*broker)
-                && matches!(problem.kind, ProblemKind::BrokerDown | ProblemKind::NotServing)
+                && matches!(
+                    problem.kind,
+                    ProblemKind::BrokerDown | ProblemKind::NotServing | ProblemKind::CatalogFailing
+                )
         };
         if !problems.iter().any(is_reported) {
             problems.push(unresponsive(*broker));

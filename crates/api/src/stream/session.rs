@@ -20,7 +20,6 @@ use danube_broker_access::peer::Peer;
 use danube_broker_access::shares::{Account, Permit, Resource};
 use danube_broker_access::workers::Client;
 use danube_broker_cluster::gateway::relay::STREAM_WEIGHT;
-use danube_broker_node::STALLED;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, TopicId, TopicName, TopicPattern};
 use danube_wire::proto::stream as proto;
@@ -67,7 +66,8 @@ impl Incoming {
 /// client.
 ///
 /// # Errors
-/// `Exhausted` if the client has its share of open streams.
+/// `Exhausted` if the client has its share of open streams, and `Retry` while this broker has
+/// stepped aside.
 pub(super) fn serve(
     deps: Arc<SessionDeps>,
     auth: StreamAuthorization,
@@ -75,6 +75,9 @@ pub(super) fn serve(
     client: Option<Client>,
     incoming: Incoming,
 ) -> Result<Frames, Fault> {
+    if let Some(why) = deps.availability.why_stepped_aside() {
+        return Err(Fault::retry(why));
+    }
     let holder = auth.holder();
     let shares = deps.access.shares();
     let members = shares.pool(Resource::StreamMembers).account(&holder);
@@ -108,11 +111,11 @@ pub(super) fn serve(
         let end = tokio::select! {
             end = reader.run(incoming) => end.err().map(SessionError::Client),
             () = stopping.cancelled() => Some(SessionError::Broker(Fault::retry(STOPPING))),
-            // A stalled broker never responds to pending requests. End the session so that the
+            // This broker may never respond to the pending requests. End the session so that the
             // client looks its topics up again.
-            () = node.availability.next_stall() => {
+            why = node.availability.until_stepped_aside() => {
                 outbox.abandon();
-                Some(SessionError::Broker(Fault::retry(STALLED)))
+                Some(SessionError::Broker(Fault::retry(why)))
             }
             () = outbox.discard_on_overflow() => None,
             why = auth.ended(&node.access) => Some(SessionError::Broker(why)),

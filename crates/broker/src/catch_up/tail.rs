@@ -64,11 +64,15 @@ pub(crate) async fn wait_for_replicas(
         tasks.spawn(replication::give_up_lost_brokers(catalog.clone()));
     }
     let begun = Instant::now();
-    tasks.spawn(failure_detector::run(catalog.clone(), move || {
-        // If this broker was declared dead, leave it so until its log is open. Only then may it
-        // cancel the failover of its topics.
-        catalog.view().is_declared_dead(catalog.node()) || begun.elapsed() >= ALIVE_TIMEOUT
-    }));
+    tasks.spawn(failure_detector::run(
+        catalog.clone(),
+        tokio::runtime::Handle::current(),
+        move || {
+            // If this broker was declared dead, leave it so until its log is open. Only then may it
+            // cancel the failover of its topics.
+            catalog.view().is_declared_dead(catalog.node()) || begun.elapsed() >= ALIVE_TIMEOUT
+        },
+    ));
     let dir = options.log_dir();
     loop {
         progress(

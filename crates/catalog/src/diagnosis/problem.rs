@@ -21,14 +21,32 @@ impl Problem {
     }
 }
 
+/// Why a running broker cannot serve.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CannotServe {
+    /// `LogFailing`, `CatalogFailing` or `NotServing`.
+    pub kind: ProblemKind,
+    pub why: String,
+}
+
+/// What a broker tells the others about itself, with each response to a catalog RPC.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BrokerHealth {
+    /// Whether it has recently waited for its disk or a serving thread, or its disk has failed.
+    pub is_suspect: bool,
+    /// Whether its copy of the catalog cannot be updated, so that it takes no part in Raft.
+    pub is_catalog_failing: bool,
+    pub cannot_serve: Option<CannotServe>,
+}
+
 /// The kinds of [`Problem`], most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemKind {
     NoQuorum,
     LogFailing,
     CatalogFailing,
-    /// The broker runs, but its disk is stalled or outdated, it is fenced, or its cluster has been
-    /// superseded.
+    /// The broker runs, but its disk is stalled or outdated, a serving thread is blocked, it is
+    /// fenced, or its cluster has been superseded.
     NotServing,
     FailoverStuck,
     BrokerDown,
@@ -100,7 +118,7 @@ impl ProblemKind {
             ProblemKind::NoQuorum => "has no quorum",
             ProblemKind::LogFailing => "cannot write its log",
             ProblemKind::CatalogFailing => "cannot update its catalog",
-            ProblemKind::NotServing => "does not serve its topics that can fail over",
+            ProblemKind::NotServing => "cannot serve",
             ProblemKind::FailoverStuck => "cannot take over another broker's topics",
             ProblemKind::BrokerDown => "is unreachable",
             ProblemKind::DiskFull => "has a full disk",

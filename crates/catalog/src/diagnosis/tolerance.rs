@@ -74,6 +74,14 @@ impl FaultTolerance {
             None => "start another broker with --join; three survive the loss of one".to_owned(),
         };
         let consequence = self.describe();
+        if members.iter().any(|member| member.is_voter && member.cannot_serve) {
+            let can_serve = |member: &&RaftMemberStatus| {
+                member.is_voter && member.is_alive && !member.cannot_serve
+            };
+            let serving = members.iter().filter(can_serve).count();
+            let what = format!("{serving} of {voters} voting brokers can serve: {consequence}.");
+            return finding(what, remedy);
+        }
         finding(format!("{alive} of {voters} voting brokers are reachable: {consequence}."), remedy)
     }
 

@@ -200,7 +200,14 @@ impl Routing<'_> {
         before_change: Option<Arc<Catalog>>,
     ) -> Result<Attempt, CallError> {
         let gateway = self.gateway;
-        let Err(fault) = self.call.run().await else {
+        let result = tokio::select! {
+            biased;
+            result = self.call.run() => result,
+            why = given_up(gateway, topic.as_ref()), if before_change.is_none() => {
+                Err(in_doubt::fault(why))
+            }
+        };
+        let Err(fault) = result else {
             if let (Some(before), Some(name)) = (&before_change, &topic) {
                 owners::wait_until_applied(gateway, before, name).await;
             }
@@ -264,6 +271,20 @@ impl Routing<'_> {
             ))
         }))
     }
+}
+
+/// Waits until this broker has stepped aside from `topic`, and returns why. A call that waits for
+/// the disk may then never end.
+async fn given_up(gateway: &Gateway, topic: Option<&TopicName>) -> &'static str {
+    if let Some(name) = topic {
+        let why = gateway.availability.until_stepped_aside().await;
+        let view = gateway.catalog.view();
+        let entry = routing_entry(&view, name);
+        if entry.is_some_and(|entry| gateway.availability.may_have_lost(entry).is_some()) {
+            return why;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Waits until the response to a call that was forwarded to `owner` is no longer worth waiting for.

@@ -1,7 +1,7 @@
 //! Collects the brokers' reports on the copies of their logs. Only a log's owner reports on it, so
 //! the result does not depend on the broker that collects them.
 
-use super::{HealthMonitor, member_status};
+use super::{HealthMonitor, REPORT_TIMEOUT, members};
 use danube_catalog::{Catalog, ObservedLog, RaftMemberStatus, Redundancy};
 use danube_core::NodeId;
 use danube_protocol::replica_group::{CopyHealth, CopyState};
@@ -99,14 +99,15 @@ impl HealthMonitor {
     pub async fn replication_reports(&self, owners: &BTreeSet<NodeId>) -> ReplicationReports {
         let view = self.catalog.view();
         let live = owners.iter().filter(|node| view.replicates() && !view.is_declared_dead(**node));
-        let requests: Vec<_> = live.map(|node| self.request_report(*node)).collect();
+        let requests: Vec<_> =
+            live.map(|node| self.request_report(*node, REPORT_TIMEOUT)).collect();
         if requests.is_empty() {
             return ReplicationReports::new(&view, &[], &[]);
         }
         let (members, responses) = tokio::join!(self.catalog.meta().members(), join_all(requests));
         // Ignore a failure to list the Raft members, which happens only while this broker is
         // stopping.
-        let members: Vec<_> = members.iter().flatten().map(member_status).collect();
+        let members: Vec<_> = members.iter().flatten().map(members::status).collect();
         ReplicationReports::new(&view, &members, &responses)
     }
 }

@@ -67,6 +67,17 @@ pub(super) fn set_aside_notes(reports: &[(NodeId, StorageReport)]) -> Vec<Findin
     notes.collect()
 }
 
+/// Returns the warning of a broker that answers from a catalog that it cannot update.
+pub(super) fn stale_view_note(node: NodeId) -> Finding {
+    Finding {
+        description: format!(
+            "Broker {node} has answered from its outdated catalog, so the owners and the leader \
+             that it lists may have changed."
+        ),
+        remedy: Some("ask another broker".to_owned()),
+    }
+}
+
 /// Returns the problems in the report of `node`. `responds` says whether a given other broker is
 /// responding.
 pub(super) fn of_broker(
@@ -106,11 +117,16 @@ pub(super) fn with_cause(kind: ProblemKind, node: NodeId, why: &str) -> Problem 
 fn remedy(kind: ProblemKind) -> &'static str {
     match kind {
         ProblemKind::LogFailing => "repair the disk or free some space",
-        ProblemKind::CatalogFailing => "repair the disk or free some space, and restart the broker",
+        ProblemKind::CatalogFailing => {
+            "repair the disk or free some space; restart the broker unless it does so by itself"
+        }
         ProblemKind::DiskFull => {
             "consume or purge messages, shorten retention, delete topics or enlarge the disk"
         }
-        ProblemKind::Damaged => "stop the broker and run danube doctor on its data directory",
+        ProblemKind::Damaged => {
+            "if the topics have failed over from a broker that is down, start that one; otherwise \
+             stop the broker and run danube doctor on its data directory"
+        }
         ProblemKind::UploadFailing => "run danube ctl cluster storage status against that broker",
         ProblemKind::BufferFailing => {
             "run danube ctl cluster write-buffer status against that broker"

@@ -5,10 +5,12 @@
 //! has no such segment. The one exception is the audit log of a dead broker when replication ends.
 
 use super::StorageChecks;
+use crate::background::blocking;
 use crate::reports;
 use danube_core::{Fault, NodeId};
 use danube_protocol::startup::holds_messages;
 use futures::future::try_join_all;
+use std::sync::Arc;
 
 impl StorageChecks {
     /// Fails if any broker has segments that exist only in the current remote storage, or cannot be
@@ -33,7 +35,7 @@ impl StorageChecks {
             "the current object store"
         };
         let count = if node == self.catalog.node() {
-            self.offloaded_segments()?
+            self.offloaded_segments().await?
         } else {
             let response =
                 self.peers.call(node, |mut peer| async move { peer.away(reports::REQUEST).await });
@@ -58,7 +60,9 @@ impl StorageChecks {
     }
 
     /// Returns the number of this broker's segments that exist only in remote storage.
-    pub(crate) fn offloaded_segments(&self) -> Result<u64, Fault> {
-        self.storage.offloaded_file_count(&self.log_dir).map(|count| count as u64)
+    pub(crate) async fn offloaded_segments(&self) -> Result<u64, Fault> {
+        let storage = Arc::clone(&self.storage);
+        let dir = self.log_dir.clone();
+        blocking(move || storage.offloaded_file_count(&dir)).await?.map(|count| count as u64)
     }
 }

@@ -134,6 +134,7 @@ fn broker(
     let (level, action) = match member.state.as_str() {
         "active" => (StatusLevel::Good, op_link(("brokers", "unload"), "broker_id", "Drain …")),
         "silent" => (StatusLevel::Warn, html! {}),
+        "not_serving" => (StatusLevel::Bad, html! {}),
         "away" if member.pinned > 0 => (
             StatusLevel::Bad,
             op_link(("topics", "force-move"), "broker_id", "Force-move its topics …"),

@@ -5,7 +5,7 @@
 //! continues if its caller disconnects.
 
 use crate::cluster::addresses::identify;
-use crate::cluster::{PeerContact, RaftCluster, unknown_outcome};
+use crate::cluster::{PeerContact, Ping, RaftCluster, unknown_outcome};
 use crate::peers::{MembershipChange, NodeInfo, PeerRpc, RaftMember, RpcRejection, RpcResult};
 use crate::types::RaftMetrics;
 use danube_core::liveness::HEARTBEAT_TIMEOUT_MS;
@@ -20,13 +20,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// A broker that responded within this period counts as alive. Also the timeout of membership
 /// queries.
-const ALIVE_WINDOW: Duration = Duration::from_secs(2);
+pub(super) const ALIVE_WINDOW: Duration = Duration::from_secs(2);
 /// How often a membership change checks whether the members have responded.
 const CONTACT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum replication lag, in Raft log entries, at which a learner may be promoted to voter.
 const PROMOTION_LAG_MAX: u64 = 100;
-/// Timeout for pinging a broker directly when the leader is unavailable.
-const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a membership change is repeated while leaders come and go.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a caller waits for the leader to commit a membership change, which it cannot do while
@@ -73,6 +71,11 @@ impl RaftCluster {
                 silent_ms: silent.as_millis().try_into().unwrap_or(u64::MAX),
                 refused_connections: if is_self { 0 } else { contact.refused },
                 lag: replication_lag(&state, *node),
+                health: if is_self {
+                    self.published.health()
+                } else {
+                    self.reported.of(*node, now)
+                },
             }
         };
         let leaving = state.committed_membership_config.nodes().filter(|_| with_leaving);
@@ -149,19 +152,13 @@ impl RaftCluster {
     /// Returns the members as the leader sees them. If the leader is unavailable, pings each member
     /// directly.
     pub(crate) async fn member_status(&self) -> Vec<RaftMember> {
-        let from_leader = timeout(ALIVE_WINDOW, self.fetch_members()).await;
-        if let Ok(Ok(members)) = from_leader {
+        // A broker that takes no part in Raft may still believe that it leads.
+        if !self.published.is_failing()
+            && let Ok(Ok(members)) = timeout(ALIVE_WINDOW, self.fetch_members()).await
+        {
             return members;
         }
-        let mut members = self.members();
-        for member in members.iter_mut().filter(|member| member.node.0 != self.node) {
-            let ping =
-                self.call_peer::<NodeInfo>(Some(member.node.0), &member.address, PeerRpc::Identify);
-            let response = timeout(PING_TIMEOUT, ping).await;
-            let is_reachable = matches!(response, Ok(Ok(Ok(_))));
-            member.silent_ms = if is_reachable { 0 } else { u64::MAX };
-        }
-        members
+        self.ping_members(Ping::Plain).await
     }
 
     /// Returns whether the leader still lists this broker as a member. See

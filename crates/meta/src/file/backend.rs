@@ -1,7 +1,7 @@
 //! A redb backend whose writes can wait for disk space.
 //!
 //! One failed write closes a redb database and stops Raft until the broker restarts. So a write to
-//! a full disk is retried: a cluster member soon frees space by deleting its reserve file.
+//! a full disk is retried: the broker soon frees space from its reserve file.
 
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
@@ -13,21 +13,32 @@ use std::time::Duration;
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+#[derive(Debug, Default)]
+pub(crate) struct BackendFlags {
+    /// While this is false, a full disk is an error.
+    pub waits_for_space: AtomicBool,
+    /// Whether the disk has returned an error, which closes the database.
+    pub has_failed: AtomicBool,
+}
+
 #[derive(Debug)]
 pub(super) struct WaitingBackend {
     pub file: FileBackend,
-    /// While this is false, a full disk is an error.
-    pub waits_for_space: Arc<AtomicBool>,
+    pub flags: Arc<BackendFlags>,
 }
 
 impl WaitingBackend {
+    fn record<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        result.inspect_err(|_| self.flags.has_failed.store(true, Relaxed))
+    }
+
     #[expect(clippy::disallowed_methods, reason = "redb's calls block, as on a slow disk")]
     fn wait_for_space(&self, operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
         let is_full = |error: &io::Error| {
             matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         };
         let must_wait = |result: &io::Result<()>| {
-            result.as_ref().is_err_and(is_full) && self.waits_for_space.load(Relaxed)
+            result.as_ref().is_err_and(is_full) && self.flags.waits_for_space.load(Relaxed)
         };
         let mut result = operation();
         if must_wait(&result) {
@@ -37,17 +48,17 @@ impl WaitingBackend {
             std::thread::sleep(RETRY_DELAY);
             result = operation();
         }
-        result
+        self.record(result)
     }
 }
 
 impl StorageBackend for WaitingBackend {
     fn len(&self) -> io::Result<u64> {
-        self.file.len()
+        self.record(self.file.len())
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read(offset, out)
+        self.record(self.file.read(offset, out))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -57,7 +68,7 @@ impl StorageBackend for WaitingBackend {
     /// Syncs the file, and never retries: after a failed fsync, another one can succeed without
     /// storing the data.
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.record(self.file.sync_data())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {

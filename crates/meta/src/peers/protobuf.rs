@@ -6,6 +6,7 @@ use super::{
 };
 use crate::raft_proto::{self as raft, Decoded, EntryData, required};
 use danube_catalog::change::Outcome;
+use danube_catalog::{BrokerHealth, CannotServe, ProblemKind};
 use danube_core::{Fault, FaultKind, NodeId, Reason};
 use danube_wire::peer as proto;
 use proto::Empty;
@@ -50,7 +51,7 @@ pub(crate) fn encode_request(envelope: RpcEnvelope) -> proto::ConsensusRequest {
         },
     };
     let RpcEnvelope { cluster, from, to, .. } = envelope;
-    proto::ConsensusRequest { cluster, from, to, rpc: Some(rpc) }
+    proto::ConsensusRequest { cluster, from, to, rpc: Some(rpc), wants_disk_probe: false }
 }
 
 pub(crate) fn decode_request(request: proto::ConsensusRequest) -> Decoded<RpcEnvelope> {
@@ -101,7 +102,7 @@ pub(crate) fn encode_response(response: RpcResult<PeerReply>) -> proto::Consensu
         }),
         Ok(PeerReply::Done(())) => Reply::Done(Empty {}),
     };
-    proto::ConsensusResponse { reply: Some(reply), unanswered_ms: 0 }
+    proto::ConsensusResponse { reply: Some(reply), unanswered_ms: 0, health: None }
 }
 
 pub(crate) fn decode_response(response: proto::ConsensusResponse) -> Decoded<RpcResult<PeerReply>> {
@@ -162,6 +163,25 @@ fn decode_result(result: proto::CommandResult) -> Decoded<Result<Outcome, Fault>
     }
 }
 
+pub(crate) fn encode_health(health: BrokerHealth) -> Option<proto::BrokerHealth> {
+    if health == BrokerHealth::default() {
+        return None;
+    }
+    let BrokerHealth { is_suspect, is_catalog_failing, cannot_serve } = health;
+    let cause = cannot_serve.map(|CannotServe { kind, why }| (kind.code().to_owned(), why));
+    let (problem, why) = cause.unwrap_or_default();
+    Some(proto::BrokerHealth { is_suspect, is_catalog_failing, problem, why })
+}
+
+pub(crate) fn decode_health(health: Option<proto::BrokerHealth>) -> BrokerHealth {
+    let proto::BrokerHealth { is_suspect, is_catalog_failing, problem, why } =
+        health.unwrap_or_default();
+    // A later version may report codes that this one does not know.
+    let kind = ProblemKind::from_code(&problem).unwrap_or(ProblemKind::NotServing);
+    let cannot_serve = (!problem.is_empty()).then_some(CannotServe { kind, why });
+    BrokerHealth { is_suspect, is_catalog_failing, cannot_serve }
+}
+
 fn encode_member(member: RaftMember) -> proto::Member {
     proto::Member {
         node: member.node.0,
@@ -171,6 +191,7 @@ fn encode_member(member: RaftMember) -> proto::Member {
         silent_ms: member.silent_ms,
         refused_connections: member.refused_connections,
         lag: member.lag,
+        health: encode_health(member.health),
     }
 }
 
@@ -183,5 +204,6 @@ fn decode_member(member: proto::Member) -> RaftMember {
         silent_ms: member.silent_ms,
         refused_connections: member.refused_connections,
         lag: member.lag,
+        health: decode_health(member.health),
     }
 }

@@ -43,8 +43,13 @@ fn requests_survive_the_encoding() {
         Rpc::Remove(5),
     ];
     for rpc in rpcs {
-        let request =
-            ConsensusRequest { cluster: Some("c".into()), from: 7, to: Some(5), rpc: Some(rpc) };
+        let request = ConsensusRequest {
+            cluster: Some("c".into()),
+            from: 7,
+            to: Some(5),
+            rpc: Some(rpc),
+            wants_disk_probe: false,
+        };
         let envelope = protobuf::decode_request(request.clone()).unwrap();
         assert_eq!(protobuf::encode_request(envelope), request);
     }
@@ -71,6 +76,12 @@ fn responses_survive_the_encoding() {
         silent_ms: 8,
         refused_connections: 2,
         lag: Some(1),
+        health: Some(proto::BrokerHealth {
+            is_suspect: true,
+            is_catalog_failing: false,
+            problem: "log_failing".to_owned(),
+            why: "EIO".to_owned(),
+        }),
     };
     let replies = [
         Reply::WrongPeer("why".to_owned()),
@@ -91,7 +102,7 @@ fn responses_survive_the_encoding() {
         Reply::Done(Empty {}),
     ];
     for reply in replies {
-        let response = ConsensusResponse { reply: Some(reply), unanswered_ms: 0 };
+        let response = ConsensusResponse { reply: Some(reply), unanswered_ms: 0, health: None };
         let decoded = protobuf::decode_response(response.clone()).unwrap();
         assert_eq!(protobuf::encode_response(decoded), response);
     }

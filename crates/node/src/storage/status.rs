@@ -402,7 +402,7 @@ impl RemoteStorage {
     }
 
     /// Returns how many segments of the log in `dir` are offloaded and exist only in remote
-    /// storage.
+    /// storage. Blocks on the disk.
     ///
     /// # Errors
     /// `Retry` if the directory cannot be listed.

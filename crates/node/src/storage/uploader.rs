@@ -16,6 +16,7 @@ use danube_meta::Meta;
 use danube_protocol::admission::{Displacement, UploadPhase};
 use danube_protocol::claim::Claimant;
 use danube_protocol::session::{Effect, Failure, FailureKind, Interruption, UploadSession};
+use danube_protocol::watchdog::Verdict;
 use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
     LocalRetention, LogUploader, OffloadOptions, OwnershipError, RemoteBackend, RemoteStore,
@@ -117,6 +118,8 @@ pub struct UploadSupervisor {
         Box<dyn Fn() -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>,
     /// Stops the topics that have failed over, or may have.
     pub fence: Box<dyn Fn() + Send + Sync>,
+    /// The verdict of this broker's watchdog.
+    pub verdict: watch::Receiver<Verdict>,
 }
 
 impl UploadSupervisor {
@@ -148,11 +151,13 @@ impl UploadSupervisor {
         readers: &impl Fn() -> Option<LogReaders>,
     ) {
         let node = self.meta.node();
-        self.shared.set_log_current(
-            destination
-                .url(node)
-                .is_ok_and(|url| danube_tier::uncompared_end(&url, &self.dir).is_none()),
-        );
+        // The answer is unknown until the disk gives it, or until a generation has been begun.
+        self.shared.set_log_current(false);
+        if let Ok(url) = destination.url(node)
+            && let Ok(None) = danube_tier::uncompared_end(&url, &self.dir).await
+        {
+            self.shared.set_log_current(true);
+        }
         if *destination == Destination::Replicas(None) {
             return std::future::pending().await;
         }
@@ -186,6 +191,7 @@ impl UploadSupervisor {
                     Effect::FailPendingWrites => drop((readers(), (self.open_buffer_reader)(0))),
                     Effect::Sleep(delay) => tokio::time::sleep(delay).await,
                     Effect::Open => {
+                        self.wait_while_failing_over().await;
                         let Some(readers) = readers() else { return };
                         let opened = self.open(destination, readers, &mut last_health).await;
                         result = opened.map(|opened| attempt = Some(opened));
@@ -198,7 +204,10 @@ impl UploadSupervisor {
                         let confirmed = self.confirm(attempt.take().expect(NOT_OPEN)).await;
                         result = confirmed.map(|confirmed| attempt = Some(confirmed));
                     }
-                    Effect::Register => result = mark_alive(&self.meta).await.map_err(Into::into),
+                    Effect::Register => {
+                        self.wait_while_failing_over().await;
+                        result = mark_alive(&self.meta).await.map_err(Into::into);
+                    }
                     Effect::Upload => {
                         match self.upload(destination, attempt.take().expect(NOT_OPEN)).await {
                             Ok(()) => return,
@@ -215,6 +224,12 @@ impl UploadSupervisor {
             });
             effects = session.on(result, &self.meta.view());
         }
+    }
+
+    /// Waits while this broker wants its topics to fail over, which a new generation would cancel.
+    async fn wait_while_failing_over(&self) {
+        // An error means that the broker is stopping.
+        let _ = self.verdict.clone().wait_for(|verdict| !verdict.must_fail_over).await;
     }
 
     fn report(&self, interruption: Interruption) {
@@ -269,7 +284,7 @@ impl UploadSupervisor {
             Destination::Replicas(_) => None,
         };
         if claim.is_none() && self.meta.view().recorded_replica_set(node).is_incomplete {
-            danube_tier::forget_claims(&url, &self.dir)?;
+            danube_tier::forget_claims(&url, &self.dir).await?;
         }
         Ok(Attempt { readers, url, store, health, claim, generation: 0 })
     }
@@ -304,14 +319,12 @@ impl UploadSupervisor {
         store: &RemoteStore,
         location: &str,
     ) -> Result<(), OwnershipError> {
-        let configured = self.meta.view().write_buffer().map(buffer);
-        let Some((buffer, local_end)) =
-            configured.zip(danube_tier::uncompared_end(location, &self.dir))
-        else {
+        let Some(buffer) = self.meta.view().write_buffer().map(buffer) else { return Ok(()) };
+        let Some(local_end) = danube_tier::uncompared_end(location, &self.dir).await? else {
             return Ok(());
         };
         let Some(remote) = danube_tier::remote_log_end(store).await? else { return Ok(()) };
-        if danube_tier::is_given_up(location, &self.dir, remote.last_start) {
+        if danube_tier::is_given_up(location, &self.dir, remote.last_start).await? {
             return Ok(());
         }
         let buffered = buffer.buffered_end(location, remote.generation);

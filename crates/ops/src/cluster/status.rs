@@ -52,8 +52,8 @@ struct HealthFinding {
 struct MemberStatus {
     broker_id: u64,
     address: String,
-    /// Broker state: `active`, `draining`, `drained`, `silent` (unreachable) or `away` (declared
-    /// dead).
+    /// Broker state: `active`, `draining`, `drained`, `not_serving`, `silent` (unreachable) or
+    /// `away` (declared dead).
     state: String,
     reason: String,
     /// Raft role: `leader`, `voter` or `learner`.

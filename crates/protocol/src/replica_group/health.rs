@@ -147,6 +147,10 @@ impl HealthTracker {
             (Some(Err(why)), _) => return CopyHealth::unavailable(broker, why),
             (None, _) => return CopyHealth::unavailable(broker, "it has not joined the group yet"),
         };
+        // The replica of an idle log responds even if its broker's disk has failed.
+        if poll.view.broker(broker).is_some_and(|entry| entry.unreachable_since.is_some()) {
+            return CopyHealth::unavailable(broker, "its broker is out of service");
+        }
         let is_voter = poll.best().1.voters.iter().all(|voters| voters.contains(&report.replica));
         let counts = is_voter && !report.may_be_outdated && self.committed.is_some();
         let knows_blobs = report.applied >= self.committed || report.has_all_content != Some(false);

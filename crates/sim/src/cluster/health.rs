@@ -23,6 +23,7 @@ pub(super) fn is_healthy(world: &World) -> bool {
         node: *node,
         is_voter: member.is_voter,
         is_alive: now - member.heard_at < HEARTBEAT_TIMEOUT_MS,
+        cannot_serve: false,
     });
     let diagnosis = cluster.catalog().diagnose(&members.collect::<Vec<_>>(), WallMs(now));
     // Every member must report, without a problem, and all must read the same claim.

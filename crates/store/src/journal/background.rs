@@ -7,6 +7,7 @@ use super::Journal;
 use super::active::ActiveFile;
 use super::previous::PreviousFile;
 use crate::error::AppendError;
+use crate::shared::SharedLog;
 use parking_lot::Mutex;
 use std::io;
 use std::path::PathBuf;
@@ -26,15 +27,17 @@ pub(super) struct BackgroundIo {
 }
 
 impl BackgroundIo {
-    /// Starts `work` for the file `path`. It runs on a new thread if `background` is set, and
-    /// otherwise in [`wait`](Self::wait).
+    /// Starts `work` for the file `path`. It runs on a new thread if the log has background
+    /// threads, and otherwise in [`wait`](Self::wait).
     pub fn begin(
         path: PathBuf,
-        background: bool,
+        shared: &SharedLog,
         work: impl FnOnce() -> TaskResult + Send + 'static,
     ) -> BackgroundIo {
+        let operations = Arc::clone(&shared.health.background);
+        let work = move || operations.run(work);
         let work: Arc<Mutex<Option<FileOperation>>> = Arc::new(Mutex::new(Some(Box::new(work))));
-        let running = background.then(|| {
+        let running = shared.options.background.then(|| {
             let work = Arc::clone(&work);
             Builder::new().name("journal-sync".into()).spawn(move || run_operation(&work)).ok()
         });
@@ -124,7 +127,7 @@ impl Journal {
             let work = move || {
                 file.sync_data().map_err(|error| AppendError::io("sync", &file_path, &error))
             };
-            let sync = BackgroundIo::begin(path.clone(), self.shared.options.background, work);
+            let sync = BackgroundIo::begin(path.clone(), &self.shared, work);
             self.background_sync = Some(BackgroundSync { len: *len, next_lsn, sync });
         }
     }

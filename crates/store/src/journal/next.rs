@@ -39,6 +39,12 @@ impl BlankFile {
             if !is_full(&error) {
                 return Err(error);
             }
+            if shared.drain.is_low()
+                && shared.release_drain_reserve(bytes.max(reserve_bytes(&shared.options)))
+                && let Ok(blank) = BlankFile::make_without_reserve(shared, bytes, temporary)
+            {
+                return Ok(blank);
+            }
             let taken = take_reserve(shared, bytes + FILE_HEADER_LEN as u64, temporary);
             taken
                 .map(|(file, reserved)| BlankFile { file, reserved, reused: false })
@@ -114,7 +120,7 @@ impl NextFile {
         let path = temporary.clone();
         let blank = Arc::new(Mutex::new(None));
         let slot = Arc::clone(&blank);
-        let made = BackgroundIo::begin(path, shared.options.background, move || {
+        let made = BackgroundIo::begin(path, shared, move || {
             match BlankFile::make_without_reserve(&common, 0, &temporary) {
                 Ok(blank) => *slot.lock() = Some(blank),
                 // Creation is retried, and any error reported, when the file is needed.

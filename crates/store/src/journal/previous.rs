@@ -32,7 +32,7 @@ impl PreviousFile {
         let path = active.path.clone();
         let pending_rename = next.pending_rename();
         let common = Arc::clone(shared);
-        let sync = BackgroundIo::begin(active.path.clone(), shared.options.background, move || {
+        let sync = BackgroundIo::begin(active.path.clone(), shared, move || {
             // Join the earlier sync, because the kernel reports a failure to only one of the two.
             running_sync.map_or(Ok(()), BackgroundSync::wait)?;
             full.sync_data().map_err(|error| AppendError::io("sync", &path, &error))?;

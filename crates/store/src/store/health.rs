@@ -2,9 +2,8 @@
 
 use super::Store;
 use crate::options::space_limits::{Reclaim, SpaceLimits};
-use crate::shared::WriterCommand;
-use crate::shared::health::DiskFailure;
-use std::io::IoSlice;
+use crate::shared::health::{DiskFailure, PendingIo};
+use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -13,7 +12,8 @@ impl Store {
     pub fn disk_failure(&self) -> Option<DiskFailure> {
         if self.shared.commands.is_closed() {
             let why = "the log is closed or its writer has stopped; restart the broker".to_owned();
-            return Some(DiskFailure { since: self.shared.options.clock.wall(), why });
+            let since = self.shared.options.clock.wall();
+            return Some(DiskFailure { since, why, is_full: false });
         }
         self.shared.health.failing.lock().clone()
     }
@@ -24,15 +24,22 @@ impl Store {
         Some(self.shared.options.clock.elapsed().saturating_sub(failed_at))
     }
 
-    /// Calls `done` once a sync of everything written so far has succeeded or failed. Drops it
-    /// uncalled if the writer has exited.
-    pub fn when_synced(&self, done: impl FnOnce() + Send + 'static) {
-        drop(self.shared.commands.push_always(WriterCommand::Sync(Box::new(|_| done()))));
+    /// Returns the operations that the journal has begun and not finished. Takes no lock.
+    pub fn pending_io(&self) -> PendingIo {
+        let health = &self.shared.health;
+        PendingIo { writer: health.writer.pending(), background: health.background.pending() }
     }
 
-    /// Returns whether the disk is so full that only small messages and acks are accepted.
+    /// Returns whether the disk is so full that publishes are refused, at least large ones.
     pub fn is_full(&self) -> bool {
         self.shared.space.is_full()
+    }
+
+    /// Returns whether the disk has room for `bytes` of task results, and if so counts them as
+    /// written. Ask before applying the acks: their queue could write no more progress, not even a
+    /// purge, while their results do not fit.
+    pub fn admit_results(&self, bytes: u64) -> bool {
+        self.shared.drain.admit_results(bytes)
     }
 
     /// Sets or lifts the limits on the log's use of disk space. Leaving the mode
@@ -56,25 +63,18 @@ impl Store {
         self.shared.health.out_of_space_count.load(Relaxed)
     }
 
-    /// If the disk is failing, writes and syncs a small test file and clears the failure on
-    /// success. Without this, a broker that gets no traffic because it is unhealthy would never
-    /// recover. Blocks on the disk, but returns at once if another probe is running.
-    pub fn probe(&self) {
-        let Some(_guard) = self.shared.health.probing.try_lock() else { return };
-        if self.shared.health.failing.lock().is_none() {
-            return;
-        }
-        let disk = &self.shared.disk;
-        let path = self.shared.options.dir.join("probe.new");
-        // A crash may have left the file behind.
-        let _ = disk.remove(&path);
-        let written = disk.create(&path).and_then(|file| {
-            file.write_at(0, &mut [IoSlice::new(b"danube")])?;
-            file.sync_data()
-        });
-        let _ = disk.remove(&path);
-        if written.is_ok() {
+    /// Writes and syncs a small test file, and clears the disk's failure on success. Without this,
+    /// a broker that gets no traffic because it is unhealthy would never recover. Blocks on the
+    /// disk. Run only one probe at a time.
+    ///
+    /// # Errors
+    /// Returns the I/O error of the test.
+    pub fn probe(&self) -> io::Result<()> {
+        let was_failing = self.shared.health.failing.lock().is_some();
+        crate::disk::probe(&*self.shared.disk, &self.shared.options.dir)?;
+        if was_failing {
             self.shared.clear_disk_failure();
         }
+        Ok(())
     }
 }

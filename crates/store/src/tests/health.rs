@@ -24,12 +24,13 @@ fn a_disk_failure_is_reported_until_a_write_or_probe_succeeds() {
             append(&log, "refused", WalSyncMode::FsyncBatch).expect_err("the disk fails");
             let why = store.disk_failure().expect("the failure is recorded").why;
             assert!(why.contains("journal") && why.contains("os error 28"), "{why}");
-            store.probe();
+            assert!(store.disk_failure().is_some_and(|failure| failure.is_full));
+            store.probe().expect_err("the disk fails");
             assert!(store.disk_failure().is_some(), "the probe fails as well");
             disk.set(|condition| *condition = Condition::default());
             assert!(store.disk_failure().is_some(), "no write or probe has succeeded yet");
             if by_probe {
-                store.probe()
+                store.probe().expect("the disk works");
             } else {
                 append(&log, "after", WalSyncMode::FsyncBatch).expect("stored");
             }
@@ -38,6 +39,25 @@ fn a_disk_failure_is_reported_until_a_write_or_probe_succeeds() {
     }
     store.close().expect("closes");
     assert!(store.disk_failure().is_some(), "a closed log reports a failure");
+}
+
+#[test]
+fn a_sync_that_hangs_is_pending_until_it_ends() {
+    let dir = tempfile::tempdir().expect("directory");
+    let disk = FailingDisk::default();
+    let store = Store::open_on(Arc::new(disk.clone()), options(dir.path()), &mut |_| {});
+    let store = store.expect("opens");
+    let log = topic(&store, 1);
+    append(&log, "before", WalSyncMode::FsyncBatch).expect("stored");
+    disk.set(|condition| condition.stall_sync = true);
+    let stalled = start_append(&log, vec![bytes::Bytes::from_static(b"x")], WalSyncMode::FsyncBatch);
+    disk.wait_for_stall();
+    let pending = store.pending_io().writer;
+    assert!(pending.is_some());
+    disk.set(|condition| condition.stall_sync = false);
+    wait(&stalled).expect("stored");
+    append(&log, "after", WalSyncMode::FsyncBatch).expect("stored");
+    assert_ne!(store.pending_io().writer, pending);
 }
 
 #[test]

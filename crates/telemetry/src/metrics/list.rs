@@ -610,7 +610,7 @@ pub(super) static METRICS: &[Metric] = &[
             Broker(BrokerWideStats::failures)
     ),
     metric!(
-        Gauge "danube_wal_failing" [] "1 while writes to the log are failing, 0 otherwise"
+        Gauge "danube_wal_failing" [] "1 while writes to the log fail or hang, 0 otherwise"
             Broker(BrokerWideStats::log_failing)
     ),
     metric!(

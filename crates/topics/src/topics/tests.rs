@@ -37,11 +37,13 @@ pub(crate) fn on_store(
     let access =
         Arc::new(AccessControl::new(catalog.clone(), clock, security, Audit::new().0, None));
     let storage = Arc::<RemoteStorage>::default();
+    let store = Arc::new(store);
+    let availability = Availability::new(catalog.clone(), Arc::clone(&store), Arc::clone(&storage));
     Topics::new(TopicsConfig {
         schemas: Arc::new(Schemas::new(catalog.clone(), Arc::clone(&access), clock)),
         catalog,
-        store: Arc::new(store),
-        availability: Arc::new(Availability::new(Arc::clone(&storage))),
+        store,
+        availability: Arc::new(availability),
         storage,
         metrics: Arc::new(Metrics::new(&MetricsOptions::default())),
         traces: Traces::default(),

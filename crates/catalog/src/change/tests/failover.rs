@@ -1,6 +1,6 @@
 //! Tests of failover from an unreachable broker, and of the cluster health report.
 
-use super::brokers::{apply_from, lose, owner, register, three_brokers};
+use super::brokers::{apply_from, lose, lost_offsets, owner, register, three_brokers};
 use super::*;
 use crate::{RaftMemberStatus, Storage, StorageMode};
 
@@ -77,6 +77,19 @@ fn offsets_grow_with_each_failover_and_no_unreplicated_suffix_is_overwritten() {
 }
 
 #[test]
+fn the_former_owner_learns_of_all_offsets_that_repairs_have_removed() {
+    let mut catalog = cluster_with_storage();
+    apply_from(&mut catalog, 9, lose(7));
+    take_over(&mut catalog, 8, 40);
+    apply_from(&mut catalog, 8, lost_offsets(20, 30));
+    apply_from(&mut catalog, 8, lost_offsets(3, 5));
+    let lost = |topic| catalog.unreplicated_suffix(NodeId(7), TopicId(topic)).unwrap().lost;
+    assert_eq!(lost(1), Some(lost_offsets(3, 30).lost));
+    assert_eq!(lost(2), None);
+    assert_eq!(Vec::from_iter(catalog.former_owners(TopicId(1))), [NodeId(7)]);
+}
+
+#[test]
 fn a_takeover_must_reach_the_uploaded_end_that_was_recorded_during_the_failover() {
     for (level, log_end, moved) in [(21, 49, 0), (21, 50, 2), (20, 49, 2)] {
         let mut catalog = cluster_with_storage();
@@ -116,6 +129,7 @@ fn failover_is_reported_as_available_only_if_every_broker_can_use_the_shared_dir
             node: NodeId(node),
             is_voter: true,
             is_alive: true,
+            cannot_serve: false,
         });
         let refusal = |owner: &u64| (NodeId(*owner), format!("cannot read folder {owner}"));
         let unusable = unusable.map(|owners| owners.iter().map(refusal).collect());
@@ -143,6 +157,7 @@ fn the_health_report_states_fault_tolerance_and_remedies() {
             node: NodeId(node),
             is_voter: true,
             is_alive: alive.contains(&node),
+            cannot_serve: false,
         };
         let found = catalog.diagnose(&[7, 8, 9].map(member), WallMs(13_000));
         let lines = found
@@ -177,7 +192,12 @@ fn a_dead_broker_that_responds_is_not_called_unreachable_and_no_loss_is_advised(
     let mut catalog = cluster_with_storage();
     apply_from(&mut catalog, 7, create("/default/local"));
     apply_from(&mut catalog, 9, lose(8));
-    let member = |node| RaftMemberStatus { node: NodeId(node), is_voter: true, is_alive: true };
+    let member = |node| RaftMemberStatus {
+        node: NodeId(node),
+        is_voter: true,
+        is_alive: true,
+        cannot_serve: false,
+    };
     let found = catalog.diagnose(&[7, 8, 9].map(member), WallMs(13_000));
     let [problem] = &found.problems[..] else { panic!("{found:?}") };
     assert_eq!(problem.kind, crate::ProblemKind::NotServing);
@@ -187,4 +207,26 @@ fn a_dead_broker_that_responds_is_not_called_unreachable_and_no_loss_is_advised(
          topic."
     );
     assert!(!format!("{found:?}").contains("--accept-loss"), "{found:?}");
+}
+
+#[test]
+fn a_broker_that_reports_why_it_cannot_serve_is_neither_unreachable_nor_counted() {
+    let mut catalog = cluster_with_storage();
+    let members = [7, 8, 9].map(|node| RaftMemberStatus {
+        node: NodeId(node),
+        is_voter: true,
+        is_alive: node != 8,
+        cannot_serve: node == 8,
+    });
+    let text = |catalog: &Catalog| format!("{:?}", catalog.diagnose(&members, WallMs(13_000)));
+    let before = text(&catalog);
+    apply_from(&mut catalog, 9, lose(8));
+    let after = text(&catalog);
+    assert!(after.contains("Broker 8 responds, but has been out of service"), "{after}");
+    for text in [before, after] {
+        assert!(text.contains("2 of 3 voting brokers can serve"), "{text}");
+        for untrue in ["reachable", "does not respond", "start it again", "rejoins by itself"] {
+            assert!(!text.contains(untrue), "{text}");
+        }
+    }
 }

@@ -105,6 +105,7 @@ fn five_members(voters: u64, alive: u64) -> Vec<RaftMemberStatus> {
         node: NodeId(10 + at),
         is_voter: at < voters,
         is_alive: at < alive,
+        cannot_serve: false,
     };
     (0..5).map(member).collect()
 }

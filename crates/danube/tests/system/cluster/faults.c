@@ -2,11 +2,13 @@
 // memory-mapped file. It is written in C because it overrides libc functions.
 
 #define _GNU_SOURCE
+#include <dirent.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <pthread.h>
+#include <sched.h>
 #include <stdarg.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -23,6 +25,10 @@
 
 #define REAL(name) static __typeof__(name) *real; if (!real) real = dlsym(RTLD_NEXT, #name)
 enum { PEERS = 9, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2, LOG_FAILS = 3, LOG_FAILS_ONCE = 4 };
+// The values of `stalled` that select files by their path, or threads by their name.
+enum { WAL_FAILS = 5, WAL_HANGS, DATA_FAILS, DATA_HANGS, SERVING_BLOCKS, SERVING_SPINS, REPORTS_SERVING_IO };
+// How often a hung call checks whether it may continue. Its thread must sleep nearly all the time.
+enum { HANG_POLL_US = 50000 };
 // The value of `seed` with which the listed peers reject connections.
 enum { REJECTS = -1 };
 
@@ -45,6 +51,50 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     int result = real(clock, now);
     if (clock == CLOCK_REALTIME) now->tv_sec += faults->clock_s;
     return result;
+}
+
+static int is_serving_thread(void) {
+    char thread[16] = "";
+    prctl(PR_GET_NAME, thread);
+    return !strncmp(thread, "serving", 7);
+}
+
+// Returns whether `path` may be on a disk that the broker uses.
+static int is_on_disk(const char *path) {
+    return path[0] == '/' && strncmp(path, "/proc/", 6) && strncmp(path, "/sys/", 5) && strncmp(path, "/dev/", 5) && !strstr(path, ".fault-points");
+}
+
+// Applies the current fault to a `call` on `path`. Returns -1 with `errno` set if it must fail.
+static int path_fault(const char *call, const char *path) {
+    if (faults->stalled < WAL_FAILS || !path) return 0;
+    if (faults->stalled == REPORTS_SERVING_IO && is_on_disk(path) && is_serving_thread())
+        dprintf(2, "a serving thread has called %s on %s\n", call, path);
+    int is_wal = !!strstr(path, "/data/wal"), is_data = is_wal || strstr(path, "/data/raft") || strstr(path, "/data/replicas");
+    while ((is_wal && faults->stalled == WAL_HANGS) || (is_data && faults->stalled == DATA_HANGS)) usleep(HANG_POLL_US);
+    return (is_wal && faults->stalled == WAL_FAILS) || (is_data && faults->stalled == DATA_FAILS) ? (errno = EIO, -1) : 0;
+}
+
+static int file_fault(const char *call, int file) {
+    if (faults->stalled < WAL_FAILS) return 0;
+    char link[64], path[4096] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    return readlink(link, path, sizeof path - 1) > 0 ? path_fault(call, path) : 0;
+}
+
+#define ON_PATH(type, name, parameters, ...) type name parameters { REAL(name); return path_fault(#name, path) ?: real(__VA_ARGS__); }
+#define ON_FILE(type, name, parameters, ...) type name parameters { REAL(name); return file_fault(#name, file) ?: real(__VA_ARGS__); }
+ON_PATH(int, rename, (const char *path, const char *to), path, to)
+ON_PATH(int, unlink, (const char *path), path)
+ON_PATH(int, mkdir, (const char *path, mode_t mode), path, mode)
+ON_PATH(int, statx, (int dir, const char *path, int flags, unsigned mask, struct statx *about), dir, path, flags, mask, about)
+ON_FILE(ssize_t, read, (int file, void *bytes, size_t len), file, bytes, len)
+ON_FILE(ssize_t, write, (int file, const void *bytes, size_t len), file, bytes, len)
+ON_FILE(ssize_t, pread64, (int file, void *bytes, size_t len, off64_t at), file, bytes, len, at)
+ON_FILE(ssize_t, pwrite64, (int file, const void *bytes, size_t len, off64_t at), file, bytes, len, at)
+
+DIR *opendir(const char *path) {
+    REAL(opendir);
+    return path_fault("opendir", path) ? NULL : real(path);
 }
 
 // If SYNCED names a directory, keeps a copy of the file there as it is at this sync. Inode numbers
@@ -72,6 +122,7 @@ int open64(const char *path, int flags, ...) {
     va_start(rest, flags);
     mode_t mode = va_arg(rest, mode_t);
     va_end(rest);
+    if (path_fault("open", path)) return -1;
     return real(strcmp(path, "/proc/sys/kernel/random/boot_id") ? path : getenv("BOOT_ID") ?: path, flags, mode);
 }
 
@@ -83,6 +134,7 @@ static void wait_for_next_round(void) {
 
 int fsync(int file) {
     REAL(fsync);
+    if (file_fault("fsync", file)) return -1;
     wait_for_next_round();
     if (faults->sync_delay_ms) usleep(faults->sync_delay_ms * 1000);
     keep_synced_copy(file);
@@ -91,10 +143,11 @@ int fsync(int file) {
 
 int fdatasync(int file) {
     REAL(fdatasync);
+    if (file_fault("fdatasync", file)) return -1;
     static _Atomic int has_failed;
     char thread[16] = "";
     if (faults->stalled) prctl(PR_GET_NAME, thread);
-    while (faults->stalled == ALL_DISKS || (faults->stalled == LOG_DISK && strstr(thread, "journal"))) usleep(10000);
+    while (faults->stalled == ALL_DISKS || (faults->stalled == LOG_DISK && strstr(thread, "journal"))) usleep(HANG_POLL_US);
     if (faults->stalled == LOG_FAILS && strstr(thread, "journal")) return errno = EIO, -1;
     if (faults->stalled == LOG_FAILS_ONCE && !strcmp(thread, "journal-writer") && !has_failed++) return errno = EIO, -1;
     wait_for_next_round();
@@ -145,6 +198,8 @@ static void limit_bandwidth(int socket) {
 static ssize_t injected_result(int socket, size_t len) {
     static _Atomic uint64_t count;
     volatile char *is_broken = &broken[(unsigned)socket % SOCKETS];
+    while (faults->stalled == SERVING_BLOCKS && is_serving_thread()) usleep(HANG_POLL_US);
+    while (faults->stalled == SERVING_SPINS && is_serving_thread()) sched_yield();
     limit_bandwidth(socket);
     if (!faults->drops_old) is_old[(unsigned)socket % SOCKETS] = 1;
     if (!faults->bytes_per_s && is_old[(unsigned)socket % SOCKETS] && is_listed(socket, getpeername)) {

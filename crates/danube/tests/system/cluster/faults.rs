@@ -31,6 +31,20 @@ pub(super) enum Fault<'a> {
     LogFailsOnce,
     /// Every fsync blocks, including those of the catalog.
     DiskStalls,
+    /// Opens, reads and syncs in the log's directory return EIO.
+    WalFails,
+    /// Those calls block.
+    WalHangs,
+    /// The same for the log, the catalog and the replicas.
+    DataFails,
+    DataHangs,
+    /// A serving thread sleeps when it next sends something.
+    ServingBlocks,
+    /// It stays runnable instead, like one that is busy or gets no processor.
+    ServingSpins,
+    /// Nothing fails, but each file operation of a serving thread is written to stderr. The
+    /// journal's writes are not seen, because they do not pass through libc.
+    ReportsServingIo,
     /// Traffic that the broker sends to the listed brokers is silently dropped.
     PartitionedFrom(&'a [usize]),
     /// Connections to the listed brokers are reset and refused, as if those had exited.
@@ -46,6 +60,31 @@ pub(super) enum Fault<'a> {
     Slow(i64),
     /// Every fsync takes this many milliseconds longer.
     SlowSyncs(i64),
+}
+
+/// Returns the numbers at the start of the control file, and the brokers whose ports follow them.
+fn encode<'a>(fault: Fault<'a>, others: &'a [usize]) -> ([i64; 6], &'a [usize]) {
+    match fault {
+        Fault::None => ([0; 6], &[]),
+        Fault::Clock(seconds) => ([seconds, 0, 0, 0, 0, 0], &[]),
+        Fault::LogStalls => ([0, 1, 0, 0, 0, 0], &[]),
+        Fault::DiskStalls => ([0, 2, 0, 0, 0, 0], &[]),
+        Fault::LogFails => ([0, 3, 0, 0, 0, 0], &[]),
+        Fault::LogFailsOnce => ([0, 4, 0, 0, 0, 0], &[]),
+        Fault::WalFails => ([0, 5, 0, 0, 0, 0], &[]),
+        Fault::WalHangs => ([0, 6, 0, 0, 0, 0], &[]),
+        Fault::DataFails => ([0, 7, 0, 0, 0, 0], &[]),
+        Fault::DataHangs => ([0, 8, 0, 0, 0, 0], &[]),
+        Fault::ServingBlocks => ([0, 9, 0, 0, 0, 0], &[]),
+        Fault::ServingSpins => ([0, 10, 0, 0, 0, 0], &[]),
+        Fault::ReportsServingIo => ([0, 11, 0, 0, 0, 0], &[]),
+        Fault::PartitionedFrom(peers) => ([0; 6], peers),
+        Fault::RejectedBy(peers) => ([0, 0, -1, 0, 0, 0], peers),
+        Fault::ConnectionsDropped => ([0, 0, 0, 0, 0, 1], others),
+        Fault::Lossy(peers, seed) => ([0, 0, seed, 0, 0, 0], peers),
+        Fault::Slow(bytes_per_s) => ([0, 0, 0, bytes_per_s, 0, 0], others),
+        Fault::SlowSyncs(delay_ms) => ([0, 0, 0, 0, delay_ms, 0], &[]),
+    }
 }
 
 fn compile_library() -> Vec<u8> {
@@ -119,20 +158,7 @@ impl Faults {
     /// Replaces the current fault of broker `at`.
     pub(super) fn set(&self, cluster: &Cluster, at: usize, fault: Fault<'_>) {
         let others = Vec::from_iter((0..cluster.raft.len()).filter(|other| *other != at));
-        let (numbers, peers): ([i64; 6], &[usize]) = match fault {
-            Fault::None => ([0; 6], &[]),
-            Fault::Clock(seconds) => ([seconds, 0, 0, 0, 0, 0], &[]),
-            Fault::LogStalls => ([0, 1, 0, 0, 0, 0], &[]),
-            Fault::DiskStalls => ([0, 2, 0, 0, 0, 0], &[]),
-            Fault::LogFails => ([0, 3, 0, 0, 0, 0], &[]),
-            Fault::LogFailsOnce => ([0, 4, 0, 0, 0, 0], &[]),
-            Fault::PartitionedFrom(peers) => ([0; 6], peers),
-            Fault::RejectedBy(peers) => ([0, 0, -1, 0, 0, 0], peers),
-            Fault::ConnectionsDropped => ([0, 0, 0, 0, 0, 1], &others),
-            Fault::Lossy(peers, seed) => ([0, 0, seed, 0, 0, 0], peers),
-            Fault::Slow(bytes_per_s) => ([0, 0, 0, bytes_per_s, 0, 0], &others),
-            Fault::SlowSyncs(delay_ms) => ([0, 0, 0, 0, delay_ms, 0], &[]),
-        };
+        let (numbers, peers) = encode(fault, &others);
         let own_port = matches!(fault, Fault::Slow(_)).then_some(&*cluster.raft[at]);
         let ports = peers.iter().flat_map(|peer| {
             [&cluster.raft[*peer], address(&cluster.nodes[*peer].addresses().broker)]
@@ -142,6 +168,12 @@ impl Faults {
         let ports =
             ports.map(|socket| i64::from(socket.ip().to_bits()) << 16 | i64::from(socket.port()));
         self.write(at, numbers.into_iter().chain(ports).flat_map(i64::to_ne_bytes).collect());
+    }
+
+    /// Like [`set`](Self::set), for a broker that is in no cluster.
+    pub(super) fn set_standalone(&self, at: usize, fault: Fault<'_>) {
+        let (numbers, _) = encode(fault, &[]);
+        self.write(at, numbers.into_iter().flat_map(i64::to_ne_bytes).collect());
     }
 
     /// Lets the syncs of the previous round proceed, and holds new ones unless `round` is 0.

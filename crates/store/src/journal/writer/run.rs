@@ -18,8 +18,10 @@ impl WriterRole for SharedWriter {
     fn process(&self, commands: Vec<WriterCommand>) {
         let mut state = self.0.lock();
         let Some(writer) = state.as_mut() else { return fail_closed(commands) };
-        if catch_unwind(AssertUnwindSafe(|| writer.process_commands(commands))).is_err() {
-            writer.shared.commands.close();
+        let shared = Arc::clone(&writer.shared);
+        let process = || catch_unwind(AssertUnwindSafe(|| writer.process_commands(commands)));
+        if shared.health.writer.run(process).is_err() {
+            shared.commands.close();
             *state = None;
         }
     }
