@@ -379,6 +379,7 @@ fn invalid_auth_settings_prevent_startup() {
         danube_with(&[&listen, flags].concat(), environment)
     };
     let canary = "canary-canary-canary";
+    let secret = canary.repeat(2);
     for (flags, environment, expected) in [
         (&["--tls-cert=c.pem"][..], &[][..], "requires auth mode `tls`, but the mode is `none`"),
         (&["--auth-mode=tls"], &[], "needs --tls-cert"),
@@ -386,7 +387,7 @@ fn invalid_auth_settings_prevent_startup() {
         (&["--auth-mode=auto-tls", "--insecure"], &[], "requires auth mode `none`"),
         (&["--auth-mode=auto-tls"], &[("DANUBE_CLUSTER_SECRET", canary)], "20 characters"),
         (
-            &["--auth-mode=tls", "--tls-cert=/nowhere/c", "--tls-key=k", "--jwt-secret", canary],
+            &["--auth-mode=tls", "--tls-cert=/nowhere/c", "--tls-key=k", "--jwt-secret", &secret],
             &[],
             "cannot read /nowhere/c",
         ),
