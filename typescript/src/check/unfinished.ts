@@ -2,10 +2,10 @@
 
 import { DanubeError, Refused } from "../errors.js";
 import { Decoder } from "../messaging/decoder.js";
-import { queryOf, readPage } from "../messaging/task-steps.js";
+import { readPage } from "../messaging/task-steps.js";
 import type { Transport } from "../transport/transport.js";
 import type { LogEntry, Stored } from "../transport/wire.js";
-import { topicPath } from "../values/names.js";
+import { queryOf, topicPath } from "../values/names.js";
 import type { Worker } from "../worker.js";
 
 /** How long the decoding of a page's payloads, which needs the broker, is retried during an outage. */

@@ -3,8 +3,9 @@
 import { Refused } from "../errors.js";
 import type { Limits, Transport } from "../transport/transport.js";
 import type { NewMessage, NewSignal, Task } from "../transport/wire.js";
-import { type NamedTask, parseTask, parseTaskId, type TaskId, taskPath, topicPath } from "../values/names.js";
+import { type NamedTask, parseTask, parseTaskId, type TaskId, topicPath } from "../values/names.js";
 import { checkMessageSize } from "./publisher.js";
+import { requestTask, taskUrl } from "./task-address.js";
 
 /** The permission that a call needs with a task's id. A denial of the name's lookup names it. */
 export type Permission = "Produce" | "Consume" | "ReadPayload" | "ManageTopic";
@@ -72,12 +73,14 @@ export async function holderOf(
   limits?: Limits,
 ): Promise<Holder> {
   try {
-    return await transport.call<Holder>(`${taskPath(id, "resolve")}?for_permission=${permission}`, undefined, limits);
+    const url = taskUrl({ task: id, action: "resolve", query: { for_permission: permission } });
+    return await transport.call<Holder>(url, undefined, limits);
   } catch (error) {
     if (!(error instanceof Refused && mayLackResolve(error))) throw error;
   }
   // Before 0.4.0, a broker tells the id only with the task's state, which needs `Produce`.
-  const found = await byName(transport, topic, transport.call<Task>(taskPath(id), undefined, limits));
+  const get = (url: string) => transport.call<Task>(url, undefined, limits);
+  const found = await byName(transport, topic, requestTask(transport, { task: id }, get, limits));
   return { task: found.id, first_task: found.first_task ?? found.id };
 }
 

@@ -7,10 +7,11 @@ import { errorOf, type Transport } from "../transport/transport.js";
 import type { Fault } from "../transport/wire.js";
 import { type Duration, millis } from "../values/duration.js";
 import { parseJson } from "../values/json.js";
-import { taskPath } from "../values/names.js";
+import { queryOf, taskPath } from "../values/names.js";
 import { checkNames, type Optional } from "../values/options.js";
 import { resolveTask } from "./sessions.js";
-import { explained, explainOldBroker, queryOf } from "./task-steps.js";
+import { requestTask } from "./task-address.js";
+import { explained, explainOldBroker } from "./task-steps.js";
 
 const KINDS = ["begin", "chunks", "gap", "end"] as const;
 
@@ -66,8 +67,9 @@ export async function* output<Chunk>(
   let { after } = options;
   for (let failures = 0; !isStopped();) {
     try {
-      const path = taskPath(task, "output") + queryOf({ after, subscription });
-      const opened = transport.exchange(path, undefined, { signal }, (response) => response);
+      const open = (url: string) => transport.exchange(url, undefined, { signal }, (response) => response);
+      const route = { task, action: "output", query: { after, subscription } };
+      const opened = requestTask(transport, route, open, { signal, timeoutMs: Infinity });
       const response = await explained(transport, task, opened);
       if (response.status === 204) return;
       for await (const { id = "", event = "chunks", data } of fieldsOf(response, [signal, transport.closed])) {

@@ -6,10 +6,11 @@ import type { Limits, Transport } from "../transport/transport.js";
 import type { LogEntry, LogPage, NewSignal } from "../transport/wire.js";
 import { bytesOf, decodeEntry } from "../values/codec.js";
 import type { IntegerReader } from "../values/json.js";
-import { parseTask, randomHex, taskPath } from "../values/names.js";
+import { parseTask, queryOf, randomHex, taskPath } from "../values/names.js";
 import { checkNames, checkText, type Optional } from "../values/options.js";
 import { encodeSignal } from "../values/sizes.js";
 import { byName, resolveTask } from "./sessions.js";
+import { requestTask } from "./task-address.js";
 
 export const OLD_BROKER = "the broker does not know durable steps and task output; upgrade it";
 
@@ -71,14 +72,6 @@ export function explained<T>(transport: Transport, task: string, request: Promis
   return "text" in given ? byName(transport, given.topic, request) : request.catch(explainOldBroker);
 }
 
-/** Builds a URL query string from the parameters that are not empty. */
-export function queryOf(parameters: Record<string, string | undefined>): string {
-  const given = Object.entries(parameters).flatMap(([name, value]) =>
-    value ? `${name}=${encodeURIComponent(value)}` : [],
-  );
-  return given.length ? `?${given.join("&")}` : "";
-}
-
 export function readPage(
   transport: Transport,
   task: string,
@@ -111,7 +104,8 @@ export async function sendSignal(
 ): Promise<void> {
   checkNames(options, ["id", "subscription", "allowLarge", "start"]);
   const body = { ...signalOf(name, value, options), subscription: options.subscription };
-  await explained(transport, task, transport.call(taskPath(task, "signal"), body));
+  const sent = requestTask(transport, { task, action: "signal" }, (url) => transport.call(url, body));
+  await explained(transport, task, sent);
 }
 
 export function signalOf(name: string, value: unknown, options: SignalOptions): NewSignal {

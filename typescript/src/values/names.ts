@@ -86,8 +86,21 @@ export function topicPath(topic: string, action: string): string {
   return `/v1/topics${topicName(topic).split("/").map(encodeURIComponent).join("/")}:${action}`;
 }
 
+/** Returns the path of a task's route. A proxy may change a name in it; see `task-address.ts`. */
 export function taskPath(task: string, action = ""): string {
   const parsed = parseTask(task);
-  const selector = "offset" in parsed ? parsed.offset : `name:${encodeURIComponent(parsed.text)}`;
-  return `/v1/tasks${topicOf(parsed).split("/").map(encodeURIComponent).join("/")}@${selector}${action && `:${action}`}`;
+  const selector = "offset" in parsed ? `${parsed.offset}` : `name:${encodeURIComponent(parsed.text)}`;
+  return selectorPath(topicOf(parsed), selector, action);
+}
+
+export function selectorPath(topic: string, selector: string, action: string): string {
+  return `/v1/tasks${topic.split("/").map(encodeURIComponent).join("/")}@${selector}${action && `:${action}`}`;
+}
+
+/** Builds a URL query string from the parameters that are not empty. */
+export function queryOf(parameters: Record<string, string | undefined>): string {
+  const given = Object.entries(parameters).flatMap(([name, value]) =>
+    value ? `${name}=${encodeURIComponent(value)}` : [],
+  );
+  return given.length ? `?${given.join("&")}` : "";
 }
