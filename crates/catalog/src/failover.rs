@@ -114,6 +114,12 @@ impl Catalog {
         self.broker(broker)?.unreplicated_suffixes.get(&topic).copied()
     }
 
+    /// Returns the brokers that still keep the log of a topic that has failed over from them.
+    pub fn former_owners(&self, topic: TopicId) -> impl Iterator<Item = NodeId> {
+        let nodes = self.brokers().map(|(node, _)| node);
+        nodes.filter(move |node| self.unreplicated_suffix(*node, topic).is_some())
+    }
+
     /// Returns whether a former owner may still hold acknowledged messages of the topic, even if
     /// the topic appears empty.
     pub fn awaits_recovery(&self, topic: TopicId) -> bool {

@@ -8,7 +8,8 @@
 //!
 //! Invariant: a topic's unreplicated messages stay on disk until its new owner has all of them, or
 //! they are set aside in a file. For a `wal_shipped` topic, that owner must also have uploaded
-//! them. A crash during recovery can publish duplicates.
+//! them. A crash during recovery can publish duplicates. The rest of the topic's log stays until
+//! the new owner has verified the segments that it has adopted from shared storage.
 
 mod sessions;
 mod unconfirmed;
@@ -26,7 +27,7 @@ use danube_catalog::{Catalog, LostOffsets, Topic, UnreplicatedSuffix};
 use danube_core::edge::is_edge_producer;
 use danube_core::intent::Persistence;
 use danube_core::task::attribute::SCHEDULE;
-use danube_core::{Fault, NodeId, Offset, ProducerId, TopicId, TopicName};
+use danube_core::{Epoch, Fault, NodeId, Offset, ProducerId, TopicId, TopicName};
 use danube_protocol::suffix::{Disposition, decide};
 use danube_store::{ReadLimit, Store, TopicLog};
 use danube_wire::peer::Copies;
@@ -55,6 +56,16 @@ const TOPICS_PER_CHANGE: usize = 2_048;
 const BATCH_LIMIT: ReadLimit = ReadLimit { records_max: 1_000, bytes_max: 1 << 20 };
 const END: Offset = Offset(u64::MAX);
 
+/// Where the recovery of a topic resumes after a failed attempt.
+#[derive(Default)]
+struct Progress {
+    /// The first offset to republish. Offsets only grow, so a value left by an earlier suffix is
+    /// harmless.
+    next: Offset,
+    /// The topic's epoch, and the offset below which the owner of that epoch has verified its copy.
+    verified: Option<(Epoch, Offset)>,
+}
+
 fn unreplicated_suffixes(
     view: &Catalog,
     node: NodeId,
@@ -82,9 +93,7 @@ impl SuffixRecovery {
     /// Recovers each unreplicated suffix that the catalog records for this broker. Never returns.
     pub async fn run(self: Arc<Self>) {
         let node = self.catalog.node();
-        // The offset at which each topic resumes after a failed attempt. Offsets only grow, so an
-        // entry left by an earlier suffix is harmless.
-        let mut progress: BTreeMap<TopicId, Offset> = BTreeMap::new();
+        let mut progress: BTreeMap<TopicId, Progress> = BTreeMap::new();
         loop {
             self.catalog.until(|view| unreplicated_suffixes(view, node).next().is_some()).await;
             self.topics.fence();
@@ -94,7 +103,7 @@ impl SuffixRecovery {
                 .collect();
             if let Err(fault) = self.recover_all(&mut progress).await {
                 tracing::warn!(
-                    %fault, "cannot yet republish messages that exist only on this broker's disk"
+                    %fault, "cannot yet republish or verify messages that a failover left here"
                 );
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -102,7 +111,7 @@ impl SuffixRecovery {
     }
 
     /// Recovers the topics in batches. A topic that fails does not hold up the others.
-    async fn recover_all(&self, progress: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
+    async fn recover_all(&self, progress: &mut BTreeMap<TopicId, Progress>) -> Result<(), Fault> {
         // One read of the confirmed upload position serves all topics, because it does not advance
         // while a topic's recovery depends on it.
         let confirmed_end = self.confirmed_end().await?;
@@ -127,7 +136,7 @@ impl SuffixRecovery {
     /// writes. Maps the end of each copy to the affected `topics`.
     fn lost_logs(
         &self,
-        topics: &BTreeMap<TopicId, Offset>,
+        topics: &BTreeMap<TopicId, Progress>,
         confirmed_end: u64,
     ) -> BTreeMap<u64, BTreeSet<TopicId>> {
         let view = self.catalog.view();
@@ -145,11 +154,13 @@ impl SuffixRecovery {
 
     async fn recover_batch(
         &self,
-        batch: &mut [(&TopicId, &mut Offset)],
+        batch: &mut [(&TopicId, &mut Progress)],
         confirmed_end: u64,
     ) -> Result<(), Fault> {
-        let recoveries: Vec<_> =
-            batch.iter_mut().map(|(id, next)| self.recover(**id, next, confirmed_end)).collect();
+        let recoveries: Vec<_> = batch
+            .iter_mut()
+            .map(|(id, progress)| self.recover(**id, progress, confirmed_end))
+            .collect();
         let outcomes: Vec<_> =
             futures::stream::iter(recoveries).buffer_unordered(TOPICS_MAX).collect().await;
         let done: Vec<TopicId> = outcomes.iter().flatten().copied().collect();
@@ -162,14 +173,35 @@ impl SuffixRecovery {
         outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
-    /// Republishes or sets aside the messages that the topic's new owner lacks, starting at `next`
-    /// and advancing it.
+    /// Has the topic's new owner verify the segments that it may have adopted without reading them.
+    /// Replicas verify their own checksums, and a log without segments can repair none.
+    async fn verify_new_copy(&self, id: TopicId, progress: &mut Progress) -> Result<(), Fault> {
+        let view = self.catalog.view();
+        let Some((_, topic)) = view.topic_by_id(id) else { return Ok(()) };
+        if view.storage().is_none() || !self.store.topic(id, topic.epoch).has_sealed_messages() {
+            return Ok(());
+        }
+        self.topics.assign(id, topic.owner).await;
+        let resumed = progress.verified.filter(|(epoch, _)| *epoch == topic.epoch);
+        let mut from = resumed.map_or(Offset(0), |(_, offset)| offset);
+        while let Some(next) = self.transfers.request_verification(topic, from).await? {
+            from = next;
+            progress.verified = Some((topic.epoch, from));
+        }
+        // The copy may be intact because a repair has removed messages, which the catalog records.
+        self.catalog.current_view().await.map(drop)
+    }
+
+    /// Republishes or sets aside the messages that the topic's new owner lacks, once that broker
+    /// has verified the others.
     async fn recover(
         &self,
         id: TopicId,
-        next: &mut Offset,
+        progress: &mut Progress,
         confirmed_end: u64,
     ) -> Result<TopicId, Fault> {
+        self.verify_new_copy(id, progress).await?;
+        let next = &mut progress.next;
         let view = self.catalog.view();
         let (Some((name, topic)), Some(suffix)) =
             (view.topic_by_id(id), view.unreplicated_suffix(self.catalog.node(), id))

@@ -9,6 +9,7 @@ pub(crate) mod frames;
 mod receive;
 mod send;
 mod stop;
+mod verification;
 
 pub(crate) use frames::{read_frames, read_state};
 
@@ -58,6 +59,7 @@ pub struct Transfers {
     /// current catalog, so that a newer copy is never discarded by mistake.
     incoming: Arc<Mutex<IncomingTopics<TopicLog>>>,
     import_permits: Arc<Semaphore>,
+    verifier: Arc<tokio::sync::Mutex<verification::Verifier>>,
 }
 
 impl TopicMover for Transfers {
@@ -99,6 +101,7 @@ impl Transfers {
             scheduled: Mutex::default(),
             has_scheduled: Notify::new(),
             import_permits: Arc::new(Semaphore::new(receive::IMPORT_PERMITS)),
+            verifier: Arc::default(),
         }
     }
 

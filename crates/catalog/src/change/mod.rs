@@ -47,6 +47,7 @@ mod lose_broker;
 mod open_log;
 mod pause_webhook;
 mod record_log_end;
+mod record_lost_offsets;
 mod record_queue_ends;
 mod register_broker;
 mod register_schema;
@@ -114,6 +115,7 @@ pub use lose_broker::{LOSE_TOPICS_MAX, LoseBroker};
 pub use open_log::OpenLog;
 pub use pause_webhook::PauseWebhook;
 pub use record_log_end::{LOG_END_LEVEL, RecordLogEnd, UPLOADED_END_LEVEL};
+pub use record_lost_offsets::{LOST_OFFSETS_LEVEL, RecordLostOffsets};
 pub use record_queue_ends::{QueueEnd, RecordQueueEnds};
 pub use register_broker::RegisterBroker;
 pub use register_schema::{DESCRIPTION_LEN_MAX, LABEL_LEN_MAX, RegisterSchema, TAGS_MAX};
@@ -325,6 +327,7 @@ pub enum Change {
     RestoreTopics(RestoreTopics),
     ConfigureSubscription(ConfigureSubscription),
     CreateDeadLetterTopic(CreateDeadLetterTopic),
+    RecordLostOffsets(RecordLostOffsets),
 }
 
 impl Change {
@@ -478,6 +481,7 @@ impl Change {
             Change::ConfigureWal(_) => 14,
             Change::AssignTopics(_) | Change::ReleaseTopics(_) => crate::GROUP_MOVE_LEVEL,
             Change::RecordLogEnd(_) => LOG_END_LEVEL,
+            Change::RecordLostOffsets(_) => LOST_OFFSETS_LEVEL,
             Change::RecordQueueEnds(_) => crate::QUEUE_ENDS_LEVEL,
             Change::UpdateReplication(_) => crate::REPLICATION_LEVEL,
             Change::UpdateQueue(
@@ -573,6 +577,7 @@ impl Change {
             Change::FinalizeUpgrade(_) => finalize_upgrade::OUTCOMES,
             Change::ForceMove(_) => force_move::OUTCOMES,
             Change::ForgetTails(_) => forget_tails::OUTCOMES,
+            Change::RecordLostOffsets(_) => record_lost_offsets::OUTCOMES,
             Change::TakeOver(_) => take_over::OUTCOMES,
         }
     }
@@ -649,6 +654,7 @@ impl Change {
             | Change::RegisterBroker(_)
             | Change::TakeOver(_)
             | Change::ForgetTails(_)
+            | Change::RecordLostOffsets(_)
             | Change::FinalizeUpgrade(_)
             | Change::SetBrokerBusy(_)
             | Change::CancelTree(_)
@@ -736,6 +742,7 @@ impl Change {
             Change::FinalizeUpgrade(change) => change.apply(catalog, stamp),
             Change::ForceMove(change) => change.apply(catalog, stamp),
             Change::ForgetTails(change) => change.apply(catalog, stamp),
+            Change::RecordLostOffsets(change) => change.apply(catalog, stamp),
             Change::TakeOver(change) => change.apply(catalog, stamp),
         }
     }
@@ -802,6 +809,7 @@ change_from!(
     LoseBroker,
     TakeOver,
     ForgetTails,
+    RecordLostOffsets,
     ForceMove,
     FinalizeUpgrade,
     ConfigureLoadManager,

@@ -5,6 +5,8 @@ use super::topic_log::TopicLog;
 use crate::compact::adopt::{AdoptedSegment, SealedTopics};
 use crate::compact::snapshot::SnapshotSegment;
 use crate::error::MaintenanceError;
+use crate::topic::export::ExportedFrames;
+use danube_core::Offset;
 use std::io;
 
 impl Store {
@@ -62,5 +64,21 @@ impl Store {
         transfer: impl FnOnce(&[AdoptedSegment]) -> io::Result<()>,
     ) -> Result<(), MaintenanceError> {
         self.compactor.lock().adopt(sealed, topics.iter().map(|log| &*log.topic), transfer)
+    }
+
+    /// Writes the topic's messages in the segment that has `offset` to a new segment, taking them
+    /// from another log. `fetch` returns what that log [exports](TopicLog::export_messages) from an
+    /// offset on. A topic that damage in the old segment has stopped is usable again afterwards.
+    ///
+    /// # Errors
+    /// Returns [`MaintenanceError`] if a disk operation or `fetch` fails, or the other log lacks
+    /// one of the messages.
+    pub fn replace_extent(
+        &self,
+        log: &TopicLog,
+        offset: Offset,
+        fetch: impl FnMut(Offset) -> io::Result<ExportedFrames>,
+    ) -> Result<(), MaintenanceError> {
+        self.compactor.lock().replace_extent(&log.topic, offset.0, fetch)
     }
 }

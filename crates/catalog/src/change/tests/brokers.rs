@@ -17,6 +17,11 @@ fn state(broker: u64, state: BrokerState) -> SetBrokerState {
     SetBrokerState { broker: NodeId(broker), state, reason: "a new disk".into() }
 }
 
+pub(super) fn lost_offsets(first: u64, end: u64) -> RecordLostOffsets {
+    let lost = crate::LostOffsets { first: Offset(first), end: Offset(end) };
+    RecordLostOffsets { topic: TopicId(1), lost }
+}
+
 pub(super) fn lose(broker: u64) -> LoseBroker {
     LoseBroker { broker: NodeId(broker) }
 }
@@ -97,6 +102,7 @@ pub(super) fn rows() -> Vec<Row> {
         ("stale incarnation: precondition", registered(), take_over(3).into()),
         ("forgotten", registered(), ForgetTails { topics: vec![TopicId(1)] }.into()),
         ("unknown broker: not_found", vec![], ForgetTails { topics: vec![] }.into()),
+        ("recorded or skipped", registered(), lost_offsets(3, 5).into()),
         ("broker reachable: precondition", registered(), force(1).into()),
         ("no successor: precondition", vec![register("a").into(), lose(1).into()], force(1).into()),
         ("unknown broker: not_found", vec![], force(1).into()),
