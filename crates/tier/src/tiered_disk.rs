@@ -12,6 +12,7 @@ pub(crate) mod linking;
 mod repair;
 pub(crate) mod retention;
 mod stub;
+mod verification;
 
 pub(crate) use stub::{SegmentFinder, build_stub, find_stub_damage};
 
@@ -217,6 +218,14 @@ impl Disk for TieredDisk {
         let offloaded = stubs.into_iter().map(|stub| stub.with_extension(""));
         let all: BTreeSet<PathBuf> = local.into_iter().chain(offloaded).collect();
         Ok(all.into_iter().collect())
+    }
+
+    fn list_local(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        self.disk.list(dir)
+    }
+
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+        self.disk.free_bytes(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -32,6 +32,7 @@ use crate::progress::UploadProgress;
 use crate::remote_checkpoint::{self, UploadedCheckpoint};
 use crate::remote_store::RemoteStore;
 use crate::scrub::{ScrubStop, Scrubber};
+use crate::tiered_disk::retention::OffloadCheck;
 use checkpointer::{CheckpointStep, Checkpointer, PendingStep, TakenCheckpoint};
 use chunk_queue::{ChunkQueue, JournalRead, ReadRequest};
 use danube_store::{LogSnapshotter, MaintenanceError, WalReader};
@@ -95,6 +96,7 @@ pub struct LogUploader {
     /// Notified when a producer waits for its write to be uploaded.
     flush_requested: Arc<Notify>,
     costs: Arc<StorageCosts>,
+    offload: Option<OffloadOptions>,
 }
 
 /// The state that exists only while [`LogUploader::run`] runs.
@@ -108,7 +110,7 @@ struct RunState {
 impl LogUploader {
     /// Creates the uploader for a log generation that this broker has
     /// [begun](crate::begin_generation). Progress is published on `progress_tx`. Offloading, if
-    /// enabled, starts here, in tasks that end when the uploader is dropped.
+    /// enabled, runs in tasks that end when the uploader is dropped.
     pub fn new(
         store: RemoteStore,
         generation: u64,
@@ -139,7 +141,13 @@ impl LogUploader {
         let scrubber = scrub.map(|ScrubOptions { backend, health, interval }| {
             Scrubber::new(store.clone(), generation, backend, health, interval)
         });
-        let uploader = LogUploader {
+        if let Some(OffloadOptions { disk, .. }) = &offload {
+            disk.set_remote_store(store.clone());
+            disk.set_segment_finder(|store, number| {
+                Box::pin(remote_checkpoint::find_segment(store, number))
+            });
+        }
+        LogUploader {
             packer,
             scrubber,
             chunks: ChunkQueue::new(catalog_snapshot, mode.chunk_bytes()),
@@ -154,18 +162,12 @@ impl LogUploader {
             store,
             generation,
             mode,
-        };
-        if let Some(offload) = offload {
-            uploader.start_offloading(offload);
+            offload,
         }
-        uploader
     }
 
-    fn start_offloading(&self, OffloadOptions { disk, retention, linker }: OffloadOptions) {
-        disk.set_remote_store(self.store.clone());
-        disk.set_segment_finder(|store, number| {
-            Box::pin(remote_checkpoint::find_segment(store, number))
-        });
+    fn start_offloading(&mut self, snapshotter: &Arc<LogSnapshotter>) {
+        let Some(OffloadOptions { disk, retention, linker }) = self.offload.take() else { return };
         if self.mode.is_replicas() {
             let files = self.checkpointer.watch_files();
             tokio::spawn(Arc::clone(&disk).run_repair(self.store.clone(), files));
@@ -174,7 +176,12 @@ impl LogUploader {
             let files = self.checkpointer.watch_files();
             tokio::spawn(Arc::clone(&disk).run_linking(self.store.clone(), linker, files));
         }
-        tokio::spawn(disk.run_retention(self.checkpointer.watch_files(), retention));
+        let check = if self.mode.is_replicas() {
+            OffloadCheck::Size
+        } else {
+            OffloadCheck::Content(Arc::downgrade(snapshotter))
+        };
+        tokio::spawn(disk.run_retention(self.checkpointer.watch_files(), retention, check));
     }
 
     /// Returns the handle that a caller notifies to request an immediate upload.
@@ -218,6 +225,7 @@ impl LogUploader {
             interval,
             timing: UploadTiming::new(Instant::now(), self.mode.chunk_bytes()),
         };
+        self.start_offloading(&state.snapshotter);
         self.chunks.start_at(wal_reader.bytes_journaled());
         loop {
             wal_reader = self.read_if_due(wal_reader, &mut state.timing).await?;

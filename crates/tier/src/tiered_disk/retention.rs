@@ -1,16 +1,18 @@
 //! Local retention: decides which uploaded segments stay on the local disk.
 //!
 //! Invariant: a segment is offloaded only if the newest remote checkpoint references it and the
-//! object store has just confirmed that it is stored.
+//! object store has just returned the same bytes. Replicas, which verify their own checksums, only
+//! confirm that it is stored.
 
 use super::{TieredDisk, must_stay_local};
 use crate::objects::REQUEST_TIMEOUT;
 use danube_core::WallMs;
+use danube_store::LogSnapshotter;
 use object_store::ObjectStoreExt;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -50,6 +52,14 @@ impl LocalRetention {
     }
 }
 
+/// What is checked before a segment is offloaded.
+pub(crate) enum OffloadCheck {
+    /// The object's size.
+    Size,
+    /// The object's content. If that differs, a snapshot of the log shows which copy is damaged.
+    Content(Weak<LogSnapshotter>),
+}
+
 /// A sealed log file that is fully uploaded to the object store.
 #[derive(Debug, Clone)]
 pub(crate) struct UploadedSegment {
@@ -68,6 +78,7 @@ impl TieredDisk {
         self: Arc<Self>,
         mut files: watch::Receiver<Vec<UploadedSegment>>,
         mut retention: watch::Receiver<LocalRetention>,
+        check: OffloadCheck,
     ) {
         loop {
             let changed = tokio::select! {
@@ -80,7 +91,7 @@ impl TieredDisk {
             }
             let files = files.borrow_and_update().clone();
             let retention = *retention.borrow_and_update();
-            if let Err(error) = self.apply_retention(files, retention).await {
+            if let Err(error) = self.apply_retention(files, retention, &check).await {
                 tracing::warn!(
                     %error,
                     "failed to offload or download a segment while applying local retention"
@@ -93,6 +104,7 @@ impl TieredDisk {
         self: &Arc<Self>,
         mut files: Vec<UploadedSegment>,
         retention: LocalRetention,
+        check: &OffloadCheck,
     ) -> io::Result<()> {
         let disk = Arc::clone(self);
         if !retention.is_limited() {
@@ -103,7 +115,7 @@ impl TieredDisk {
             files
         });
         for file in retention.select_for_offload(local.await?) {
-            if self.is_stored(&file).await? {
+            if self.is_stored(&file, check).await? {
                 let disk = Arc::clone(self);
                 tokio::task::spawn_blocking(move || disk.offload(&file.path, &file.object))
                     .await??;
@@ -135,10 +147,14 @@ impl TieredDisk {
     }
 
     /// Returns whether the object store has the whole segment. If not, the scrub uploads it again.
-    async fn is_stored(&self, file: &UploadedSegment) -> io::Result<bool> {
+    async fn is_stored(&self, file: &UploadedSegment, check: &OffloadCheck) -> io::Result<bool> {
         let Some(store) = self.blocks.store.lock().clone() else { return Ok(false) };
         match tokio::time::timeout(REQUEST_TIMEOUT, store.head(&(*file.object).into())).await? {
-            Ok(found) => Ok(found.size == file.len),
+            Ok(found) if found.size != file.len => Ok(false),
+            Ok(_) => match check {
+                OffloadCheck::Size => Ok(true),
+                OffloadCheck::Content(log) => self.verify_object(&store, file, log).await,
+            },
             Err(object_store::Error::NotFound { .. }) => Ok(false),
             Err(error) => Err(io::Error::other(error)),
         }

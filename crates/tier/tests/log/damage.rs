@@ -234,6 +234,30 @@ async fn a_segment_is_not_offloaded_while_its_object_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_offload_replaces_a_corrupt_object_but_never_an_intact_one() {
+    let owner = Owner::start().await;
+    let segments = owner.objects("data").await;
+    let read = async |at| owner.store.get(at).await.unwrap().bytes().await.unwrap();
+    let intact = [read(&segments[0]).await, read(&segments[1]).await];
+    let corrupt = |bytes: &[u8]| {
+        let mut bytes = bytes.to_vec();
+        bytes[30_000] ^= 1;
+        bytes
+    };
+    let files = std::fs::read_dir(owner.dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    let mut copies = files.filter(|path| std::fs::read(path).is_ok_and(|bytes| bytes == intact[0]));
+    let local = copies.next().unwrap();
+    std::fs::write(&local, corrupt(&intact[0])).unwrap();
+    owner.store.put(&segments[1], corrupt(&intact[1]).into()).await.unwrap();
+
+    owner.retention.send_replace(LocalRetention { bytes_max: Some(0), since: None });
+    let offloaded = || owner.disk.count_offloaded(owner.dir.path()).unwrap();
+    until(async || offloaded() >= segments.len() - 1).await;
+    assert!(local.exists());
+    assert!([read(&segments[0]).await, read(&segments[1]).await] == intact);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_fenced_owner_neither_uploads_nor_repairs_after_its_fence_is_deleted() {
     for publishes in [true, false] {
         let mut owner = Owner::start().await;
