@@ -5,7 +5,7 @@
 //! a broker uses them. A counter that is ahead of the clock advances to the clock's reading plus a
 //! multiple of a fixed period, so that two restores still differ by the time between them.
 
-use crate::{Catalog, Topic};
+use crate::{Catalog, Companion, Topic};
 use danube_core::position::Rfc3339;
 use danube_core::schema::SubjectName;
 use danube_core::{Delivery, Fault, Offset, TopicName, WallMs};
@@ -139,6 +139,20 @@ impl Catalog {
             subject.next_version = advance_u32(unused, now, VERSION_PERIOD)?;
         }
         Ok(())
+    }
+
+    /// Returns the lowest offset for new messages of the topic `name`.
+    ///
+    /// A restore cannot advance the offsets of a queue's output if that is newer than the restored
+    /// catalog. Readers hold those offsets in their event ids, so the output follows its queue.
+    pub fn first_unused_offset(&self, name: &TopicName, topic: &Topic) -> Offset {
+        if self.logs_lost > 0
+            && let Some((Companion::Output, queue)) = Companion::of(name)
+            && let Some((_, queue)) = self.topic_by_id(queue)
+        {
+            return topic.first_offset.max(queue.first_offset);
+        }
+        topic.first_offset
     }
 
     /// Returns an amount, derived from the time of the restore, to add to the offsets of

@@ -124,3 +124,23 @@ fn a_takeover_skips_the_task_ids_of_a_namespace_that_was_not_uploaded() {
     assert!(next_offset(&mut catalog, "/shop/jobs", Some(Intent::TaskQueue)) > 1 << 40);
     assert_eq!(catalog.level, crate::QUEUE_ENDS_LEVEL);
 }
+
+#[test]
+fn output_that_the_backup_lacks_repeats_no_offset() {
+    let first_of_output = |catalog: &mut Catalog| {
+        let queue = catalog.topic(&name(JOBS)).unwrap().id;
+        apply(catalog, crate::change::UpdateQueue::KeepOutput { topic: queue });
+        let output = Companion::Output.topic(queue);
+        catalog.first_unused_offset(&output, catalog.topic(&output).unwrap()).0
+    };
+    let mut original = Catalog::default();
+    next_offset(&mut original, JOBS, Some(Intent::TaskQueue));
+    let mut first = restore(&original, NOW_MS).unwrap();
+    let mut second = restore(&original, NOW_MS + 1_000).unwrap();
+    assert_eq!(first_of_output(&mut original), 0);
+    let after_first = first_of_output(&mut first);
+    assert!(after_first >= LOST_LOG_OFFSET_GAP);
+    assert!(first_of_output(&mut second) > after_first + 1_000_000);
+    let mut chained = restore(&first, NOW_MS + 2_000).unwrap();
+    assert!(first_of_output(&mut chained) >= after_first + LOST_LOG_OFFSET_GAP);
+}

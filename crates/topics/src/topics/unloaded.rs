@@ -27,8 +27,9 @@ impl Topics {
     /// cleanup (sweeps). Call it before the log is used or gets its retention policy.
     pub(crate) fn prepare_log(&self, view: &Catalog, name: &TopicName, topic: &Topic) {
         self.begin_log(topic);
-        if topic.first_offset > Offset(0) {
-            self.deps.store.set_min_offsets([(topic.id, topic.first_offset)]);
+        let first = view.first_unused_offset(name, topic);
+        if first > Offset(0) {
+            self.deps.store.set_min_offsets([(topic.id, first)]);
         }
         self.announce_to_sweeps(view, name, topic);
     }
@@ -38,6 +39,7 @@ impl Topics {
         let log = self.deps.store.topic(topic.id, topic.epoch);
         let settings = self.deps.catalog.settings(view, name, topic);
         let has_trees = FeatureMark::Trees.is_in(&log);
+        log.set_holds_tasks(topic.has_task_intent());
         log.set_retention(settings.retention(topic, |id| log.has_subscription(id), has_trees));
         log.set_persistence(settings.persistence.value);
     }

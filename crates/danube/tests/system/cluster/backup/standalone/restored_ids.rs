@@ -2,7 +2,8 @@
 
 use super::{Broker, JOBS, WORKERS, until};
 use crate::harness::Node;
-use danube_sdk::Client;
+use crate::wire::within;
+use danube_sdk::{Client, Outcome, OutputEvent, Task};
 use std::collections::BTreeSet;
 
 const LIVE: &str = "/default/live";
@@ -89,5 +90,45 @@ fn by_default_task_ids_jump_but_not_schema_versions_or_new_streams() {
         assert!(broker.register("count", "long").ends_with("version 2"));
         broker.node = broker.restore(&[]);
         until("the restore has warned", || broker.node.stderr().contains("--restore-unique-ids"));
+    }
+}
+
+/// Runs the queue's only task, which emits `text`. Returns the events that follow the id `after`.
+fn run_and_read(
+    node: &Node,
+    task: &str,
+    text: &'static str,
+    after: Option<&str>,
+) -> Vec<OutputEvent> {
+    tokio::runtime::Runtime::new().expect("threads").block_on(async {
+        let client = Client::builder(&node.addresses().broker).build().expect("well formed");
+        let worker = client.worker(JOBS, WORKERS).start(move |task: Task| async move {
+            task.emit("main", &[text]).await?;
+            Ok(Outcome::Reply(text.into()))
+        });
+        let _worker = worker.await.expect("starts");
+        client.result(task, super::TIMEOUT).await.expect("the task ends");
+        let mut events: Vec<OutputEvent> = Vec::new();
+        while events.last().is_none_or(|event| event.kind != "end") {
+            let after = events.last().map(|event| event.id.as_str()).or(after);
+            let more = within("the output", client.output(task, after)).await.expect("readable");
+            events.extend(more);
+        }
+        events
+    })
+}
+
+#[test]
+fn a_reader_gets_a_gap_after_output_that_is_newer_than_the_backup() {
+    let mut broker = Broker::start("");
+    let task = broker.submit(JOBS);
+    broker.back_up("");
+    let mut events = run_and_read(&broker.node, &task, "original", None);
+    for text in ["first restore", "second restore"] {
+        let last = events.iter().rfind(|event| event.kind == "chunks").expect("chunks").id.clone();
+        broker.node = broker.restore(&[]);
+        events = run_and_read(&broker.node, &task, text, Some(&last));
+        assert_eq!(events[0].kind, "gap", "{events:?}");
+        assert!(events.iter().any(|event| event.chunks == [format!("{text:?}")]), "{events:?}");
     }
 }
