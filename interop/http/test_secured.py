@@ -89,6 +89,14 @@ class SecuredCluster(unittest.TestCase):
         keys = ("who", "from", "call", "on", "outcome", "why")
         return [(*map(entry.get, keys), broker) for broker, log in enumerate(logs) for entry in json.loads(log)]
 
+    def test_the_list_of_brokers_needs_any_permission(self) -> None:
+        with Api(self.gateway, self.gateway.grant("reader", "ReadPayload")) as reader:
+            self.assertCountEqual(reader.get("/brokers").json()["brokers"], [broker.http_url for broker in self.brokers])
+        powerless = self.gateway.ctl("security", "tokens", "issue", "--subject", "powerless", "--ttl", "1h")
+        for token, status in (None, 401), (powerless, 403):
+            with Api(self.gateway, token) as api:
+                self.assertEqual(api.get("/brokers").status_code, status)
+
     def test_every_route_is_authorized_and_audited_like_its_rpc(self) -> None:
         task = self.api.publish(self.topic)
         receipt = self.api.pull(self.topic)[0]["receipt"]
@@ -144,8 +152,8 @@ class SecuredCluster(unittest.TestCase):
             # An invalid name has the same outcome at each call.
             ("ManageTopic", f"{path}:subscribe", {"subscription": ""}, "danube.control.v1.Control/CreateSubscription", topic),
         ]
-        # `/publish` has a test of its own, and `/openapi.json` needs no token.
-        self.assertEqual(len(routes) + len(SCHEMA_ROUTES) + 2, len(self.api.get("/openapi.json").json()["paths"]))
+        # `/publish` and `/brokers` have tests of their own, and `/openapi.json` needs no token.
+        self.assertEqual(len(routes) + len(SCHEMA_ROUTES) + 3, len(self.api.get("/openapi.json").json()["paths"]))
         callers = [({name}, self.gateway.grant(name, name)) for name in PERMISSIONS]
         callers += [(set(PERMISSIONS), self.token), (set(), None)]
         callers += [(set(), self.gateway.grant("elsewhere", "Produce,Consume,ManageTopic", resource="/default/other"))]

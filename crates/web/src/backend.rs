@@ -14,7 +14,7 @@ use danube_broker_admin::{Admin, TaskAdminService};
 use danube_broker_api::queues::{Malformed, Operation, QueueService};
 use danube_broker_api::schemas::{NativeSchemas, Registry};
 use danube_broker_api::tasks::TaskService;
-use danube_broker_node::CatalogClient;
+use danube_broker_node::{Availability, CatalogClient};
 use danube_broker_registry::Schemas;
 use danube_catalog::Catalog;
 use danube_core::{Fault, FaultKind, NodeId, TopicName, WallMs};
@@ -38,6 +38,7 @@ pub struct Backend {
     pub schemas: Arc<Schemas>,
     pub catalog: CatalogReader,
     pub access: Arc<AccessControl>,
+    pub availability: Arc<Availability>,
     pub node: NodeId,
     /// When this broker began to serve. An SQS move task that it started before then is no longer
     /// running.

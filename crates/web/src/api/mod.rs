@@ -1,6 +1,7 @@
 //! The HTTP API below `/v1/`. The table in [`routes`] drives both dispatch and the OpenAPI
 //! document.
 
+mod brokers;
 mod call;
 mod consumers;
 mod depth;
@@ -33,7 +34,7 @@ use axum::response::Response;
 use call::Call;
 use danube_broker_access::guard::CallHead;
 use danube_core::Fault;
-use danube_wire::peer::{BROKERS, LISTED_BROKERS_MAX};
+use danube_wire::peer::BROKERS;
 pub(crate) use response::error_response;
 use routes::{Content, ROUTES};
 use std::sync::Arc;
@@ -103,19 +104,9 @@ async fn dispatch(backend: &Arc<Backend>, request: Request) -> Result<Response, 
     })
     .await?;
     if route.lists_brokers()
-        && let Some(urls) = broker_urls(backend)
+        && let Some(urls) = brokers::header(backend)
     {
         response.headers_mut().insert(BROKERS, urls);
     }
     Ok(response)
-}
-
-/// Lists the HTTP addresses of a cluster's brokers, except those that clients reach through a
-/// proxy.
-fn broker_urls(backend: &Backend) -> Option<HeaderValue> {
-    let view = backend.catalog.view();
-    let direct = view.brokers().filter(|(_, broker)| broker.at.proxy.is_none());
-    let urls: Vec<_> =
-        direct.take(LISTED_BROKERS_MAX).map(|(_, broker)| broker.at.http.as_str()).collect();
-    HeaderValue::try_from(urls.join(",")).ok().filter(|urls| !urls.is_empty())
 }

@@ -6,8 +6,8 @@ use super::json::{
 };
 use super::url::Target;
 use super::{
-    consumers, depth, events, leases, openapi, output, publish, publish_entries, schemas, sessions,
-    settle, setup, steps, task_admin, tasks, workflows,
+    brokers, consumers, depth, events, leases, openapi, output, publish, publish_entries, schemas,
+    sessions, settle, setup, steps, task_admin, tasks, workflows,
 };
 use axum::response::Response;
 use danube_catalog::access::{Access, of_method};
@@ -575,6 +575,18 @@ pub(super) static ROUTES: &[Route] = &[
         request: Content::Json(schema::<schemas::ConvertRequest>),
         response: Content::Json(schema::<schemas::ConvertResponse>),
         handler: |call| Box::pin(schemas::decode(call)),
+    },
+    Route {
+        id: "listBrokers",
+        target: Target::Fixed("/v1/brokers"),
+        rpc: None,
+        description: "Lists the brokers of the cluster. Fails with `retry` if this one cannot \
+                      serve. Needs any permission.",
+        query: &[],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<brokers::BrokerList>),
+        handler: |call| Box::pin(brokers::list(call)),
     },
     Route {
         id: "openapi",
