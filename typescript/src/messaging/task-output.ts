@@ -67,12 +67,12 @@ export async function* output<Chunk>(
   let { after } = options;
   for (let failures = 0; !isStopped();) {
     try {
-      const open = (url: string) => transport.exchange(url, undefined, { signal }, (response) => response);
+      const open = (url: string) => transport.openStream(url, signal);
       const route = { task, action: "output", query: { after, subscription } };
       const opened = requestTask(transport, route, open, { signal, timeoutMs: Infinity });
-      const response = await explained(transport, task, opened);
-      if (response.status === 204) return;
-      for await (const { id = "", event = "chunks", data } of fieldsOf(response, [signal, transport.closed])) {
+      const stream = await explained(transport, task, opened);
+      if (stream.response.status === 204) return;
+      for await (const { id = "", event = "chunks", data } of fieldsOf(transport, stream, signal)) {
         if (isStopped()) return;
         if (!data) continue;
         if (event === "error") {

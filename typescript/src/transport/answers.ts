@@ -23,6 +23,7 @@ const hasConverted = ({ type, results }: Fields) => typeof type === "string" && 
 const FORMS: Record<string, (answer: Fields) => boolean> = {
   attach: ({ topics }) => Array.isArray(topics),
   batch: hasResults,
+  brokers: ({ brokers }) => Array.isArray(brokers),
   cancel: ({ interrupted }) => typeof interrupted === "number",
   decode: hasConverted,
   encode: hasConverted,

@@ -7,9 +7,8 @@ import { checkDataType, type DataType } from "../values/codec.js";
 import { topicPath } from "../values/names.js";
 import { checkNames, type Optional } from "../values/options.js";
 import type { ReaderVersion } from "../values/schema-options.js";
-import type { HttpResponse } from "./answers.js";
 import { after, backoffMs, onAbort, sleep } from "./async.js";
-import { errorOf, type Transport } from "./transport.js";
+import { errorOf, type EventStream, type Transport } from "./transport.js";
 import type { Fault, Stored } from "./wire.js";
 
 /** A connection without even a keep-alive comment for this long counts as broken. */
@@ -40,8 +39,8 @@ export async function* events<T>(
     try {
       await decoder.checkBroker(signal);
       const path = `${topicPath(topic, "events")}?from=${encodeURIComponent(from)}`;
-      const response = await transport.exchange(path, undefined, { signal }, (response) => response);
-      for await (const { id, event, data } of fieldsOf(response, [signal, transport.closed])) {
+      const stream = await transport.openStream(path, signal);
+      for await (const { id, event, data } of fieldsOf(transport, stream, signal)) {
         if (hasEnded()) return;
         if (!data) continue;
         if (event === "error") {
@@ -69,13 +68,20 @@ export async function* events<T>(
 
 /** Yields the fields of each complete event, until the connection ends for any reason. */
 export async function* fieldsOf(
-  response: HttpResponse,
-  signals: (AbortSignal | undefined)[],
+  transport: Transport,
+  stream: EventStream,
+  signal: AbortSignal | undefined,
 ): AsyncGenerator<Record<string, string>> {
+  const { response } = stream;
   if (!response.body) return;
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   const cancel = () => void reader.cancel().catch(() => undefined);
-  const cleanups = [cancel, ...signals.map((signal) => onAbort(signal, cancel))];
+  const cleanups = [
+    cancel,
+    onAbort(signal, cancel),
+    onAbort(transport.closed, cancel),
+    transport.watchStream(stream, cancel),
+  ];
   try {
     for (let rest = ""; ;) {
       const chunk = await reader

@@ -10,6 +10,7 @@ import { Brokers } from "./brokers.js";
 import { Connections } from "./connections.js";
 import { processHeader } from "./identity.js";
 import type { Log } from "./log.js";
+import { Monitor, type Probed } from "./monitor.js";
 import { netInPlaceOfFetch } from "./plain-fetch.js";
 import { reasonCode } from "./reasons.js";
 import type { Send } from "./tls.js";
@@ -20,6 +21,10 @@ export const RESPONSE_MS = 20_000;
 /** The shortest interval between warnings that a proxy or another service has responded in place of the broker. */
 const WARNING_MS = 30_000;
 const TRANSIENT = ["retry", "internal"];
+/** How long a broker may take to respond to a probe, before it counts as silent. */
+const SILENT_MS = 8_000;
+/** What a broker says that cannot serve any request. */
+const CANNOT_SERVE = "connect to another broker";
 
 export type Token = string | (() => string | Promise<string>);
 export type Limits = Optional<{ timeoutMs: number; signal: AbortSignal }>;
@@ -42,6 +47,12 @@ export interface Settings {
   fetch: typeof fetch | undefined;
   logger: Log;
   bigints: boolean | undefined;
+}
+
+/** A stream of server-sent events, and the address of its broker. */
+export interface EventStream {
+  response: HttpResponse;
+  url: string;
 }
 
 export type Route = Pick<Settings, "urls" | "discover" | "ca">;
@@ -77,6 +88,7 @@ export class Transport {
   readonly #closing = new AbortController();
   readonly closed: AbortSignal = this.#closing.signal;
   readonly #brokers: Brokers;
+  readonly #monitor: Monitor;
   readonly #connections = new Map<string, Connections>();
   #trusting: Send | undefined;
   #nextWarningAt = 0;
@@ -86,6 +98,7 @@ export class Transport {
   constructor(settings: Settings) {
     this.#settings = settings;
     this.#brokers = new Brokers(settings.urls);
+    this.#monitor = new Monitor(this.#brokers, (url) => this.#probe(url));
     this.logger = settings.logger;
     this.timeoutMs = settings.timeoutMs;
     this.readInteger = integerReader(settings.bigints, settings.logger);
@@ -99,6 +112,7 @@ export class Transport {
 
   close(): void {
     this.#closing.abort(new DanubeError("the client was closed"));
+    this.#monitor.close();
     for (const connections of this.#connections.values()) connections.close();
   }
 
@@ -143,12 +157,22 @@ export class Transport {
     return this.exchange(path, body, limits, (_, answer) => answer as T);
   }
 
+  /** Opens a stream of server-sent events. */
+  openStream(path: string, signal: AbortSignal | undefined): Promise<EventStream> {
+    return this.exchange(path, undefined, { signal }, (response, _, url) => ({ response, url }));
+  }
+
+  /** Calls `abort` if the stream's broker is silent or cannot serve. Returns a function that ends the watch. */
+  watchStream({ url }: EventStream, abort: () => void): () => void {
+    return this.#monitor.watch(url, abort);
+  }
+
   /** Sends one request, and passes a broker's successful response and its parsed JSON to `read`. */
   async exchange<T>(
     path: string,
     body: string | undefined,
     { timeoutMs = RESPONSE_MS, signal, headers: given, isOptional }: RequestSettings,
-    read: (response: HttpResponse, answer: unknown) => T,
+    read: (response: HttpResponse, answer: unknown, url: string) => T,
   ): Promise<T> {
     const { discover, token } = this.#settings;
     const url = this.#brokers.current;
@@ -157,6 +181,7 @@ export class Transport {
     const cleanups = [
       onAbort(signal, abort),
       onAbort(this.closed, abort),
+      this.#monitor.watch(url, abort),
       afterReading(timeoutMs, () => abort(new Error(`no response within ${timeoutMs / 1000} s`))),
     ];
     try {
@@ -173,18 +198,49 @@ export class Transport {
       const answer = await answerOf(path, response);
       this.#hasReachedBroker = true;
       if (discover) this.#brokers.learn(url, response.headers.get("x-danube-brokers"));
-      return read(response, answer);
+      this.#monitor.responded(url);
+      return read(response, answer, url);
     } catch (thrown) {
       signal?.throwIfAborted();
       this.closed.throwIfAborted();
       if (thrown instanceof Refused) throw thrown;
       if (isOptional && thrown instanceof Foreign && thrown.status < 500) throw thrown;
-      this.#brokers.leave(url);
       const cause = asError(asError(thrown).cause ?? thrown);
+      this.#brokers.leave(url, isDown(cause));
       this.lastFailure = new Unavailable(`broker at ${url}: ${explain(cause)}`, { cause });
       if (this.#isWrongAddress(cause)) throw new Refused(this.lastFailure.message);
       if (cause instanceof Foreign && cause.status < 500) this.#warn(this.lastFailure);
       throw this.lastFailure;
+    } finally {
+      for (const cleanup of cleanups) cleanup();
+    }
+  }
+
+  /** Asks a broker for the list of brokers, which also shows whether it serves. */
+  async #probe(url: string): Promise<Probed> {
+    const { discover, token } = this.#settings;
+    const request = new Cancellation();
+    const silence = new Error(`no response to a probe within ${SILENT_MS / 1000} s`);
+    const cleanups = [onAbort(this.closed, (reason) => request.abort(reason))];
+    let isSent = false;
+    try {
+      const current = typeof token === "function" ? await callToken(token, AbortSignal.timeout(RESPONSE_MS)) : token;
+      const headers = this.#headers(false, current);
+      cleanups.push(afterReading(SILENT_MS, () => request.abort(silence)));
+      isSent = true;
+      const response = await this.#send(url, "/v1/brokers", headers, undefined, request);
+      if (!response.ok) {
+        const failure = await failureOf(url, undefined, response);
+        if (failure instanceof DanubeError) return { state: response.status < 500 ? "refused" : "unreachable" };
+        if (failure.message.includes(CANNOT_SERVE)) return { state: "unable", reason: errorOf(failure) };
+        return { state: failure.kind === "retry" ? "unreachable" : "refused" };
+      }
+      const { brokers } = (await answerOf("/v1/brokers", response)) as { brokers: string[] };
+      if (discover) this.#brokers.learn(url, brokers.join());
+      return { state: "serving" };
+    } catch {
+      if (!isSent) return { state: "unsent" };
+      return request.signal.reason === silence ? { state: "silent", reason: silence } : { state: "unreachable" };
     } finally {
       for (const cleanup of cleanups) cleanup();
     }
@@ -260,6 +316,11 @@ async function callToken(token: Exclude<Token, string>, signal: AbortSignal): Pr
   } catch (cause) {
     throw new Unavailable(`the token function failed: ${asError(cause).message}`);
   }
+}
+
+/** Returns whether a failure shows that no request can succeed at its address now. */
+function isDown(cause: Error): boolean {
+  return cause instanceof Foreign || !(cause instanceof Unavailable) || cause.message.includes(CANNOT_SERVE);
 }
 
 function explain({ message }: Error): string {
