@@ -83,13 +83,18 @@ impl ClientOptions {
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Status> {
-        match tokio::time::timeout(self.call_timeout, call).await {
-            Ok(response) => response.map(Response::into_inner),
-            Err(_) => Err(Status::deadline_exceeded(format!(
-                "no response within {:?}",
-                self.call_timeout
-            ))),
-        }
+        call_within(self.call_timeout, call).await
+    }
+}
+
+/// Like [`ClientOptions::call`], with another timeout.
+pub(crate) async fn call_within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(limit, call).await {
+        Ok(response) => response.map(Response::into_inner),
+        Err(_) => Err(Status::deadline_exceeded(format!("no response within {limit:?}"))),
     }
 }
 

@@ -295,6 +295,9 @@ class Cluster:
         target = [("x-danube-broker-url", behind)] if behind else []
         stream = await channel.open(SESSION, [*metadata, process_header(), *target])
         stream.ended.add_done_callback(lambda ended: self._session_ended(url, behind, ended.result()))
+        if self._is_direct(url) and self._brokers.is_avoided(url, time.monotonic()):
+            # Lookups name a silent broker until its topics have failed over, so it gets no more time than a lookup.
+            asyncio.get_running_loop().call_later(LOOKUP_S, stream.cancel_if_unanswered)
         session = self._sessions[url, behind, kind] = Session(url, SessionStream(channel, stream, [*metadata, *target]))
         return session
 

@@ -11,6 +11,7 @@ mod pace;
 
 pub(crate) use pace::SendUrgency;
 
+use crate::connection::call_within;
 use crate::error::{Error, SessionFailure};
 use crate::session::cluster::{BrokerRoute, ClusterConnections};
 use crate::session::consumer::{DeliveryQueue, SessionConsumer};
@@ -332,7 +333,8 @@ impl BrokerSession {
         }
         let opening = stream::open(&mut channel, request, FRAME_LEN_MAX);
         let opening = opening.inspect_ok(|response| self.accepted(cluster, response.metadata()));
-        let mut frames = cluster.options.call(opening).await.map_err(failed)?;
+        let limit = cluster.accept_timeout(&self.route);
+        let mut frames = call_within(limit, opening).await.map_err(failed)?;
         tracing::debug!(broker = url, "session is open");
         while let Some(frame) = frames.message().await.map_err(failed)? {
             self.handle_frame(frame);

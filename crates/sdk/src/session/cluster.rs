@@ -39,6 +39,8 @@ const BROKER_HEADER: &str = "x-danube-broker-url";
 
 /// Time to wait for a broker's response before also querying the next broker.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// Time in which a broker that has just failed must accept a session.
+const RECOVERED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The brokers and connections that a client shares with its producers and consumers.
 #[derive(Debug)]
@@ -210,9 +212,7 @@ impl ClusterConnections {
     /// Returns the session with the bootstrap broker, starting one if none is open. Returns `None`
     /// while that broker is silent, or has just failed.
     pub(crate) fn bootstrap_session(self: &Arc<ClusterConnections>) -> Option<Arc<BrokerSession>> {
-        if self.is_bootstrap_silent.load(Ordering::Relaxed)
-            || self.brokers.lock().is_avoided(&self.url, Instant::now())
-        {
+        if self.is_bootstrap_silent.load(Ordering::Relaxed) || self.is_avoided(&self.url) {
             return None;
         }
         let route = self.bootstrap.lock().clone();
@@ -325,8 +325,23 @@ impl ClusterConnections {
     /// Has lookups try the broker of `route` last for a while, because it has ended or refused a
     /// session, or did not respond. Behind a proxy, a lookup cannot choose its broker.
     pub(crate) fn avoid(&self, route: &BrokerRoute) {
-        if !route.proxied {
+        // The time is not extended, or a slow broker might never get more than `RECOVERED_TIMEOUT`.
+        if !route.proxied && !self.is_avoided(&route.connect_url) {
             self.brokers.lock().failed(&route.connect_url, Instant::now());
+        }
+    }
+
+    fn is_avoided(&self, url: &str) -> bool {
+        self.brokers.lock().is_avoided(url, Instant::now())
+    }
+
+    /// Returns how long the broker of `route` may take to accept a session. Lookups name a silent
+    /// broker until its topics have failed over, so one that has just failed gets little time.
+    pub(crate) fn accept_timeout(&self, route: &BrokerRoute) -> Duration {
+        if self.is_avoided(&route.connect_url) {
+            RECOVERED_TIMEOUT.min(self.options.call_timeout)
+        } else {
+            self.options.call_timeout
         }
     }
 

@@ -31,6 +31,9 @@ class Brokers:
         if url in self.urls:
             self._down_at[url] = now
 
+    def is_avoided(self, url: str, now: float) -> bool:
+        return url in self._down_at and now - self._down_at[url] < AVOID_S
+
     def leave(self, url: str, now: float, is_behind_proxy: bool) -> None:
         """Moves on from `url`, if that is the current address."""
         if url != self.current:
@@ -40,4 +43,4 @@ class Brokers:
             # A proxy's address may be the only one that this client can reach.
             self.urls.sort(key=lambda other: other != self.given)
         else:
-            self.urls.sort(key=lambda other: other in self._down_at and now - self._down_at[other] < AVOID_S)
+            self.urls.sort(key=lambda other: self.is_avoided(other, now))

@@ -111,6 +111,10 @@ class Stream:
     def cancel(self) -> None:
         self._connection.end(self, None)
 
+    def cancel_if_unanswered(self) -> None:
+        if not self.answered.is_set():
+            self.cancel()
+
     def receive(self, data: bytes) -> None:
         if not self._received and len(data) == _PREFIX_LEN + int.from_bytes(data[:_PREFIX_LEN]):
             self.on_message(data[_PREFIX_LEN:])
