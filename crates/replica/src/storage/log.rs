@@ -21,6 +21,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// Padding that is written after a small append that extends its file. The next appends overwrite
 /// it without changing file metadata, which makes their fsyncs cheaper.
 const PADDING_BYTES: usize = 256 << 10;
+/// How much of a file is read at once when the log is opened, unless one entry is larger.
+const SCAN_BYTES: u64 = 256 << 10;
 
 pub(super) struct LogFiles {
     disk: Arc<dyn Disk>,
@@ -73,6 +75,35 @@ fn parse(bytes: &[u8], first: u64) -> impl Iterator<Item = (Entry, u64)> {
     })
 }
 
+/// Passes the consecutive intact entries of a file of `len` bytes to `visit`, and returns the byte
+/// offset at which each ends. Holds only a small part of the file in memory.
+fn scan(
+    file: &dyn DiskFile,
+    len: u64,
+    first: u64,
+    visit: &mut impl FnMut(&Entry),
+) -> io::Result<Vec<u64>> {
+    let mut ends: Vec<u64> = Vec::new();
+    let mut wanted = SCAN_BYTES;
+    loop {
+        let at = ends.last().copied().unwrap_or(0);
+        let bytes = record::read_part(file, at, wanted.min(len - at))?;
+        let mut parsed = 0;
+        for (entry, end) in parse(&bytes, first + ends.len() as u64) {
+            visit(&entry);
+            ends.push(at + end);
+            parsed = end;
+        }
+        let rest = &bytes[parsed as usize..];
+        let next_len = (record::HEADER_BYTES + record::declared_len(rest).unwrap_or(0)) as u64;
+        let is_cut_off = next_len > rest.len() as u64 && at + parsed + next_len <= len;
+        if !is_cut_off {
+            return Ok(ends);
+        }
+        wanted = next_len.max(SCAN_BYTES);
+    }
+}
+
 impl LogFiles {
     pub(super) fn create(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         MarkerFile::create(disk, dir, Marker::default())
@@ -102,19 +133,15 @@ impl LogFiles {
             files: Mutex::default(),
         };
         let mut end = start;
-        let mut bytes = Vec::new();
         let mut files = VecDeque::new();
         for first in firsts {
             if first.max(start) != end {
                 return Err(damaged(dir));
             }
             let handle = log.disk.open(&log.path(first))?;
-            bytes = record::read_all(&*handle)?;
-            let ends = parse(&bytes, first)
-                .inspect(|(entry, _)| visit(entry))
-                .map(|(_, end)| end)
-                .collect();
-            let file = LogFile { first, handle, ends, len: bytes.len() as u64 };
+            let len = handle.len()?;
+            let ends = scan(&*handle, len, first, &mut visit)?;
+            let file = LogFile { first, handle, ends, len };
             end = end.max(file.end());
             files.push_back(file);
         }
@@ -126,11 +153,9 @@ impl LogFiles {
             // entries that it will never write back.
             let from = last.offset(synced_end);
             last.len = last.offset(end);
-            if from < last.len {
-                last.handle.write_at(
-                    from,
-                    &mut [IoSlice::new(&bytes[from as usize..last.len as usize])],
-                )?;
+            for at in (from..last.len).step_by(SCAN_BYTES as usize) {
+                let bytes = record::read_part(&*last.handle, at, SCAN_BYTES.min(last.len - at))?;
+                last.handle.write_at(at, &mut [IoSlice::new(&bytes)])?;
             }
             last.handle.set_len(last.len)?;
             last.handle.sync_data()?;

@@ -69,12 +69,20 @@ pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Option<(M, usize)> {
 }
 
 pub(crate) fn read_all(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
-    file.read_new(0, usize::try_from(file.len()?).map_err(io::Error::other)?).map_err(|error| {
-        match error.raw_os_error() {
-            Some(EIO) => io::Error::other(Unreadable(error)),
-            _ => error,
-        }
-    })
+    read_part(file, 0, file.len()?)
+}
+
+/// Reads `len` bytes from offset `at`, which the file must have.
+pub(super) fn read_part(file: &dyn DiskFile, at: u64, len: u64) -> io::Result<Vec<u8>> {
+    let read = file.read_new(at, usize::try_from(len).map_err(io::Error::other)?);
+    let bytes = read.map_err(|error| match error.raw_os_error() {
+        Some(EIO) => io::Error::other(Unreadable(error)),
+        _ => error,
+    })?;
+    if (bytes.len() as u64) < len {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(bytes)
 }
 
 /// Reads and decodes a file that holds one checksummed record. A missing file is reported as

@@ -32,6 +32,8 @@ pub(super) struct Device {
     pub capacity: Option<usize>,
     /// A planted bug: fsyncs of Raft log files do nothing.
     pub ignores_log_syncs: bool,
+    /// The size of the largest read so far.
+    pub largest_read: usize,
 }
 
 impl Device {
@@ -223,7 +225,8 @@ struct MemoryFile {
 
 impl DiskFile for MemoryFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let device = self.disk.device()?;
+        let mut device = self.disk.device()?;
+        device.largest_read = device.largest_read.max(buffer.len());
         if device.content.unreadable.contains(&self.inode) {
             return Err(io::Error::from_raw_os_error(crate::storage::record::EIO));
         }

@@ -61,6 +61,21 @@ async fn a_reopened_log_is_applied_without_its_content_and_replicated_with_it() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn opening_a_log_reads_little_more_than_one_entry_at_a_time() {
+    let disk = Arc::new(MemoryDisk::default());
+    let dir = ReplicaDir { disk: Arc::<MemoryDisk>::clone(&disk), path: "/2".into() };
+    dir.reset(7).unwrap();
+    let (storage, _) = Storage::open(dir.clone(), u64::MAX).unwrap();
+    let sizes = [10, 500_000, 100_000, 100_000, 100_000, 262_000, 0, 500_000].repeat(2);
+    let entries = (0..).zip(sizes).map(|(index, len)| put(index, "log/0", &vec![7; len]));
+    storage.append(entries);
+    storage.sync(storage.last()).await.unwrap();
+    let (reopened, _) = Storage::open(dir, u64::MAX).unwrap();
+    assert_eq!((reopened.ranges(), reopened.last()), (storage.ranges(), storage.last()));
+    assert!(disk.device.lock().largest_read < 501_000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_files_have_the_pinned_bytes() {
     let (dir, storage) = with_two_entries().await;
     let mut index = ObjectIndex::default();
