@@ -24,6 +24,7 @@ use danube_store::Store;
 use danube_wire::peer::peer_client::PeerClient;
 use danube_wire::peer::{Empty, StorageReport};
 use futures::future::{BoxFuture, join_all};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -35,7 +36,7 @@ use tonic::Code;
 /// How long a diagnosis waits for a broker's report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for a broker that takes no part in Raft. It is usually down.
-const SILENT_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+const SILENT_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long [`HealthMonitor::refresh`] reuses a diagnosis.
 const DIAGNOSIS_TTL: Duration = Duration::from_secs(5);
 
@@ -205,7 +206,12 @@ impl HealthMonitor {
                 self.damaged_topics.store(damaged, Relaxed);
             }
             self.checks.read_claim().await;
-            let set_aside = self.checks.describe_set_aside().await;
+            // A report must not wait for a disk that is known to hang.
+            let set_aside = if self.availability.verdict().cause.is_some() {
+                BTreeMap::new()
+            } else {
+                self.checks.describe_set_aside().await
+            };
             StorageReport {
                 replication: self.own_replication(),
                 set_aside: set_aside.into_iter().collect(),

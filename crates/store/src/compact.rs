@@ -314,7 +314,7 @@ impl Compactor {
             if !self.may_compact() {
                 break;
             }
-            if self.dirty && self.shared.lacks_free_space(2 * group.bytes) {
+            if self.dirty && self.shared.missing_bytes(2 * group.bytes) > 0 {
                 // Free the files that the previous group has replaced.
                 self.checkpoint()?;
             }

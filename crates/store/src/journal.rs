@@ -10,9 +10,9 @@ use crate::format::frame::{JournalTip, mark};
 use crate::journal::group::FrameGroup;
 use crate::journal::space::WritePriority;
 use crate::shared::SharedLog;
+use crate::shared::budget::FREE_BYTES;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 pub(crate) mod gather;
 pub(crate) mod group;
@@ -135,6 +135,15 @@ impl Journal {
         tip: JournalTip,
     ) -> Result<(), AppendError> {
         let mut reserved = self.extend(bytes, priority);
+        if reserved.is_err() {
+            self.shared.drain.require_measurement();
+            // While space is low, the budget has admitted every write that gets here.
+            let is_entitled = priority >= WritePriority::Draining || self.shared.drain.is_low();
+            let needed = bytes + priority.headroom(&self.shared.options);
+            if is_entitled && self.shared.release_drain_reserve(needed + FREE_BYTES / 4) {
+                reserved = self.extend(bytes, priority);
+            }
+        }
         if reserved.is_err()
             && priority != WritePriority::Large
             && self.shared.space.reserve_bytes() > 0
@@ -149,21 +158,10 @@ impl Journal {
             }
             reserved = self.extend(bytes, priority);
         }
-        if reserved.is_err() {
-            self.shared.health.out_of_space_count.fetch_add(1, Relaxed);
-        }
         match &reserved {
-            Err(error) if self.shared.space.set_full(true) => {
-                tracing::warn!(
-                    %error,
-                    "the journal's disk is full; accepting only small messages and acks"
-                );
-                self.shared.wake.notify();
-            }
-            Ok(()) if priority == WritePriority::Large && self.shared.space.set_full(false) => {
-                tracing::info!("the journal's disk has free space again");
-            }
-            _ => {}
+            Err(error) => self.shared.record_full_disk(error),
+            Ok(()) if priority == WritePriority::Large => self.shared.clear_full_disk(),
+            Ok(()) => {}
         }
         reserved
     }
@@ -176,6 +174,11 @@ impl Journal {
                 Err(AppendError::io("append to the journal in", &self.shared.options.dir, &error))
             }
         }
+    }
+
+    /// Tells the log's budget how much of the active file is allocated and unused.
+    pub(crate) fn report_allocation(&self) {
+        self.shared.set_allocated(self.active.as_ref().map_or(0, ActiveFile::allocated_bytes));
     }
 
     /// Returns the active file's sequence number and the byte offset of the next write.

@@ -86,6 +86,9 @@ pub struct StoreOptions {
     pub progress_inline_bytes_max: usize,
     /// The limits until the first call of [`Store::limit_space`](crate::Store::limit_space).
     pub space_limits: Option<SpaceLimits>,
+    /// Whether the log refuses publishes early enough that its tasks can still be finished, while
+    /// it has no `space_limits`. Journal files are then smaller on a small disk.
+    pub keeps_drain_space: bool,
     /// Whether compaction, checkpoints and retention run on a maintenance thread. If not, they run
     /// only in [`Store::run_maintenance`](crate::Store::run_maintenance).
     pub background: bool,
@@ -119,6 +122,7 @@ impl StoreOptions {
             large_frame_bytes_min: 32 << 10,
             progress_inline_bytes_max: 64 << 10,
             space_limits: None,
+            keeps_drain_space: false,
             background: true,
             clock: Arc::new(NoClock),
         }

@@ -12,6 +12,7 @@ use crate::options::flush_times::FlushCounters;
 use crate::options::tuning::EffectiveTuning;
 use crate::shared::completion::{Completions, WriteCallback, call_guarded};
 use crate::shared::deferred::DeferredAcks;
+use crate::shared::drain_space::DrainSpace;
 use crate::shared::durability::JournalDurability;
 use crate::shared::health::DiskHealth;
 use crate::shared::journal_files::JournalFiles;
@@ -33,8 +34,10 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 
+pub(crate) mod budget;
 pub(crate) mod completion;
 pub(crate) mod deferred;
+pub(crate) mod drain_space;
 pub(crate) mod durability;
 pub(crate) mod health;
 pub(crate) mod journal_files;
@@ -109,6 +112,18 @@ pub(crate) struct ConfirmRequest {
     pub done: WriteCallback<()>,
 }
 
+/// Why messages are appended, which decides how long a filling disk accepts them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WritePurpose {
+    /// New messages, which are refused first.
+    Publish,
+    /// Messages without which a task cannot end, such as its steps or its dead letter.
+    Draining,
+    /// Messages that are refused only if nothing fits, such as results that
+    /// [were admitted](crate::Store::admit_results).
+    Essential,
+}
+
 /// A queued write, which becomes one frame.
 pub(crate) struct WriteRequest {
     pub topic: Arc<Topic>,
@@ -118,6 +133,7 @@ pub(crate) struct WriteRequest {
     pub sync: WalSyncMode,
     /// Whether the write is acknowledged without waiting for remote storage.
     pub is_staged: bool,
+    pub purpose: WritePurpose,
     pub work: WritePayload,
 }
 
@@ -294,6 +310,7 @@ pub(crate) struct SharedLog {
     pub durability: JournalDurability,
     pub pinned: PinnedFiles,
     pub space: DiskSpace,
+    pub drain: DrainSpace,
     /// Whether writes to the disk are failing.
     pub health: DiskHealth,
 

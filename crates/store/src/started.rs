@@ -10,6 +10,7 @@ use crate::disk::{Disk, is_full, read_available, write_atomically};
 use crate::error::OpenError;
 use crate::format::header::{drain_reserve_path, file_number, is_spare, reserve_path};
 use crate::recover::lock::DirLock;
+use crate::shared::budget::FREE_BYTES;
 use danube_core::Incarnation;
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
@@ -188,7 +189,9 @@ pub fn make_room(disk: &dyn Disk, dir: &Path) {
         return;
     }
     let Ok(_lock) = DirLock::take(disk, dir) else { return };
-    let _ = disk.remove(&drain_reserve_path(dir));
+    if let Ok(reserve) = disk.open(&drain_reserve_path(dir)) {
+        let _ = reserve.len().and_then(|len| reserve.set_len(len.saturating_sub(FREE_BYTES)));
+    }
     for path in paths.into_iter().filter(|path| is_spare(path)).chain([reserve_path(dir)]) {
         if disk.free_bytes(dir).is_ok_and(|free| free < START_BYTES) {
             let _ = disk.remove(&path);

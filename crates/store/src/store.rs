@@ -12,7 +12,7 @@ use crate::options::{RecoveryProgress, StoreOptions, StoreStats};
 use crate::read::{READERS, Readers};
 use crate::recover::lock::DirLock;
 use crate::recover::{RecoveredLog, recover};
-use crate::shared::{SharedLog, WriterCommand};
+use crate::shared::{SharedLog, WritePurpose, WriterCommand};
 use crate::ship::WalReader;
 use crate::store::topic_log::TopicLog;
 use crate::topic::{Topic, TopicState};
@@ -90,6 +90,9 @@ impl Store {
         let next_sequence = recovered.next_sequence;
         let RecoveredLog { tip, needs_checkpoint, .. } = recovered;
         let shared = Arc::new(init_shared(disk, options, recovered));
+        if shared.options.keeps_drain_space {
+            shared.adopt_drain_reserve();
+        }
         ensure_reserve_file(&shared);
         checkpoint::keep_reserve(&*shared.disk, &dir, 0);
         let writer = Writer::new(Arc::clone(&shared), next_sequence, tip);
@@ -181,7 +184,13 @@ impl Store {
         let mut state = topic.state.lock();
         state.epoch = state.epoch.max(epoch.0);
         drop(state);
-        TopicLog { shared: Arc::clone(&self.shared), topic, epoch, sink: None }
+        TopicLog {
+            shared: Arc::clone(&self.shared),
+            topic,
+            epoch,
+            sink: None,
+            purpose: WritePurpose::Publish,
+        }
     }
 
     /// Returns whether the log has data of topic `id` and the topic has not been deleted.

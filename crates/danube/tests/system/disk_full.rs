@@ -2,6 +2,8 @@
 //!
 //! If the user cannot mount file systems, the tmpfs is mounted in a new user and mount namespace.
 
+mod draining;
+
 use crate::harness::{Addresses, Node};
 use crate::wire::{Control, Wire, message, offset_of, within};
 use rustix::fs::FallocateFlags;

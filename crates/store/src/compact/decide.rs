@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of files of one compaction level that are merged into one of the next level.
-const MERGE_FAN_IN: usize = 8;
+pub(super) const MERGE_FAN_IN: usize = 8;
 /// A segment is rewritten to reclaim space when its retained bytes fall below its original bytes
 /// divided by this number.
 const LIVE_FRACTION_DIVISOR: u64 = 2;
@@ -71,13 +71,13 @@ impl SegmentUsage {
         self.live >= self.extents.saturating_mul(bytes)
     }
 
-    fn has_good_layout(&self, large_frame: u64) -> bool {
+    pub(super) fn has_good_layout(&self, large_frame: u64) -> bool {
         let large_frames = self.live >= self.frames.saturating_mul(large_frame);
         let large_extents = self.has_extents_of(large_frame.saturating_mul(LARGE_EXTENT_FRAMES));
         large_frames && large_extents && !self.lacks_index && !self.is_mostly_dead()
     }
 
-    fn single_group(&self, level: u8) -> CompactionGroup {
+    pub(super) fn single_group(&self, level: u8) -> CompactionGroup {
         CompactionGroup { files: BTreeSet::from([self.file]), level, bytes: self.live }
     }
 }

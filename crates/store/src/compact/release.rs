@@ -18,6 +18,8 @@ impl Compactor {
     /// Writes a checkpoint of the current state, then deletes or recycles the files that it no
     /// longer lists.
     pub(crate) fn checkpoint(&mut self) -> Result<Checkpoint, MaintenanceError> {
+        let progress_bytes = self.checkpoint_bytes + self.progress.chained_bytes;
+        self.make_room(u64::from(checkpoint::COPIES) * progress_bytes);
         self.store_progress(&self.shared.all_topics());
         let SharedLog { disk, options, counters, files, .. } = &*self.shared;
         let from = self.sealed_below;

@@ -164,6 +164,11 @@ pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
     dir.join("journal.reserve")
 }
 
+/// Returns the path of the file that reserves space for emptying a full disk.
+pub(crate) fn drain_reserve_path(dir: &Path) -> PathBuf {
+    dir.join("drain.reserve")
+}
+
 /// Returns the path of a spare file that awaits reuse as a journal file.
 pub(crate) fn spare_path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("journal-{sequence:020}.spare"))

@@ -197,6 +197,11 @@ impl ActiveFile {
         self.reserved.is_supported() && self.reserved.available(0, 0) >= end
     }
 
+    /// Returns the bytes that are preallocated and unused.
+    pub(super) fn allocated_bytes(&self) -> u64 {
+        if self.reserved.is_supported() { self.reserved.available(self.len, 0) } else { 0 }
+    }
+
     /// Advances the valid length to `end` after a successful write.
     pub(super) fn advance_to(&mut self, end: u64) {
         self.len = end;
@@ -245,8 +250,9 @@ impl ActiveFile {
     pub(crate) fn trim(&self, shared: &SharedLog) {
         let file_bytes_max = shared.tuned.file_bytes_max();
         // Under space limits, truncate a mostly empty file, because its unused part would be
-        // uploaded with it.
-        let is_wasteful = self.len < file_bytes_max / 2 && shared.tuned.space_limits().is_some();
+        // uploaded with it. A nearly full disk needs that part back.
+        let is_wasteful = (self.len < file_bytes_max / 2 && shared.tuned.space_limits().is_some())
+            || shared.drain.is_low();
         if shared.options.spare_files_max == 0
             || !self.reserved.has_len(file_bytes_max)
             || is_wasteful

@@ -49,7 +49,7 @@ impl Journal {
             return 0;
         }
         let max = shared.tuned.file_bytes_max();
-        let room = max.saturating_sub(active.end_of(0));
+        let room = max.saturating_sub(active.end_of(0)).min(shared.unchecked_bytes());
         let has_reserve = shared.space.reserve_bytes() >= reserve_bytes(&shared.options);
         if has_reserve && active.is_preallocated_to(max) {
             return room;

@@ -116,6 +116,7 @@ impl Journal {
         self.shared.files.add(sequence, active.start_lsn, active.is_named(), durable_below);
         self.active = Some(active);
         self.direct.reset();
+        self.report_allocation();
         self.shared.wake.notify();
     }
 

@@ -2,15 +2,15 @@
 //! of it is written.
 //!
 //! A file that cannot be preallocated in full grows in steps. Large appends must leave some
-//! headroom and small appends half of it, so that acks keep working longest. A reserve file lets
-//! small writes continue when no new file can be created; it is recreated as soon as there is
-//! space.
+//! headroom, small appends half of it and results a quarter, so that acks keep working longest. A
+//! reserve file lets small writes continue when no new file can be created; it is recreated as soon
+//! as there is space.
 
 use crate::disk::{DiskFile, is_full};
 use crate::format::header::{FILE_HEADER_LEN, reserve_path};
 use crate::journal::writer::frame_len;
 use crate::options::StoreOptions;
-use crate::shared::{SharedLog, WritePayload};
+use crate::shared::{SharedLog, WritePayload, WritePurpose, WriteRequest};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -33,19 +33,29 @@ pub(crate) enum WritePriority {
     Large,
     /// An append of at most 16 KiB; still accepted after large appends are rejected.
     Small,
+    /// An append of any size that lets a task end, such as its result.
+    Draining,
     /// Acks, cursor changes or topic metadata; the last to be rejected when the disk fills up.
     Progress,
 }
 
 impl WritePriority {
-    pub(crate) const ALL: [WritePriority; 3] =
-        [WritePriority::Large, WritePriority::Small, WritePriority::Progress];
+    pub(crate) const ALL: [WritePriority; 4] = [
+        WritePriority::Large,
+        WritePriority::Small,
+        WritePriority::Draining,
+        WritePriority::Progress,
+    ];
 
-    pub(crate) fn of(work: &WritePayload) -> WritePriority {
+    pub(crate) fn of(write: &WriteRequest) -> WritePriority {
+        let work = &write.work;
         match work {
             WritePayload::Record { .. }
             | WritePayload::Branch { .. }
             | WritePayload::State { .. } => WritePriority::Progress,
+            WritePayload::Append { .. } if write.purpose != WritePurpose::Publish => {
+                WritePriority::Draining
+            }
             WritePayload::Append { .. } if frame_len(work) <= SMALL_FRAME_BYTES_MAX => {
                 WritePriority::Small
             }
@@ -60,6 +70,7 @@ impl WritePriority {
         match self {
             WritePriority::Large => reserve,
             WritePriority::Small => reserve / 2,
+            WritePriority::Draining => reserve / 4,
             WritePriority::Progress => 0,
         }
     }
@@ -225,7 +236,7 @@ mod tests {
         let options = StoreOptions::new("/d", Incarnation(1));
         let left = WritePriority::ALL.map(|priority| priority.headroom(&options));
         assert!(left.is_sorted_by(|more, less| more > less), "{left:?}");
-        assert_eq!(left[2], 0);
+        assert_eq!(left[3], 0);
     }
 
     #[test]

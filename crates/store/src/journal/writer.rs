@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 
+mod admission;
 mod commit;
 mod confirm;
 mod framed;
@@ -178,8 +179,8 @@ impl Writer {
             let mut available = self.journal.available_bytes(priority).saturating_sub(others);
             plan.reject_if(&error, &mut self.completions, |write| {
                 let bytes = frame_len(&write.work) as u64;
-                let fits = WritePriority::of(&write.work) != priority || bytes <= available;
-                if fits && WritePriority::of(&write.work) == priority {
+                let fits = WritePriority::of(write) != priority || bytes <= available;
+                if fits && WritePriority::of(write) == priority {
                     available -= bytes;
                 }
                 !fits
@@ -189,6 +190,9 @@ impl Writer {
     }
 
     fn write_group(&mut self, mut plan: CommitPlan, overlap: bool) {
+        if plan.bytes() > self.shared.unchecked_bytes() {
+            self.refuse_beyond_budget(&mut plan);
+        }
         let synced = self.sync_before_duplicates(&plan);
         let limited = synced.and_then(|()| self.limit_unsynced_messages(&mut plan));
         let ready = limited.and_then(|()| self.journal.ensure_active_file(plan.bytes(), self.tip));
@@ -310,6 +314,9 @@ impl Writer {
                 state.synced_mode = header.synced_mode;
                 state.tail_lost = false;
                 state.push_location(batch);
+                if state.holds_tasks {
+                    self.shared.drain.add_tasks(batch.count.into());
+                }
                 if let Some(unreplicated) = &mut state.unreplicated {
                     let stored_below = self.shared.deferred_acks.object_store.stored_below();
                     unreplicated.push(PendingBatch { lsn, first: batch.first }, stored_below);

@@ -29,6 +29,8 @@ pub(crate) struct EffectiveTuning {
     /// A copy of the journal file size limit in `space_limits`, which the writer reads without the
     /// lock.
     file_bytes_cap: AtomicU64,
+    /// The journal file size limit that follows from the disk's size, if the log keeps drain space.
+    fitting_file_bytes: AtomicU64,
     /// Whether a change, such as one of `space_limits`, calls for a maintenance pass.
     pub needs_pass: AtomicBool,
     /// Whether [`Store::allow_progress_files`](crate::Store::allow_progress_files) was called.
@@ -42,6 +44,7 @@ impl EffectiveTuning {
         let tuned = EffectiveTuning::default();
         tuned.set(options, Tuning::default());
         tuned.set_space_limits(options.space_limits);
+        tuned.set_fitting_file_bytes(u64::MAX);
         tuned
     }
 
@@ -64,7 +67,20 @@ impl EffectiveTuning {
     }
 
     pub(crate) fn file_bytes_max(&self) -> u64 {
-        self.file_bytes_max.load(Relaxed).min(self.file_bytes_cap.load(Relaxed))
+        let cap = self.file_bytes_cap.load(Relaxed).min(self.fitting_file_bytes());
+        self.configured_file_bytes().min(cap)
+    }
+
+    pub(crate) fn configured_file_bytes(&self) -> u64 {
+        self.file_bytes_max.load(Relaxed)
+    }
+
+    pub(crate) fn fitting_file_bytes(&self) -> u64 {
+        self.fitting_file_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn set_fitting_file_bytes(&self, bytes: u64) {
+        self.fitting_file_bytes.store(bytes, Relaxed);
     }
 
     pub(crate) fn sync_interval_ms(&self) -> u64 {

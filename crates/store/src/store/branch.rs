@@ -43,8 +43,14 @@ impl Store {
         let topic = Arc::clone(&branch.topic);
         let epoch = branch.epoch;
         let sync = WalSyncMode::FsyncBatch;
-        let write =
-            WriterCommand::Write(WriteRequest { topic, epoch, sync, is_staged: false, work });
+        let write = WriterCommand::Write(WriteRequest {
+            topic,
+            epoch,
+            sync,
+            is_staged: false,
+            purpose: branch.purpose,
+            work,
+        });
         // Block maintenance, so that no shared file is deleted before the branch references it.
         let compactor = self.compactor.lock();
         // If the writer has exited, the command is dropped and `recv` fails.

@@ -5,6 +5,7 @@ use crate::options::StoreOptions;
 use crate::options::tuning::EffectiveTuning;
 use crate::recover::RecoveredLog;
 use crate::shared::deferred::DeferredAcks;
+use crate::shared::drain_space::DrainSpace;
 use crate::shared::durability::JournalDurability;
 use crate::shared::health::DiskHealth;
 use crate::shared::journal_files::JournalFiles;
@@ -46,6 +47,7 @@ pub(super) fn init_shared(
         deferred_acks: DeferredAcks::default(),
         pinned: PinnedFiles::default(),
         space: DiskSpace::new(recovered.spares, recovered.obsolete),
+        drain: DrainSpace::new(),
         can_defer_sync: disk.boot_id().is_some(),
         has_deleted: AtomicBool::new(false),
         has_registered: AtomicBool::new(false),

@@ -50,7 +50,8 @@ fn a_sync_that_hangs_is_pending_until_it_ends() {
     let log = topic(&store, 1);
     append(&log, "before", WalSyncMode::FsyncBatch).expect("stored");
     disk.set(|condition| condition.stall_sync = true);
-    let stalled = start_append(&log, vec![bytes::Bytes::from_static(b"x")], WalSyncMode::FsyncBatch);
+    let stalled =
+        start_append(&log, vec![bytes::Bytes::from_static(b"x")], WalSyncMode::FsyncBatch);
     disk.wait_for_stall();
     let pending = store.pending_io().writer;
     assert!(pending.is_some());

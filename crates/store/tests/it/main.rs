@@ -1,6 +1,7 @@
 //! Integration tests of the store's durability guarantees on a simulated failing disk.
 
 mod corpus;
+mod draining;
 mod failed_sync;
 mod full_disk;
 mod migration;

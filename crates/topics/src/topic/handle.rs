@@ -204,7 +204,14 @@ impl TopicHandle {
             signals: Arc::default(),
             mailbox: Mailbox::new(MAILBOX_LEN_MAX),
             log: is_reliable.then(|| {
-                deps.completions.attach(&identity, deps.store.topic(identity.id, identity.epoch))
+                // The commands that free space are refused unless the audit log records them.
+                let purpose = if danube_catalog::is_audit_topic(&identity.name) {
+                    danube_store::WritePurpose::Essential
+                } else {
+                    danube_store::WritePurpose::Publish
+                };
+                let log = deps.store.topic(identity.id, identity.epoch).writing_for(purpose);
+                deps.completions.attach(&identity, log)
             }),
             unpinned_clients: AtomicUsize::new(0),
             pins: AtomicUsize::new(0),

@@ -10,7 +10,7 @@ use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
 use danube_core::intent::Persistence;
 use danube_core::receipts::{Receipt, ReceiptWrite};
 use danube_core::{Fault, Offset, SubscriptionId, TopicId, WalSyncMode};
-use danube_store::TopicLog;
+use danube_store::{TopicLog, WritePurpose};
 use danube_wire::peer::{Copies, DeadLetterOrigin};
 use danube_wire::record::{Record, header};
 use std::collections::HashMap;
@@ -32,15 +32,22 @@ impl TopicHandle {
         let waits_for_upload = level == Persistence::WalShipped && !copies.origins.is_empty();
         let (reply, response) = oneshot::channel();
         let handle = self.clone();
-        self.write_copies(copies, None, WalSyncMode::FsyncBatch, move |result| match result {
-            Ok(()) if waits_for_upload => {
-                let topic = handle.0.topic.clone();
-                handle.0.deps.store.when_uploaded(move |uploaded| {
-                    let _ = reply.send(uploaded.map_err(|error| append_fault(&topic, &error)));
-                });
-            }
-            result => drop(reply.send(result)),
-        });
+        let purpose = WritePurpose::Draining;
+        self.write_copies(
+            copies,
+            None,
+            purpose,
+            WalSyncMode::FsyncBatch,
+            move |result| match result {
+                Ok(()) if waits_for_upload => {
+                    let topic = handle.0.topic.clone();
+                    handle.0.deps.store.when_uploaded(move |uploaded| {
+                        let _ = reply.send(uploaded.map_err(|error| append_fault(&topic, &error)));
+                    });
+                }
+                result => drop(reply.send(result)),
+            },
+        );
         self.await_response(async { Ok(()) }, response).await
     }
 
@@ -50,6 +57,7 @@ impl TopicHandle {
         &self,
         mut copies: Copies,
         source: Option<(TopicLog, Vec<ProgressRecord>)>,
+        purpose: WritePurpose,
         sync: WalSyncMode,
         done: impl FnOnce(Result<(), Fault>) + Send + 'static,
     ) {
@@ -81,7 +89,7 @@ impl TopicHandle {
         let len = records.iter().map(Bytes::len).sum();
         let began = self.0.deps.clock.elapsed();
         let attached = source.into_iter().chain([(log.clone(), receipts)]).collect();
-        log.append_with(records, attached, sync, move |result| {
+        log.clone().writing_for(purpose).append_with(records, attached, sync, move |result| {
             end(&handle, handle.on_copies_appended(result, count, len, began));
         });
     }

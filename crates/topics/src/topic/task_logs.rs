@@ -19,7 +19,7 @@ use danube_core::delivery::task_log::{
 };
 use danube_core::intent::Persistence;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
-use danube_store::PendingAppends;
+use danube_store::{PendingAppends, WritePurpose};
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{LogRecord, StoredStep, kind, tag};
 use danube_wire::unary::Message;
@@ -403,6 +403,7 @@ impl TopicHandle {
         let handle = self.clone();
         let began = deps.clock.elapsed();
         let mut appends = PendingAppends::default();
+        let log = log.clone().writing_for(WritePurpose::Draining);
         log.append_staged(records, &mut appends, move |result| {
             done(match result {
                 Ok(appended) => {

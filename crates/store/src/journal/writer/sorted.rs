@@ -79,8 +79,7 @@ impl CommitPlan {
     ) {
         for writes in [&mut self.before_sync, &mut self.after_sync] {
             for write in writes.extract_if(.., |write| should_reject(write)) {
-                self.bytes[WritePriority::of(&write.work) as usize] -=
-                    frame_len(&write.work) as u64;
+                self.bytes[WritePriority::of(&write) as usize] -= frame_len(&write.work) as u64;
                 write.work.fail(error.clone(), completions);
             }
         }
@@ -117,8 +116,7 @@ pub(super) fn plan_commit(
                     write.work.fail(error, completions);
                     continue;
                 }
-                plan.bytes[WritePriority::of(&write.work) as usize] +=
-                    frame_len(&write.work) as u64;
+                plan.bytes[WritePriority::of(&write) as usize] += frame_len(&write.work) as u64;
                 let waits = |(topic, _): (&Topic, Epoch)| waits_for_sync.contains(&topic.id);
                 let needs_sync = write.sync == WalSyncMode::FsyncBatch;
                 let jumps = !needs_sync && skips_lost_offsets(&write);

@@ -13,7 +13,7 @@ use crate::shared::completion::{CompletionSink, WriteCallback};
 use crate::shared::queue::{LoneTicket, Refused};
 use crate::shared::{
     AttachedProgressWrite, ConfirmRequest, OpenProducerRequest, PlacedProgress, ProgressCondition,
-    SharedLog, WritePayload, WriteRequest, WriterCommand,
+    SharedLog, WritePayload, WritePurpose, WriteRequest, WriterCommand,
 };
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressRecord;
@@ -43,6 +43,11 @@ impl TopicLog {
     /// are not affected.
     pub fn completing_on(self, sink: Arc<dyn CompletionSink>) -> TopicLog {
         TopicLog { sink: Some(sink), ..self }
+    }
+
+    /// Returns a handle whose appends have `purpose`.
+    pub fn writing_for(self, purpose: WritePurpose) -> TopicLog {
+        TopicLog { purpose, ..self }
     }
 
     fn callback<T: Send + 'static>(
@@ -381,7 +386,14 @@ impl TopicLog {
             return None;
         }
         let topic = Arc::clone(&self.topic);
-        let write = WriteRequest { topic, epoch: self.epoch, sync, is_staged: false, work };
+        let write = WriteRequest {
+            topic,
+            epoch: self.epoch,
+            sync,
+            is_staged: false,
+            purpose: self.purpose,
+            work,
+        };
         Some((WriterCommand::Write(write), bytes))
     }
 }

@@ -120,6 +120,7 @@ impl TopicLog {
                 epoch: self.epoch,
                 sync,
                 is_staged: false,
+                purpose: self.purpose,
                 work,
             });
             writes.push(write);

@@ -23,7 +23,7 @@ use danube_core::{
     Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId,
     TopicName, WalSyncMode,
 };
-use danube_store::TopicLog;
+use danube_store::{TopicLog, WritePurpose};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::peer::{Copies, DeadLetterOrigin};
 use danube_wire::proto::danube::StreamMessage;
@@ -186,7 +186,8 @@ impl PendingDeadLetter {
         let sync = target.wal_sync_mode().max(topic.wal_sync_mode()).max(WalSyncMode::OsCacheFlush);
         let write = topic.writes.token();
         let topic = Arc::clone(topic);
-        target_handle.write_copies(copies, Some((log.clone(), end)), sync, move |stored| {
+        let source = Some((log.clone(), end));
+        target_handle.write_copies(copies, source, WritePurpose::Draining, sync, move |stored| {
             tracing::debug!(
                 topic = %topic.name,
                 offset = %self.offset,

@@ -15,7 +15,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::{Companion, RESULTS_LEVEL, history_topic};
 use danube_core::delivery::ProgressRecord;
 use danube_core::{Fault, Offset, SubscriptionName, WalSyncMode};
-use danube_store::TopicLog;
+use danube_store::{TopicLog, WritePurpose};
 use danube_wire::peer::Copies;
 use danube_wire::proto::task::TaskEvent;
 use danube_wire::unary::Message;
@@ -281,7 +281,8 @@ impl HistoryLink<'_> {
         let completions = self.completions.clone();
         let token = self.topic.writes.token();
         let sync = self.topic.wal_sync_mode().max(WalSyncMode::OsCacheFlush);
-        target.write_copies(Copies { records, ..Copies::default() }, None, sync, move |result| {
+        let copies = Copies { records, ..Copies::default() };
+        target.write_copies(copies, None, WritePurpose::Essential, sync, move |result| {
             // Report the error as `ProgressWriteFailed`, whose backoff also delays the retry of
             // these history events.
             if result.is_err() {
@@ -369,6 +370,13 @@ impl HistoryWriter {
                 link.topic.name
             );
             done(Err(Fault::exhausted(why)));
+        } else if needs_history && !link.deps.store.admit_results(bytes_of(&settlements) as u64) {
+            let why = format!(
+                "topic `{}`: the disk has no space left for results; purge or delete topics, lower \
+                 their retention or enlarge the disk",
+                link.topic.name
+            );
+            done(Err(Fault::exhausted(why)));
         } else if !must_keep_order && let Ok(target) = link.target(state) {
             state.pinned = Some(target);
             if settlements
@@ -443,6 +451,11 @@ impl HistoryWriter {
         if is_rewrite && !state.writes.is_empty() {
             // The rewrite includes the acks of those writes, which may still fail.
             return Err(Fault::retry("earlier results are still being written"));
+        }
+        if !state.queued.is_empty() && !link.deps.store.admit_results(0) {
+            // The space that is left is for acks and purges, so drop the optional events.
+            let queued = std::mem::take(&mut state.queued);
+            state.finish(queued, false);
         }
         if state.queued.is_empty() {
             return Ok(None);

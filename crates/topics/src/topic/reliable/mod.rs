@@ -162,6 +162,7 @@ impl ReliableTopic {
         let Some((_, record)) = view.topic_by_id(self.topic.id) else { return };
         let has_trees = self.signals.has(FeatureMark::Trees);
         let is_protected = |id| self.log.has_subscription(id);
+        self.log.set_holds_tasks(record.has_task_intent());
         self.log.set_retention(settings.retention(record, is_protected, has_trees));
     }
 

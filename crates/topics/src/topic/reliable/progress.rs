@@ -15,7 +15,7 @@ use super::{Completion, Completions};
 use crate::Few;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{Fault, Offset, Reason, SubscriptionId, Tick, WalSyncMode};
-use danube_store::{AppendError, Restatement, TopicLog, WriterWakeup};
+use danube_store::{AppendError, Restatement, TopicLog, WritePurpose, WriterWakeup};
 use danube_wire::peer::Copies;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -253,7 +253,8 @@ fn write(
     // Wait at least for the write, because a waiting client reads the events next.
     let sync = sync.max(WalSyncMode::OsCacheFlush);
     let copies = Copies { records, ..Copies::default() };
-    target.write_copies(copies, Some((log.clone(), steps)), sync, move |result| {
+    let source = Some((log.clone(), steps));
+    target.write_copies(copies, source, WritePurpose::Essential, sync, move |result| {
         write.report(result.is_ok());
         done(&write, result);
     });

@@ -19,7 +19,9 @@ use danube_core::delivery::task_log::{FirstLog, LogKind, LogRewrite, Predecessor
 use danube_core::session::{NAMES_MAX, NameEntry};
 use danube_core::task::KeyHash;
 use danube_core::{Fault, Offset, ProducerId, SubscriptionId};
-use danube_store::{Appended, PendingAppends, PlacedProgress, RecordBatchBuilder, TopicLog};
+use danube_store::{
+    Appended, PendingAppends, PlacedProgress, RecordBatchBuilder, TopicLog, WritePurpose,
+};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::encode_trusted;
 use danube_wire::record::header::TASK_NAME;
@@ -200,6 +202,7 @@ impl TopicHandle {
             let token = self.write_token()?;
             let handle = self.clone();
             let sync = self.0.topic.wal_sync_mode();
+            let log = log.clone().writing_for(WritePurpose::Draining);
             log.append_placed(batch, progress, sync, &mut appends, move |result| {
                 let stored = result.clone().map_err(|error| append_fault(&handle.0.topic, &error));
                 respond(handle.on_copies_appended(result, 1, len, arrived).and(stored));

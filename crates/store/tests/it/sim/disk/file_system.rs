@@ -131,6 +131,10 @@ impl Disk for SimDisk {
         if let OpOutcome::Failed(code) = outcome { os(code) } else { Ok(()) }
     }
 
+    fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
+        self.state().free_bytes.ok_or_else(|| io::ErrorKind::Unsupported.into())
+    }
+
     fn boot_id(&self) -> Option<[u8; 16]> {
         let mut id = *b"boot ...........";
         id[8..].copy_from_slice(&(self.state().boots + 1).to_le_bytes());
