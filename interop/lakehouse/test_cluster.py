@@ -6,11 +6,11 @@ from harness import LakeCase
 
 class Cluster(LakeCase):
     def test_it_outlasts_the_broker_that_it_reads_from(self) -> None:
-        victim, self.broker, _ = brokers = self.enterContext(Broker.cluster())
+        victim, self.broker, _ = self.enterContext(Broker.cluster())
         self.new_namespace()
         self.create_topic("--partitions", 6, "--persistence", "replicated")
         victim.wait_until(lambda: self.broker.ctl_json("cluster", "status")["health"] == "healthy")
-        exporter = self.exporter(broker={"address": ",".join(broker.grpc for broker in brokers)}).start()
+        exporter = self.exporter(broker={"address": victim.grpc}).start()
         self.publish_to_each()
         exporter.wait_until(self.is_exported)
         self.publish_to_each()
@@ -20,6 +20,7 @@ class Cluster(LakeCase):
         self.assertEqual(exporter.metric("removed_offsets_total"), 0)
         exporter.stop()
         self.assertNotIn("restored", exporter.output())
+        exporter = self.exporter(broker={"address": f"{victim.grpc},{self.broker.grpc}"})
         exporter.start("--once").finish()
         self.assert_exactly_once()
         self.assertTrue(self.table().scan(f"offset >= {2**32}").to_arrow(), "no partition failed over")

@@ -2,6 +2,7 @@
 
 use crate::config;
 use crate::error::{Error, Result};
+use danube_wire::brokers::{KnownBrokers, REFRESH_INTERVAL, refresh_interval, request_list};
 use danube_wire::connect::{Channel, ConnectError, Connector, Credentials, Token};
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::queue::queues_client::QueuesClient;
@@ -9,21 +10,46 @@ use danube_wire::proto::queue::{ExportRequest, ExportResponse, ListPartitionsReq
 use danube_wire::proto::stream::get_schema_request::Which;
 use danube_wire::proto::stream::schemas_client::SchemasClient;
 use danube_wire::proto::stream::{GetSchemaRequest, GetSchemaResponse};
+use parking_lot::Mutex;
 use std::error::Error as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
+use tokio::time::timeout;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a broker may take to list the brokers of its cluster.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// What a broker says that cannot serve any call.
+const CANNOT_SERVE: &str = "connect to another broker";
 
 pub struct Broker {
-    addresses: Vec<(String, OnceCell<Channel>)>,
-    /// The index in `addresses` of the broker that currently receives the calls.
-    current: AtomicUsize,
+    configured: Vec<String>,
+    routing: Mutex<Routing>,
     subscription: String,
     connector: Connector,
+}
+
+struct Routing {
+    known: KnownBrokers,
+    /// The broker that receives the calls.
+    current: Arc<Target>,
+    /// When to ask for the list of brokers again.
+    refresh_at: Instant,
+}
+
+struct Target {
+    address: String,
+    channel: OnceCell<Channel>,
+}
+
+impl Target {
+    fn new(address: String) -> Arc<Target> {
+        Arc::new(Target { address, channel: OnceCell::new() })
+    }
 }
 
 impl Broker {
@@ -39,13 +65,17 @@ impl Broker {
             credentials.token = Some(Token::renewed(move || read_file("token_file", &path)));
         }
         let connector = Connector { client: "danube-lakehouse", credentials, ..Default::default() };
-        let mut addresses = Vec::new();
-        for address in config.addresses() {
+        let configured: Vec<String> = config.addresses().map(str::to_owned).collect();
+        for address in &configured {
             connector.check(address).map_err(|error| format!("broker: {error}"))?;
-            addresses.push((address.into(), OnceCell::new()));
         }
+        let routing = Mutex::new(Routing {
+            known: KnownBrokers::new(configured.clone()),
+            current: Target::new(configured.first().cloned().unwrap_or_default()),
+            refresh_at: Instant::now(),
+        });
         let subscription = config.subscription.clone();
-        Ok(Broker { addresses, current: AtomicUsize::new(0), subscription, connector })
+        Ok(Broker { configured, routing, subscription, connector })
     }
 
     pub async fn partitions(&self, topic: &str) -> Result<Vec<Partition>> {
@@ -89,30 +119,73 @@ impl Broker {
     }
 
     /// Sends an RPC to the current broker, and maps `NOT_FOUND` to `None`. If that broker does not
-    /// answer, later calls go to the next configured address.
+    /// answer or cannot serve, later calls go to another.
     async fn call<T, F>(&self, send: impl FnOnce(Channel) -> F) -> Result<Option<T>>
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
-        let at = self.current.load(Relaxed);
-        let (address, channel) = &self.addresses[at];
-        let error = match channel.get_or_try_init(|| self.connector.connect(address)).await {
-            Ok(channel) => match tokio::time::timeout(CALL_TIMEOUT, send(channel.clone())).await {
-                Ok(Ok(response)) => return Ok(Some(response.into_inner())),
+        let target = Arc::clone(&self.routing.lock().current);
+        let error = match target.channel.get_or_try_init(|| self.connect(&target.address)).await {
+            Ok(channel) => match timeout(CALL_TIMEOUT, send(channel.clone())).await {
+                Ok(Ok(response)) => {
+                    self.refresh_if_due(channel).await;
+                    return Ok(Some(response.into_inner()));
+                }
                 Ok(Err(status)) if status.code() == Code::NotFound => return Ok(None),
-                // Only transport errors have a `source`, so the broker itself sent this status.
-                Ok(Err(status)) if status.source().is_none() => return Err(status.into()),
+                Ok(Err(status)) if !is_down(&status) => return Err(status.into()),
                 Ok(Err(status)) => status.into(),
                 Err(_) => Error::Unavailable(format!("broker: no answer within {CALL_TIMEOUT:?}")),
             },
-            Err(error @ ConnectError::Unreachable { .. }) => Error::Unavailable(error.to_string()),
-            Err(error) => Error::Refused(error.to_string()),
+            Err(error) => error,
         };
+        let mut routing = self.routing.lock();
         // Of the calls that fail together, only the first moves on.
-        let _ =
-            self.current.compare_exchange(at, (at + 1) % self.addresses.len(), Relaxed, Relaxed);
+        if Arc::ptr_eq(&routing.current, &target) {
+            let next = routing.known.leave(&target.address, Instant::now());
+            routing.current = Target::new(next);
+        }
         Err(error)
     }
+
+    /// Connects to a broker. Only a configured address can fail for good, or do without TLS if the
+    /// first one has it.
+    async fn connect(&self, address: &str) -> Result<Channel> {
+        let is_configured = self.configured.iter().any(|configured| configured == address);
+        let mut connector = self.connector.clone();
+        if !is_configured && let Some(first) = self.configured.first() {
+            connector.credentials = connector.credentials.beyond(first);
+        }
+        connector.connect(address).await.map_err(|error| {
+            if is_configured && !matches!(error, ConnectError::Unreachable { .. }) {
+                Error::Refused(error.to_string())
+            } else {
+                Error::Unavailable(error.to_string())
+            }
+        })
+    }
+
+    /// Keeps the list of brokers current, so that an export outlasts the configured ones.
+    async fn refresh_if_due(&self, channel: &Channel) {
+        {
+            let mut routing = self.routing.lock();
+            if Instant::now() < routing.refresh_at {
+                return;
+            }
+            routing.refresh_at = Instant::now() + REFRESH_INTERVAL;
+        }
+        let listing = request_list(channel.clone(), MetadataMap::new());
+        let Ok(listed) = timeout(LIST_TIMEOUT, listing).await else { return };
+        let mut routing = self.routing.lock();
+        routing.refresh_at = Instant::now() + refresh_interval(listed.as_ref().err());
+        if let Ok(response) = listed {
+            routing.known.learn(response.metadata());
+        }
+    }
+}
+
+/// Returns whether no call can succeed at the broker now. Only transport errors have a `source`.
+fn is_down(status: &Status) -> bool {
+    status.source().is_some() || status.message().contains(CANNOT_SERVE)
 }
 
 fn queues(channel: Channel) -> QueuesClient {
