@@ -262,47 +262,51 @@ async fn a_standalone_broker_reports_a_hung_disk_everywhere_until_it_works_again
     publisher.abort();
 }
 
-/// Publishes, reads, moves, backs up and fails over, with replicas and then with a shared
-/// directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_serving_thread_touches_a_disk() {
+async fn no_serving_thread_touches_a_disk_with_replicas() {
+    check_serving_threads(|_| ()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_serving_thread_touches_a_disk_with_a_shared_directory() {
+    check_serving_threads(Cluster::share_storage).await;
+}
+
+/// Publishes, moves, backs up, fails over and reads, and checks that no serving thread has made a
+/// file operation.
+async fn check_serving_threads(configure: fn(&mut Cluster)) {
     const QUEUE: &str = "/default/jobs";
     let variables = |at: usize| vec![format!("TOKIO_WORKER_THREADS={}", 1 + at % 2)];
     let (mut cluster, faults) = block_in_place(|| Faults::start_on(&[], false, &variables));
     (0..3).for_each(|at| faults.set(&cluster, at, Fault::ReportsServingIo));
+    configure(&mut cluster);
     cluster.ok(&format!("topics create {QUEUE} --intent task_queue --persistence tier"));
+    let queues = Queues::connect(&cluster.nodes[0]).await;
+    let payload = "x".repeat(400_000);
+    for _ in 0..6 {
+        within("a publish", async {
+            while queues.publish(batch(QUEUE, &[&payload])).await.is_err() {
+                sleep(POLL_INTERVAL).await;
+            }
+        })
+        .await;
+    }
+    cluster.until("a move", |cluster| cluster.ctl(&format!("topics unload {QUEUE}")).code == 0);
     let backups = cluster.home.path().join("backups");
     std::fs::create_dir(&backups).expect("created");
-    let payload = "x".repeat(400_000);
-    for has_shared_storage in [false, true] {
-        if has_shared_storage {
-            cluster.share_storage();
-        }
-        let queues = Queues::connect(&cluster.nodes[0]).await;
-        for _ in 0..6 {
-            within("a publish", async {
-                while queues.publish(batch(QUEUE, &[&payload])).await.is_err() {
-                    sleep(POLL_INTERVAL).await;
-                }
-            })
-            .await;
-        }
-        cluster.until("a move", |cluster| cluster.ctl(&format!("topics unload {QUEUE}")).code == 0);
-        let backup = format!("cluster backup --to file://{}", backups.display());
-        cluster.until("a backup", |cluster| cluster.ctl(&backup).code == 0);
-        let owner = cluster.owner(QUEUE);
-        cluster.avoid(owner);
-        cluster.nodes[owner].kill();
-        cluster.until("the failover", |cluster| cluster.owner(QUEUE) != owner);
-        cluster.ok(&format!("topics peek {QUEUE} --from earliest -n 1"));
-        cluster.nodes[owner].restart();
-        cluster.until_healthy();
-    }
+    let backup = format!("cluster backup --to file://{}", backups.display());
+    cluster.until("a backup", |cluster| cluster.ctl(&backup).code == 0);
+    let owner = cluster.owner(QUEUE);
+    cluster.avoid(owner);
+    cluster.nodes[owner].kill();
+    cluster.until("the failover", |cluster| cluster.owner(QUEUE) != owner);
+    cluster.ok(&format!("topics peek {QUEUE} --from earliest -n 1"));
+    cluster.nodes[owner].restart();
+    cluster.until_healthy();
     for node in &cluster.nodes {
         page(node, "/metrics");
         let log = node.stderr();
-        let calls =
-            Vec::from_iter(log.lines().filter(|line| line.contains("a serving thread has")));
-        assert!(calls.is_empty(), "{calls:#?}");
+        let calls = log.lines().filter(|line| line.contains("a serving thread has"));
+        assert_eq!(Vec::from_iter(calls), Vec::<&str>::new());
     }
 }
