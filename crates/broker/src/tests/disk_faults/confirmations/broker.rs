@@ -71,6 +71,7 @@ impl Process {
             open_buffer_reader: Box::new(|_| None),
             is_claimed_for_peers: Box::new(|| Box::pin(async { false })),
             fence: Box::new(|| {}),
+            verdict: self.parts.availability.watch_verdict(),
         };
         // Without readers of the log, it returns before it opens remote storage.
         supervisor.run(|| None).await;
