@@ -56,7 +56,7 @@ impl Compactor {
         self.shared.measure_space(0);
     }
 
-    /// Deletes the spare files and then a part of the reserve, if `bytes` cannot be written otherwise.
+    /// Frees the spare files and then a part of the reserve, unless `bytes` fit without that.
     pub(super) fn make_room(&self, bytes: u64) {
         if self.shared.missing_bytes(bytes) == 0 {
             return;
