@@ -2,7 +2,7 @@
 
 use super::*;
 use danube_catalog::change::{
-    Change, Command, ConfigureStorage, CreateTopic, LEVEL, RegisterBroker,
+    Change, Command, ConfigureStorage, CreateTopic, LEVEL, RegisterBroker, UpdateReplication,
 };
 use danube_catalog::{BrokerAddresses, Storage, StorageMode};
 use danube_core::{Delivery, Intent, TopicName, WallMs};
@@ -43,6 +43,7 @@ enum Queues {
 fn cluster(queues: Queues) -> Catalog {
     let mut view = Catalog::default();
     register(&mut view, NODE);
+    apply(&mut view, NODE, UpdateReplication::Enabled { is_enabled: false, force: false });
     if queues != Queues::Shared {
         create_queue(&mut view, "/default/local");
     }

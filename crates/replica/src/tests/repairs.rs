@@ -186,6 +186,8 @@ async fn a_group_that_waits_for_a_dead_learner_names_the_remedy_that_ends_the_wa
     assert!(problem.contains("waits for broker 5, which may have the only copy"), "{problem}");
     assert!(problem.contains("cluster remove-node --node-id 5"), "{problem}");
     world.apply(OWNER, RemoveBroker { broker: LEARNER }).unwrap();
+    // No failure detector runs here, which would end its time as a dead broker.
+    world.register(NODES[2]);
     settle(&world).await;
     assert_nothing_is_lost(&world).await;
 }

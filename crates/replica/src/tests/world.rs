@@ -97,7 +97,7 @@ impl World {
         self.machine(node).disk.device.lock().content.lose_power(&self.random);
     }
 
-    fn register(&self, node: NodeId) {
+    pub(super) fn register(&self, node: NodeId) {
         let [broker, admin, http, raft] = [(); 4].map(|()| node.to_string());
         let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
         self.apply(node, RegisterBroker { at, level: LEVEL, drained: false }).unwrap();
