@@ -255,7 +255,12 @@ async fn a_long_unsealed_suffix_becomes_a_segment_of_the_successor_and_survives_
         cluster.nodes[owner].kill();
         cluster.avoid(owner);
         cluster.until("the topic has a new owner", |cluster| cluster.owner(JOBS) != owner);
-        assert_eq!(count(&cluster, cluster.owner(JOBS), "data"), 1);
+        // A former owner may have uploaded a segment of its own before it deleted the topic. In the
+        // name of an adopted one, bits 32 to 55 of the number are not all zero.
+        let data = format!("shared/broker-{}/data", cluster.ids[cluster.owner(JOBS)]);
+        let segments = std::fs::read_dir(cluster.home.path().join(data)).expect("listed").flatten();
+        let adopted = segments.filter(|file| &file.file_name().to_string_lossy()[2..8] != "000000");
+        assert_eq!(adopted.count(), 1);
         if !is_last {
             cluster.nodes[owner].restart();
             cluster.until_healthy();
