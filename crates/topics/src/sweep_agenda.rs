@@ -6,9 +6,10 @@
 
 use crate::FastMap;
 use danube_catalog::Companion;
-use danube_core::{TopicId, WallMs};
+use danube_core::{Offset, TopicId, WallMs};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// How many task logs and task names a sweep visits in one queue per tick, on average.
 const SCANNED_PER_TICK: u64 = 2_000;
@@ -56,12 +57,21 @@ impl FollowUp {
     }
 }
 
+/// The state of an unfinished search for a queue's last finished successor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ChainSearch {
+    pub(crate) left: Range<Offset>,
+    /// The offset after the last successor so far, or 0.
+    pub(crate) found: Offset,
+}
+
 #[derive(Default)]
 struct Entry {
     turn: Option<u64>,
     alarm: Option<WallMs>,
     /// The first tick at which the queue's tasks may be scanned again.
     next_scan: u64,
+    chain_search: Option<Box<ChainSearch>>,
 }
 
 /// The schedule of one kind of sweep: when each queue is next due.
@@ -110,6 +120,16 @@ impl Agenda {
     /// Returns whether a sweep at `tick` may visit all tasks and names of a queue.
     pub(crate) fn may_scan(&self, queue: TopicId, tick: u64) -> bool {
         self.queues.get(&queue).is_none_or(|entry| entry.next_scan <= tick)
+    }
+
+    pub(crate) fn chain_search(&self, queue: TopicId) -> Option<ChainSearch> {
+        self.queues.get(&queue)?.chain_search.as_deref().cloned()
+    }
+
+    pub(crate) fn set_chain_search(&mut self, queue: TopicId, search: Option<ChainSearch>) {
+        if let Some(entry) = self.queues.get_mut(&queue) {
+            entry.chain_search = search.map(Box::new);
+        }
     }
 
     /// Notes that a queue was swept at `tick`.
