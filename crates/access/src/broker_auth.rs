@@ -39,7 +39,8 @@ impl BrokerAuth {
             let Some(trust) = &credentials.trust else {
                 return Err(not_a_broker(CertificateError::UntrustedIssuer.into()));
             };
-            trust.check(peer.certificates(), header, Clock::wall()).map_err(not_a_broker)?;
+            let now = Clock::credential_time();
+            trust.check(peer.certificates(), header, now).map_err(not_a_broker)?;
             peer.authenticate_as_broker();
         }
         Ok(())

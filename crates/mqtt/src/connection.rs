@@ -409,7 +409,7 @@ fn send(reply: &Reply, framed: &mut Framed, shared: &Shared) {
 async fn token_ended(token: Option<&StreamAuthorization>, shared: &Shared) -> bool {
     let Some(token) = token else { return pending().await };
     token.ended(shared.access()).await;
-    token.token().is_some_and(|claims| Clock::wall() >= claims.expires_at)
+    token.token().is_some_and(|claims| Clock::credential_time() >= claims.expires_at)
 }
 
 /// Waits until the client's token is revoked. Mere expiry does not end the MQTT session, because

@@ -54,6 +54,12 @@ impl Clock {
         wall_clock::system()
     }
 
+    /// Returns the time at which credentials are checked: the later of the broker's and the system
+    /// clock's, so that ignoring a jump never lets an expired one pass.
+    pub fn credential_time() -> WallMs {
+        Clock::wall().max(Clock::unguarded_wall())
+    }
+
     /// Returns whether the broker's time differs from that of the system clock.
     pub fn is_ignoring_jump() -> bool {
         wall_clock::with_guard(|guard| guard.is_ignoring_jump())

@@ -498,7 +498,7 @@ impl AccessControl {
     /// # Errors
     /// `Unauthenticated`, with the reason.
     fn check_token_valid(&self, view: &Catalog, claims: &TokenClaims) -> Result<(), Fault> {
-        if Clock::wall() >= claims.expires_at {
+        if Clock::credential_time() >= claims.expires_at {
             return Err(refused("the token has expired"));
         }
         if view.is_revoked(&claims.subject, claims.issued_at) {

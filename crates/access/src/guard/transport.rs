@@ -31,7 +31,7 @@ impl AccessControl {
     /// # Errors
     /// `Unauthenticated`, with the reason.
     pub(super) fn verify(&self, token: &str, peer: Option<&Peer>) -> Result<Arc<Identity>, Fault> {
-        let now = Clock::wall();
+        let now = Clock::credential_time();
         if let Some(identity) = peer.and_then(|peer| peer.identities().find(token))
             && identity.claims.as_ref().is_some_and(|claims| now < claims.expires_at)
         {

@@ -2,7 +2,7 @@
 
 use super::faults::{Fault, Faults};
 use super::{TIMEOUT, pause_between_polls};
-use crate::harness::Node;
+use crate::harness::{Node, danube_with};
 use crate::puller::ctl;
 use serde_json::Value;
 use std::time::{Instant, UNIX_EPOCH};
@@ -123,6 +123,37 @@ fn a_jump_ahead_changes_nothing() {
 #[test]
 fn a_jump_back_changes_nothing() {
     jump_while_running(-DAY_S, "the system clock jumped back by 86400 s");
+}
+
+#[test]
+fn a_token_expires_by_a_jump_that_the_broker_ignores_and_is_valid_again_after_it() {
+    let faults = Faults::build();
+    let wrapper = faults.wrapper(0);
+    let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));
+    let node = Node::start_under(&wrapper, &["--auth-mode", "auto-tls"]);
+    let tls = node.data_dir().join("tls");
+    let ca = tls.join("ca.pem");
+    let ctl_as = |token: &str, line: &str| {
+        let environment = [
+            ("DANUBE_ADMIN_ENDPOINT", node.addresses().admin.as_str()),
+            ("DANUBE_ADMIN_CA", ca.to_str().expect("UTF-8")),
+            ("DANUBE_ADMIN_TOKEN", token.trim()),
+        ];
+        danube_with(&Vec::from_iter(line.split(' ')), &environment)
+    };
+    let admin = std::fs::read_to_string(tls.join("bootstrap_admin.token")).expect("readable");
+    let issued = ctl_as(&admin, "ctl security tokens issue --subject shop --ttl 1h");
+    assert_eq!(issued.code, 0, "{}", issued.stderr);
+    let is_expired = || ctl_as(&issued.stdout, "ctl namespaces list").stderr.contains("expired");
+    assert!(!is_expired());
+    for (fault, must_be_expired) in [(Fault::Clock(2 * 60 * 60), true), (Fault::None, false)] {
+        faults.set_standalone(0, fault);
+        let begun = Instant::now();
+        while is_expired() != must_be_expired {
+            assert!(begun.elapsed() < TIMEOUT, "{}", node.stderr());
+            pause_between_polls();
+        }
+    }
 }
 
 fn start_with_wrong_clock(seconds: i64, logged: &str) {
