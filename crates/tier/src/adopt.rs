@@ -12,9 +12,10 @@ use crate::monitored::RemoteStoreHealth;
 use crate::objects::{
     ObjectKind, RemoteCheckpoint, decode_object, renumbered_segment_path, segment_path,
 };
-use crate::remote_checkpoint::{GC_GRACE_PERIOD, run_gc, upload_segment};
+use crate::remote_checkpoint::{GC_GRACE_PERIOD, run_gc};
 use crate::remote_store::RemoteStore;
 use crate::restore::{CONCURRENT_STUBS, RestoreError, write_stub};
+use crate::segment_upload::upload_segment;
 use danube_store::disk::OsDisk;
 use danube_store::{AdoptedSegment, SnapshotSegment};
 use futures::future::LocalBoxFuture;

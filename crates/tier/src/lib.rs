@@ -37,6 +37,7 @@ mod remote_store;
 mod restore;
 mod retire;
 mod scrub;
+mod segment_upload;
 mod stored_catalog;
 mod survey;
 mod sweep;

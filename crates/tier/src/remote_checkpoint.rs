@@ -8,18 +8,19 @@
 
 use crate::lifecycle::{ObjectState, object_state};
 use crate::objects::{
-    AbortOnDrop, CHECKPOINTS, DATA, LOGS, ObjectKind, PACKS, RETRY_DELAY, RemoteCheckpoint,
-    checkpoint_path, create_with_retry, decode_object, encode_object, is_claim_path,
-    log_object_path, parse_checkpoint_path, random_write_id, segment_path,
+    CHECKPOINTS, DATA, LOGS, ObjectKind, PACKS, RETRY_DELAY, RemoteCheckpoint, checkpoint_path,
+    create_with_retry, decode_object, encode_object, is_claim_path, log_object_path,
+    parse_checkpoint_path, random_write_id, segment_path,
 };
 use crate::pack;
 use crate::remote_store::RemoteStore;
+use crate::segment_upload::{READ_ERROR, upload_segment};
 use crate::tiered_disk::retention::UploadedSegment;
 use danube_core::WallMs;
 use danube_store::{LogSnapshot, SnapshotSegment};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{Error, MultipartUpload, ObjectMeta, ObjectStoreExt};
+use object_store::{Error, ObjectMeta, ObjectStoreExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -29,10 +30,6 @@ use tokio::sync::watch;
 
 /// Segments uploaded concurrently.
 const CONCURRENT_UPLOADS: usize = 2;
-/// The `store` of an [`Error::Generic`] that comes from reading a segment, not from uploading it.
-const READ_ERROR: &str = "disk";
-/// Part size of a multipart upload.
-const PART_BYTES: usize = 8 << 20;
 /// After this many failed uploads of one segment, a checkpoint's upload is abandoned if its
 /// snapshot of the log is outdated.
 const FAILURES_BEFORE_RETAKE: u32 = 3;
@@ -235,31 +232,6 @@ async fn list_uploaded(store: &RemoteStore, files: &[SnapshotSegment]) -> BTreeS
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
-}
-
-/// Uploads one segment. Idempotent, because the object name is derived from the file's number and
-/// checksum.
-pub(crate) async fn upload_segment(
-    store: &RemoteStore,
-    file: &SnapshotSegment,
-) -> Result<(), Error> {
-    let at = segment_path(file);
-    let mut upload = AbortOnDrop::begin(store, &at).await?;
-    let parts = upload.parts();
-    let uploaded = async {
-        for begin in (0..file.len).step_by(PART_BYTES) {
-            let file = file.clone();
-            let read = tokio::task::spawn_blocking(move || file.read(begin, PART_BYTES)).await;
-            let read = read.map_err(std::io::Error::other).and_then(|read| read);
-            let bytes =
-                read.map_err(|error| Error::Generic { store: READ_ERROR, source: error.into() })?;
-            parts.put_part(bytes.into()).await?;
-        }
-        parts.complete().await
-    };
-    let uploaded = uploaded.await;
-    upload.end(uploaded.is_ok()).await;
-    uploaded.map(drop)
 }
 
 /// Runs garbage collection on the object store and logs the result. Stops early when `interrupt`

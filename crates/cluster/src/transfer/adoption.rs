@@ -18,7 +18,9 @@ use danube_protocol::adoption::is_worth_adopting;
 use danube_protocol::outgoing::{Adoption, MovingGroup};
 use danube_protocol::takeover::not_uploading;
 use danube_store::{SealedTopics, TopicLog};
-use danube_tier::{ObjectCopier, OfferedCheckpoint, RemoteCheckpoints, SegmentAdoption};
+use danube_tier::{
+    ObjectCopier, OfferedCheckpoint, RemoteBackend, RemoteCheckpoints, SegmentAdoption,
+};
 use danube_wire::peer::{SegmentOffer, SegmentsAdopted};
 use futures::FutureExt;
 use std::io;
@@ -195,8 +197,12 @@ impl Transfers {
             Ok(is_adopted.then_some((adoption, logs)))
         });
         let Some((adoption, logs)) = adopted.await?.map_err(redacted)? else { return Ok(false) };
-        // Replicas verify their own checksums, and repair each other.
-        if matches!(source, Destination::Storage(_)) {
+        // Verify only segments from a shared directory. Replicas and buckets have checksums and
+        // redundancy of their own, but a file may have neither.
+        if let Destination::Storage(shared) = &source
+            && storage::log_location(shared, owner).map_err(retry)?.backend()
+                == RemoteBackend::Filesystem
+        {
             verify(&logs).await?;
         }
         fault_points::reach("move.after_adoption").await;

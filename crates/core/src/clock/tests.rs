@@ -1,3 +1,5 @@
+//! Tests of the guarded clock under jumps in both directions.
+
 use super::*;
 use proptest::prelude::*;
 

@@ -4,8 +4,8 @@
 
 use super::TieredDisk;
 use super::retention::UploadedSegment;
-use crate::remote_checkpoint::upload_segment;
 use crate::remote_store::RemoteStore;
+use crate::segment_upload::upload_segment;
 use danube_store::LogSnapshotter;
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStoreExt;
