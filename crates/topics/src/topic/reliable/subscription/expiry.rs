@@ -10,7 +10,7 @@ use crate::topic::reliable::Completion;
 use crate::topic::survey::DepthCall;
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::EngineEvent;
-use danube_core::{Offset, Tick};
+use danube_core::{Offset, Tick, WallMs};
 use danube_store::ReadError;
 
 /// The number of searches for expired messages per `expire_after`. Their interval stays between
@@ -121,7 +121,8 @@ impl ReliableSubscription {
             let completions = turn.completions.clone();
             let subscription = self.id;
             let age_ms = expiry.age_ms;
-            turn.log.offset_at(Clock::horizon().expired_before(age_ms), move |result| {
+            // A downtime counts at once, because an expired message must not be delivered.
+            turn.log.offset_at(WallMs(Clock::wall().0.saturating_sub(age_ms)), move |result| {
                 completions.send(Completion::ExpiredFound { subscription, age_ms, result });
             });
         }
