@@ -273,8 +273,8 @@ impl Meta {
         self.published.stopped()
     }
 
-    /// Returns whether this broker is a cluster member whose catalog an error of its disk has
-    /// stopped. Opening the catalog again then clears the [failure](Meta::failure).
+    /// Returns whether an error of its disk has stopped the catalog. Opening it again then clears
+    /// the [failure](Meta::failure).
     pub fn has_disk_failed(&self) -> bool {
         self.failure().is_some() && self.published.has_file_failed()
     }

@@ -50,13 +50,15 @@ impl DiskProbe {
 }
 
 /// Waits until a disk error has stopped this cluster member's catalog in `dir`, and its disks work
-/// again. Only opening the catalog again then clears the failure.
+/// again. Only opening the catalog again then clears the failure. A standalone broker waits for
+/// ever, because a failed start would end the topics that it still serves.
 pub async fn until_catalog_disk_recovers(availability: &Availability, dir: &Path) {
     let mut passed = 0;
     while passed < RECOVERY_PROBES {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let dir = dir.to_owned();
-        let works = availability.catalog.meta().has_disk_failed()
+        let works = availability.catalog.in_cluster()
+            && availability.catalog.meta().has_disk_failed()
             && !availability.is_log_failing()
             && matches!(spawn_blocking(move || disk::probe(&OsDisk, &dir)).await, Ok(Ok(())));
         passed = if works { passed + 1 } else { 0 };

@@ -11,23 +11,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// The name of a broker's only serving thread. If there are several, each has its index after it.
+/// The name of a broker's only serving thread. If there are several, each has a number after it.
 pub const SERVING_THREAD: &str = "serving";
 /// The threads on which an operation of the journal, or a probe of its disk, may depend.
 const LOG_THREADS: [&str; 4] = ["journal-writer", "journal-sync", "journal-commit", PROBE_THREAD];
 const PROBE_THREAD: &str = "journal-probe";
 const CATALOG_THREADS: [&str; 2] = ["danube-meta", "danube-meta-io"];
 
-fn serving_thread_name(index: usize) -> String {
-    format!("{SERVING_THREAD}-{index}")
-}
-
 /// Returns the function that names the threads of a runtime with this many `workers`, so that the
-/// watchdog finds them. Tokio starts its workers first, in the order of their indexes.
+/// watchdog finds them. Tokio starts the threads of its workers first.
 pub fn serving_thread_names(workers: usize) -> impl Fn() -> String + Send + Sync + 'static {
     let started = AtomicUsize::new(0);
     move || match started.fetch_add(1, Relaxed) {
-        index if index < workers => serving_thread_name(index),
+        index if index < workers => format!("{SERVING_THREAD}-{index}"),
         _ => "blocking".to_owned(),
     }
 }
@@ -103,11 +99,8 @@ impl ThreadStates {
             Part::CatalogWriter => {
                 self.is_any_runnable(|name| CATALOG_THREADS.contains(&name)).unwrap_or(false)
             }
-            Part::ServingThread(index) => {
-                let own = serving_thread_name(index);
-                self.is_any_runnable(|name| name == SERVING_THREAD || name == own).unwrap_or(true)
-            }
-            Part::Heartbeat => {
+            // Tokio does not say which thread runs which worker.
+            Part::ServingThread(_) | Part::Heartbeat => {
                 self.is_any_runnable(|name| name.starts_with(SERVING_THREAD)).unwrap_or(true)
             }
         }
@@ -125,16 +118,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_serving_thread_that_is_known_to_sleep_counts_as_blocked() {
-        let stats = ["7 (serving-0) R 1 2", "8 (serving-1) D 1 2", "9 (a) R (b) S 1 2"];
-        let states = ThreadStates(stats.into_iter().filter_map(ThreadState::parse).collect());
-        let runnable = [0, 1, 2].map(|index| states.is_runnable(Part::ServingThread(index)));
-        assert_eq!(runnable, [true, false, true]);
-        assert!(states.is_runnable(Part::Heartbeat) && !states.0[2].is_runnable);
+    fn a_worker_counts_as_blocked_only_if_all_serving_threads_are_known_to_sleep() {
+        let is_runnable = |stats: &[&str]| {
+            let states = stats.iter().filter_map(|stat| ThreadState::parse(stat));
+            ThreadStates(states.collect()).is_runnable(Part::ServingThread(1))
+        };
+        assert!(is_runnable(&["7 (serving-0) R 1 2", "8 (serving-1) S 1 2"]));
+        assert!(!is_runnable(&["7 (serving-0) S 1 2", "8 (serving-1) D 1 2", "9 (a) R 1 2"]));
+        assert!(!is_runnable(&["7 (serving) R (b) S 1 2"]));
+        assert!(is_runnable(&[]));
     }
 
     #[test]
-    fn the_name_of_a_blocked_worker_has_the_index_at_which_it_makes_no_progress() {
+    fn a_blocked_worker_makes_no_progress_while_another_does() {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(3).thread_name_fn(serving_thread_names(3)).build();
         let runtime = runtime.expect("threads");
@@ -146,14 +142,12 @@ mod tests {
             released.recv().expect_err("the sender is dropped");
         });
         let name = name_rx.recv().expect("the task runs").expect("it has a name");
-        let index = (0..3).find(|index| serving_thread_name(*index) == name).expect("a worker");
-        let mut progress = || {
-            let mut pending = threads.pending().into_iter();
-            pending.find(|(part, _)| *part == Part::ServingThread(index)).expect("it is not idle")
-        };
-        let before = progress();
+        assert!(name.starts_with(SERVING_THREAD), "{name}");
+        let mut unchanged = threads.pending();
+        unchanged.retain(|(part, _)| *part != Part::Heartbeat);
         runtime.block_on(runtime.spawn(async {})).expect("another worker runs it");
-        assert_eq!(progress(), before);
+        let after = threads.pending();
+        assert!(unchanged.iter().any(|before| after.contains(before)));
         drop(release);
     }
 }
