@@ -93,7 +93,8 @@ class SecuredCluster(unittest.TestCase):
         with Api(self.gateway, self.gateway.grant("reader", "ReadPayload")) as reader:
             self.assertCountEqual(reader.get("/brokers").json()["brokers"], [broker.http_url for broker in self.brokers])
         powerless = self.gateway.ctl("security", "tokens", "issue", "--subject", "powerless", "--ttl", "1h")
-        for token, status in (None, 401), (powerless, 403):
+        task_token = self.api.call(f"/tasks{self.api.publish(self.topic)}:token")["token"]
+        for token, status in (None, 401), (powerless, 403), (task_token, 200):
             with Api(self.gateway, token) as api:
                 self.assertEqual(api.get("/brokers").status_code, status)
 

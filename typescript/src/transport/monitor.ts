@@ -80,7 +80,10 @@ export class Monitor {
     // Outside Node.js, a timer would keep the process alive.
     const mayRunWhenIdle = typeof this.#timer === "object" && this.brokers.isCluster;
     this.#timer = undefined;
-    if (--this.#intervalsToRefresh <= 0 && this.brokers.isCluster) this.#usageOf(this.brokers.current).isRecent = true;
+    // An idle client pauses between probes, because their connections would otherwise keep the process alive for ever.
+    const isProbing = [...this.#usages.values()].some((usage) => usage.isProbing);
+    if (!isProbing && --this.#intervalsToRefresh <= 0 && this.brokers.isCluster)
+      this.#usageOf(this.brokers.current).isRecent = true;
     for (const [url, usage] of this.#usages) {
       if (usage.isProbing) continue;
       if (usage.isRecent || usage.aborts.size) void this.#check(url, usage);
@@ -93,9 +96,9 @@ export class Monitor {
     Object.assign(usage, { isRecent: false, isProbing: true, hasResponded: false });
     const probed = await this.probe(url);
     usage.isProbing = false;
-    if (probed.state === "serving") this.#intervalsToRefresh = IDLE_INTERVALS;
-    else if (probed.state === "refused") this.#intervalsToRefresh = REFUSED_INTERVALS;
-    else if (probed.state === "unable" || (probed.state !== "unsent" && !usage.hasResponded)) {
+    this.#intervalsToRefresh = probed.state === "refused" ? REFUSED_INTERVALS : IDLE_INTERVALS;
+    if (probed.state === "serving" || probed.state === "refused") return;
+    if (probed.state === "unable" || (probed.state !== "unsent" && !usage.hasResponded)) {
       this.brokers.leave(url, true);
       // A broker that only accepts no more connections, as when it stops, still finishes its requests.
       if ("reason" in probed && this.brokers.hasAlternative)

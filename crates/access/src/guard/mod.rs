@@ -18,7 +18,7 @@ mod transport;
 pub use caller::{Caller, UnresponsiveBrokers};
 pub use context::{CallContext, find_header};
 pub use stream_authorization::StreamAuthorization;
-pub use task_token::{OutputReader, has_task_token_for};
+pub use task_token::{LIST_BROKERS, OutputReader, has_task_token_for};
 pub use transport::CallHead;
 
 use crate::audit::Audit;

@@ -14,6 +14,10 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
+/// The HTTP call that lists the brokers. A task token may make it, because its client must be able
+/// to leave a broker, and gets the same list with every response.
+pub const LIST_BROKERS: &str = "listBrokers";
+
 /// Maximum number of readers that use one task token at a broker.
 const TOKEN_READERS_MAX: u32 = 16;
 
@@ -40,7 +44,7 @@ fn not_for_this_task(scope: &TaskScope) -> Fault {
 /// # Errors
 /// `Unauthenticated`.
 pub(super) fn check_call(claims: &TokenClaims, call: &str) -> Result<(), Fault> {
-    if claims.scope.is_none() || call == READ_OUTPUT.call || call == CANCEL.call {
+    if claims.scope.is_none() || [READ_OUTPUT.call, CANCEL.call, LIST_BROKERS].contains(&call) {
         return Ok(());
     }
     Err(not_for_this_call())

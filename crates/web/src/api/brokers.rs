@@ -5,7 +5,7 @@ use super::response::json_response;
 use crate::backend::Backend;
 use axum::http::HeaderValue;
 use axum::response::Response;
-use danube_broker_access::guard::CallHead;
+use danube_broker_access::guard::{CallHead, LIST_BROKERS};
 use danube_core::Fault;
 use danube_wire::peer::LISTED_BROKERS_MAX;
 use schemars::JsonSchema;
@@ -20,7 +20,8 @@ pub(super) struct BrokerList {
 /// Handles `/v1/brokers`. It reads only this broker's memory, so that every client can poll it.
 pub(super) async fn list(call: Call) -> Result<Response, Fault> {
     let backend = &call.backend;
-    backend.access.admit_head(&call.credentials, CallHead { call: "HTTP", topic: None }).await?;
+    let head = CallHead { call: LIST_BROKERS, topic: None };
+    backend.access.admit_head(&call.credentials, head).await?;
     if let Some(why) = backend.availability.why_stepped_aside() {
         return Err(Fault::retry(why));
     }
