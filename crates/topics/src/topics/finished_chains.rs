@@ -88,7 +88,7 @@ mod tests {
             let attribute = (offset == 7).then(|| (FIRST_TASK.to_owned(), "0".to_owned()));
             let attributes = attribute.into_iter().collect();
             let message = StreamMessage { attributes, ..StreamMessage::default() };
-            danube_wire::record::encode(ProducerId(1), &message)
+            danube_wire::record::encode_trusted(ProducerId(1), &message)
         };
         let (done, appended) = tokio::sync::oneshot::channel();
         log.append((0..2_500).map(task).collect(), WalSyncMode::FsyncBatch, |result| {
