@@ -38,5 +38,5 @@ class OpenApi(unittest.TestCase):
         environment = {"PYTHONPATH": str(Path(__file__).parent), "SCHEMATHESIS_HOOKS": "schemathesis_hooks"}
         run = subprocess.run(command, cwd=self.broker.home, env=environment, capture_output=True, text=True, timeout=900)
         self.assertEqual(run.returncode, 0, run.stdout + run.stderr)
-        self.assertIn("Tested: 32", run.stdout)
+        self.assertIn("Tested: 33", run.stdout)
         self.assertNotIn("panicked", self.broker.log.read_text())
