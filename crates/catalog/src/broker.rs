@@ -67,6 +67,10 @@ pub struct UnreplicatedSuffix {
     /// the remote log. Needs format level 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<LostOffsets>,
+    /// Whether the successor has read all messages with their checksums, so that the former owner
+    /// need not ask for a verification. Needs format level 22.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_verified: bool,
 }
 
 /// The offset range that spans all messages that a topic lost with missing segments of its remote

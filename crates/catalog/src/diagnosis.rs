@@ -195,6 +195,13 @@ impl Catalog {
                 format_topic_count(suffixes)
             );
         }
+        if let waiting @ 1.. = self.count_kept_by_all_successors(node) {
+            what += &format!(
+                " {} cannot fail over until another broker is added or activated, because the \
+                 active ones still need their copies from an earlier failover.",
+                format_topic_count(waiting)
+            );
+        }
         let mut command = format!("cluster remove-node --node-id {node}");
         if let pinned @ 1.. = self.pinned_count(node) {
             what += &format!(" Its disk has the only copy of {}.", format_topic_count(pinned));

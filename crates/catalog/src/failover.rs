@@ -120,6 +120,18 @@ impl Catalog {
         nodes.filter(move |node| self.unreplicated_suffix(*node, topic).is_some())
     }
 
+    /// Returns the number of topics of `broker` that no broker can take over, because each one that
+    /// accepts topics still keeps their log from an earlier failover.
+    pub(crate) fn count_kept_by_all_successors(&self, broker: NodeId) -> usize {
+        let successors = self.brokers().filter(|(node, _)| *node != broker);
+        let successors: Vec<_> = successors.filter(|(_, found)| found.accepts_topics()).collect();
+        let Some(((_, first), others)) = successors.split_first() else { return 0 };
+        let is_owned = |id| self.topic_by_id(id).is_some_and(|(_, topic)| topic.owner == broker);
+        let is_kept =
+            |id| others.iter().all(|(node, _)| self.unreplicated_suffix(*node, id).is_some());
+        first.unreplicated_suffixes.keys().filter(|id| is_owned(**id) && is_kept(**id)).count()
+    }
+
     /// Returns whether a former owner may still hold acknowledged messages of the topic, even if
     /// the topic appears empty.
     pub fn awaits_recovery(&self, topic: TopicId) -> bool {

@@ -126,8 +126,16 @@ impl SuffixRecovery {
                 result = Err(fault);
             }
         }
-        for batch in topics.chunks_mut(TOPICS_PER_CHANGE) {
+        // A verification can take minutes. It comes before the republishing of its whole batch,
+        // because a restart repeats what was republished but is not yet recorded.
+        let view = self.catalog.view();
+        let (mut unverified, mut verified): (Vec<_>, Vec<_>) =
+            topics.into_iter().partition(|(id, _)| self.needs_verification(&view, **id));
+        for batch in verified.chunks_mut(TOPICS_PER_CHANGE) {
             result = result.and(self.recover_batch(batch, confirmed_end).await);
+        }
+        for batch in unverified.chunks_mut(TOPICS_PER_CHANGE) {
+            result = result.and(self.verify_and_recover_batch(batch, confirmed_end).await);
         }
         result
     }
@@ -152,6 +160,26 @@ impl SuffixRecovery {
         logs
     }
 
+    async fn verify_and_recover_batch(
+        &self,
+        batch: &mut [(&TopicId, &mut Progress)],
+        confirmed_end: u64,
+    ) -> Result<(), Fault> {
+        let verifications: Vec<_> = batch
+            .iter_mut()
+            .map(|(id, progress)| async move {
+                self.verify_new_copy(**id, progress).await.map(|()| (*id, &mut **progress))
+            })
+            .collect();
+        let mut outcomes = futures::stream::iter(verifications).buffer_unordered(TOPICS_MAX);
+        let mut verified = Vec::new();
+        let mut result = Ok(());
+        while let Some(outcome) = outcomes.next().await {
+            result = result.and(outcome.map(|topic| verified.push(topic)));
+        }
+        result.and(self.recover_batch(&mut verified, confirmed_end).await)
+    }
+
     async fn recover_batch(
         &self,
         batch: &mut [(&TopicId, &mut Progress)],
@@ -173,14 +201,20 @@ impl SuffixRecovery {
         outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
-    /// Has the topic's new owner verify the segments that it may have adopted without reading them.
+    /// Returns whether the topic's successor may have adopted segments without reading them.
     /// Replicas verify their own checksums, and a log without segments can repair none.
+    fn needs_verification(&self, view: &Catalog, id: TopicId) -> bool {
+        let suffix = view.unreplicated_suffix(self.catalog.node(), id);
+        let has_segments = |topic: &Topic| self.store.topic(id, topic.epoch).has_sealed_messages();
+        view.storage().is_some()
+            && suffix.is_some_and(|suffix| !suffix.is_verified)
+            && view.topic_by_id(id).is_some_and(|(_, topic)| has_segments(topic))
+    }
+
+    /// Has the topic's current owner verify its adopted segments.
     async fn verify_new_copy(&self, id: TopicId, progress: &mut Progress) -> Result<(), Fault> {
         let view = self.catalog.view();
         let Some((_, topic)) = view.topic_by_id(id) else { return Ok(()) };
-        if view.storage().is_none() || !self.store.topic(id, topic.epoch).has_sealed_messages() {
-            return Ok(());
-        }
         self.topics.assign(id, topic.owner).await;
         let resumed = progress.verified.filter(|(epoch, _)| *epoch == topic.epoch);
         let mut from = resumed.map_or(Offset(0), |(_, offset)| offset);
@@ -192,15 +226,13 @@ impl SuffixRecovery {
         self.catalog.current_view().await.map(drop)
     }
 
-    /// Republishes or sets aside the messages that the topic's new owner lacks, once that broker
-    /// has verified the others.
+    /// Republishes or sets aside the messages that the topic's new owner lacks.
     async fn recover(
         &self,
         id: TopicId,
         progress: &mut Progress,
         confirmed_end: u64,
     ) -> Result<TopicId, Fault> {
-        self.verify_new_copy(id, progress).await?;
         let next = &mut progress.next;
         let view = self.catalog.view();
         let (Some((name, topic)), Some(suffix)) =

@@ -60,11 +60,12 @@ mod tests {
     fn a_suffix_is_republished_only_if_it_may_have_been_acknowledged() {
         let from = Offset(5);
         let restored = Some(RestoredEnd { offset: from, log_end: 40 });
-        let waited = UnreplicatedSuffix { unshipped_from: None, restored, lost: None };
+        let waited =
+            UnreplicatedSuffix { unshipped_from: None, restored, lost: None, is_verified: false };
         assert_eq!(decide(waited, 0), Disposition::SetAside(from));
         assert_eq!(decide(waited, 40), Disposition::SetAside(from));
         assert_eq!(decide(waited, 41), Disposition::RepublishLost { from, log_end: 40 });
-        let shipped = UnreplicatedSuffix { unshipped_from: Some(from), restored: None, lost: None };
+        let shipped = UnreplicatedSuffix { unshipped_from: Some(from), restored: None, ..waited };
         assert_eq!(decide(shipped, 0), Disposition::Republish(from));
     }
 }

@@ -13,11 +13,11 @@
 
 use crate::adoption::adoption_threshold;
 use crate::batch::{LogSize, Weight, take_batch};
-use danube_catalog::change::{CopiedTopic, TakeOver, UPLOADED_END_LEVEL};
+use danube_catalog::change::{CopiedTopic, TakeOver, UPLOADED_END_LEVEL, VERIFIED_COPY_LEVEL};
 use danube_catalog::{Catalog, Failover, LostOffsets, Topic};
 use danube_core::intent::Persistence;
 use danube_core::{Fault, FaultKind, Incarnation, NodeId, Offset, TopicId, TopicName};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Maximum number of batches that are copied concurrently.
 const COPIES_MAX: usize = 8;
@@ -129,6 +129,8 @@ pub struct Takeover<'a> {
     /// catalog's format level is too old to record them.
     log_end: Option<u64>,
     lost: BTreeMap<TopicId, LostOffsets>,
+    /// The placement groups that are read in full. Left empty if the format level is too old.
+    verified: BTreeSet<usize>,
     sizes: Vec<LogSize>,
     to_copy: VecDeque<(usize, Weight)>,
     copies_running: usize,
@@ -165,6 +167,7 @@ impl<'a> Takeover<'a> {
             journal_file_bytes,
             log_end: None,
             lost: BTreeMap::new(),
+            verified: BTreeSet::new(),
             sizes: Vec::new(),
             to_copy: VecDeque::new(),
             copies_running: 0,
@@ -262,6 +265,9 @@ impl<'a> Takeover<'a> {
                 to_copy.push(index);
             }
         }
+        if view.accepts_level(VERIFIED_COPY_LEVEL) {
+            self.verified.extend(&to_copy);
+        }
         self.queue_copies(to_copy, false);
         (!to_adopt.is_empty()).then_some(Effect::Adopt(to_adopt))
     }
@@ -287,6 +293,7 @@ impl<'a> Takeover<'a> {
             attempt: pending.failover.attempt,
             end,
             lost: self.lost.get(&pending.topic.id).copied(),
+            is_verified: self.verified.contains(&group),
         });
         self.copied.push_back(copied.collect());
     }

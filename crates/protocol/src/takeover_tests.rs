@@ -1,5 +1,6 @@
 //! Tests of a large takeover against a real catalog. The cluster simulation adds faults.
 
+use crate::batch::LogSize;
 use crate::takeover::{Assignment, Effect, Event, RestoredLog, Takeover};
 use danube_catalog::change::{
     Change, Command, CreateTopic, ForceMove, LEVEL, LoseBroker, RegisterBroker, UpdateQueue,
@@ -83,4 +84,38 @@ fn more_topics_than_a_claim_holds_are_claimed_in_whole_groups() {
     assert_eq!(claims, [2_046, 2_046, 405]);
     let left = view.topics_owned_by(OWNER).map(|(_, topic)| topic.id);
     assert!(left.eq(assignment.groups[UNREADABLE].iter().map(|pending| pending.topic.id)));
+}
+
+#[test]
+fn only_the_former_owner_of_adopted_segments_needs_a_verification() {
+    const ADOPTED: usize = 3;
+    let mut view = with_pending_failovers();
+    let assignment = Assignment::pending(&view, SUCCESSOR).remove(0);
+    let (mut takeover, first) =
+        Takeover::start(&assignment, Incarnation(0), 1 << 20, true, &view).unwrap();
+    let mut restored =
+        RestoredLog { sizes: vec![LogSize::default(); QUEUES], ..RestoredLog::default() };
+    restored.sizes[ADOPTED].adoptable = 1 << 20;
+    let copy = |group| (group, Ok(vec![Offset(0); GROUP_LEN]));
+    let mut running = VecDeque::from([first]);
+    while let Some(effect) = running.pop_front() {
+        let event = match effect {
+            Effect::Restore { .. } => Event::Restored(Ok(restored.clone())),
+            Effect::Seal => panic!("the journal is empty"),
+            Effect::Adopt(groups) => Event::Adopted(groups, Ok(())),
+            Effect::Copy(groups) => Event::Copied(groups.into_iter().map(copy).collect()),
+            Effect::Upload => Event::Uploaded(Ok(())),
+            Effect::Claim { change, .. } => {
+                apply(&mut view, SUCCESSOR, change);
+                Event::Claimed(Ok(()))
+            }
+        };
+        running.extend(takeover.on(event, &view));
+    }
+    for (index, group) in assignment.groups.iter().enumerate() {
+        for pending in group {
+            let suffix = view.unreplicated_suffix(OWNER, pending.topic.id).unwrap();
+            assert_eq!(suffix.is_verified, index != ADOPTED, "group {index}");
+        }
+    }
 }

@@ -136,7 +136,7 @@ pub use set_template::SetTemplate;
 pub use set_validation_policy::SetValidationPolicy;
 pub use set_webhook::{NewSubscription, SetWebhook, WebhookUpdate};
 pub use start_incarnation::StartIncarnation;
-pub use take_over::{CopiedTopic, TakeOver};
+pub use take_over::{CopiedTopic, TakeOver, VERIFIED_COPY_LEVEL};
 pub use update_backups::UpdateBackups;
 pub use update_queue::{RetryDecision, RetryPolicy, UpdateQueue};
 pub use update_replication::UpdateReplication;
@@ -466,6 +466,9 @@ impl Change {
             | Change::RevokeSubject(_) => 8,
             Change::ConfigureStorage(_) => 9,
             Change::BranchTopic(_) | Change::ConfigureWriteBuffer(_) => 10,
+            Change::TakeOver(change) if change.topics.iter().any(|copied| copied.is_verified) => {
+                VERIFIED_COPY_LEVEL
+            }
             Change::TakeOver(TakeOver { log_end: Some(_), .. })
             | Change::RecordLogEnd(RecordLogEnd { uploaded: Some(_), .. }) => UPLOADED_END_LEVEL,
             Change::ReleaseTopic(_)

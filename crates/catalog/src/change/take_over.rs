@@ -19,6 +19,8 @@ const UNSHIPPED_OFFSETS: u64 = 1 << 32;
 /// The format level from which a takeover checks that the restored log ([`TakeOver::log_end`])
 /// reaches the position that the old owner had recorded as uploaded.
 const END_CHECK_LEVEL: u32 = 21;
+/// The format level of [`CopiedTopic::is_verified`].
+pub const VERIFIED_COPY_LEVEL: u32 = 22;
 
 /// Transfers topics to the proposer, which has fenced the old owner's log in remote storage and
 /// copied them. Topics whose failover was superseded are skipped, so the change is idempotent.
@@ -56,6 +58,10 @@ pub struct CopiedTopic {
     /// The messages before `end` that remote storage had lost. Set only with [`TakeOver::log_end`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<LostOffsets>,
+    /// Whether the successor has read all messages with their checksums, and so adopted no segment.
+    /// Needs [`VERIFIED_COPY_LEVEL`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_verified: bool,
 }
 
 impl Topic {
@@ -100,6 +106,7 @@ impl TakeOver {
                 unshipped_from: (!is_complete).then_some(copied.end),
                 restored: restored.filter(|_| is_complete),
                 lost: copied.lost,
+                is_verified: copied.is_verified,
             };
             let owner = topic.owner;
             if let Some(former) = catalog.brokers.get_mut(&owner) {

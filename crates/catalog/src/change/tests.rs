@@ -881,6 +881,7 @@ fn samples() -> Vec<Change> {
     .chain(order::samples())
     .chain([names::release(1, 1)])
     .chain([brokers::lost_offsets(3, 5).into()])
+    .chain([brokers::verified_takeover().into()])
     .collect()
 }
 

@@ -35,9 +35,21 @@ fn force(broker: u64) -> ForceMove {
 }
 
 fn take_over(incarnation: u32) -> TakeOver {
-    let copied =
-        CopiedTopic { topic: TopicId(1), epoch: Epoch(1), attempt: 1, end: Offset(40), lost: None };
+    let copied = CopiedTopic {
+        topic: TopicId(1),
+        epoch: Epoch(1),
+        attempt: 1,
+        end: Offset(40),
+        lost: None,
+        is_verified: false,
+    };
     TakeOver { incarnation: Incarnation(incarnation), topics: vec![copied], log_end: None }
+}
+
+pub(super) fn verified_takeover() -> TakeOver {
+    let mut change = take_over(3);
+    change.topics[0].is_verified = true;
+    change
 }
 
 fn manage(strategy: &str, seconds: u64) -> ConfigureLoadManager {

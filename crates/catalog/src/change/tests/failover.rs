@@ -28,6 +28,7 @@ pub(super) fn takeover_change(catalog: &Catalog, successor: u64, end: u64) -> Ta
             attempt,
             end: Offset(end),
             lost: None,
+            is_verified: false,
         })
     });
     TakeOver { incarnation: Incarnation(0), topics: copied.collect(), log_end: None }
@@ -74,6 +75,28 @@ fn offsets_grow_with_each_failover_and_no_unreplicated_suffix_is_overwritten() {
     take_over(&mut catalog, 7, 40);
     let first = catalog.topic(&topic("/default/t")).map(|record| record.first_offset);
     assert_eq!(first, Some(Offset(40 + (2 << 32))));
+}
+
+#[test]
+fn the_health_report_says_when_only_former_owners_could_take_a_topic() {
+    let mut catalog = cluster_with_storage();
+    let advice = |catalog: &Catalog| {
+        let member = |node| RaftMemberStatus {
+            node: NodeId(node),
+            is_voter: true,
+            is_alive: !catalog.is_declared_dead(NodeId(node)),
+            cannot_serve: false,
+        };
+        format!("{:?}", catalog.diagnose(&[7, 8, 9].map(member), WallMs(13_000)).problems)
+    };
+    apply_from(&mut catalog, 9, lose(7));
+    take_over(&mut catalog, 8, 40);
+    apply_from(&mut catalog, 7, register("a"));
+    apply_from(&mut catalog, 7, lose(8));
+    assert!(!advice(&catalog).contains("cannot fail over"));
+    apply_from(&mut catalog, 7, lose(9));
+    let advice = advice(&catalog);
+    assert!(advice.contains("2 topics cannot fail over until another broker is added"), "{advice}");
 }
 
 #[test]

@@ -10,8 +10,14 @@ fn record(incarnation: u32, end: u64) -> RecordLogEnd {
 
 pub(super) fn samples() -> Vec<Change> {
     let lost = Some(crate::LostOffsets { first: Offset(2), end: Offset(5) });
-    let copied =
-        CopiedTopic { topic: TopicId(1), epoch: Epoch(1), attempt: 1, end: Offset(9), lost };
+    let copied = CopiedTopic {
+        topic: TopicId(1),
+        epoch: Epoch(1),
+        attempt: 1,
+        end: Offset(9),
+        lost,
+        is_verified: false,
+    };
     vec![
         RecordLogEnd { uploaded: Some(4_000), ..record(3, 4_096) }.into(),
         TakeOver { incarnation: Incarnation(3), topics: vec![copied], log_end: Some(4_000) }.into(),
