@@ -278,7 +278,10 @@ mod tests {
     #[test]
     fn steps_run_in_list_order_after_their_builds_and_setups() {
         assert_eq!(labels(&["clippy", "repository"]), ["repository", "clippy"]);
-        assert_eq!(labels(&["system"]), ["test-binaries", "previous-release", "system"]);
+        assert_eq!(
+            labels(&["system"]),
+            ["test-binaries", "system-setup", "previous-release", "system"]
+        );
         assert_eq!(
             labels(&["browser", "repository"]),
             ["repository", "binary", "browser-setup", "browser"]

@@ -59,12 +59,6 @@ pub fn previous_release(workspace: &Workspace) -> Result<()> {
     matching_tests(&shell, "previous_release_builds")
 }
 
-/// Runs the process tests that are slow, or need more than Rust and a C compiler.
-pub fn system_tests(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
-    test_command::rust(|| cmd!(shell, "cargo test --locked --workspace --test system"))
-}
-
 /// Runs this program's own unit tests, which need git, Python and Clippy.
 pub fn xtask_tests(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;

@@ -20,6 +20,7 @@ mod release;
 mod released;
 mod site;
 mod soak;
+mod system;
 mod test_command;
 mod tools;
 mod typescript;
@@ -92,8 +93,9 @@ pub const VERIFY: Suite = Suite {
             .requires(&[LINUX, SHELL_TOOLS, PYTHON])
             .setup(interop::setup_twins)
             .needs(BINARY),
-        Step::new(Test, "system", "clusters, failing disks and upgrades", build::system_tests)
+        Step::new(Test, "system", "clusters, failing disks and upgrades", system::run)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, NAMESPACES, SCRIPT])
+            .setup(workers::setup_packages)
             .needs(&["test-binaries", "previous-release"]),
         Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON])
@@ -211,7 +213,8 @@ pub const SOAK: Suite = Suite {
         ),
         Step::new(Test, "long-tests", "the tests that are too long for `verify`", long_tests::run),
         Step::new(Test, "cluster", "random faults in a cluster", soak::cluster).needs(BINARY),
-        Step::new(Test, "disasters", "power loss and damage with replication", soak::disasters)
+        Step::new(Test, "disasters", "power loss, damage and failing disks", soak::disasters)
+            .setup(workers::setup_packages)
             .needs(BINARY),
         Step::new(Test, "replicas", "simulation of replica groups", soak::replica_simulation),
         Step::new(Test, "twins", "a disturbed cluster against a standalone broker", soak::twins)

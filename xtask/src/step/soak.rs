@@ -10,7 +10,6 @@ use xshell::{Shell, cmd};
 /// Rounds in each of the cluster fault tests: every fault three times.
 const CLUSTER_ROUNDS: u32 = 54;
 const DISASTER_ROUNDS: u32 = 1_000;
-const DISASTER_SERVING_THREADS: &str = "4";
 const REPLICA_HISTORIES: &str = "1000";
 const LOST_MACHINE_ROUNDS: u32 = 100;
 const TWIN_OPERATIONS: &str = "200000";
@@ -47,9 +46,8 @@ pub fn cluster(workspace: &Workspace) -> Result<()> {
 }
 
 pub fn disasters(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = workers::clients_shell(workspace)?;
     interop::set_default_rounds(&shell, DISASTER_ROUNDS);
-    shell.set_var("TOKIO_WORKER_THREADS", DISASTER_SERVING_THREADS);
     build::matching_tests(&shell, "cluster::disasters::")
 }
 

@@ -7,9 +7,24 @@ use anyhow::Result;
 use xshell::{Shell, cmd};
 
 pub fn setup(workspace: &Workspace) -> Result<()> {
-    interop::tasks_python(workspace)?;
     tools::nginx(workspace)?;
+    setup_packages(workspace)
+}
+
+/// Installs what the clients of both packages need.
+pub fn setup_packages(workspace: &Workspace) -> Result<()> {
+    interop::tasks_python(workspace)?;
     typescript::build_package(workspace)
+}
+
+/// Returns a shell in which Rust tests can start `interop/workers/progress.py`.
+pub fn clients_shell(workspace: &Workspace) -> Result<Shell> {
+    let node = tools::node(workspace)?;
+    let shell = workspace.shell()?;
+    shell.set_var("TYPESCRIPT_PACKAGE", package_shell(workspace, &node)?.current_dir());
+    shell.set_var("NODE", node.program);
+    shell.set_var("WORKERS_PYTHON", interop::tasks_python(workspace)?);
+    Ok(shell)
 }
 
 pub fn run(workspace: &Workspace) -> Result<()> {

@@ -1,6 +1,7 @@
-//! Faults that destroy data, in a replicated cluster under traffic: power loss, corrupt and
-//! truncated files, lost disks, and membership changes during a partition. Long runs add bad
-//! networks, slow disks and kills at each step of a move. Nothing acknowledged may be lost.
+//! Faults in a cluster under traffic: power loss, corrupt and truncated files, lost and failing
+//! disks, and membership changes during a partition. Long runs add bad networks, slow, hung and
+//! full disks, frozen threads, clock jumps, corrupt objects, and kills at each step of a move.
+//! Nothing acknowledged may be lost, and the clients that were connected before must go on.
 //!
 //! Each round enables some fault points, and most begin a move or a backup just before they strike.
 //!
@@ -8,20 +9,25 @@
 
 mod backlog;
 mod checks;
+mod clients;
 mod handlers;
+mod kinds;
 mod operator;
+mod partial_failures;
 mod points;
 pub(super) mod workload;
 
 use super::Cluster;
-use super::faults::{Fault, Faults};
+use super::faults::{Fault, Faults, REPORTS_SERVING_IO, assert_no_serving_io};
 use super::power::Power;
 use super::replication::{damage_file, files_below};
-use super::traffic::{Traffic, is_light};
+use super::traffic::Traffic;
 use crate::disk_full::SmallDisk;
 use crate::random::Random;
 use backlog::{BACKLOG, Backlog};
+use clients::{CLIENT_TOPICS, Clients};
 use handlers::{CHILDREN, EXPORTED, EXPORTED_PLAIN, PARENTS};
+use kinds::{Disaster, REPLICATED, SHARED, SHORT_RUN};
 use operator::Operations;
 use points::Coverage;
 use rustix::process::Signal;
@@ -35,71 +41,34 @@ const TOPICS: [(&str, &str, &str); 3] = [
     ("/default/lab/mails", "task_queue", "tier"),
 ];
 /// The topics whose owners are struck, and which are moved.
-const TARGETS: [&str; 8] =
-    [TOPICS[0].0, TOPICS[1].0, TOPICS[2].0, PARENTS, CHILDREN, EXPORTED, EXPORTED_PLAIN, BACKLOG];
+const TARGETS: [&str; 12] = [
+    TOPICS[0].0,
+    TOPICS[1].0,
+    TOPICS[2].0,
+    PARENTS,
+    CHILDREN,
+    EXPORTED,
+    EXPORTED_PLAIN,
+    BACKLOG,
+    CLIENT_TOPICS[0].0,
+    CLIENT_TOPICS[1].0,
+    CLIENT_TOPICS[2].0,
+    CLIENT_TOPICS[3].0,
+];
 /// The fault points of a move that follow the adoption.
 const LATER_MOVE_POINTS: [&str; 4] =
     ["move.after_copy", "move.before_upload", "move.before_commit", "move.after_commit"];
 /// A run of this many rounds must reach every fault point.
 const COVERING_ROUNDS: usize = 32;
-/// Rounds after which a new cluster is started, so that the history stays small.
-const ROUNDS_PER_CLUSTER: usize = 40;
+/// The serving threads of each broker, unless `TOKIO_WORKER_THREADS` is set.
+const SERVING_THREADS: [usize; 3] = [1, 4, 1];
 const DISK_MIB: usize = 256;
-
-#[derive(Debug, Clone, Copy)]
-enum Disaster {
-    AllLosePower,
-    DataFilesDamaged { truncates: bool },
-    SnapshotsDamaged { truncates: bool },
-    PowerLossWithPauses,
-    DiskLost,
-    DisksFilled,
-    ReplacedDuringPartition,
-    LinkCut { is_one_way: bool },
-    CannotCall,
-    CannotBeCalled,
-    ConnectionsDropped,
-    KilledOnSlowLinks,
-    KilledOnSlowDisks,
-    KilledBeforeAdoption,
-    KilledAfterAdoption,
-    KilledLaterInMove,
-}
-
-const DISASTERS: [Disaster; 19] = [
-    Disaster::AllLosePower,
-    Disaster::DataFilesDamaged { truncates: false },
-    Disaster::DataFilesDamaged { truncates: true },
-    Disaster::SnapshotsDamaged { truncates: false },
-    Disaster::SnapshotsDamaged { truncates: true },
-    Disaster::PowerLossWithPauses,
-    Disaster::DiskLost,
-    Disaster::ReplacedDuringPartition,
-    Disaster::KilledBeforeAdoption,
-    Disaster::KilledAfterAdoption,
-    Disaster::KilledLaterInMove,
-    Disaster::LinkCut { is_one_way: false },
-    Disaster::LinkCut { is_one_way: true },
-    Disaster::CannotCall,
-    Disaster::CannotBeCalled,
-    Disaster::ConnectionsDropped,
-    Disaster::KilledOnSlowLinks,
-    Disaster::KilledOnSlowDisks,
-    Disaster::DisksFilled,
-];
-/// A short run leaves the other disasters to `replication`, `moves`, `links` and `space`.
-const SHORT_RUN: [Disaster; 5] = [
-    Disaster::AllLosePower,
-    Disaster::DataFilesDamaged { truncates: false },
-    Disaster::SnapshotsDamaged { truncates: true },
-    Disaster::PowerLossWithPauses,
-    Disaster::ReplacedDuringPartition,
-];
 
 struct Scene<'a> {
     traffic: Traffic,
     workload: Workload,
     backlog: Backlog,
+    clients: Clients,
     cluster: Cluster,
     faults: Faults,
     power: Power,
@@ -113,50 +82,28 @@ fn no_disaster_loses_an_acknowledged_message() {
     println!("faults from DANUBE_TEST_SEED={seed}");
     let count = std::env::var("DANUBE_TEST_ROUNDS")
         .map_or(SHORT_RUN.len(), |text| text.parse().expect("a number"));
-    let disasters: &[Disaster] = if count <= SHORT_RUN.len() { &SHORT_RUN } else { &DISASTERS };
-    // A round costs more as the logs grow.
-    let rounds_per_cluster = if is_light() { DISASTERS.len() } else { ROUNDS_PER_CLUSTER };
     let mut coverage = Coverage::default();
-    let mut remaining = Vec::new();
-    for rounds in Vec::from_iter(1..=count).chunks(rounds_per_cluster) {
-        let disks = [DISK_MIB; 3].map(SmallDisk::empty);
-        let (cluster, faults, power) = Power::start(&disks);
-        // Small files, so that segments and snapshots appear within a few rounds.
-        std::fs::write(
-            cluster.home.path().join("danube.yml"),
-            "storage: {journal_file_bytes: 65536}",
-        )
-        .unwrap();
-        let mut scene = Scene {
-            traffic: Traffic::start(&cluster, &TOPICS),
-            workload: Workload::start(&cluster),
-            backlog: Backlog::start(&cluster),
-            cluster,
-            faults,
-            power,
-            disks,
-            random: &mut random,
+    let mut rounds = (1..=count).peekable();
+    // A round costs more as the logs grow, so a cluster gets each of its disasters only once.
+    for shares_storage in [false, true].into_iter().cycle() {
+        if rounds.peek().is_none() {
+            break;
+        }
+        let mut remaining = if shares_storage {
+            SHARED.to_vec()
+        } else if count <= SHORT_RUN.len() {
+            SHORT_RUN[..count].to_vec()
+        } else {
+            REPLICATED.to_vec()
         };
-        for round in rounds {
-            if remaining.is_empty() {
-                remaining.extend(disasters.iter().take(count).copied());
-            }
+        let mut scene = Scene::start(shares_storage, &mut random);
+        for round in rounds.by_ref().take(remaining.len()) {
             let disaster = remaining.swap_remove(scene.pick(remaining.len()));
             let begun = Instant::now();
-            scene.run_round(*round, disaster);
+            scene.run_round(round, disaster);
             println!("recovered after {:?}", begun.elapsed());
         }
-        points::enable_some(&scene.cluster, scene.random);
-        scene.workload.submit_delayed_parents("last");
-        scene.workload.check_restored(|| {
-            operator::back_up(&scene.cluster);
-            scene.cluster.set_fault_points(&[]);
-            operator::restore(&scene.cluster)
-        });
-        scene.traffic.check(&scene.cluster);
-        scene.workload.check(&scene.cluster);
-        scene.backlog.check(&scene.cluster);
-        coverage.add(&scene.cluster);
+        scene.check(&mut coverage);
     }
     if count >= COVERING_ROUNDS {
         coverage.assert_complete();
@@ -194,6 +141,63 @@ pub(super) fn last_for(ms: u64) {
 }
 
 impl Scene<'_> {
+    fn start(shares_storage: bool, random: &mut Random) -> Scene<'_> {
+        println!(
+            "a new cluster with {}",
+            if shares_storage { "shared storage" } else { "replicas" }
+        );
+        let disks = [DISK_MIB; 3].map(SmallDisk::empty);
+        let variables = |at: usize| {
+            let threads = std::env::var("TOKIO_WORKER_THREADS");
+            let threads = threads.unwrap_or_else(|_| SERVING_THREADS[at].to_string());
+            vec![format!("TOKIO_WORKER_THREADS={threads}"), REPORTS_SERVING_IO.to_owned()]
+        };
+        let (mut cluster, faults, power) = Power::start_with(&disks, &variables);
+        // Small files, so that segments and snapshots appear within a few rounds.
+        let config = cluster.home.path().join("danube.yml");
+        std::fs::write(config, "storage: {journal_file_bytes: 65536}").expect("written");
+        if shares_storage {
+            cluster.kill_all();
+            cluster.restart_all();
+            cluster.until_healthy();
+            cluster.share_storage();
+        }
+        Scene {
+            traffic: Traffic::start(&cluster, &TOPICS),
+            workload: Workload::start(&cluster),
+            backlog: Backlog::start(&cluster),
+            clients: Clients::start(&cluster),
+            cluster,
+            faults,
+            power,
+            disks,
+            random,
+        }
+    }
+
+    /// Checks everything that was acknowledged, also in a restored backup.
+    fn check(self, coverage: &mut Coverage) {
+        drop(self.clients);
+        points::enable_some(&self.cluster, self.random);
+        self.workload.submit_delayed_parents("last");
+        self.workload.check_restored(|| {
+            operator::back_up(&self.cluster);
+            self.cluster.set_fault_points(&[]);
+            operator::restore(&self.cluster)
+        });
+        self.traffic.check(&self.cluster);
+        self.workload.check(&self.cluster);
+        self.backlog.check(&self.cluster);
+        assert_no_serving_io(&self.cluster);
+        coverage.add(&self.cluster);
+    }
+
+    /// Waits until the clients in all three languages have gone on.
+    fn await_progress(&mut self) {
+        self.clients.await_progress();
+        self.traffic.await_progress(&self.cluster, TOPICS.len());
+    }
+
     fn pick(&mut self, count: usize) -> usize {
         self.random.below(count as u64) as usize
     }
@@ -224,7 +228,7 @@ impl Scene<'_> {
         last_for(self.random.below(1_500));
         self.strike(disaster, victim);
 
-        self.traffic.await_progress(&self.cluster, TOPICS.len());
+        self.await_progress();
         self.cluster.set_fault_points(&[]);
         self.workload.await_progress(&self.cluster, round);
         operations.finish(&self.cluster);
@@ -311,6 +315,13 @@ impl Scene<'_> {
                 let point = LATER_MOVE_POINTS[self.pick(LATER_MOVE_POINTS.len())];
                 self.kill_in_move(topic, point);
             }
+            Disaster::DiskFails => self.fail_disk(victim),
+            Disaster::DiskHangs => self.hang_disk(victim),
+            Disaster::AllDisksFailOrHang => self.fail_or_hang_all_disks(),
+            Disaster::OneDiskFilled => self.fill_one_disk(victim),
+            Disaster::ServingThreadFrozen => self.disable(victim, Fault::ServingBlocks),
+            Disaster::ClocksJump { is_ahead } => self.jump_clocks(victim, is_ahead),
+            Disaster::ObjectCorrupt => self.corrupt_object(),
         }
     }
 
@@ -335,7 +346,7 @@ impl Scene<'_> {
     /// Lets the brokers react to a fault, and ends it only once every queue has served.
     fn serve_through_fault(&mut self) {
         last_for(self.random.below(7_000));
-        self.traffic.await_progress(&self.cluster, TOPICS.len());
+        self.await_progress();
         self.faults.clear();
         self.cluster.until_moves_finish();
     }

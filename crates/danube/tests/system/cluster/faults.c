@@ -26,7 +26,7 @@
 #define REAL(name) static __typeof__(name) *real; if (!real) real = dlsym(RTLD_NEXT, #name)
 enum { PEERS = 9, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2, LOG_FAILS = 3, LOG_FAILS_ONCE = 4 };
 // The values of `stalled` that select files by their path, or threads by their name.
-enum { WAL_FAILS = 5, WAL_HANGS, DATA_FAILS, DATA_HANGS, SERVING_BLOCKS, SERVING_SPINS, REPORTS_SERVING_IO };
+enum { WAL_FAILS = 5, WAL_HANGS, DATA_FAILS, DATA_HANGS, SERVING_BLOCKS, SERVING_SPINS };
 // How often a hung call checks whether it may continue. Its thread must sleep nearly all the time.
 enum { HANG_POLL_US = 50000 };
 // The value of `seed` with which the listed peers reject connections.
@@ -41,9 +41,14 @@ static volatile char broken[SOCKETS];
 static volatile char is_old[SOCKETS];
 // The bandwidth limit of each socket, or 0.
 static volatile uint32_t limits[SOCKETS];
+// Whether each file operation of a serving thread is written to stderr.
+static int reports_serving_io;
+// Set while this library makes file operations of its own.
+static __thread int is_own_io;
 
 __attribute__((constructor)) static void map(void) {
     faults = mmap(NULL, sizeof none, PROT_READ, MAP_SHARED, open(getenv("FAULTS"), O_RDONLY), 0);
+    reports_serving_io = !!getenv("REPORTS_SERVING_IO");
 }
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
@@ -66,8 +71,8 @@ static int is_on_disk(const char *path) {
 
 // Applies the current fault to a `call` on `path`. Returns -1 with `errno` set if it must fail.
 static int path_fault(const char *call, const char *path) {
-    if (faults->stalled < WAL_FAILS || !path) return 0;
-    if (faults->stalled == REPORTS_SERVING_IO && is_on_disk(path) && is_serving_thread())
+    if (!path || is_own_io) return 0;
+    if (reports_serving_io && is_on_disk(path) && is_serving_thread())
         dprintf(2, "a serving thread has called %s on %s\n", call, path);
     int is_wal = !!strstr(path, "/data/wal"), is_data = is_wal || strstr(path, "/data/raft") || strstr(path, "/data/replicas");
     while ((is_wal && faults->stalled == WAL_HANGS) || (is_data && faults->stalled == DATA_HANGS)) usleep(HANG_POLL_US);
@@ -75,7 +80,7 @@ static int path_fault(const char *call, const char *path) {
 }
 
 static int file_fault(const char *call, int file) {
-    if (faults->stalled < WAL_FAILS) return 0;
+    if (faults->stalled < WAL_FAILS && !(reports_serving_io && is_serving_thread())) return 0;
     char link[64], path[4096] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     return readlink(link, path, sizeof path - 1) > 0 ? path_fault(call, path) : 0;
@@ -108,10 +113,12 @@ static void keep_synced_copy(int file) {
     snprintf(temporary, sizeof temporary, "%s/new", dir);
     snprintf(copy, sizeof copy, "%s/%llu-%lld-%u", dir, about.stx_ino, about.stx_btime.tv_sec, about.stx_btime.tv_nsec);
     pthread_mutex_lock(&lock);
+    is_own_io = 1;
     int from = open(source, O_RDONLY), to = open(temporary, O_WRONLY | O_CREAT | O_TRUNC, 0600);
     ssize_t sent;
     while ((sent = sendfile(to, from, NULL, 1 << 30)) > 0) {}
     if (sent || close(from) || close(to) || rename(temporary, copy)) abort();
+    is_own_io = 0;
     pthread_mutex_unlock(&lock);
 }
 

@@ -16,9 +16,12 @@ use tempfile::TempDir;
 const CONTROL_BYTES: usize = 128;
 /// The position of its field `sync_round`.
 const SYNC_ROUND_AT: usize = 120;
+/// With this variable, each file operation of a serving thread is written to stderr. The journal's
+/// writes are not seen, because they do not pass through libc.
+pub(super) const REPORTS_SERVING_IO: &str = "REPORTS_SERVING_IO=1";
 
 /// A fault that is injected into one broker.
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy)]
 pub(super) enum Fault<'a> {
     None,
     /// The broker's wall clock is off by this many seconds.
@@ -42,9 +45,6 @@ pub(super) enum Fault<'a> {
     ServingBlocks,
     /// It stays runnable instead, like one that is busy or gets no processor.
     ServingSpins,
-    /// Nothing fails, but each file operation of a serving thread is written to stderr. The
-    /// journal's writes are not seen, because they do not pass through libc.
-    ReportsServingIo,
     /// Traffic that the broker sends to the listed brokers is silently dropped.
     PartitionedFrom(&'a [usize]),
     /// Connections to the listed brokers are reset and refused, as if those had exited.
@@ -77,13 +77,21 @@ fn encode<'a>(fault: Fault<'a>, others: &'a [usize]) -> ([i64; 6], &'a [usize]) 
         Fault::DataHangs => ([0, 8, 0, 0, 0, 0], &[]),
         Fault::ServingBlocks => ([0, 9, 0, 0, 0, 0], &[]),
         Fault::ServingSpins => ([0, 10, 0, 0, 0, 0], &[]),
-        Fault::ReportsServingIo => ([0, 11, 0, 0, 0, 0], &[]),
         Fault::PartitionedFrom(peers) => ([0; 6], peers),
         Fault::RejectedBy(peers) => ([0, 0, -1, 0, 0, 0], peers),
         Fault::ConnectionsDropped => ([0, 0, 0, 0, 0, 1], others),
         Fault::Lossy(peers, seed) => ([0, 0, seed, 0, 0, 0], peers),
         Fault::Slow(bytes_per_s) => ([0, 0, 0, bytes_per_s, 0, 0], others),
         Fault::SlowSyncs(delay_ms) => ([0, 0, 0, 0, delay_ms, 0], &[]),
+    }
+}
+
+/// Checks the brokers that were started with [`REPORTS_SERVING_IO`].
+pub(super) fn assert_no_serving_io(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        let log = node.stderr();
+        let calls = log.lines().filter(|line| line.contains("a serving thread has called"));
+        assert_eq!(Vec::from_iter(calls), Vec::<&str>::new());
     }
 }
 

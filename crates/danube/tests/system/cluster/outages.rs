@@ -2,7 +2,7 @@
 //! serve. It leaves its queues and clients to the others if they can, and returns by itself.
 
 use super::Cluster;
-use super::faults::{Fault, Faults};
+use super::faults::{Fault, Faults, REPORTS_SERVING_IO, assert_no_serving_io};
 use super::membership::find_leader;
 use crate::harness::{Node, danube, get};
 use crate::puller::ctl;
@@ -276,9 +276,10 @@ async fn no_serving_thread_touches_a_disk_with_a_shared_directory() {
 /// file operation.
 async fn check_serving_threads(configure: fn(&mut Cluster)) {
     const QUEUE: &str = "/default/jobs";
-    let variables = |at: usize| vec![format!("TOKIO_WORKER_THREADS={}", 1 + at % 2)];
-    let (mut cluster, faults) = block_in_place(|| Faults::start_on(&[], false, &variables));
-    (0..3).for_each(|at| faults.set(&cluster, at, Fault::ReportsServingIo));
+    let variables = |at: usize| {
+        vec![format!("TOKIO_WORKER_THREADS={}", 1 + at % 2), REPORTS_SERVING_IO.to_owned()]
+    };
+    let (mut cluster, _faults) = block_in_place(|| Faults::start_on(&[], false, &variables));
     configure(&mut cluster);
     cluster.ok(&format!("topics create {QUEUE} --intent task_queue --persistence tier"));
     let queues = Queues::connect(&cluster.nodes[0]).await;
@@ -305,8 +306,6 @@ async fn check_serving_threads(configure: fn(&mut Cluster)) {
     cluster.until_healthy();
     for node in &cluster.nodes {
         page(node, "/metrics");
-        let log = node.stderr();
-        let calls = log.lines().filter(|line| line.contains("a serving thread has"));
-        assert_eq!(Vec::from_iter(calls), Vec::<&str>::new());
     }
+    assert_no_serving_io(&cluster);
 }

@@ -16,6 +16,14 @@ pub(super) struct Power(TempDir);
 
 impl Power {
     pub(super) fn start(disks: &[SmallDisk]) -> (Cluster, Faults, Power) {
+        Power::start_with(disks, &|_| Vec::new())
+    }
+
+    /// Like [`start`](Self::start), with further `NAME=value` variables for each broker.
+    pub(super) fn start_with(
+        disks: &[SmallDisk],
+        variables: &(impl Fn(usize) -> Vec<String> + Sync),
+    ) -> (Cluster, Faults, Power) {
         // Copies in memory keep each fsync fast. Containers often have too little space there.
         let is_large = rustix::fs::statvfs("/dev/shm")
             .is_ok_and(|found| found.f_bavail * found.f_frsize > 4 << 30);
@@ -23,10 +31,10 @@ impl Power {
         let power = Power(dir.expect("a directory"));
         let (cluster, faults) = Faults::start_on(disks, false, &|at| {
             fs::create_dir(power.copies(at)).expect("created");
-            vec![
-                format!("SYNCED={}", power.copies(at).display()),
-                format!("BOOT_ID={}", power.new_boot_id(at).display()),
-            ]
+            let mut variables = variables(at);
+            variables.push(format!("SYNCED={}", power.copies(at).display()));
+            variables.push(format!("BOOT_ID={}", power.new_boot_id(at).display()));
+            variables
         });
         (cluster, faults, power)
     }

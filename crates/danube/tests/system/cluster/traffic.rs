@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 /// Returns whether a long run is to use little CPU, so that several can share a machine.
-pub(super) fn is_light() -> bool {
+fn is_light() -> bool {
     std::env::var_os("DANUBE_TEST_LIGHT").is_some()
 }
 

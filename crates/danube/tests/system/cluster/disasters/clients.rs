@@ -1,0 +1,66 @@
+//! Real Python and TypeScript clients, which stay connected through all disasters of a cluster.
+//! `interop/workers/progress.py` runs and checks them.
+
+use crate::cluster::Cluster;
+use crate::harness::DANUBE;
+use crate::records::repository;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+/// The topics that `progress.py` uses, each with its intent.
+pub(super) const CLIENT_TOPICS: [(&str, &str); 4] = [
+    ("/default/progress-python", "task_queue"),
+    ("/default/progress-python-events", "event_stream"),
+    ("/default/progress-typescript", "task_queue"),
+    ("/default/progress-typescript-events", "event_stream"),
+];
+
+pub(super) struct Clients {
+    checker: Child,
+    reports: BufReader<ChildStdout>,
+}
+
+impl Clients {
+    /// Starts clients that are given only the address of the first broker.
+    pub(super) fn start(cluster: &Cluster) -> Clients {
+        for (topic, intent) in CLIENT_TOPICS {
+            cluster.ok(&format!("topics create {topic} --intent {intent} --persistence tier"));
+        }
+        let python = std::env::var_os("WORKERS_PYTHON").expect(
+            "this test needs both packages; run `cargo xtask verify system --test disasters`",
+        );
+        let paths = ["python/src", "interop/common"].map(|path| repository().join(path));
+        let addresses = cluster.nodes[0].addresses();
+        let mut checker = Command::new(python)
+            .args(["-B", "-m", "progress", &addresses.broker, &addresses.http])
+            .current_dir(repository().join("interop/workers"))
+            .env("PYTHONPATH", std::env::join_paths(paths).expect("plain paths"))
+            .env("DANUBE_BIN", DANUBE)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("Python starts");
+        let reports = BufReader::new(checker.stdout.take().expect("piped"));
+        let mut clients = Clients { checker, reports };
+        clients.await_progress();
+        clients
+    }
+
+    /// Waits until each client has sent, handled and received something that is newer than this
+    /// call. Fails if one of their calls has failed.
+    pub(super) fn await_progress(&mut self) {
+        // If the checker has ended, the read below says so.
+        let _ = writeln!(self.checker.stdin.as_mut().expect("piped"));
+        let mut report = String::new();
+        self.reports.read_line(&mut report).expect("a pipe can be read");
+        assert!(!report.is_empty(), "a client did not go on; the checker's stderr says why");
+        println!("  seconds until the clients went on: {}", report.trim_end());
+    }
+}
+
+impl Drop for Clients {
+    fn drop(&mut self) {
+        // Waiting closes the checker's input, at which it stops its clients.
+        let _ = self.checker.wait();
+    }
+}
