@@ -8,7 +8,7 @@ use danube_broker_access::shares::ReadBudget;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::task::history_index::{HistoryIndex, union};
-use danube_core::{Epoch, Fault, Offset, TopicId, WallMs};
+use danube_core::{Epoch, Fault, Offset, Position, TopicId, WallMs};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::task_event::StoredEvent;
 use parking_lot::Mutex;
@@ -22,6 +22,8 @@ const READ_BYTES_MAX: usize = 1 << 20;
 /// The number of history blocks that a call indexes even if its deadline has passed, so that it
 /// always makes progress.
 const GUARANTEED_READS: usize = 8;
+/// How much later than its own time an event may be stored and still expire by that time.
+const STORE_DELAY_MS: u64 = 60_000;
 
 /// The index of a history log. Another ownership epoch may have other records at the same offsets.
 pub(super) struct EpochIndex {
@@ -142,7 +144,16 @@ impl Topics {
                 _ => {
                     let start = known.map_or((end - 1) / BLOCK_LEN * BLOCK_LEN, |(start, _)| start);
                     let (start, events) = read_last_run(&log, start..end, &index, budget).await?;
-                    events.iter().rev().for_each(|event| search.visit(event, kept_from));
+                    let has_old = events.iter().any(|event| event.key.at < kept_from);
+                    let young_from = if has_old && kind == Companion::History {
+                        first_young(&log, kept_from).await?
+                    } else {
+                        Offset(end)
+                    };
+                    for (index, event) in events.iter().enumerate().rev() {
+                        let is_young = young_from.0 <= start + index as u64;
+                        search.visit(event, if is_young { 0 } else { kept_from });
+                    }
                     start
                 }
             };
@@ -174,6 +185,12 @@ impl Topics {
         }
         Arc::clone(&entry.index)
     }
+}
+
+/// Returns the first record of a history that was stored well after `kept_from`. No later one has
+/// expired, even if a clock that was behind has stamped it.
+async fn first_young(log: &TopicLog, kept_from: u64) -> Result<Offset, Fault> {
+    scan::locate(log, Position::Time(WallMs(kept_from.saturating_add(STORE_DELAY_MS)))).await
 }
 
 /// Reads `records` in runs of bounded size and indexes them. Returns the last run and its first
