@@ -6,6 +6,7 @@
 
 use crate::FastMap;
 use danube_catalog::Companion;
+use danube_core::clock::is_in_future;
 use danube_core::{Offset, TopicId, WallMs};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -80,6 +81,8 @@ pub(crate) struct Agenda {
     queues: FastMap<TopicId, Entry>,
     turns: BTreeSet<(u64, TopicId)>,
     alarms: BTreeSet<(WallMs, TopicId)>,
+    /// The time at which the alarms were last checked.
+    checked_at: WallMs,
 }
 
 impl Agenda {
@@ -104,7 +107,11 @@ impl Agenda {
 
     /// Returns the queues that are due for a sweep, and clears their due state.
     pub(crate) fn take_due(&mut self, tick: u64, now: WallMs) -> Vec<TopicId> {
-        while let Some(&(_, queue)) = self.alarms.first().filter(|(at, _)| *at <= now) {
+        // Alarms that were set before the clock went back would be late by the size of the jump.
+        let is_set_back = is_in_future(self.checked_at, now);
+        self.checked_at = now;
+        let is_due = |at: WallMs| is_set_back || at <= now;
+        while let Some(&(_, queue)) = self.alarms.first().filter(|(at, _)| is_due(*at)) {
             self.alarms.pop_first();
             self.wake(queue);
         }
