@@ -26,6 +26,7 @@ pub mod task_events;
 pub mod task_logs;
 pub mod topic;
 mod topics;
+mod wall_time;
 
 pub use topics::{
     ArchiveBacklog, DormantRegistration, IfMissing, LeaseIssuer, PartitionDepth, SubscriptionDepth,

@@ -7,6 +7,8 @@
 mod archive_backlog;
 mod attach;
 mod audit_writer;
+#[cfg(test)]
+mod clock_jumps;
 mod companions;
 mod copies;
 mod depth;

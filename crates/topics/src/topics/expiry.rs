@@ -14,6 +14,7 @@ use super::Topics;
 use super::table::Table;
 use crate::scan;
 use crate::topic::{TopicHandle, sessions};
+use crate::wall_time;
 use danube_broker_node::Hold;
 use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
@@ -184,7 +185,7 @@ impl Topics {
                 }
                 let kept_ms = companion.overrides.retention_time_ms.filter(|ms| *ms > 0);
                 let kept_ms = kept_ms.unwrap_or(u64::MAX);
-                let kept_from = Position::Time(Clock::horizon().expired_before(kept_ms));
+                let kept_from = Position::Time(wall_time::horizon().expired_before(kept_ms));
                 let log = self.deps.store.topic(companion.id, companion.epoch);
                 let first_kept = scan::locate(&log, kept_from).await;
                 if !first_kept.is_ok_and(|first| first >= log.bounds().next) {

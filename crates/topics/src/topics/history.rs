@@ -4,8 +4,8 @@ use super::Topics;
 use crate::history_search::HistorySearch;
 use crate::results_mark::ResultsMark;
 use crate::scan;
+use crate::wall_time;
 use danube_broker_access::shares::ReadBudget;
-use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::task::history_index::{HistoryIndex, union};
 use danube_core::{Epoch, Fault, Offset, Position, TopicId, WallMs};
@@ -123,7 +123,7 @@ impl Topics {
         let log = self.log_of(&kind.topic(queue), history)?;
         let index = self.history_index(history.id, history.epoch);
         let kept_ms = history.overrides.retention_time_ms.filter(|_| !search.includes_expired);
-        let kept_from = Clock::horizon().expired_before(kept_ms.unwrap_or(u64::MAX)).0;
+        let kept_from = wall_time::horizon().expired_before(kept_ms.unwrap_or(u64::MAX)).0;
         let bounds = log.bounds();
         let gaps = log.gaps();
         index.lock().forget_below(bounds.start.0);

@@ -8,6 +8,7 @@ use super::Topics;
 use super::step_sweep::{DueQueue, next_review};
 use crate::sweep_agenda::{FollowUp, Sweep};
 use crate::topic::sessions::{self, EntryChange};
+use crate::wall_time;
 use danube_broker_node::Hold;
 use danube_broker_telemetry::Clock;
 use danube_catalog::RELEASE_NAMES_LEVEL;
@@ -21,7 +22,7 @@ use std::ops::Bound;
 const SLICE_LEN: usize = 2_048;
 
 fn changes(queue: &DueQueue<'_>, slice: &[(KeyHash, NameEntry)]) -> Vec<EntryChange> {
-    let horizon = Clock::horizon();
+    let horizon = wall_time::horizon();
     let kept_ms = horizon.apparent_age_ms(queue.kept_ms);
     let given = |is_finished: &dyn Fn(Offset) -> bool| {
         let change = |&(key, before): &(KeyHash, NameEntry)| {

@@ -21,7 +21,7 @@ use crate::history_search::{
 use crate::step_retry::dead_kept_ms;
 use crate::sweep_agenda::FollowUp;
 use crate::topic::sessions;
-use crate::{scan, task_events};
+use crate::{scan, task_events, wall_time};
 use danube_broker_access::shares::Holder;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, Companion, Topic};
@@ -222,7 +222,7 @@ impl Topics {
             let settings = self.deps.catalog.settings(view, &name, view.topic(&name)?);
             Some(settings.retention_time_ms.value)
         }));
-        let kept_from = Clock::horizon().expired_before(kept_ms);
+        let kept_from = wall_time::horizon().expired_before(kept_ms);
         let cursor = scan::locate(log, Position::Time(kept_from)).await?;
         let step = ProgressStep::Moved { cursor };
         let purge = ProgressRecord { subscription: SubscriptionId::PURGED, step };

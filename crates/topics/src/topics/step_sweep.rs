@@ -10,7 +10,7 @@ use crate::scan;
 use crate::step_hold::{Hold, LogExtent, MARKS_PER_PERIOD, Mark, should_copy_forward};
 use crate::sweep_agenda::{FollowUp, Sweep};
 use crate::topic::sessions;
-use danube_broker_telemetry::Clock;
+use crate::wall_time;
 use danube_catalog::{Catalog, Companion, Topic, finished_kept_ms};
 use danube_core::delivery::ProgressRecord;
 use danube_core::delivery::task_log::{Chain, LogKind, OutputCopy};
@@ -50,7 +50,7 @@ pub(super) struct DueQueue<'a> {
 /// Returns the time of the next sweep of an unchanged queue whose data has the retention period
 /// `kept_ms`.
 pub(super) fn next_review(kept_ms: u64) -> WallMs {
-    WallMs(Clock::wall().0.saturating_add(kept_ms / MARKS_PER_PERIOD))
+    WallMs(wall_time::now().0.saturating_add(kept_ms / MARKS_PER_PERIOD))
 }
 
 /// Journals the sweep's own progress, if there is any, in one of a queue's internal topics.
@@ -189,7 +189,7 @@ impl Topics {
     /// Sweeps the queues that are due at `tick`.
     pub(super) async fn sweep(&self, sweep: Sweep, tick: u64) {
         let agenda = self.deps.sweeps.of(sweep);
-        let queues = agenda.lock().take_due(tick, Clock::wall());
+        let queues = agenda.lock().take_due(tick, wall_time::now());
         for id in queues {
             tokio::task::consume_budget().await;
             let view = self.deps.catalog.view();
@@ -323,7 +323,7 @@ impl Topics {
             let Some((oldest, _)) = oldest else { continue };
             let stored_at = *due.log.stored_between(oldest.task).start();
             next.repeat_by(WallMs(stored_at.0.saturating_add(*age_ms)));
-            let kept_from = WallMs(Clock::wall().0.saturating_sub(*age_ms));
+            let kept_from = WallMs(wall_time::now().0.saturating_sub(*age_ms));
             if oldest.task < scan::locate(&due.log, Position::Time(kept_from)).await?
                 && let Some(queue) = self.get_by_id(due.topic.id).await?
             {
@@ -337,7 +337,7 @@ impl Topics {
         let before = swept.hold();
         let advance = || {
             let floor = swept.floor();
-            let horizon = Clock::horizon();
+            let horizon = wall_time::horizon();
             let kept_ms = horizon.apparent_age_ms(swept.kept_ms);
             before.advance(Mark { at: horizon.now(), floor }, kept_ms)
         };
@@ -354,14 +354,14 @@ impl Topics {
             after = advance();
             after.start = after.start.min(fence);
         }
-        if let Some(at) = after.next_change(Clock::wall(), swept.kept_ms) {
+        if let Some(at) = after.next_change(wall_time::now(), swept.kept_ms) {
             next.repeat_by(at);
         }
         record(&swept.records, after.changes_since(&before)).await
     }
 
     async fn copy_old_logs(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
-        let kept_from = Clock::horizon().expired_before(swept.kept_ms);
+        let kept_from = wall_time::horizon().expired_before(swept.kept_ms);
         let old_end = scan::locate(&swept.records, Position::Time(kept_from)).await?;
         if old_end <= swept.records.bounds().start {
             return Ok(());

@@ -5,8 +5,8 @@ use crate::history_search::{DELETED_SUBSCRIPTION, Detail, HistorySearch, TaskHis
 use crate::scan;
 use crate::task_logs::{LogPage, LogQuery, LogReader, TaskLogs};
 use crate::topic::{InspectedTask, TaskInspection, TaskSelector, TopicHandle};
+use crate::wall_time;
 use danube_broker_access::shares::ReadBudget;
-use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::delivery::TaskPhase;
 use danube_core::delivery::task_log::LogHead;
@@ -168,7 +168,7 @@ impl Topics {
             && let Some(topic) = self.deps.catalog.view().companion(queue, kind)
             && let Some(keep_ms) = topic.overrides.retention_time_ms
         {
-            reader.kept_from = Clock::horizon().expired_before(keep_ms);
+            reader.kept_from = wall_time::horizon().expired_before(keep_ms);
             reader.ended_at = ended_at;
         }
         let page = reader.page(head, after).await?;

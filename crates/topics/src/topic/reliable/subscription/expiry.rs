@@ -8,6 +8,7 @@
 use super::{ReliableSubscription, Turn};
 use crate::topic::reliable::Completion;
 use crate::topic::survey::DepthCall;
+use crate::wall_time;
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::EngineEvent;
 use danube_core::{Offset, Tick, WallMs};
@@ -122,7 +123,7 @@ impl ReliableSubscription {
             let subscription = self.id;
             let age_ms = expiry.age_ms;
             // A downtime counts at once, because an expired message must not be delivered.
-            turn.log.offset_at(WallMs(Clock::wall().0.saturating_sub(age_ms)), move |result| {
+            turn.log.offset_at(WallMs(wall_time::now().0.saturating_sub(age_ms)), move |result| {
                 completions.send(Completion::ExpiredFound { subscription, age_ms, result });
             });
         }
