@@ -262,4 +262,35 @@ mod tests {
             assert_eq!((seek_generation(&log.tasks().keys, id), log.tasks().keys.len()), (40, 1));
         }
     }
+
+    #[test]
+    fn a_clock_jump_removes_only_receipts_of_finished_messages_early() {
+        const DAY: u64 = 24 * 3_600_000;
+        const NOW: u64 = 100 * DAY;
+        let finished = receipt(1, 5);
+        let unfinished = receipt(1, 6);
+        let later = Receipt { cursor: Offset(6), ..receipt(1, 7) };
+        for (written_at, now, is_kept) in [
+            (NOW, NOW + DAY, false),
+            (NOW, NOW - DAY + KEPT_MS, true),
+            (NOW + DAY, NOW + KEPT_MS, true),
+            (NOW - DAY, NOW, false),
+        ] {
+            let log = &mut Progress::default();
+            assert!(write(log, finished, written_at) && write(log, unfinished, written_at));
+            assert!(write(log, later, now), "a new copy is never skipped");
+            assert!(!write(log, unfinished, now));
+            assert_eq!(write(log, finished, now), !is_kept, "from {written_at} to {now}");
+        }
+    }
+
+    #[test]
+    fn seek_generations_rise_across_a_clock_jump() {
+        let mut generation = 0;
+        for now in [5_000, 9_000, 5_000, 1_000, 5_000] {
+            let next = next_seek_generation(generation, WallMs(now));
+            assert!(next > generation, "at {now}");
+            generation = next;
+        }
+    }
 }

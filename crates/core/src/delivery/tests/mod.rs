@@ -5,6 +5,7 @@ mod ahead;
 mod batches;
 mod blame;
 mod cases;
+mod clock_jumps;
 mod delays;
 mod discards;
 mod evicting;

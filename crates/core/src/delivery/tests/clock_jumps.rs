@@ -1,0 +1,388 @@
+//! Tests of deadlines, leases and deduplication while the broker's time is wrong, and afterwards.
+
+use super::super::*;
+use super::script::config;
+use crate::task::{KeyHash, TaskOptions};
+
+const START: u64 = 1_800_000_000_000;
+const SECOND: u64 = 1_000;
+const MINUTE: u64 = 60 * SECOND;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: i64 = 24 * 3_600_000;
+const WORKER: ConsumerId = ConsumerId(1);
+
+/// A queue on a broker whose time is off by `error_ms`.
+struct Queue {
+    engine: DeliveryEngine,
+    log: Vec<TaskOptions>,
+    now: Tick,
+    error_ms: i64,
+}
+
+impl Queue {
+    fn new() -> Queue {
+        let mut config = config("shared 5,30000,0,0,block");
+        config.outcome_records = OutcomeRecords::Rare;
+        let engine = DeliveryEngine::new(config, Progress::default(), Offset(0));
+        Queue { engine, log: Vec::new(), now: Tick(0), error_ms: 0 }
+    }
+
+    fn true_time(&self) -> WallMs {
+        WallMs(START + self.now.0)
+    }
+
+    /// Handles events and the reads that they cause. Returns the delivered offsets.
+    fn send(&mut self, events: impl IntoIterator<Item = EngineEvent>) -> Vec<u64> {
+        let wall = WallMs(self.true_time().0.saturating_add_signed(self.error_ms));
+        self.engine.set_clock(self.now, wall);
+        let mut effects = Vec::new();
+        self.engine.step_all(self.now, events, drop, &mut effects);
+        let mut delivered = Vec::new();
+        for effect in effects {
+            match effect {
+                EngineEffect::Deliver { offset, .. } => delivered.push(offset.0),
+                EngineEffect::Fetch { from, max } => {
+                    let (items, next) = self.read(from, max);
+                    delivered.extend(self.send([EngineEvent::Fetched { items, next }]));
+                }
+                EngineEffect::Refetch { from, max } => {
+                    let (items, next) = self.read(from, max);
+                    delivered.extend(self.send([EngineEvent::Refetched { from, items, next }]));
+                }
+                _ => {}
+            }
+        }
+        delivered
+    }
+
+    fn read(&self, from: Offset, max: u32) -> (Vec<FetchedMessage>, Offset) {
+        let next = from.plus(max.into()).min(self.tail());
+        let item = |at: u64| FetchedMessage {
+            offset: Offset(at),
+            key: "k".into(),
+            len: 100,
+            task: Some(Box::new(self.log[at as usize].clone())),
+        };
+        ((from.0..next.0).map(item).collect(), next)
+    }
+
+    fn tail(&self) -> Offset {
+        Offset(self.log.len() as u64)
+    }
+
+    fn publish(&mut self, task: TaskOptions) -> Vec<u64> {
+        self.log.push(task);
+        self.send([EngineEvent::Tail { next: self.tail() }])
+    }
+
+    fn pass(&mut self, ms: u64) {
+        self.now = self.now.after_ms(ms);
+        self.send([EngineEvent::Deadline]);
+    }
+
+    fn set_error(&mut self, error_ms: i64) {
+        self.error_ms = error_ms;
+        self.pass(0);
+    }
+
+    fn restart(&mut self) {
+        let config = self.engine.config().clone();
+        self.engine = DeliveryEngine::new(config, self.engine.progress().clone(), self.tail());
+        self.pass(0);
+    }
+
+    /// Leases the due tasks for a minute. The first pulls may only make the engine read the log.
+    fn pull(&mut self) -> Vec<u64> {
+        let demand =
+            PullDemand { messages: 9, bytes: u32::MAX, lease_ms: MINUTE, ..PullDemand::default() };
+        (0..3).flat_map(|_| self.send([EngineEvent::Pulled(demand)])).collect()
+    }
+
+    /// Runs the due tasks, and returns their offsets.
+    fn work(&mut self) -> Vec<u64> {
+        let offsets = self.pull();
+        for offset in offsets.iter().copied().map(Offset) {
+            self.send([EngineEvent::Acked { offset, attempt: Some(self.attempt(offset)) }]);
+        }
+        offsets
+    }
+
+    fn attempt(&self, offset: Offset) -> AttemptId {
+        let lease = self.engine.lease(offset).expect("leased");
+        AttemptId { number: lease.attempt, consumer: lease.consumer, epoch: lease.epoch }
+    }
+
+    /// Passes time until the first attempt of the first task ends, and returns how long that took.
+    fn outlast_lease(&mut self) -> u64 {
+        let begun = self.now;
+        while self.engine.lease(Offset(0)).is_some_and(|lease| lease.attempt == 1) {
+            assert!(self.now < begun.after_ms(HOUR), "the lease does not end");
+            self.pass(SECOND);
+        }
+        self.now.0 - begun.0
+    }
+
+    fn connect_worker(&mut self) {
+        self.send([
+            EngineEvent::Opened { consumer: WORKER, capacity: 8 },
+            EngineEvent::WorkerOpened { consumer: WORKER, concurrency: 1 },
+        ]);
+    }
+
+    /// Publishes a task with a deduplication key, and returns whether it runs.
+    fn runs(&mut self, published: WallMs) -> bool {
+        let dedup_key = Some(KeyHash::of("job"));
+        self.publish(TaskOptions { published, dedup_key, ..TaskOptions::default() });
+        !self.work().is_empty()
+    }
+
+    /// Like [`runs`](Self::runs), for a producer whose clock is right.
+    fn runs_dated(&mut self) -> bool {
+        self.runs(self.true_time())
+    }
+
+    fn runs_undated(&mut self) -> bool {
+        self.runs(WallMs(0))
+    }
+}
+
+/// Returns a queue whose only task was leased for a minute, 20 s ago.
+fn with_pulled_lease(error_ms: i64) -> Queue {
+    let mut queue = Queue::new();
+    queue.set_error(error_ms);
+    queue.publish(TaskOptions::default());
+    assert_eq!(queue.pull(), [0]);
+    queue.pass(20 * SECOND);
+    queue
+}
+
+#[test]
+fn a_lease_is_monotonic_while_its_topic_is_loaded() {
+    for (before, after) in [(0, DAY), (0, -DAY), (DAY, 0), (-DAY, 0)] {
+        let mut queue = with_pulled_lease(before);
+        queue.set_error(after);
+        assert_eq!(queue.outlast_lease(), 40 * SECOND, "from {before} to {after}");
+    }
+}
+
+#[test]
+fn a_restored_pulled_lease_ends_early_or_lasts_for_its_full_duration() {
+    for (before, after, left_ms) in
+        [(0, 0, 40 * SECOND), (0, DAY, 0), (0, -DAY, MINUTE), (DAY, 0, MINUTE), (-DAY, 0, 0)]
+    {
+        let mut queue = with_pulled_lease(before);
+        queue.set_error(after);
+        queue.restart();
+        assert_eq!(queue.outlast_lease(), left_ms, "from {before} to {after}");
+    }
+}
+
+#[test]
+fn the_lease_of_a_worker_that_reconnects_ends_early_or_is_capped() {
+    let longest_ms = QueuePolicy::default().lease_ms_max;
+    for restarts in [false, true] {
+        for (before, after, left_ms) in [
+            (0, 0, MINUTE),
+            (0, DAY, RECONNECT_GRACE_MS_MAX),
+            (0, -DAY, longest_ms),
+            (DAY, 0, longest_ms),
+            (-DAY, 0, RECONNECT_GRACE_MS_MAX),
+        ] {
+            let mut queue = Queue::new();
+            queue.set_error(before);
+            queue.connect_worker();
+            assert_eq!(queue.publish(TaskOptions::default()), [0]);
+            let attempt = Some(queue.attempt(Offset(0)));
+            queue.send([EngineEvent::Drained { consumer: WORKER, count: 1 }]);
+            queue.send([EngineEvent::Extended { offset: Offset(0), attempt, by_ms: MINUTE }]);
+            queue.send([EngineEvent::Closed { consumer: WORKER, clean: false }]);
+            queue.set_error(after);
+            if restarts {
+                queue.restart();
+            }
+            queue.connect_worker();
+            assert_eq!(queue.outlast_lease(), left_ms, "from {before} to {after}, {restarts}");
+        }
+    }
+}
+
+#[test]
+fn a_lease_from_before_a_restart_differs_from_one_after_it() {
+    for error_ms in [DAY, -DAY] {
+        let epochs = [0, error_ms].map(|error| with_pulled_lease(error).attempt(Offset(0)).epoch);
+        assert_ne!(epochs[0], epochs[1]);
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Wait {
+    Delay,
+    Park,
+    ExactRetry,
+}
+
+impl Wait {
+    const ALL: [Wait; 3] = [Wait::Delay, Wait::Park, Wait::ExactRetry];
+
+    /// Returns a queue whose only task waits for an hour, by a time that is off by `error_ms`.
+    fn begin(self, error_ms: i64) -> Queue {
+        let mut queue = Queue::new();
+        queue.set_error(error_ms);
+        let offset = Offset(0);
+        if let Wait::Delay = self {
+            let deliver_at = Some(WallMs((START + HOUR).saturating_add_signed(error_ms)));
+            queue.publish(TaskOptions { deliver_at, ..TaskOptions::default() });
+        } else {
+            queue.publish(TaskOptions::default());
+            assert_eq!(queue.pull(), [0]);
+            let attempt = queue.attempt(offset);
+            let park = Box::new(ParkOptions { timeout_ms: Some(HOUR), ..ParkOptions::default() });
+            queue.send([if let Wait::Park = self {
+                EngineEvent::Parked { offset, attempt: Some(attempt), park }
+            } else {
+                EngineEvent::Postponed { offset, attempt, delay_ms: HOUR, reason: None }
+            }]);
+        }
+        assert_eq!(queue.pull(), [0; 0]);
+        queue
+    }
+
+    /// Changes the error of the broker's time. An exact retry delay notices that only at a restart.
+    fn set_error(self, queue: &mut Queue, error_ms: i64) {
+        queue.set_error(error_ms);
+        if let Wait::ExactRetry = self {
+            queue.restart();
+        }
+    }
+}
+
+/// Asserts that the first task is delivered after exactly `ms`.
+#[track_caller]
+fn assert_due_in(queue: &mut Queue, ms: u64, wait: Wait) {
+    assert_eq!(queue.work(), [0; 0], "{wait:?}");
+    queue.pass(ms - 1);
+    assert_eq!(queue.work(), [0; 0], "{wait:?}");
+    queue.pass(1);
+    assert_eq!(queue.work(), [0], "{wait:?}");
+}
+
+#[test]
+fn a_deadline_fires_while_the_time_is_ahead_and_waits_while_it_is_behind() {
+    for wait in Wait::ALL {
+        let mut queue = wait.begin(0);
+        wait.set_error(&mut queue, DAY);
+        assert_eq!(queue.work(), [0], "{wait:?}");
+
+        let mut queue = wait.begin(0);
+        wait.set_error(&mut queue, -DAY);
+        queue.pass(HOUR - MINUTE);
+        assert_eq!(queue.work(), [0; 0], "{wait:?}");
+        wait.set_error(&mut queue, 0);
+        assert_due_in(&mut queue, MINUTE, wait);
+
+        let mut queue = wait.begin(0);
+        wait.set_error(&mut queue, -DAY);
+        assert_due_in(&mut queue, 25 * HOUR, wait);
+    }
+}
+
+#[test]
+fn a_deadline_from_a_wrong_time_is_off_by_the_jump_after_the_correction() {
+    for wait in Wait::ALL {
+        let mut queue = wait.begin(-DAY);
+        wait.set_error(&mut queue, 0);
+        assert_eq!(queue.work(), [0], "{wait:?}");
+
+        let mut queue = wait.begin(DAY);
+        wait.set_error(&mut queue, 0);
+        assert_due_in(&mut queue, 25 * HOUR, wait);
+    }
+}
+
+#[test]
+fn an_exact_retry_delay_is_monotonic_while_its_topic_is_loaded() {
+    let wait = Wait::ExactRetry;
+    for (before, after) in [(0, DAY), (0, -DAY), (DAY, 0), (-DAY, 0)] {
+        let mut queue = wait.begin(before);
+        queue.set_error(after);
+        assert_due_in(&mut queue, HOUR, wait);
+    }
+}
+
+/// Returns a queue whose only task expires in an hour, and has been read but not started.
+fn with_expiring_task() -> Queue {
+    let mut queue = Queue::new();
+    queue.publish(TaskOptions { expires_at: Some(WallMs(START + HOUR)), ..TaskOptions::default() });
+    assert_eq!(queue.send([EngineEvent::Pulled(PullDemand::default())]), [0; 0]);
+    queue
+}
+
+#[test]
+fn a_task_expires_early_while_the_time_is_ahead_and_stays_discarded() {
+    let mut queue = with_expiring_task();
+    queue.set_error(DAY);
+    queue.set_error(0);
+    assert_eq!(queue.work(), [0; 0]);
+    queue.restart();
+    assert_eq!(queue.work(), [0; 0]);
+    assert_eq!(queue.engine.progress().cursor(), Offset(1));
+}
+
+#[test]
+fn an_expired_task_can_start_only_while_the_time_is_behind() {
+    for (error_ms, expected) in [(-DAY, &[0][..]), (0, &[])] {
+        let mut queue = with_expiring_task();
+        queue.set_error(-DAY);
+        queue.pass(2 * HOUR);
+        queue.set_error(error_ms);
+        assert_eq!(queue.work(), expected);
+    }
+}
+
+#[test]
+fn a_dedup_window_is_exact_while_the_time_is_ahead_if_the_producer_gives_its_own() {
+    let window_ms = QueuePolicy::default().dedup_window_ms;
+    let mut queue = Queue::new();
+    assert!(queue.runs_dated());
+    for error_ms in [DAY, 0] {
+        queue.set_error(error_ms);
+        queue.pass(window_ms - 1);
+        assert!(!queue.runs_dated(), "{error_ms}");
+        queue.pass(1);
+        assert!(queue.runs_dated(), "{error_ms}");
+    }
+}
+
+#[test]
+fn without_a_producers_time_a_dedup_window_ends_early_and_the_next_one_late() {
+    let mut queue = Queue::new();
+    assert!(queue.runs_undated());
+    queue.set_error(DAY);
+    assert!(queue.runs_undated());
+    queue.set_error(0);
+    queue.pass(24 * HOUR + QueuePolicy::default().dedup_window_ms - 1);
+    assert!(!queue.runs_undated());
+    queue.pass(1);
+    assert!(queue.runs_undated());
+}
+
+#[test]
+fn a_dedup_window_that_begins_while_the_time_is_behind_ends_at_the_correction() {
+    let mut queue = Queue::new();
+    queue.set_error(-DAY);
+    assert!(queue.runs_dated());
+    assert!(!queue.runs_dated());
+    queue.set_error(0);
+    assert!(queue.runs_dated());
+}
+
+#[test]
+fn an_earlier_dedup_window_stays_open_while_the_time_is_behind() {
+    let mut queue = Queue::new();
+    assert!(queue.runs_dated());
+    queue.pass(HOUR);
+    queue.set_error(-DAY);
+    assert!(!queue.runs_dated());
+    queue.set_error(0);
+    assert!(queue.runs_dated());
+}
