@@ -175,3 +175,17 @@ fn new_topics_avoid_a_busy_broker_until_its_load_drops() {
     cluster.run(1, |_, _| 0.0);
     assert_eq!(cluster.create(12), 7);
 }
+
+#[test]
+fn a_clock_jump_and_its_correction_each_end_the_cooldowns_once() {
+    const DAY: i64 = 24 * 3_600_000;
+    for jump_ms in [DAY, -DAY] {
+        let mut cluster = Cluster::new(480, rebalancing_enabled());
+        cluster.join(10);
+        for step_ms in [10 * DAY, jump_ms, -jump_ms] {
+            cluster.now = cluster.now.saturating_add_signed(step_ms);
+            let moves = [(); 2].map(|()| cluster.run(REPORTS_PER_HOUR / 6, |_, _| 0.0).len());
+            assert_eq!(moves, [10, 0], "after a step of {step_ms}");
+        }
+    }
+}

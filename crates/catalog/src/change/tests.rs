@@ -4,6 +4,7 @@ mod admission;
 mod backups;
 mod brokers;
 mod ceilings;
+mod clock_jumps;
 mod companions;
 mod failover;
 mod histories;

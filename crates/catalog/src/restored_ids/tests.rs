@@ -144,3 +144,23 @@ fn output_that_the_backup_lacks_repeats_no_offset() {
     let mut chained = restore(&first, NOW_MS + 2_000).unwrap();
     assert!(first_of_output(&mut chained) >= after_first + LOST_LOG_OFFSET_GAP);
 }
+
+#[test]
+fn a_clock_jump_shifts_the_ids_of_a_restore_but_repeats_none_of_its_backup() {
+    const DAY_MS: u64 = 24 * 3_600_000;
+    let queue = Some(Intent::TaskQueue);
+    let mut backup = Catalog::default();
+    next_offset(&mut backup, JOBS, queue);
+    let right = next_offset(&mut restore(&backup, NOW_MS).unwrap(), JOBS, queue);
+    for wrong in [NOW_MS + DAY_MS, NOW_MS - DAY_MS] {
+        assert!(check_restore_clock(WallMs(wrong)).is_ok());
+        let mut restored = restore(&backup, wrong).unwrap();
+        let first = next_offset(&mut restored, JOBS, queue);
+        assert!(first >= LOST_LOG_OFFSET_GAP && restored.next_topic > backup.next_topic);
+        assert_eq!(first.abs_diff(right), DAY_MS * OFFSETS_PER_MS);
+
+        let mut corrected = restore(&restored, NOW_MS).unwrap();
+        assert!(next_offset(&mut corrected, JOBS, queue) >= first + LOST_LOG_OFFSET_GAP);
+        assert!(corrected.next_topic > restored.next_topic);
+    }
+}

@@ -100,3 +100,26 @@ fn restored_topics_keep_their_persistence_only_in_a_cluster() {
         assert_eq!(restored.replicates(), starts_cluster);
     }
 }
+
+#[test]
+fn a_clock_jump_brings_one_backup_forward_and_delays_none() {
+    const HOUR: u64 = 3_600_000;
+    const NOW: u64 = 1_000 * HOUR;
+    for wrong in [NOW + 24 * HOUR, NOW - 24 * HOUR] {
+        let mut catalog = after(hourly());
+        // Takes a backup if one is due, and returns whether it did.
+        let mut check = |now| {
+            let is_due = catalog.backups().due_schedule(WallMs(now)).is_some();
+            let number = catalog.backups().last_number + 1;
+            if is_due {
+                for change in [begin(number, true), succeed(number, None)] {
+                    catalog.apply(&Command::new(change, WallMs(now))).unwrap();
+                }
+            }
+            is_due
+        };
+        for now in [NOW, wrong, NOW + 2 * HOUR] {
+            assert_eq!([now, now + HOUR - 1, now + HOUR].map(&mut check), [true, false, true]);
+        }
+    }
+}

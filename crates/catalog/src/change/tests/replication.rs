@@ -165,3 +165,20 @@ fn every_broker_has_a_successor_that_shares_its_replicas_in_any_layout_of_zones(
         }
     }
 }
+
+#[test]
+fn a_clock_jump_shifts_the_replacement_of_a_dead_broker_by_its_size() {
+    const DAY: u64 = 24 * 3_600_000;
+    const NOW: u64 = 100 * DAY;
+    let is_replaced = |lost_at, now| {
+        let mut catalog = cluster(4);
+        let command = Command::new(lose(11).into(), WallMs(lost_at)).from_node(NodeId(10));
+        catalog.apply(&command).unwrap();
+        !wanted(&catalog, 10, now).contains(&11)
+    };
+    assert!(is_replaced(NOW, NOW + DAY));
+    assert!(!is_replaced(NOW, NOW - DAY + 30_000));
+    assert!(is_replaced(NOW - DAY, NOW));
+    assert!(!is_replaced(NOW + DAY, NOW + DAY + 29_999));
+    assert!(is_replaced(NOW + DAY, NOW + DAY + 30_000));
+}
