@@ -13,6 +13,8 @@ mod backup;
 mod buffer;
 mod catalog_update;
 mod causes;
+#[cfg(test)]
+mod clock_jumps;
 mod cluster_claim;
 mod committed;
 mod confirmed_end;

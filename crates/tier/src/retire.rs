@@ -56,8 +56,11 @@ pub async fn delete_retired(store: &RemoteStore, now: SystemTime) -> Result<usiz
 mod tests {
     use super::*;
     use crate::objects::{HEADER_BYTES, checkpoint_path, log_object_path};
+    use danube_core::clock::{GuardedClock, Reading};
+    use danube_core::{Tick, WallMs};
     use object_store::memory::InMemory;
     use std::sync::Arc;
+    use std::time::{Duration, UNIX_EPOCH};
 
     #[tokio::test]
     async fn retired_log_is_deleted_after_the_grace_period_except_claims_and_fences() {
@@ -90,6 +93,32 @@ mod tests {
         assert_eq!(delete_after(1).await.expect("deletes"), others.len());
         for (at, _) in &kept {
             store.head(at).await.expect("claims, fences and other prefixes are kept");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_clock_jump_of_the_last_hour_does_not_count_towards_the_grace_period() {
+        const MINUTE: u64 = 60_000;
+        const DAY: i64 = 24 * 3_600_000;
+        // A correction that gains time is itself a jump ahead, which is in doubt for an hour.
+        for (jump_ms, deleted_at) in [(DAY, 61), (-DAY, 101)] {
+            let store: RemoteStore = Arc::new(InMemory::new());
+            store.put(&"data/1".into(), vec![0; 200].into()).await.expect("writes");
+            retire(&store).await.expect("marked");
+            let mark = store.head(&Path::from(RETIRED)).await.expect("exists");
+            let retired_at = mark.last_modified.timestamp_millis().unsigned_abs();
+            let reading = |minute: u64| {
+                let error_ms = if (1..40).contains(&minute) { jump_ms } else { 0 };
+                let system = (retired_at + minute * MINUTE - 1).saturating_add_signed(error_ms);
+                Reading { system: WallMs(system), steady: Tick(minute * MINUTE) }
+            };
+            let mut clock = GuardedClock::new(reading(0));
+            for minute in 1..=deleted_at {
+                clock.update(reading(minute));
+                let now = UNIX_EPOCH + Duration::from_millis(clock.horizon().confirmed().0);
+                let deleted = delete_retired(&store, now).await.expect("no store error");
+                assert_eq!(deleted > 0, minute == deleted_at, "{jump_ms}, minute {minute}");
+            }
         }
     }
 }

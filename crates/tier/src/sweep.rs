@@ -68,4 +68,20 @@ mod tests {
             assert_eq!(paths.map(|path| path.exists()), [true, false, true], "{kind}");
         }
     }
+
+    #[test]
+    fn a_clock_jump_removes_a_partial_upload_early_or_late_but_no_complete_object() {
+        let jump = 24 * GC_GRACE_PERIOD;
+        let now = std::time::SystemTime::now();
+        // A file looks older while the clock is ahead, and younger while it is behind.
+        for (modified, is_kept) in [(now - jump, false), (now + jump, true)] {
+            let root = tempfile::tempdir().expect("a directory");
+            let paths = ["1", "2#1"].map(|name| root.path().join(name));
+            for path in &paths {
+                fs::File::create(path).expect("created").set_modified(modified).expect("dated");
+            }
+            sweep(root.path());
+            assert_eq!(paths.map(|path| path.exists()), [true, is_kept]);
+        }
+    }
 }

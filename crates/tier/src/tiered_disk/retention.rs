@@ -191,4 +191,22 @@ mod tests {
             assert_eq!(offloaded.collect::<String>(), expected, "{retention:?}");
         }
     }
+
+    #[test]
+    fn a_clock_jump_shifts_the_offloading_of_a_segment_by_its_size() {
+        const HOUR: u64 = 3_600_000;
+        const DAY: u64 = 24 * HOUR;
+        const NOW: u64 = 100 * DAY;
+        let is_offloaded = |stamp: u64, now: u64| {
+            let newest = WallMs(stamp);
+            let file = UploadedSegment { path: "a".into(), object: "a".into(), len: 10, newest };
+            let retention = LocalRetention { bytes_max: None, since: Some(WallMs(now - HOUR)) };
+            !retention.select_for_offload(vec![file]).is_empty()
+        };
+        assert!(is_offloaded(NOW, NOW + DAY));
+        assert!(!is_offloaded(NOW, NOW - DAY + 2 * HOUR));
+        assert!(is_offloaded(NOW - DAY, NOW));
+        assert!(!is_offloaded(NOW + DAY, NOW + DAY + HOUR));
+        assert!(is_offloaded(NOW + DAY, NOW + DAY + HOUR + 1));
+    }
 }
