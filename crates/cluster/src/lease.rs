@@ -10,6 +10,7 @@ use danube_broker_telemetry::Clock;
 use danube_broker_topics::cluster_hooks::BrokerLease;
 use danube_catalog::change::TASKS_LEVEL;
 use danube_core::liveness::lease_ms;
+use danube_core::{Tick, WallMs};
 use danube_meta::Meta;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -23,26 +24,38 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of one lease renewal request.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// This broker's ownership lease. Expiry is checked on two clocks, because the monotonic clock
-/// stops while the machine is suspended and the wall clock can be set back.
+/// When a lease ends. That is checked on two clocks, because the monotonic clock stops while the
+/// machine is suspended and the wall clock can be set back.
+#[derive(Default)]
+struct LeaseEnd {
+    tick: AtomicU64,
+    wall: AtomicU64,
+}
+
+impl LeaseEnd {
+    /// Makes the lease end `ms` after the time at which it was requested.
+    fn set(&self, tick: Tick, wall: WallMs, ms: u64) {
+        self.tick.store(tick.0.saturating_add(ms), Release);
+        self.wall.store(wall.0.saturating_add(ms), Release);
+    }
+
+    fn is_after(&self, tick: Tick, wall: WallMs) -> bool {
+        tick.0 < self.tick.load(Acquire) && wall.0 < self.wall.load(Acquire)
+    }
+}
+
+/// This broker's ownership lease.
 pub struct Lease {
     catalog: CatalogClient,
     clock: Clock,
-    until_tick: AtomicU64,
-    until_wall: AtomicU64,
+    end: LeaseEnd,
     renewed: Arc<Notify>,
 }
 
 impl Lease {
     /// Returns a lease that is not held yet.
     pub fn new(catalog: CatalogClient, clock: Clock) -> Lease {
-        Lease {
-            catalog,
-            clock,
-            until_tick: AtomicU64::new(0),
-            until_wall: AtomicU64::new(0),
-            renewed: Arc::default(),
-        }
+        Lease { catalog, clock, end: LeaseEnd::default(), renewed: Arc::default() }
     }
 }
 
@@ -52,8 +65,7 @@ impl BrokerLease for Lease {
     }
 
     fn is_held(&self) -> bool {
-        self.clock.now().0 < self.until_tick.load(Acquire)
-            && Clock::unguarded_wall().0 < self.until_wall.load(Acquire)
+        self.end.is_after(self.clock.now(), Clock::unguarded_wall())
     }
 }
 
@@ -81,9 +93,7 @@ impl Lease {
             let tick = self.clock.now();
             let wall = Clock::unguarded_wall();
             if let Some(ms) = request_lease(self.catalog.meta()).await {
-                let ms = ms.saturating_add(extra_ms);
-                self.until_tick.store(tick.0.saturating_add(ms), Release);
-                self.until_wall.store(wall.0.saturating_add(ms), Release);
+                self.end.set(tick, wall, ms.saturating_add(extra_ms));
             }
             self.renewed.notify_waiters();
             let is_held = self.is_held();
@@ -97,6 +107,29 @@ impl Lease {
                 _ => {}
             }
             tokio::time::sleep(RENEW_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE_MS: u64 = 2_000;
+    const DAY: u64 = 24 * 3_600_000;
+    const NOW: u64 = 100 * DAY;
+
+    #[test]
+    fn a_clock_jump_ends_a_lease_until_its_renewal_and_never_prolongs_it() {
+        for (before, after) in
+            [(NOW, NOW + DAY), (NOW, NOW - DAY), (NOW + DAY, NOW), (NOW - DAY, NOW)]
+        {
+            let end = LeaseEnd::default();
+            let is_held = |ms| end.is_after(Tick(ms), WallMs(after + ms));
+            end.set(Tick(0), WallMs(before), LEASE_MS);
+            assert_eq!([1, LEASE_MS].map(is_held), [after < before, false]);
+            end.set(Tick(500), WallMs(after + 500), LEASE_MS);
+            assert_eq!([499 + LEASE_MS, 500 + LEASE_MS].map(is_held), [true, false]);
         }
     }
 }
