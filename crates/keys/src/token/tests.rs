@@ -214,3 +214,21 @@ proptest! {
         prop_assert!(key().verify(&token[..at], NOW).is_err());
     }
 }
+
+#[test]
+fn a_token_follows_a_clock_jump_in_both_directions() {
+    const HOUR: u64 = 3_600_000;
+    let refusal_at = |issued_at: u64, now: u64| {
+        let name = PrincipalName::parse("shop").expect("well formed");
+        let principal = Principal { kind: PrincipalKind::ServiceAccount, name };
+        let issued = key().issue(principal, WallMs(issued_at), 4 * HOUR, true);
+        key().verify(&issued.token, WallMs(now)).err()
+    };
+    let ahead = NOW.0 + 24 * HOUR;
+    let behind = NOW.0 - 24 * HOUR;
+    assert_eq!(refusal_at(NOW.0, ahead), Some(TokenError::Expired));
+    assert_eq!(refusal_at(behind - HOUR, behind), None, "it has really expired");
+    assert_eq!(refusal_at(NOW.0, behind), Some(TokenError::NotYet));
+    assert_eq!(refusal_at(ahead, NOW.0), Some(TokenError::NotYet));
+    assert_eq!(refusal_at(NOW.0, NOW.0 + HOUR), None);
+}
