@@ -25,6 +25,7 @@ use danube_broker_access::connections::{self};
 use danube_broker_cluster::{drain, register};
 use danube_broker_node::Addresses;
 use danube_broker_node::data_dir;
+use danube_broker_node::fault_points;
 use danube_broker_node::watchdog::{self, WatchdogThread};
 use danube_broker_telemetry::Clock;
 use danube_catalog::OUTCOMES_LEVEL;
@@ -45,6 +46,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+/// How often a restart is repeated although the disks work. Their fault may just have ended.
+const UNEXPLAINED_FAILURES_MAX: u32 = 2;
 /// Delay at shutdown between ending the streams and closing the connections. A consumer of the
 /// upstream client libraries reopens its stream at once. During this delay it gets `UNAVAILABLE`,
 /// which it retries; a closing connection would give it `CANCELLED`, which it treats as fatal.
@@ -250,7 +253,7 @@ impl Broker {
     }
 
     /// Stops this broker and starts it again on the same ports. The arguments are those of
-    /// [`start_with_pages`](Broker::start_with_pages).
+    /// [`start_with_pages`](Broker::start_with_pages). It waits for a disk that fails meanwhile.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -265,8 +268,10 @@ impl Broker {
         if let Err(error) = self.stop_within(RELEASE_TIMEOUT).await {
             tracing::warn!(%error, "cannot stop cleanly before the restart");
         }
+        fault_points::reach("restart.before_start").await;
         // Background threads release their ports and files a moment after the stop.
-        let deadline = tokio::time::Instant::now() + RELEASE_TIMEOUT;
+        let mut deadline = tokio::time::Instant::now() + RELEASE_TIMEOUT;
+        let mut unexplained_failures = 0;
         loop {
             match Broker::start_with_pages(options.clone(), pages.clone(), &mut progress).await {
                 Err(
@@ -275,6 +280,17 @@ impl Broker {
                     | StartError::Log(OpenError::Locked { .. }),
                 ) if tokio::time::Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_DELAY).await
+                }
+                Err(error)
+                    if error.may_be_a_disk_fault()
+                        && unexplained_failures < UNEXPLAINED_FAILURES_MAX =>
+                {
+                    tracing::warn!(%error, "cannot restart; trying again once the disks work");
+                    let dirs = [options.data_dir.join("raft"), options.log_dir()];
+                    if !watchdog::until_disks_work(&dirs).await {
+                        unexplained_failures += 1;
+                    }
+                    deadline = tokio::time::Instant::now() + RELEASE_TIMEOUT;
                 }
                 started => return started,
             }

@@ -68,6 +68,12 @@ pub enum StartError {
     Options(String),
 }
 
+impl StartError {
+    pub(crate) fn may_be_a_disk_fault(&self) -> bool {
+        !matches!(self, StartError::Listen { .. } | StartError::Apart(_) | StartError::Options(_))
+    }
+}
+
 /// Why a broker did not shut down cleanly. Acknowledged messages still have the durability that
 /// their topic guarantees.
 #[derive(Debug, thiserror::Error)]

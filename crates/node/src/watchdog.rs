@@ -4,7 +4,7 @@
 mod probe;
 mod threads;
 
-pub use probe::until_catalog_disk_recovers;
+pub use probe::{until_catalog_disk_recovers, until_disks_work};
 pub use threads::{SERVING_THREAD, serving_thread_names};
 
 use crate::Availability;

@@ -6,7 +6,7 @@ use danube_store::Store;
 use danube_store::disk::{self, OsDisk};
 use futures::FutureExt;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -56,11 +56,27 @@ pub async fn until_catalog_disk_recovers(availability: &Availability, dir: &Path
     let mut passed = 0;
     while passed < RECOVERY_PROBES {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let dir = dir.to_owned();
         let works = availability.catalog.in_cluster()
             && availability.catalog.meta().has_disk_failed()
             && !availability.is_log_failing()
-            && matches!(spawn_blocking(move || disk::probe(&OsDisk, &dir)).await, Ok(Ok(())));
+            && is_writable(dir).await;
         passed = if works { passed + 1 } else { 0 };
     }
+}
+
+/// Waits until all `dirs` can be written. Returns whether one of them could not at first.
+pub async fn until_disks_work(dirs: &[PathBuf]) -> bool {
+    let mut has_failed = false;
+    for dir in dirs {
+        while !is_writable(dir).await {
+            has_failed = true;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+    has_failed
+}
+
+async fn is_writable(dir: &Path) -> bool {
+    let dir = dir.to_owned();
+    matches!(spawn_blocking(move || disk::probe(&OsDisk, &dir)).await, Ok(Ok(())))
 }

@@ -176,6 +176,22 @@ async fn a_broker_whose_disk_fails_sends_its_worker_away_and_returns_by_itself()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_whose_disk_fails_again_while_it_restarts_waits_for_that_disk() {
+    const POINT: &str = "restart.before_start";
+    let scene = Scene::start(1).await;
+    scene.victim().set_fault_points(&[&format!("{POINT}=pause")]);
+    scene.set(Fault::DataFails);
+    block_in_place(|| scene.cluster.ctl("namespaces create other"));
+    scene.until_failed_over().await;
+    scene.set(Fault::None);
+    until("the restart", || scene.victim().times_reached(POINT) > 0).await;
+    scene.set(Fault::DataFails);
+    scene.victim().set_fault_points(&[]);
+    until_logged(scene.victim(), "trying again once the disks work").await;
+    scene.recover().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_refuses_sessions_until_it_works_again() {
     let mut scene = Scene::start(1).await;
     scene.set(Fault::DataHangs);
