@@ -199,6 +199,13 @@ pub(super) async fn revoke_token(
     if ahead_ms > 0 {
         tokio::time::sleep(Duration::from_millis(ahead_ms.min(REVOCATION_WAIT_MS))).await;
     }
+    if ahead_ms > REVOCATION_WAIT_MS {
+        message.push_str(&format!(
+            "; this replaces a revocation that is dated {} s later than this broker's time, so if \
+             its clock is behind, revoke them again once it is right",
+            ahead_ms / SECOND_MS
+        ));
+    }
     deps.access.commit_and_wait_as(RevokeSubject { subject, super_admins }, &caller).await?;
     Ok(proto::RevokeTokenResponse { success: true, message })
 }

@@ -499,7 +499,12 @@ impl AccessControl {
     /// `Unauthenticated`, with the reason.
     fn check_token_valid(&self, view: &Catalog, claims: &TokenClaims) -> Result<(), Fault> {
         if Clock::credential_time() >= claims.expires_at {
-            return Err(refused("the token has expired"));
+            let is_in_doubt = Clock::wall() < claims.expires_at;
+            return Err(if is_in_doubt {
+                expired_by_jump()
+            } else {
+                refused("the token has expired")
+            });
         }
         if view.is_revoked(&claims.subject, claims.issued_at) {
             return Err(refused("the token was revoked"));
@@ -594,6 +599,14 @@ impl AccessControl {
             ),
         ))
     }
+}
+
+/// Refuses a token that has expired only by a jump of the system clock which the broker ignores.
+/// Clients retry, because the jump may be corrected.
+fn expired_by_jump() -> Fault {
+    Fault::retry(
+        "this broker's system clock has jumped ahead, and by that time the token has expired",
+    )
 }
 
 fn refused(why: &str) -> Fault {

@@ -126,7 +126,7 @@ fn a_jump_back_changes_nothing() {
 }
 
 #[test]
-fn a_token_expires_by_a_jump_that_the_broker_ignores_and_is_valid_again_after_it() {
+fn a_token_that_expires_by_an_ignored_jump_gets_a_retryable_refusal_until_the_correction() {
     let faults = Faults::build();
     let wrapper = faults.wrapper(0);
     let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));
@@ -144,7 +144,12 @@ fn a_token_expires_by_a_jump_that_the_broker_ignores_and_is_valid_again_after_it
     let admin = std::fs::read_to_string(tls.join("bootstrap_admin.token")).expect("readable");
     let issued = ctl_as(&admin, "ctl security tokens issue --subject shop --ttl 1h");
     assert_eq!(issued.code, 0, "{}", issued.stderr);
-    let is_expired = || ctl_as(&issued.stdout, "ctl namespaces list").stderr.contains("expired");
+    let is_expired = || {
+        let run = ctl_as(&issued.stdout, "ctl namespaces list");
+        let is_retryable = run.stderr.contains("clock has jumped ahead");
+        assert!(run.code == 0 || is_retryable, "{run:?}");
+        is_retryable
+    };
     assert!(!is_expired());
     for (fault, must_be_expired) in [(Fault::Clock(2 * 60 * 60), true), (Fault::None, false)] {
         faults.set_standalone(0, fault);
