@@ -60,8 +60,6 @@ const LATER_MOVE_POINTS: [&str; 4] =
     ["move.after_copy", "move.before_upload", "move.before_commit", "move.after_commit"];
 /// A run of this many rounds must reach every fault point.
 const COVERING_ROUNDS: usize = 32;
-/// The serving threads of each broker, unless `TOKIO_WORKER_THREADS` is set.
-const SERVING_THREADS: [usize; 3] = [1, 4, 1];
 const DISK_MIB: usize = 256;
 
 struct Scene<'a> {
@@ -135,6 +133,12 @@ fn a_broker_with_a_damaged_log_waits_for_its_replicas() {
     assert_eq!(cluster.payloads(topic), ["kept"]);
 }
 
+/// Returns the number of serving threads of each broker.
+fn serving_threads() -> [usize; 3] {
+    let chosen = std::env::var("TOKIO_WORKER_THREADS");
+    chosen.map_or([1, 4, 1], |count| [count.parse().expect("a number"); 3])
+}
+
 #[expect(clippy::disallowed_methods, reason = "the duration is part of the fault")]
 pub(super) fn last_for(ms: u64) {
     std::thread::sleep(Duration::from_millis(ms));
@@ -148,8 +152,7 @@ impl Scene<'_> {
         );
         let disks = [DISK_MIB; 3].map(SmallDisk::empty);
         let variables = |at: usize| {
-            let threads = std::env::var("TOKIO_WORKER_THREADS");
-            let threads = threads.unwrap_or_else(|_| SERVING_THREADS[at].to_string());
+            let threads = serving_threads()[at];
             vec![format!("TOKIO_WORKER_THREADS={threads}"), REPORTS_SERVING_IO.to_owned()]
         };
         let (mut cluster, faults, power) = Power::start_with(&disks, &variables);
@@ -188,7 +191,7 @@ impl Scene<'_> {
         self.traffic.check(&self.cluster);
         self.workload.check(&self.cluster);
         self.backlog.check(&self.cluster);
-        assert_no_serving_io(&self.cluster);
+        assert_no_serving_io(&self.cluster, serving_threads());
         coverage.add(&self.cluster);
     }
 

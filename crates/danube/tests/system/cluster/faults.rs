@@ -86,11 +86,15 @@ fn encode<'a>(fault: Fault<'a>, others: &'a [usize]) -> ([i64; 6], &'a [usize]) 
     }
 }
 
-/// Checks the brokers that were started with [`REPORTS_SERVING_IO`].
-pub(super) fn assert_no_serving_io(cluster: &Cluster) {
-    for node in &cluster.nodes {
+/// Checks the brokers that were started with [`REPORTS_SERVING_IO`] and these numbers of serving
+/// threads. A single one may write a lone append, which can begin a new journal file. Its standby
+/// thread covers that.
+pub(super) fn assert_no_serving_io(cluster: &Cluster, serving_threads: [usize; 3]) {
+    let is_of_journal = |call: &str| call.ends_with("/wal") || call.contains("/wal/journal");
+    for (node, threads) in cluster.nodes.iter().zip(serving_threads) {
         let log = node.stderr();
         let calls = log.lines().filter(|line| line.contains("a serving thread has called"));
+        let calls = calls.filter(|call| threads > 1 || !is_of_journal(call));
         assert_eq!(Vec::from_iter(calls), Vec::<&str>::new());
     }
 }

@@ -292,8 +292,9 @@ async fn no_serving_thread_touches_a_disk_with_a_shared_directory() {
 /// file operation.
 async fn check_serving_threads(configure: fn(&mut Cluster)) {
     const QUEUE: &str = "/default/jobs";
+    const THREADS: [usize; 3] = [1, 2, 1];
     let variables = |at: usize| {
-        vec![format!("TOKIO_WORKER_THREADS={}", 1 + at % 2), REPORTS_SERVING_IO.to_owned()]
+        vec![format!("TOKIO_WORKER_THREADS={}", THREADS[at]), REPORTS_SERVING_IO.to_owned()]
     };
     let (mut cluster, _faults) = block_in_place(|| Faults::start_on(&[], false, &variables));
     configure(&mut cluster);
@@ -323,5 +324,5 @@ async fn check_serving_threads(configure: fn(&mut Cluster)) {
     for node in &cluster.nodes {
         page(node, "/metrics");
     }
-    assert_no_serving_io(&cluster);
+    assert_no_serving_io(&cluster, THREADS);
 }
