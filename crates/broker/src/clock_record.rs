@@ -6,6 +6,7 @@
 
 use danube_broker_telemetry::Clock;
 use danube_core::WallMs;
+use danube_core::clock::HOLD_MS;
 use danube_store::started;
 use std::fs::File;
 use std::path::Path;
@@ -32,8 +33,9 @@ pub(crate) fn resume(log_dir: &Path) {
         );
     } else {
         tracing::warn!(
-            "the system clock is {seconds} s behind the time of this broker's previous run; check \
-             that it is right"
+            "the system clock is {seconds} s behind the time of this broker's previous run; the \
+             broker continues from that time until the clock is corrected, for at most {} minutes",
+            HOLD_MS / 60_000
         );
     }
 }

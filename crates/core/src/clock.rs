@@ -73,6 +73,9 @@ pub struct GuardedClock {
     anchor: i64,
     anchor_moved_at: Tick,
     ignored_since: Option<Tick>,
+    /// Whether the time continues from that of the previous run, because the system clock is behind
+    /// it. That time lacks the downtime, so any later one is better.
+    is_lower_bound: bool,
     /// The offset before the last followed jump, or that of the broker's previous run.
     earlier_offset: Option<i64>,
     /// The followed jumps, newest first.
@@ -89,6 +92,7 @@ impl GuardedClock {
             anchor: reading.offset(),
             anchor_moved_at: reading.steady,
             ignored_since: None,
+            is_lower_bound: false,
             earlier_offset: None,
             jumps: [Jump::default(); JUMPS_MAX],
             downtime: Jump::default(),
@@ -96,14 +100,22 @@ impl GuardedClock {
     }
 
     /// Compares the time with the last [confirmed](Horizon::confirmed) time of the broker's
-    /// previous run. Returns how far it is ahead of that, unless the difference is small.
+    /// previous run. Returns how far it is ahead of that, unless the difference is small. A time
+    /// that is behind is ignored like a jump, because other brokers would take its stamps for old.
     pub fn resume(&mut self, previous: WallMs) -> Option<i64> {
         let ahead_ms = self.now().0.wrapping_sub(previous.0).cast_signed();
         if ahead_ms.unsigned_abs() <= MARGIN_MS {
             return None;
         }
+        if ahead_ms < 0 {
+            self.offset = self.offset.saturating_sub(ahead_ms);
+            self.anchor = self.offset;
+            self.ignored_since = Some(self.steady);
+            self.is_lower_bound = true;
+            return Some(ahead_ms);
+        }
         self.earlier_offset = Some(self.offset.saturating_sub(ahead_ms));
-        let by_ms = ahead_ms.saturating_sub_unsigned(MARGIN_MS).max(0);
+        let by_ms = ahead_ms.saturating_sub_unsigned(MARGIN_MS);
         self.downtime = Jump { at: self.steady, by_ms };
         Some(ahead_ms)
     }
@@ -112,7 +124,7 @@ impl GuardedClock {
     pub fn update(&mut self, reading: Reading) -> Option<ClockEvent> {
         self.steady = reading.steady;
         let offset = reading.offset();
-        if offset.abs_diff(self.anchor) <= STEP_MS_MAX {
+        if !self.is_lower_bound && offset.abs_diff(self.anchor) <= STEP_MS_MAX {
             self.offset = offset;
             self.move_anchor();
             return self.ignored_since.take().map(|_| ClockEvent::Returned);
@@ -122,12 +134,15 @@ impl GuardedClock {
         let is_correction = self
             .earlier_offset
             .is_some_and(|earlier| offset.abs_diff(earlier) < self.offset.abs_diff(earlier) / 2);
+        let has_caught_up = self.is_lower_bound && by_ms >= -MARGIN_MS.cast_signed();
+        let is_correction = is_correction || has_caught_up;
         let has_lasted = self.ignored_since.is_some_and(|at| at.after_ms(HOLD_MS) <= self.steady);
         if is_correction || has_lasted {
             self.earlier_offset = (!is_correction).then_some(self.offset);
             self.offset = offset;
             self.anchor = offset;
             self.ignored_since = None;
+            self.is_lower_bound = false;
             self.remember(Jump { at: self.steady, by_ms });
             return Some(ClockEvent::Followed { by_ms });
         }

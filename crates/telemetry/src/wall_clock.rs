@@ -70,10 +70,10 @@ fn log(event: ClockEvent) {
     match event {
         ClockEvent::Ignored { by_ms } => tracing::warn!(
             "the system clock jumped {}; this broker keeps its own time, and follows the jump if \
-             it lasts for {} minutes; correct the clock, or restart the broker if the clock is \
-             right",
+             it lasts for {} minutes; correct the clock{}",
             describe(by_ms),
-            HOLD_MS / 60_000
+            HOLD_MS / 60_000,
+            if by_ms > 0 { ", or restart the broker if the clock is right" } else { "" }
         ),
         ClockEvent::Returned => tracing::info!("the system clock agrees with this broker again"),
         ClockEvent::Followed { by_ms } => tracing::warn!(

@@ -115,19 +115,35 @@ fn a_downtime_counts_after_an_hour_and_a_quick_restart_at_once() {
 
 #[test]
 fn a_start_with_a_wrong_clock_expires_nothing_and_is_corrected_at_once() {
-    for error_ms in [DAY, -DAY] {
+    for (error_ms, by_ms) in [(DAY, -DAY), (-DAY, 1_000)] {
         let before = WallMs(START - 1_000);
         let mut machine = Machine::start(error_ms);
         assert_eq!(machine.clock.resume(before), Some(error_ms + 1_000));
         let during = machine.clock.now();
         machine.pass(MINUTE);
         assert!(!machine.has_expired(before, 10 * MINUTE));
-        assert_eq!(machine.set_error(0), Some(ClockEvent::Followed { by_ms: -error_ms }));
+        assert_eq!(machine.set_error(0), Some(ClockEvent::Followed { by_ms }));
         assert!(!machine.has_expired(before, 10 * MINUTE));
         assert!(!machine.has_expired(during, 10 * MINUTE));
         machine.pass(10 * MINUTE + 1);
         assert!(machine.has_expired(before, 10 * MINUTE));
     }
+}
+
+#[test]
+fn a_start_with_a_clock_that_is_behind_continues_from_the_previous_run_for_the_hold() {
+    let mut machine = Machine::start(-DAY);
+    machine.clock.resume(WallMs(START - HOUR));
+    assert_eq!(machine.pass(HOLD_MS - 1), None);
+    assert_eq!(machine.broker_error_ms(), -HOUR.cast_signed());
+    let mut corrected = Machine { clock: machine.clock.clone(), ..machine };
+    assert_eq!(corrected.set_error(0), Some(ClockEvent::Followed { by_ms: HOUR.cast_signed() }));
+    assert_eq!(corrected.set_error(DAY), Some(ClockEvent::Ignored { by_ms: DAY }));
+
+    machine.pass(1);
+    assert_eq!(machine.broker_error_ms(), -DAY);
+    machine.set_error(0);
+    assert_eq!(machine.broker_error_ms(), 0);
 }
 
 #[test]
