@@ -96,7 +96,14 @@ impl<'a> Sequence<'a> {
             let first = self.first + run[0];
             let count = run.len() as u64;
             let (batch, rest) = records.split_at(run.len());
-            appends.push(topic.publish_sequenced(holder, self.producer, after, first, batch));
+            appends.push(topic.publish_sequenced(
+                holder,
+                self.producer,
+                after,
+                first,
+                batch,
+                self.is_broker,
+            ));
             counts.push(count);
             records = rest;
             after = first + count - 1;

@@ -1,14 +1,16 @@
 //! Decides how a log without replicas shares out its disk, so that a full disk can be emptied.
 //!
-//! Publishes are refused first, then steps, output and dead letters, then results. The *floor* that
-//! is left is for acks, purges, checkpoints and compaction. Every limit follows from the space that
-//! the log can use, so that small disks need no settings.
+//! Publishes are refused first, then children, then steps, output and dead letters, then results.
+//! The *floor* that is left is for acks, purges, checkpoints and compaction. Every limit follows
+//! from the space that the log can use, so that small disks need no settings.
 
 /// A journal file takes at most this fraction of the space that the log can use.
 const FILES_PER_DISK: u64 = 64;
 const SMALLEST_FILE_BYTES: u64 = 256 << 10;
 /// The space that is kept for steps, output and large results, in journal files.
 const RESULT_FILES: u64 = 4;
+/// How many of those files the children of unfinished tasks may use.
+const SPAWNED_FILES: u64 = 2;
 /// The space that is kept for the result of each unfinished task, besides that of the task.
 const TASK_BYTES: u64 = 512;
 /// A published byte uses at most this many of the room for publishes, even in the smallest task.
@@ -50,6 +52,8 @@ pub(crate) struct SpaceBudget {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Room {
     pub publishes: u64,
+    /// The room for children and deferred tasks.
+    pub spawned: u64,
     /// The room for steps, output and dead letters.
     pub draining: u64,
     pub results: u64,
@@ -94,9 +98,14 @@ impl SpaceBudget {
     }
 
     pub(crate) fn room(&self, available: u64, tasks: u64) -> Room {
+        let kept = self.kept(tasks);
+        let draining_limit = self.floor + self.floor / 4;
+        let spawned_limit =
+            kept.saturating_sub(SPAWNED_FILES * self.file_bytes).max(draining_limit);
         Room {
-            publishes: available.saturating_sub(self.kept(tasks)),
-            draining: available.saturating_sub(self.floor + self.floor / 4),
+            publishes: available.saturating_sub(kept),
+            spawned: available.saturating_sub(spawned_limit.min(kept)),
+            draining: available.saturating_sub(draining_limit),
             results: available.saturating_sub(self.floor),
         }
     }
@@ -156,7 +165,10 @@ mod tests {
             assert_eq!((budget.file_bytes, budget.kept(tasks)), (file_bytes, kept), "{capacity}");
         }
         let room = budget(64 * MIB, 64 * MIB, None).room(8 * MIB, 0);
-        assert_eq!(room, Room { publishes: 0, draining: 3 * MIB, results: 4 * MIB });
+        assert_eq!(
+            room,
+            Room { publishes: 0, spawned: 2 * MIB, draining: 3 * MIB, results: 4 * MIB }
+        );
     }
 
     #[test]

@@ -24,6 +24,7 @@ use danube_core::sequence::BatchOrigin;
 use danube_core::{Fault, Offset, ProducerId, SubscriptionId, WalSyncMode};
 use danube_store::{
     AppendError, Appended, PendingAppends, PlacedProgress, RecordBatchBuilder, TopicLog,
+    WritePurpose,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,13 +42,14 @@ impl TopicHandle {
         producer_name: ProducerName,
         records: &[Bytes],
     ) -> Result<Offset, Fault> {
-        self.publish_from(holder, producer, &producer_name, None, records)
+        self.publish_from(holder, producer, &producer_name, None, records, None)
             .await?
             .map_err(Fault::from)
     }
 
-    /// Like [`publish`](Self::publish), with optional sequence numbers. The inner result says
-    /// whether the topic has accepted the batch.
+    /// Like [`publish`](Self::publish), with optional sequence numbers, and optionally a
+    /// `purpose` other than the topic's own. The inner result says whether the topic has accepted
+    /// the batch.
     pub(super) async fn publish_from(
         &self,
         holder: &Holder,
@@ -55,6 +57,7 @@ impl TopicHandle {
         producer_name: &ProducerName,
         origin: Option<BatchOrigin>,
         records: &[Bytes],
+        purpose: Option<WritePurpose>,
     ) -> Result<Result<Offset, BatchFault>, Fault> {
         let len = records.iter().map(Bytes::len).sum();
         if self.must_pace(len) {
@@ -77,7 +80,13 @@ impl TopicHandle {
         let publish = PublishBatch { producer, batch, arrived, permit, done };
         let sent = async {
             let mut appends = PendingAppends::default();
-            let mut sent = self.publish_batch(producer_name, publish, &mut appends).await;
+            let mut sent = match self.0.log.as_ref().zip(purpose) {
+                Some((log, purpose)) => {
+                    let log = log.clone().writing_for(purpose);
+                    self.append(&log, producer_name, publish, None, &mut appends)
+                }
+                None => self.publish_batch(producer_name, publish, &mut appends).await,
+            };
             submit_appends(appends);
             let mut last = self.clone();
             while let Err(unsent) = sent {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use danube_broker_access::shares::Holder;
 use danube_core::sequence::{BatchOrigin, SequenceRefusal};
 use danube_core::{Fault, Offset, ProducerId};
+use danube_store::WritePurpose;
 use tokio::sync::oneshot;
 
 /// A batch is tried again if its producer is evicted or opened by another request meanwhile.
@@ -19,7 +20,8 @@ const TRIES: usize = 3;
 impl TopicHandle {
     /// Like [`publish_anonymously`](Self::publish_anonymously), but a repeated batch is not stored
     /// again and returns its original offset. The arguments are those of a [`BatchOrigin`]. A
-    /// non-reliable topic ignores them.
+    /// non-reliable topic ignores them. A filling disk accepts the records for longer if they
+    /// `are_spawned` by a task.
     pub async fn publish_sequenced(
         &self,
         holder: &Holder,
@@ -27,6 +29,7 @@ impl TopicHandle {
         after: u64,
         first_sequence: u64,
         records: &[Bytes],
+        are_spawned: bool,
     ) -> Result<Offset, Fault> {
         let Some(log) = &self.0.log else { return self.publish_anonymously(holder, records).await };
         let topic = &self.0.topic;
@@ -45,12 +48,13 @@ impl TopicHandle {
                 }
             };
             let origin = Some(BatchOrigin { producer, epoch: current, after, first_sequence });
-            let refusal =
-                match self.publish_from(holder, ANONYMOUS, &ANONYMOUS_NAME, origin, records).await?
-                {
-                    Err(BatchFault::Sequence(refusal)) => refusal,
-                    result => return result.map_err(Fault::from),
-                };
+            let purpose = are_spawned.then_some(WritePurpose::Spawned);
+            let published =
+                self.publish_from(holder, ANONYMOUS, &ANONYMOUS_NAME, origin, records, purpose);
+            let refusal = match published.await? {
+                Err(BatchFault::Sequence(refusal)) => refusal,
+                result => return result.map_err(Fault::from),
+            };
             epoch = match refusal {
                 SequenceRefusal::Unknown => None,
                 SequenceRefusal::Fenced { epoch } => Some(epoch),

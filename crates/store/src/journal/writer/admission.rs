@@ -26,15 +26,16 @@ impl Writer {
         let mut has_refused = false;
         plan.reject_if(&error, &mut self.completions, |write| {
             let bytes = frame_len(&write.work) as u64;
+            let cost_with_tasks = || {
+                let holds_tasks = write.topic.state.lock().holds_tasks;
+                SpaceBudget::cost(bytes, if holds_tasks { records(&write.work) } else { 0 })
+            };
             let (left, cost) = match write.purpose {
                 _ if WritePriority::of(write) == WritePriority::Progress => return false,
                 WritePurpose::Essential => return false,
                 WritePurpose::Draining => (&mut room.draining, bytes),
-                WritePurpose::Publish => {
-                    let holds_tasks = write.topic.state.lock().holds_tasks;
-                    let tasks = if holds_tasks { records(&write.work) } else { 0 };
-                    (&mut room.publishes, SpaceBudget::cost(bytes, tasks))
-                }
+                WritePurpose::Spawned => (&mut room.spawned, cost_with_tasks()),
+                WritePurpose::Publish => (&mut room.publishes, cost_with_tasks()),
             };
             if cost <= *left {
                 *left -= cost;

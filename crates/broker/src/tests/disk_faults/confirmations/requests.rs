@@ -114,7 +114,7 @@ async fn publish(parts: &Parts, topic: &TopicName, sequence: u64) -> Response {
     let producer = ProducerId::derive(handle.identity().id, PRODUCER);
     let records = [record::encode(producer, &StreamMessage::default())];
     handle
-        .publish_sequenced(&Holder::Operator, producer, 0, sequence, &records)
+        .publish_sequenced(&Holder::Operator, producer, 0, sequence, &records, false)
         .await
         .ok()
         .map(Claim::Stored)
