@@ -1,7 +1,7 @@
 //! Compares this broker's access to remote storage with that of the others.
 
 use super::StorageChecks;
-use danube_catalog::Broker;
+use danube_catalog::{Broker, ProblemKind};
 use danube_wire::peer::{Empty, StorageReport};
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
@@ -13,10 +13,13 @@ use tokio::time::timeout;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl StorageChecks {
-    /// Returns whether another broker that accepts topics reports working uploads.
+    /// Returns whether another broker that accepts topics reports working uploads. One with a
+    /// full disk does not count: it could take no topic, and reports that while it is idle.
     pub(crate) async fn has_uploading_peer(&self) -> bool {
         let reports = self.peer_reports(Broker::accepts_topics);
-        reports.any(|report| ready(report.upload_problem.is_none())).await
+        let is_full =
+            |report: &StorageReport| report.problems.contains_key(ProblemKind::DiskFull.code());
+        reports.any(|report| ready(report.upload_problem.is_none() && !is_full(&report))).await
     }
 
     /// Returns whether another broker sees a cluster's claim in remote storage.
