@@ -13,7 +13,8 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
     "topic {topic} is stopped because the log is damaged: {what} at byte {position} of {}; \
-     stop the broker and run `danube doctor --repair`, which gives up only the messages that no \
+     if it has failed over from a broker that is down, start that one; otherwise stop the broker \
+     that has this file and run `danube doctor --repair`, which gives up only the messages that no \
      replica or shared storage has",
     file.display()
 )]

@@ -57,7 +57,12 @@ pub fn log_redundancy(
     owner: NodeId,
     report: Option<&ReplicationReport>,
 ) -> Redundancy {
-    let observed = report.map(|report| {
+    // An owner learns the state of the other copies through its own.
+    let is_informed = |report: &&ReplicationReport| match &report.copies[..] {
+        [only] => only.why_unavailable.is_none() || !report.has_majority,
+        _ => true,
+    };
+    let observed = report.filter(is_informed).map(|report| {
         let in_sync = report.copies.iter().filter(|copy| copy.is_in_sync);
         ObservedLog {
             in_sync: in_sync.map(|copy| NodeId(copy.broker)).collect(),

@@ -90,6 +90,14 @@ impl GroupHealth {
             )
         });
         let causes = causes.chain(waits);
+        if let [CopyHealth { broker, state: CopyState::Unavailable(why), .. }] = &self.copies[..]
+            && self.awaited.is_empty()
+        {
+            return Some(format!(
+                "the copy on broker {broker} is unavailable ({why}), so the state of the others is \
+                 unknown"
+            ));
+        }
         let in_sync = self.in_sync();
         let wanted = self.wanted;
         (in_sync < wanted).then(|| {
