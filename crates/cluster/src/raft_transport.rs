@@ -25,17 +25,21 @@ use danube_wire::peer::{
 };
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use prost::Message;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, Streaming};
 
 /// Larger requests have connections of their own, so that no heartbeat queues behind them.
 const SMALL_REQUEST_BYTES_MAX: usize = 4 << 10;
+const DISTRUST_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sends Raft and catalog RPCs to other brokers.
 pub(crate) struct RaftTransport {
@@ -103,6 +107,7 @@ fn untrusted_peer(address: &str, why: &str) -> PeerTransportError {
          with the same --auth-mode, and the same DANUBE_CLUSTER_SECRET or the same CA and \
          token secret"
     );
+    warn_of_distrust(&why);
     PeerTransportError { is_refused: false, why }
 }
 
@@ -220,5 +225,17 @@ impl Peer for RaftService {
             async move { Ok(replicas.handle(request).await) }
         });
         Ok(tonic::Response::new(responses.boxed()))
+    }
+}
+
+/// Logs `why` unless a like warning is recent. Most callers drop the reason of a failed RPC, and a
+/// wrong certificate would then look like a cut link.
+fn warn_of_distrust(why: &str) {
+    static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut warned_at = WARNED_AT.lock();
+    if warned_at.is_none_or(|at| at.elapsed() >= DISTRUST_WARNING_INTERVAL) {
+        *warned_at = Some(Instant::now());
+        drop(warned_at);
+        tracing::warn!("{why}");
     }
 }

@@ -34,10 +34,11 @@ pub struct TlsContents {
 
 impl TlsFiles {
     pub fn read(&self) -> Result<TlsContents, Failure> {
+        let authority = self.authority.as_deref().map(files::read).transpose()?;
         Ok(TlsContents {
             certificate: files::read(&self.certificate)?,
             key: Zeroizing::new(files::read(&self.key)?),
-            authority: self.authority.as_deref().map(files::read).transpose()?,
+            authority: authority.map(separate_certificates),
         })
     }
 
@@ -73,5 +74,27 @@ impl TlsFiles {
             })?;
         }
         Ok(TlsCredentials { certificate, trust: Some(trust) })
+    }
+}
+
+/// Inserts the line break that is missing where a certificate was appended to a file without a
+/// final one. The parser would skip that certificate in silence.
+fn separate_certificates(pem: Vec<u8>) -> Vec<u8> {
+    match String::from_utf8(pem) {
+        Ok(text) => text.replace("----------BEGIN ", "-----\n-----BEGIN ").into_bytes(),
+        Err(error) => error.into_bytes(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_that_was_appended_without_a_line_break_begins_a_line() {
+        let one = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
+        let separate = format!("{one}\n{one}").into_bytes();
+        assert_eq!(separate_certificates(one.repeat(2).into_bytes()), separate);
+        assert_eq!(separate_certificates(separate.clone()), separate);
     }
 }
