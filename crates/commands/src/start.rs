@@ -68,7 +68,7 @@ pub struct Arguments {
     restore_buffer: Option<SecretUrl>,
     /// Restore what is left of a damaged log, and lose the other messages. Fences the broker that
     /// wrote the log
-    #[arg(long, requires = "restore_from", conflicts_with = "restore_owner")]
+    #[arg(long, requires = "restore_from")]
     restore_accept_loss: bool,
     /// Let schema versions and the offsets of all new topics jump, as task ids always do
     #[arg(long, requires = "restore_from")]
@@ -144,6 +144,12 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     };
     crate::migrate::run(settings.broker.log_dir()).await?;
     let mode = match arguments.restore_owner {
+        Owner::Stays if arguments.restore_accept_loss => {
+            return Err(Failure::usage(
+                "--restore-accept-loss fences the broker that wrote the log, so it cannot be used \
+                 with --restore-owner stays",
+            ));
+        }
         _ if arguments.restore_accept_loss => RestoreMode::TakeOverDamaged,
         Owner::Gone => RestoreMode::TakeOverIfIdle,
         Owner::Ended => RestoreMode::ForceTakeOver,
