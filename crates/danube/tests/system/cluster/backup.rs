@@ -2,6 +2,7 @@
 //! that concern them.
 
 mod consistency;
+mod new_cluster;
 mod one_topic;
 mod standalone;
 
@@ -38,6 +39,13 @@ impl Messages {
         let _entered = runtime.enter();
         let client = Client::builder(&node.addresses().broker).build().expect("well formed");
         Messages { client, runtime }
+    }
+
+    /// Connects to the broker that gets the cluster's `ctl` commands, with its credentials.
+    fn of(cluster: &Cluster) -> Messages {
+        let runtime = Runtime::new().expect("threads");
+        let _entered = runtime.enter();
+        Messages { client: cluster.client(cluster.ctl_target), runtime }
     }
 
     fn publish(&self, topic: &str, numbers: impl Iterator<Item = u64>) {
@@ -149,10 +157,7 @@ impl Cluster {
     fn grow_to_three(&mut self, flags: &[Vec<String>]) {
         self.nodes.extend(flags.iter().map(|flags| Node::start_with(&as_strs(flags))));
         self.ids = (0..3).map(|at| self.id_of(at)).collect();
-        self.until("all brokers vote", |cluster| {
-            cluster.json("cluster status")["consensus"]["voters"].as_array().map(Vec::len)
-                == Some(3)
-        });
+        self.until_all_vote();
     }
 
     /// Destroys the owner of a topic with its disk, once the topic is reported to survive that.
@@ -301,38 +306,4 @@ fn without_replication_a_backup_needs_every_owner() {
     assert!(danube_ok(&["tier", "cat", &location, JOBS]).contains(&payload(9)));
     let copy = Node::start_with(&["--restore-from", &location]);
     Messages::at(&copy).assert_drains(JOBS, 0..10);
-}
-
-#[test]
-fn a_standalone_broker_becomes_a_replicated_cluster() {
-    let home = tempfile::tempdir().unwrap();
-    std::fs::write(home.path().join("danube.yml"), "storage: {journal_file_bytes: 1048576}")
-        .unwrap();
-    let raft = [(); 3].map(|()| raft_address());
-    let nodes = vec![Node::start()];
-    let mut cluster =
-        Cluster { nodes, ids: vec![], raft: raft.into(), ctl_target: 0, is_secured: false, home };
-    cluster.create_queue(JOBS, "");
-    let messages = Messages::at(&cluster.nodes[0]);
-    messages.publish(JOBS, 0..5);
-    messages.consume_through(JOBS, 4);
-    messages.publish(JOBS, 5..20);
-    drop(messages);
-    let dir = cluster.backup_dir();
-    cluster.ok(&format!("cluster backup --to {}", url(&dir)));
-
-    let heading = "From a standalone broker to a cluster";
-    let flags = cluster.run_section(heading, &cluster.raft);
-    assert!(cluster.nodes[0].terminate().success());
-    cluster.nodes[0].add_flags(&as_strs(&flags[0]));
-    cluster.nodes[0].restart();
-    cluster.grow_to_three(&flags[1..]);
-    let configure = format!("danube ctl topics configure {JOBS} --persistence tier");
-    assert!(PAGES.contains(&configure));
-    cluster.ok(configure.trim_start_matches("danube ctl "));
-    cluster.ok(&format!("cluster backup --to {}", url(&dir)));
-    cluster.lose_owner_of(JOBS);
-    Messages::at(&cluster.nodes[cluster.ctl_target]).assert_drains(JOBS, 5..20);
-    let copy = Node::start_with(&["--restore-from", &url(&dir)]);
-    Messages::at(&copy).assert_drains(JOBS, 5..20);
 }

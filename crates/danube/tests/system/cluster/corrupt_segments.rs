@@ -2,6 +2,7 @@
 //! `docs/recovery/lost-object.md` says, brings back every task.
 
 use super::operator_errors::JOBS;
+use super::pages::LOST_OBJECT;
 use super::replication::files_below;
 use super::{Cluster, TIMEOUT};
 use crate::harness::danube;
@@ -66,6 +67,7 @@ async fn drain(cluster: &Cluster) -> Vec<u64> {
     offsets
 }
 
+/// Follows `docs/recovery/lost-object.md` for a corrupt segment, by starting the former owner.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_former_owner_repairs_adopted_segments_before_it_deletes_its_copy() {
     let mut cluster = Cluster::start();
@@ -95,6 +97,7 @@ async fn the_former_owner_repairs_adopted_segments_before_it_deletes_its_copy() 
     assert_eq!(offsets, Vec::from_iter(0..TASKS as u64), "the tasks keep their ids");
 }
 
+/// Follows `docs/recovery/lost-object.md` for a corrupt segment, with a repair.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_former_owner_republishes_what_a_repair_of_the_successor_has_removed() {
     let mut cluster = Cluster::start();
@@ -105,7 +108,9 @@ async fn the_former_owner_republishes_what_a_repair_of_the_successor_has_removed
     });
     cluster.nodes[successor].kill();
     let data = cluster.nodes[successor].data_dir().to_str().unwrap();
-    let repaired = danube(&["doctor", data, "--repair"]);
+    let mut repair: Vec<_> = LOST_OBJECT.quote("doctor --repair").split(' ').collect();
+    repair.push(data);
+    let repaired = danube(&repair);
     assert!(repaired.stdout.contains("lost: topic"), "{repaired:?}");
     cluster.nodes[successor].restart();
 

@@ -2,6 +2,7 @@
 //! storage while their broker runs.
 
 use super::operator_errors::{JOBS, assert_has, ctl, put_back};
+use super::pages::LOST_OBJECT;
 use super::{Cluster, TIMEOUT};
 use crate::harness::{Node, Run, danube, danube_ok};
 use crate::observe::count_offloaded_files;
@@ -261,11 +262,15 @@ impl Standalone {
     }
 }
 
+/// Follows `docs/recovery/lost-object.md` for an offloaded segment, and for a restore.
 #[test]
 fn a_lost_offloaded_segment_is_named_everywhere_and_a_restore_can_do_without_it() {
     let mut broker = Standalone::start(1);
     let mut acknowledged = broker.publish_history();
     until("segments are offloaded", || count_offloaded_files(broker.node.data_dir()) >= 2);
+    let segments = files_below(&broker.shared.join("data"));
+    let path = segments.iter().find(|path| contains(path, &acknowledged[0])).unwrap();
+    let content = std::fs::read(path).unwrap();
     let (segment, mut left) = delete_segment(&broker.shared, &acknowledged[0], &acknowledged);
     // A restart empties the caches, and must not wait for the segment.
     broker.node.terminate();
@@ -275,17 +280,27 @@ fn a_lost_offloaded_segment_is_named_everywhere_and_a_restore_can_do_without_it(
     let peeked = ctl(&broker.node, &format!("topics peek {JOBS} --from earliest"));
     assert!(peeked.stderr.contains(&format!("{segment}` is missing")), "{peeked:?}");
     publish(&broker.node, 1, 0, &mut acknowledged);
+    let draft = broker.shared.with_file_name("segment");
+    std::fs::write(&draft, content).unwrap();
+    std::fs::rename(draft, path).unwrap();
+    until("the segment is readable again", || {
+        ctl(&broker.node, &format!("topics peek {JOBS} --from earliest")).code == 0
+    });
+    assert_eq!(read_all(&broker.node), acknowledged);
     broker.node.kill();
 
+    std::fs::remove_file(path).unwrap();
     left.extend(acknowledged.pop());
-    let restored = Node::start_with(&["--restore-from", &broker.url, "--restore-accept-loss"]);
+    let accept_loss = LOST_OBJECT.quote("--restore-accept-loss");
+    let restored = Node::start_with(&["--restore-from", &broker.url, accept_loss]);
     assert_eq!(read_all(&restored), left);
     assert!(restored.stderr().contains(&segment));
     danube_ok(&["tier", "verify", &broker.url]);
 }
 
+/// Follows `docs/recovery/lost-object.md` for a corrupt segment before a failover.
 #[test]
-fn verify_names_a_corrupt_segment_and_its_broker_replaces_a_truncated_one() {
+fn verify_names_a_corrupt_segment_and_its_broker_replaces_a_deleted_or_truncated_one() {
     let mut broker = Standalone::start(0);
     let acknowledged = broker.publish_history();
     let segments = files_below(&broker.shared.join("data"));
@@ -293,11 +308,22 @@ fn verify_names_a_corrupt_segment_and_its_broker_replaces_a_truncated_one() {
     let mut bytes = std::fs::read(segment).unwrap();
     bytes[5_000] ^= 1;
     std::fs::write(segment, &bytes).unwrap();
-    let verified = danube(&["tier", "verify", &broker.url]);
+    let mut verify: Vec<_> = LOST_OBJECT.quote("tier verify").split(' ').collect();
+    verify.push(&broker.url);
+    let verified = danube(&verify);
     assert!(verified.code != 0 && verified.stdout.contains(&name_of(segment)), "{verified:?}");
 
-    std::fs::write(segment, &bytes[..bytes.len() / 2]).unwrap();
-    until("the log is repaired", || broker.node.stderr().contains("is complete again"));
+    let repairs = || broker.node.stderr().matches("is complete again").count();
+    std::fs::remove_file(segment).unwrap();
+    until("the deleted segment is replaced", || repairs() == 1);
+    danube_ok(&["tier", "verify", &broker.url]);
+
+    for segment in files_below(&broker.shared.join("data")) {
+        if contains(&segment, &acknowledged[0]) {
+            std::fs::write(segment, &bytes[..bytes.len() / 2]).unwrap();
+        }
+    }
+    until("the truncated segment is replaced", || repairs() == 2);
     broker.node.kill();
     danube_ok(&["tier", "verify", &broker.url]);
     let restored = Node::start_with(&["--restore-from", &broker.url, "--restore-owner", "ended"]);

@@ -139,6 +139,7 @@ async fn a_topic_leaves_a_broker_without_its_mount_only_with_its_dead_letters() 
     }
 }
 
+/// Follows `docs/recovery/lost-object.md` for a lost mount.
 #[test]
 fn the_topics_of_a_broker_that_loses_its_mount_move_and_it_gets_none() {
     lose_the_mount_of_the_owner(false);

@@ -2,9 +2,10 @@
 //! recovered, or the cluster refuses and says why.
 
 use super::Cluster;
+use super::pages::{SET_ASIDE, SNAPSHOT};
 use super::replication::files_below;
-use super::runbook::{block, run_script};
-use crate::harness::{Node, Run, danube, get};
+use super::runbook::{as_strs, block, run_script};
+use crate::harness::{Node, Run, danube, danube_ok, get};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +14,7 @@ pub(super) const JOBS: &str = "/default/jobs";
 /// The attribute of the recovery pages' blocks that the tests of this file run.
 const MARK: &str = "tested-by=\"crates/danube/tests/system/cluster/operator_errors.rs\"";
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
 }
 
@@ -80,6 +81,12 @@ impl Cluster {
 
     /// Deletes the last but `newer` WAL chunk of broker `at`.
     pub(super) fn delete_chunk(&self, at: usize, newer: usize) -> String {
+        let chunk = self.find_chunk(at, newer);
+        std::fs::remove_file(&chunk).expect("removed");
+        chunk.file_name().expect("a name").display().to_string()
+    }
+
+    fn find_chunk(&self, at: usize, newer: usize) -> PathBuf {
         let logs = self.home.path().join(format!("shared/broker-{}/log", self.ids[at]));
         let list = |dir: &Path| {
             let mut paths: Vec<_> = std::fs::read_dir(dir)
@@ -94,9 +101,7 @@ impl Cluster {
         let is_chunk = |path: &&PathBuf| {
             std::fs::read(path).expect("readable").windows(4).any(|text| text == b"job-")
         };
-        let chunk = objects.iter().rev().filter(is_chunk).nth(newer).expect("enough chunks");
-        std::fs::remove_file(chunk).expect("removed");
-        chunk.file_name().expect("a name").display().to_string()
+        objects.iter().rev().filter(is_chunk).nth(newer).expect("enough chunks").clone()
     }
 
     #[track_caller]
@@ -120,6 +125,7 @@ pub(super) fn assert_has(node: &Node, acknowledged: &[String]) {
     assert_eq!(payloads, acknowledged);
 }
 
+/// Follows `docs/recovery/snapshot.md` as far as step 2.
 #[test]
 fn an_owner_that_is_put_back_to_a_snapshot_of_any_age_loses_nothing() {
     let mut cluster = Cluster::with_jobs();
@@ -135,12 +141,19 @@ fn an_owner_that_is_put_back_to_a_snapshot_of_any_age_loses_nothing() {
         put_back(&cluster.nodes[owner], &snapshot);
         cluster.restart_all();
         cluster.until_healthy();
+        // Later, shared storage has segments that the start does not read, so the old files are
+        // set aside instead.
+        if round == 1 {
+            let outdated = cluster.nodes[owner].data_dir().join(SNAPSHOT.quote("wal/outdated"));
+            std::fs::remove_dir_all(outdated).unwrap();
+        }
         cluster.publish_jobs(1, &mut acknowledged);
         assert_has(&cluster.nodes[owner], &acknowledged);
         assert_eq!(cluster.nodes[owner].stderr().matches("has been replaced by it").count(), round);
     }
 }
 
+/// Follows `docs/recovery/set-aside.md` for `log-*/`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_is_put_back_twice_loses_messages_only_with_consent() {
     let mut cluster = Cluster::start();
@@ -190,6 +203,19 @@ async fn a_disk_that_is_put_back_twice_loses_messages_only_with_consent() {
     cluster.nodes[owner].restart();
     assert_has(&cluster.nodes[owner], &uploaded);
     assert!(cluster.nodes[owner].stderr().contains("and were set aside"));
+
+    let logs = cluster.find_set_aside(owner, "log-*/");
+    let url = cluster.storage_url();
+    let mut verify: Vec<_> = SET_ASIDE.quote("tier verify").split(' ').collect();
+    verify.push(&url);
+    danube_ok(&verify);
+    let log = logs[0].to_str().unwrap();
+    let report = danube_ok(&[SET_ASIDE.quote("doctor"), log, "--output", "json"]);
+    let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+    let topics = report["topics"].as_array().unwrap();
+    assert!(topics.iter().any(|topic| topic["next"].as_u64() > Some(0)), "{report}");
+    cluster.delete_set_aside(owner, "log-*/");
+    assert_has(&cluster.nodes[owner], &uploaded);
 }
 
 /// Moves a `wal` topic, kills its new owner at once, and puts that broker's disk back to before
@@ -255,6 +281,7 @@ fn republished_messages_survive_the_loss_of_their_new_owner() {
     assert_eq!(cluster.payloads(JOBS), acknowledged);
 }
 
+/// Follows `docs/recovery/snapshot.md` through steps 3 and 4.
 #[test]
 fn a_standalone_broker_catches_up_unless_its_catalog_went_back_too() {
     let home = tempfile::tempdir().unwrap();
@@ -294,11 +321,22 @@ fn a_standalone_broker_catches_up_unless_its_catalog_went_back_too() {
     run_script(home.path(), &node, script, &[("/var/lib/danube", first.to_str().unwrap())]);
     assert_has(&Node::start_in(&first, &[], &[]), &["a".to_owned()]);
     ok(&node, &format!("topics publish {JOBS} -m e"));
-    assert_has(&node, &["a", "b", "c", "e"].map(String::from));
+    let acknowledged = ["a", "b", "c", "e"].map(String::from);
+    assert_has(&node, &acknowledged);
+
+    // Without the newer disk, shared storage has everything.
+    node.kill();
+    let script = block("Restoring from shared storage", "sh terminal");
+    let mut flags = run_script(home.path(), &node, script, &[]).remove(0);
+    // The harness chooses the directory and the addresses, and there is no configuration file.
+    flags.drain(..flags.iter().position(|flag| flag == "--restore-from").unwrap());
+    flags.truncate(flags.iter().position(|flag| flag == "--config-file").unwrap());
+    assert_has(&Node::start_with(&as_strs(&flags)), &acknowledged);
 }
 
+/// Follows `docs/recovery/lost-object.md`, with each of its three steps.
 #[test]
-fn a_lost_object_stops_the_failover_until_the_owner_returns_or_the_loss_is_accepted() {
+fn a_lost_object_stops_the_failover_until_it_or_its_owner_returns_or_the_loss_is_accepted() {
     let mut cluster = Cluster::with_jobs();
     let mut acknowledged = Vec::new();
     let owner = cluster.owner(JOBS);
@@ -328,6 +366,22 @@ fn a_lost_object_stops_the_failover_until_the_owner_returns_or_the_loss_is_accep
     }
     let verified = danube(&["tier", "verify", &cluster.storage_url()]);
     assert!(verified.stdout.contains("all 3 logs of the cluster are intact"), "{verified:?}");
+
+    // The first remedy needs no owner.
+    let owner = cluster.owner(JOBS);
+    cluster.avoid(owner);
+    cluster.publish_jobs(4, &mut acknowledged);
+    cluster.nodes[owner].kill();
+    let chunk = cluster.find_chunk(owner, 1);
+    let elsewhere = cluster.home.path().join("chunk");
+    std::fs::rename(&chunk, &elsewhere).unwrap();
+    cluster.until_status_says(&format!("{}` is missing", chunk.file_name().unwrap().display()));
+    std::fs::rename(&elsewhere, &chunk).unwrap();
+    cluster.until("the failover has continued", |cluster| cluster.owner(JOBS) != owner);
+    cluster.publish_jobs(1, &mut acknowledged);
+    assert_eq!(cluster.payloads(JOBS), acknowledged);
+    cluster.nodes[owner].restart();
+    cluster.until_healthy();
 }
 
 #[test]

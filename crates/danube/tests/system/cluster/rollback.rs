@@ -1,11 +1,15 @@
-//! Replicas that go back in time while their owner is away. The failover waits, or the returning
-//! owner recovers what it lacks. An ordinary failover neither waits nor duplicates.
+//! Copies of a log that go back in time while its owner is away. The failover waits, or the
+//! returning owner recovers what it lacks. An ordinary failover neither waits nor duplicates.
 
-use super::operator_errors::{JOBS, put_back};
-use super::replication::{files_below, pause};
+use super::operator_errors::{JOBS, copy_dir, put_back};
+use super::pages::SNAPSHOT;
+use super::replication::pause;
 use super::runbook::{block, run_script};
+use super::set_aside::json_lines;
 use super::{Cluster, TIMEOUT};
-use crate::harness::Node;
+use crate::harness::{Node, danube_ok};
+use crate::queues::{Queues, batch};
+use rustix::process::Signal;
 use serde_json::Value;
 
 /// The attribute of the recovery pages' block that a test of this file runs.
@@ -45,6 +49,16 @@ impl Cluster {
         entry["uploaded_end"].as_u64().unwrap_or(0)
     }
 
+    /// Publishes until the catalog records an uploaded end that includes the first new message.
+    fn publish_until_upload_is_recorded(&self, owner: usize, acknowledged: &mut Vec<String>) {
+        // The first record may have been on its way before that message.
+        for _ in 0..2 {
+            let before = self.uploaded_end(owner);
+            self.publish_jobs(1, acknowledged);
+            self.until("the end is recorded", |cluster| cluster.uploaded_end(owner) > before);
+        }
+    }
+
     /// Waits until the cluster is healthy, and deletes the replicas that the returned `owner` set
     /// aside.
     fn until_healthy_without_diverged_replicas(&self, owner: usize) {
@@ -66,6 +80,7 @@ impl Cluster {
     }
 }
 
+/// Follows `docs/recovery/snapshot.md` for replicas that went back in time, when the owner returns.
 #[test]
 fn a_failover_waits_if_the_replicas_lack_what_the_catalog_has_recorded() {
     let (mut cluster, owner) = Cluster::replicated("audit_log");
@@ -84,12 +99,7 @@ fn a_failover_waits_if_the_replicas_lack_what_the_catalog_has_recorded() {
     cluster.publish_jobs(1, &mut acknowledged);
     let snapshots: Vec<_> = followers.iter().map(|at| cluster.snapshot(*at)).collect();
     cluster.publish_jobs(18, &mut acknowledged);
-    // The first record may have been on its way before the snapshots.
-    for _ in 0..2 {
-        let before = cluster.uploaded_end(owner);
-        cluster.publish_jobs(1, &mut acknowledged);
-        cluster.until("the end is recorded", |cluster| cluster.uploaded_end(owner) > before);
-    }
+    cluster.publish_until_upload_is_recorded(owner, &mut acknowledged);
     followers.iter().for_each(|at| pause(&cluster.nodes[*at]));
     cluster.nodes[owner].kill();
     for (at, snapshot) in followers.iter().zip(&snapshots) {
@@ -108,6 +118,40 @@ fn a_failover_waits_if_the_replicas_lack_what_the_catalog_has_recorded() {
     cluster.assert_no_panic();
 }
 
+/// Follows `docs/recovery/snapshot.md` for shared storage that went back in time, when the owner's
+/// disk is gone.
+#[test]
+fn a_failover_from_shared_storage_that_was_put_back_waits_until_it_is_forced() {
+    let mut cluster = Cluster::with_jobs();
+    let owner = cluster.owner(JOBS);
+    let [shared, snapshot] = ["shared", "snapshot"].map(|name| cluster.home.path().join(name));
+    let mut in_snapshot = Vec::new();
+    cluster.publish_jobs(3, &mut in_snapshot);
+    cluster.nodes.iter().for_each(pause);
+    copy_dir(&shared, &snapshot);
+    cluster.nodes.iter().for_each(|node| node.signal(Signal::CONT));
+    cluster.avoid(owner);
+    cluster.publish_until_upload_is_recorded(owner, &mut in_snapshot.clone());
+    cluster.kill_all();
+    std::fs::remove_dir_all(cluster.nodes[owner].data_dir()).unwrap();
+    std::fs::remove_dir_all(&shared).unwrap();
+    std::fs::rename(&snapshot, &shared).unwrap();
+    cluster.restart_together(&[(owner + 1) % 3, (owner + 2) % 3]);
+    cluster.until_status_says("went back in time and lacks acknowledged writes");
+    assert_eq!(cluster.owner(JOBS), owner);
+
+    let force = SNAPSHOT.quote("topics force-move --accept-loss --broker-id ID");
+    cluster.ok(&force.replace("ID", &cluster.ids[owner].to_string()));
+    cluster.until_moves_finish();
+    cluster.publish_jobs(1, &mut in_snapshot);
+    assert_eq!(cluster.payloads(JOBS), in_snapshot);
+    cluster.ok(&format!("cluster remove-node --node-id {} --yes", cluster.ids[owner]));
+    cluster.until_healthy();
+    danube_ok(&["tier", "verify", &cluster.storage_url()]);
+}
+
+/// Follows `docs/recovery/snapshot.md` for a catalog that went back too, and
+/// `docs/recovery/set-aside.md` for `lost-writes-*.txt`.
 #[test]
 fn a_returning_owner_republishes_and_reports_what_a_majority_has_forgotten() {
     let (mut cluster, owner) = Cluster::replicated("audit_log");
@@ -137,38 +181,49 @@ fn a_returning_owner_republishes_and_reports_what_a_majority_has_forgotten() {
     consumed.sort();
     acknowledged.sort();
     assert_eq!(consumed, acknowledged);
+    let notices = cluster.find_set_aside(owner, "lost-writes-*.txt");
+    assert!(std::fs::read_to_string(&notices[0]).unwrap().contains("went back in time"));
+    cluster.delete_set_aside(owner, "lost-writes-*.txt");
     cluster.assert_no_panic();
 }
 
+/// Follows `docs/recovery/set-aside.md` for `messages-*.jsonl`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_that_was_never_acknowledged_is_set_aside_and_not_duplicated() {
     let (mut cluster, owner) = Cluster::replicated("audit_log");
     let followers = [1, 2].map(|step| (owner + step) % 3);
     let producer = cluster.client(owner).producer(JOBS).timeout(TIMEOUT).open().await.unwrap();
     producer.send("acknowledged", None).await.unwrap();
+    // This producer is not going to send its message again.
+    let queues = Queues::connect(&cluster.nodes[owner]).await;
     cluster.until_healthy();
     followers.iter().for_each(|at| pause(&cluster.nodes[*at]));
     let pending = tokio::spawn(async move { producer.send("in flight", None).await });
+    let abandoned = tokio::spawn(async move { queues.publish(batch(JOBS, &["abandoned"])).await });
     cluster.ctl_target = owner;
-    cluster.until("the owner has it", |cluster| cluster.payloads(JOBS).len() == 2);
+    cluster.until("the owner has it", |cluster| cluster.payloads(JOBS).len() == 3);
     cluster.kill_all();
+    abandoned.await.unwrap().expect_err("its broker is gone");
     cluster.restart_together(&followers);
     cluster.avoid(owner);
     cluster.until("the topic has failed over", |cluster| cluster.owner(JOBS) != owner);
 
     cluster.nodes[owner].restart();
     pending.await.unwrap().unwrap();
-    cluster.until_status_says("has set aside messages");
-    cluster.until_healthy();
-    assert_eq!(cluster.payloads(JOBS), ["acknowledged", "in flight"]);
-    let files = files_below(&cluster.nodes[owner].data_dir().join("wal/set-aside"));
-    let [file] = &files[..] else { panic!("{files:?}") };
-    let message: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
-    assert_eq!([&message["topic"], &message["payload"]], [JOBS, "in flight"]);
+    let messages = json_lines(&cluster.find_set_aside(owner, "messages-*.jsonl"));
+    assert_eq!(messages.len(), 2, "{messages:?}");
+    let stored = cluster.payloads(JOBS);
+    assert_eq!(stored, ["acknowledged", "in flight"]);
 
     let node = &cluster.nodes[owner];
     let examples = [("/var/lib/danube", node.data_dir().to_str().unwrap())];
     run_script(cluster.home.path(), node, block("Data that was set aside", MARK), &examples);
-    std::fs::remove_file(file).unwrap();
-    assert!(!cluster.ok("cluster status").contains("has set aside"));
+    for message in &messages {
+        let [topic, payload] = ["topic", "payload"].map(|field| message[field].as_str().unwrap());
+        if !stored.iter().any(|found| found == payload) {
+            cluster.ok(&format!("topics publish {topic} -m {payload}"));
+        }
+    }
+    assert_eq!(cluster.payloads(JOBS), ["acknowledged", "in flight", "abandoned"]);
+    cluster.delete_set_aside(owner, "messages-*.jsonl");
 }

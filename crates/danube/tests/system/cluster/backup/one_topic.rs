@@ -3,6 +3,7 @@
 mod aftermath;
 
 use super::{Cluster, JOBS, Messages, TIMEOUT, WORKERS, block, contents, run_script, url};
+use crate::cluster::pages::ONE_QUEUE;
 use crate::harness::{Node, command, danube_ok};
 use danube_sdk::{Client, Error, NewMessage, Outcome, Park, Step, Task, TaskError, TaskResult};
 use serde_json::{Value, json};
@@ -60,6 +61,7 @@ fn standalone(webhooks: std::net::SocketAddr) -> Cluster {
     Cluster { nodes, ids: vec![], raft: vec![], ctl_target: 0, is_secured: false, home }
 }
 
+/// Follows `docs/recovery/one-queue.md`.
 #[test]
 fn a_deleted_queue_returns_with_every_task_and_survives_its_broker() {
     let runtime = Runtime::new().unwrap();
@@ -116,6 +118,8 @@ fn a_deleted_queue_returns_with_every_task_and_survives_its_broker() {
     let output = runtime.block_on(client.output(&done, None)).unwrap();
     assert!(output.iter().any(|event| event.chunks == ["\"hello\""]), "{output:?}");
     assert_eq!(state(&cluster, &parked), "parked");
+    let listed = cluster.ok(ONE_QUEUE.quote("tasks list --state parked"));
+    assert!(listed.contains(&parked), "{listed}");
     assert_eq!(state(&cluster, &delayed), "delayed");
     assert!(cluster.ok(&format!("tasks schedules {JOBS}")).contains("sweep"));
     match runtime.block_on(client.result(&lost, TIMEOUT)) {
@@ -139,6 +143,7 @@ fn a_deleted_queue_returns_with_every_task_and_survives_its_broker() {
     danube_ok(&["tier", "verify", &url(&dir)]);
 }
 
+/// Follows `docs/recovery/one-queue.md` for a queue that exists.
 #[test]
 fn a_restore_is_all_or_nothing_and_replaces_messages_only_on_request() {
     const ORDERS: &str = "/shop/orders";
@@ -215,9 +220,16 @@ fn a_restore_is_all_or_nothing_and_replaces_messages_only_on_request() {
     assert!(beside.wait().unwrap().success());
     let first = messages.runtime.block_on(crate::wire::within("a message", pattern.next()));
     assert_eq!(first.unwrap().offset(), 5);
+    messages.runtime.block_on(pattern.close());
 
-    broker.ok(&format!("{restore} --replace --yes"));
+    broker.ok(&format!("{restore} {} --yes", ONE_QUEUE.quote("--replace")));
     messages.assert_drains(ORDERS, 5..250);
+
+    broker.ok(&format!("{restore} {}", ONE_QUEUE.quote("--as /default/jobs-old")));
+    messages.assert_drains("/default/jobs-old", 5..250);
+    let delete = ONE_QUEUE.quote("topics delete NAME --drop-deferred");
+    broker.ok(&delete.replace("NAME", "/default/jobs-old"));
+    broker.refused("topics describe /default/jobs-old", "not found");
 
     broker.create_queue("/shop/split", "--partitions 2");
     let restored = broker.json(&format!("{restore} --as /shop/split"));
