@@ -26,6 +26,11 @@ const SUSPECT_AFTER_CHECKS: u32 = 3;
 /// A broker stays suspect for this many checks, so that the first one to recover from a shared
 /// fault does not get the topics of the others.
 const SUSPECT_FOR_CHECKS: u32 = 5;
+/// A log is too slow once its writes or syncs have blocked at [`SLOW_FROM`] of this many checks,
+/// which takes operations of 4 s or more. That lasts until they have at fewer than [`SLOW_UNTIL`].
+const SLOW_WINDOW_CHECKS: u32 = 20;
+const SLOW_FROM: u32 = 15;
+const SLOW_UNTIL: u32 = 10;
 /// The disk is probed once uploads have been unhealthy for this many checks.
 const UPLOAD_PROBLEM_CHECKS: u32 = 3;
 
@@ -132,11 +137,37 @@ impl Timer {
     }
 }
 
+/// Finds a log whose operations end, but only just before each would count as hung.
+#[derive(Debug, Default)]
+struct Slowness {
+    /// One bit for each recent check, set if it found a blocked operation of the log.
+    blocked: u32,
+    is_too_slow: bool,
+}
+
+impl Slowness {
+    fn on_check(&mut self, timers: &BTreeMap<Part, Timer>) {
+        let mut of_log =
+            [Part::LogWriter, Part::LogSync].into_iter().filter_map(|part| timers.get(&part));
+        if of_log.clone().any(|timer| timer.is_overdue()) {
+            // The state of a single hang ends with it.
+            *self = Slowness::default();
+            return;
+        }
+        let is_blocked = of_log.any(|timer| timer.blocked & 1 == 1);
+        self.blocked =
+            (self.blocked << 1 | u32::from(is_blocked)) & ((1 << SLOW_WINDOW_CHECKS) - 1);
+        let limit = if self.is_too_slow { SLOW_UNTIL } else { SLOW_FROM };
+        self.is_too_slow = self.blocked.count_ones() >= limit;
+    }
+}
+
 /// One broker's watchdog.
 #[derive(Debug)]
 pub struct Watchdog {
     node: NodeId,
     timers: BTreeMap<Part, Timer>,
+    slowness: Slowness,
     /// The numbers of consecutive checks that have found each condition.
     log_failures: u32,
     catalog_failures: u32,
@@ -156,6 +187,7 @@ impl Watchdog {
         Watchdog {
             node,
             timers: BTreeMap::new(),
+            slowness: Slowness::default(),
             log_failures: 0,
             catalog_failures: 0,
             upload_problems: 0,
@@ -169,6 +201,7 @@ impl Watchdog {
     /// and is called only for parts that have made no progress.
     pub fn on_check(&mut self, found: &Observation, is_runnable: impl Fn(Part) -> bool) -> Effects {
         self.advance_timers(&found.pending, is_runnable);
+        self.slowness.on_check(&self.timers);
         self.log_failures = count(self.log_failures, found.log == LogStatus::Failing);
         self.catalog_failures = count(self.catalog_failures, found.has_catalog_stopped);
         self.upload_problems = count(self.upload_problems, found.has_upload_problem);
@@ -177,6 +210,7 @@ impl Watchdog {
 
         let has_fault = self.log_failures > 0
             || self.catalog_failures > 0
+            || self.slowness.is_too_slow
             || self.timers.values().any(|timer| timer.blocked_checks() >= SUSPECT_AFTER_CHECKS);
         self.suspect_checks_left = if has_fault || found.has_probe_failed {
             SUSPECT_FOR_CHECKS
@@ -216,7 +250,8 @@ impl Watchdog {
         let log = (self.log_failures >= FAULT_CHECKS).then_some(Cause::LogFails);
         let catalog =
             (self.catalog_failures >= STOPPED_CATALOG_CHECKS).then_some(Cause::CatalogFails);
-        overdue.map(|(part, _)| part.cause()).chain(log).chain(catalog).min()
+        let slow = self.slowness.is_too_slow.then_some(Cause::LogHangs);
+        overdue.map(|(part, _)| part.cause()).chain(slow).chain(log).chain(catalog).min()
     }
 
     /// Handles the responses to [`Effects::ask_peers`]. `members` includes this broker, and has

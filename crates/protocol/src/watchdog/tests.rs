@@ -107,6 +107,28 @@ fn an_operation_that_blocks_for_ten_checks_is_a_cause_until_it_ends() {
 }
 
 #[test]
+fn a_log_whose_operations_all_block_for_seconds_is_a_cause_until_they_are_fast_again() {
+    for (checks_each, is_runnable, is_cause) in
+        [(8, false, true), (4, false, true), (3, false, false), (8, true, false)]
+    {
+        let mut watchdog = Watchdog::new(NODE);
+        for check in 0..100 {
+            watchdog.on_check(&pending(Part::LogWriter, check / checks_each), |_| is_runnable);
+            if check >= 20 {
+                assert_eq!(watchdog.cause, is_cause.then_some(Cause::LogHangs), "{checks_each}");
+            }
+        }
+        for _ in 0..=SLOW_WINDOW_CHECKS - SLOW_UNTIL {
+            watchdog.on_check(&Observation::default(), |_| false);
+        }
+        assert_eq!(watchdog.cause, None);
+    }
+    let mut watchdog = after(60, &pending(Part::LogWriter, 1));
+    watchdog.on_check(&Observation::default(), |_| false);
+    assert_eq!(watchdog.cause, None, "a single hang leaves nothing behind");
+}
+
+#[test]
 fn a_broker_that_is_busy_or_lacks_a_processor_is_not_even_suspect() {
     let view = cluster(Queues::Shared);
     for part in [Part::LogWriter, Part::CatalogWriter, Part::ServingThread(0), Part::Heartbeat] {
