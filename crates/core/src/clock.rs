@@ -72,6 +72,8 @@ pub struct GuardedClock {
     /// count as one jump.
     anchor: i64,
     anchor_moved_at: Tick,
+    /// The offset of the system clock at the last reading.
+    system_offset: i64,
     ignored_since: Option<Tick>,
     /// Whether the time continues from that of the previous run, because the system clock is behind
     /// it. That time lacks the downtime, so any later one is better.
@@ -91,6 +93,7 @@ impl GuardedClock {
             offset: reading.offset(),
             anchor: reading.offset(),
             anchor_moved_at: reading.steady,
+            system_offset: reading.offset(),
             ignored_since: None,
             is_lower_bound: false,
             earlier_offset: None,
@@ -124,6 +127,7 @@ impl GuardedClock {
     pub fn update(&mut self, reading: Reading) -> Option<ClockEvent> {
         self.steady = reading.steady;
         let offset = reading.offset();
+        self.system_offset = offset;
         if !self.is_lower_bound && offset.abs_diff(self.anchor) <= STEP_MS_MAX {
             self.offset = offset;
             self.move_anchor();
@@ -188,6 +192,11 @@ impl GuardedClock {
             steady: self.steady,
             jumps: self.jumps,
             downtime: if is_doubted { self.downtime } else { Jump::default() },
+            ahead_of_system_ms: self
+                .offset
+                .saturating_sub(self.system_offset)
+                .max(0)
+                .cast_unsigned(),
         }
     }
 }
@@ -199,6 +208,8 @@ pub struct Horizon {
     steady: Tick,
     jumps: [Jump; JUMPS_MAX],
     downtime: Jump,
+    /// The size of a jump back that is being ignored. It may be the correction of a wrong start.
+    ahead_of_system_ms: u64,
 }
 
 impl Horizon {
@@ -213,8 +224,13 @@ impl Horizon {
     }
 
     /// Returns how old a timestamp must look to be at least `age_ms` old. That is `age_ms` plus the
-    /// most that the clock has gained by jumps since any moment of that period.
+    /// most that the clock has gained by jumps since any moment of that period, plus what it is
+    /// ahead of the system clock.
     pub fn apparent_age_ms(&self, age_ms: u64) -> u64 {
+        age_ms.saturating_add(self.gained_ms(age_ms)).saturating_add(self.ahead_of_system_ms)
+    }
+
+    fn gained_ms(&self, age_ms: u64) -> u64 {
         let mut gained_ms: i64 = 0;
         let mut most_ms = 0;
         for jump in self.jumps.iter().chain([&self.downtime]) {
@@ -223,7 +239,7 @@ impl Horizon {
                 most_ms = gained_ms.max(most_ms);
             }
         }
-        age_ms.saturating_add_signed(most_ms)
+        most_ms.cast_unsigned()
     }
 
     /// Returns the time before which a timestamp is more than `age_ms` old.
@@ -233,8 +249,7 @@ impl Horizon {
 
     /// Returns the broker's time without what it has gained in the last hour by jumps or downtime.
     pub fn confirmed(&self) -> WallMs {
-        let gained_ms = self.apparent_age_ms(DOUBT_MS) - DOUBT_MS;
-        WallMs(self.now.0.saturating_sub(gained_ms))
+        WallMs(self.now.0.saturating_sub(self.gained_ms(DOUBT_MS)))
     }
 }
 

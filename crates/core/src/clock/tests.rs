@@ -147,6 +147,16 @@ fn a_start_with_a_clock_that_is_behind_continues_from_the_previous_run_for_the_h
 }
 
 #[test]
+fn the_correction_of_a_first_start_that_was_ahead_stops_early_expiry_at_once() {
+    let stamp = WallMs(START - MINUTE);
+    let mut machine = Machine::start(DAY);
+    assert_eq!(machine.set_error(0), Some(ClockEvent::Ignored { by_ms: -DAY }));
+    assert!(!machine.has_expired(stamp, HOUR));
+    assert!(machine.has_expired(WallMs(START - 2 * HOUR), HOUR));
+    assert_eq!(machine.clock.horizon().confirmed(), machine.clock.now());
+}
+
+#[test]
 fn a_followed_jump_delays_expiry_by_at_most_its_size_or_the_age() {
     for (age_ms, delay_ms) in [(HOUR, HOUR), (100 * HOUR, DAY.unsigned_abs())] {
         // The clock is a day behind, and is then set right.

@@ -103,7 +103,10 @@ fn jump_while_running(seconds: i64, logged: &str) {
     scene.faults.set_standalone(0, Fault::Clock(seconds));
     scene.until_logged(logged);
     ctl(&scene.node, "tasks submit events -m during");
-    scene.await_retention();
+    // Expiry goes by the earlier of the two clocks.
+    if seconds > 0 {
+        scene.await_retention();
+    }
     // Each firing is a write, after which retention is checked again.
     scene.await_pulses(12);
     assert_eq!(scene.json("tasks list -t jobs")["states"], states);
@@ -168,13 +171,16 @@ fn start_with_wrong_clock(seconds: i64, logged: &str) {
     scene.faults.set_standalone(0, Fault::Clock(seconds));
     scene.node.restart();
     scene.until_logged(logged);
-    scene.await_retention();
+    if seconds > 0 {
+        scene.await_retention();
+    }
     assert_eq!(scene.payloads("events"), ["before"]);
     ctl(&scene.node, "tasks submit events -m during");
     scene.await_pulses(2);
 
     scene.faults.set_standalone(0, Fault::None);
     scene.until_logged("this broker has followed the system clock");
+    scene.await_retention();
     scene.assert_seek_by_time_is_exact();
     assert_eq!(scene.payloads("events"), ["before", "during", "earlier", "later"]);
 }
