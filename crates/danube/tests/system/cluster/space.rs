@@ -220,6 +220,29 @@ async fn disks_that_another_program_fills_still_purge_delete_and_fail_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_owner_that_cannot_upload_to_full_disks_keeps_its_queue() {
+    /// Longer than an evacuation takes to begin.
+    const BEYOND_THE_LIMIT: Duration = Duration::from_secs(13);
+    let disks = [(); 3].map(|()| SmallDisk::empty(48));
+    let mut cluster = Cluster::start_with_launcher(false, &|at, flags| {
+        Node::start_in(&disks[at].data_dir(), &[], flags)
+    });
+    let mut queue = Queue::create(&cluster, "jobs");
+    queue.publish(&cluster, 40).await;
+    cluster.until_healthy();
+    disks.iter().for_each(SmallDisk::fill_at_once);
+    cluster.kill_all();
+    disks.iter().for_each(SmallDisk::fill_at_once);
+    cluster.restart_all();
+    cluster.until_all_full(&Vec::from_iter(disks.iter().enumerate()));
+    tokio::time::sleep(BEYOND_THE_LIMIT).await;
+    for node in &cluster.nodes {
+        assert!(!node.stderr().contains("because of its uploads"));
+    }
+    queue.drain(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_full_follower_stops_no_log_and_two_stop_only_publishes() {
     let disks = [4 * DISK_MIB, DISK_MIB, 2 * DISK_MIB].map(SmallDisk::empty);
     let log_disk = SmallDisk::empty(DISK_MIB);

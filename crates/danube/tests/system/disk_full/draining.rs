@@ -5,6 +5,7 @@ use crate::harness::Node;
 use crate::puller::{Puller, ctl};
 use crate::queues::{Queues, batch};
 use crate::wire::{Control, within};
+use danube_sdk::{Client, NewMessage, Outcome, Park, Task};
 use danube_wire::proto::queue::settlement::Action;
 use danube_wire::proto::queue::{Ack, Leased, Nack, SettleRequest, Settlement};
 use danube_wire::proto::stream::{Output, Step, TaskError, TaskResult};
@@ -13,6 +14,7 @@ use tokio::task::block_in_place;
 use tonic::Code;
 
 const JOBS: &str = "/default/jobs";
+const CHILDREN: &str = "/default/children";
 const PURGED: &str = "/default/purged";
 /// A topic whose messages must all stay.
 const EVENTS: &str = "/default/events";
@@ -170,4 +172,44 @@ async fn a_full_disk_is_emptied_by_workers_and_by_a_purge_after_crashes() {
     assert_eq!(puller.take(EVENTS, 100).await.len(), 100);
     assert_eq!(control.backlog(EVENTS, "workers").await, events);
     assert!(!node.stderr().contains("damage"), "{}", node.stderr());
+}
+
+/// Spawns one child, and finishes once that has.
+async fn wait_for_child(task: Task) -> Result<Outcome, Box<dyn std::error::Error + Send + Sync>> {
+    let log = task.steps().await?;
+    if log.next_index() == 0 {
+        task.record(0, danube_sdk::Step::spawn("ask", CHILDREN, [NewMessage::new("x")])).await?;
+    }
+    Ok(if log.named("outcome", "ask").count() == 0 {
+        Outcome::Park(Park::for_children("waiting for a child", log.seen(), 1))
+    } else {
+        Outcome::Done
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_is_emptied_by_tasks_that_wait_for_a_child() {
+    let disk = SmallDisk::empty(24);
+    let node = block_in_place(|| Node::start_in(&disk.data_dir(), &[], &[]));
+    for topic in [JOBS, CHILDREN] {
+        ctl(&node, &format!("topics create {topic} --intent task_queue"));
+        ctl(&node, &format!("topics create-subscription {topic} -s workers"));
+    }
+    let queues = Queues::connect(&node).await;
+    for len in [100_000, 2_000] {
+        while publish(&queues, JOBS, 1, len).await {}
+    }
+    let client = Client::builder(&node.addresses().broker).build().expect("well formed");
+    let parents = client.worker(JOBS, "workers").concurrency(8).start(wait_for_child);
+    let children = client.worker(CHILDREN, "workers").concurrency(8);
+    let children = children.start(|_| async { Ok(Outcome::Done) });
+    let _workers = (parents.await.expect("starts"), children.await.expect("starts"));
+    let mut control = Control::connect(&node.addresses().admin).await;
+    within("all parents to finish", async {
+        while control.backlog(JOBS, "workers").await > 0 {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    })
+    .await;
+    publish_when_possible(&queues, JOBS, 2 << 20).await;
 }
