@@ -124,6 +124,8 @@ struct Timer {
     checks: u32,
     /// One bit for each recent check, set if its thread was blocked. The latest is the lowest.
     blocked: u32,
+    /// It stays set until the operation ends, even if its thread seems to run meanwhile.
+    is_overdue: bool,
 }
 
 impl Timer {
@@ -131,32 +133,31 @@ impl Timer {
         (self.blocked & ((1 << FAULT_CHECKS) - 1)).count_ones()
     }
 
-    /// A majority is enough, because a thread that polls for its disk is runnable now and then.
-    fn is_overdue(self) -> bool {
-        self.checks >= FAULT_CHECKS && self.blocked_checks() > FAULT_CHECKS / 2
+    fn advance(mut self, is_blocked: bool) -> Timer {
+        self.checks = self.checks.saturating_add(1);
+        self.blocked = (self.blocked << 1) | u32::from(is_blocked);
+        // A majority is enough, because a thread that polls for its disk is runnable now and then.
+        self.is_overdue |= self.checks >= FAULT_CHECKS && self.blocked_checks() > FAULT_CHECKS / 2;
+        self
     }
 }
 
-/// Finds a log whose operations end, but only just before each would count as hung.
+/// Finds a part of the log whose operations end, but block for seconds one after another.
 #[derive(Debug, Default)]
 struct Slowness {
-    /// One bit for each recent check, set if it found a blocked operation of the log.
+    /// One bit for each recent check, set if it found a blocked operation.
     blocked: u32,
     is_too_slow: bool,
 }
 
 impl Slowness {
-    fn on_check(&mut self, timers: &BTreeMap<Part, Timer>) {
-        let mut of_log =
-            [Part::LogWriter, Part::LogSync].into_iter().filter_map(|part| timers.get(&part));
-        if of_log.clone().any(|timer| timer.is_overdue()) {
-            // The state of a single hang ends with it.
-            *self = Slowness::default();
+    fn on_check(&mut self, timer: Option<&Timer>) {
+        // Leave out the rest of a hang, so that the state of a single one ends with it.
+        if timer.is_some_and(|timer| timer.is_overdue) {
             return;
         }
-        let is_blocked = of_log.any(|timer| timer.blocked & 1 == 1);
-        self.blocked =
-            (self.blocked << 1 | u32::from(is_blocked)) & ((1 << SLOW_WINDOW_CHECKS) - 1);
+        let is_blocked = timer.map_or(0, |timer| timer.blocked & 1);
+        self.blocked = (self.blocked << 1 | is_blocked) & ((1 << SLOW_WINDOW_CHECKS) - 1);
         let limit = if self.is_too_slow { SLOW_UNTIL } else { SLOW_FROM };
         self.is_too_slow = self.blocked.count_ones() >= limit;
     }
@@ -167,7 +168,8 @@ impl Slowness {
 pub struct Watchdog {
     node: NodeId,
     timers: BTreeMap<Part, Timer>,
-    slowness: Slowness,
+    writer: Slowness,
+    sync: Slowness,
     /// The numbers of consecutive checks that have found each condition.
     log_failures: u32,
     catalog_failures: u32,
@@ -187,7 +189,8 @@ impl Watchdog {
         Watchdog {
             node,
             timers: BTreeMap::new(),
-            slowness: Slowness::default(),
+            writer: Slowness::default(),
+            sync: Slowness::default(),
             log_failures: 0,
             catalog_failures: 0,
             upload_problems: 0,
@@ -201,7 +204,8 @@ impl Watchdog {
     /// and is called only for parts that have made no progress.
     pub fn on_check(&mut self, found: &Observation, is_runnable: impl Fn(Part) -> bool) -> Effects {
         self.advance_timers(&found.pending, is_runnable);
-        self.slowness.on_check(&self.timers);
+        self.writer.on_check(self.timers.get(&Part::LogWriter));
+        self.sync.on_check(self.timers.get(&Part::LogSync));
         self.log_failures = count(self.log_failures, found.log == LogStatus::Failing);
         self.catalog_failures = count(self.catalog_failures, found.has_catalog_stopped);
         self.upload_problems = count(self.upload_problems, found.has_upload_problem);
@@ -210,7 +214,7 @@ impl Watchdog {
 
         let has_fault = self.log_failures > 0
             || self.catalog_failures > 0
-            || self.slowness.is_too_slow
+            || self.is_log_too_slow()
             || self.timers.values().any(|timer| timer.blocked_checks() >= SUSPECT_AFTER_CHECKS);
         self.suspect_checks_left = if has_fault || found.has_probe_failed {
             SUSPECT_FOR_CHECKS
@@ -233,24 +237,24 @@ impl Watchdog {
     ) {
         let advance = |(&part, &operation): (&Part, &u64)| {
             let timer = match self.timers.get(&part) {
-                Some(timer) if timer.operation == operation => Timer {
-                    operation,
-                    checks: timer.checks.saturating_add(1),
-                    blocked: (timer.blocked << 1) | u32::from(!is_runnable(part)),
-                },
-                _ => Timer { operation, checks: 0, blocked: 0 },
+                Some(timer) if timer.operation == operation => timer.advance(!is_runnable(part)),
+                _ => Timer { operation, checks: 0, blocked: 0, is_overdue: false },
             };
             (part, timer)
         };
         self.timers = pending.iter().map(advance).collect();
     }
 
+    fn is_log_too_slow(&self) -> bool {
+        self.writer.is_too_slow || self.sync.is_too_slow
+    }
+
     fn find_cause(&self) -> Option<Cause> {
-        let overdue = self.timers.iter().filter(|(_, timer)| timer.is_overdue());
+        let overdue = self.timers.iter().filter(|(_, timer)| timer.is_overdue);
         let log = (self.log_failures >= FAULT_CHECKS).then_some(Cause::LogFails);
         let catalog =
             (self.catalog_failures >= STOPPED_CATALOG_CHECKS).then_some(Cause::CatalogFails);
-        let slow = self.slowness.is_too_slow.then_some(Cause::LogHangs);
+        let slow = self.is_log_too_slow().then_some(Cause::LogHangs);
         overdue.map(|(part, _)| part.cause()).chain(slow).chain(log).chain(catalog).min()
     }
 

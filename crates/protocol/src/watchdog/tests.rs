@@ -101,6 +101,10 @@ fn an_operation_that_blocks_for_ten_checks_is_a_cause_until_it_ends() {
         assert_eq!(watchdog.cause, None);
         watchdog.on_check(&pending(part, 1), |_| false);
         assert_eq!(watchdog.cause, Some(cause));
+        for _ in 0..FAULT_CHECKS {
+            watchdog.on_check(&pending(part, 1), |_| true);
+        }
+        assert_eq!(watchdog.cause, Some(cause), "it has not ended");
         watchdog.on_check(&pending(part, 2), |_| false);
         assert_eq!(watchdog.cause, None);
     }
@@ -109,12 +113,12 @@ fn an_operation_that_blocks_for_ten_checks_is_a_cause_until_it_ends() {
 #[test]
 fn a_log_whose_operations_all_block_for_seconds_is_a_cause_until_they_are_fast_again() {
     for (checks_each, is_runnable, is_cause) in
-        [(8, false, true), (4, false, true), (3, false, false), (8, true, false)]
+        [(13, false, true), (8, false, true), (4, false, true), (3, false, false), (8, true, false)]
     {
         let mut watchdog = Watchdog::new(NODE);
         for check in 0..100 {
             watchdog.on_check(&pending(Part::LogWriter, check / checks_each), |_| is_runnable);
-            if check >= 20 {
+            if check >= 26 {
                 assert_eq!(watchdog.cause, is_cause.then_some(Cause::LogHangs), "{checks_each}");
             }
         }

@@ -43,6 +43,11 @@ impl Operations {
         result
     }
 
+    /// Counts the rest of the running operation as a new one.
+    pub(crate) fn record_progress(&self) {
+        self.run(|| ());
+    }
+
     /// Returns the number of operations that have ended, if another one has not.
     pub(crate) fn pending(&self) -> Option<u64> {
         let ended = self.ended.load(Relaxed);

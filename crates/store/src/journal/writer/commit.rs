@@ -57,6 +57,8 @@ impl Writer {
             }
             self.unsynced_messages = 0;
             self.publish_commit(pending, end.lsn);
+            // This loop can run for a whole journal file, which must not look like a hung disk.
+            self.shared.health.writer.record_progress();
             pending = PendingCommit { started: self.shared.options.clock.elapsed(), ..next };
             // Add what arrived during the sync, so that the group is as large as without overlap.
             let arrived = self.take_overlapping(pending.bytes);
