@@ -38,7 +38,7 @@ use danube_store::OpenError;
 use danube_store::disk::OsDisk;
 use danube_store::started::{self, StartMarker};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -241,12 +241,12 @@ impl Broker {
     /// Waits until this broker serves no topic because of something that only a
     /// [restart](Broker::restart) repairs. Returns what the restart is for.
     pub async fn until_restart_is_needed(&self) -> &'static str {
-        let catalog_dir = self.options.data_dir.join("raft");
+        let dirs = storage_dirs(&self.options);
         tokio::select! {
             () = self.parts.storage.until_log_is_given_up() => {
                 "rebuild the damaged log from its replicas"
             }
-            () = watchdog::until_catalog_disk_recovers(&self.parts.availability, &catalog_dir) => {
+            () = watchdog::until_catalog_disk_recovers(&self.parts.availability, &dirs) => {
                 "open the catalog, whose disk works again"
             }
         }
@@ -263,9 +263,15 @@ impl Broker {
         mut progress: impl FnMut(String) + Send,
     ) -> Result<Broker, StartError> {
         let options = self.options.clone();
-        // Give the shutdown time to finish. If it is cut short, the files stay locked, because the
-        // process does not exit during this restart.
-        if let Err(error) = self.stop_within(RELEASE_TIMEOUT).await {
+        let dirs = storage_dirs(&options);
+        // Give the shutdown time to finish, also after a disk that hangs. If it is cut short, the
+        // files stay locked, because the process does not exit during this restart.
+        let limit = async {
+            tokio::time::sleep(RELEASE_TIMEOUT).await;
+            watchdog::until_disks_work(&dirs).await;
+            tokio::time::sleep(RELEASE_TIMEOUT).await;
+        };
+        if let Err(error) = self.stop_before(limit).await {
             tracing::warn!(%error, "cannot stop cleanly before the restart");
         }
         fault_points::reach("restart.before_start").await;
@@ -286,7 +292,6 @@ impl Broker {
                         && unexplained_failures < UNEXPLAINED_FAILURES_MAX =>
                 {
                     tracing::warn!(%error, "cannot restart; trying again once the disks work");
-                    let dirs = [options.data_dir.join("raft"), options.log_dir()];
                     if !watchdog::until_disks_work(&dirs).await {
                         unexplained_failures += 1;
                     }
@@ -312,15 +317,19 @@ impl Broker {
     /// # Errors
     /// Returns [`StopError`] if shutdown times out or the log does not close cleanly.
     pub async fn stop(self) -> Result<(), StopError> {
-        self.stop_within(STOP_TIMEOUT).await
+        self.stop_before(async { tokio::time::sleep(STOP_TIMEOUT).await }).await
     }
 
-    async fn stop_within(mut self, limit: Duration) -> Result<(), StopError> {
+    /// Stops the broker, unless `limit` ends first. It is first polled once the clients have drained.
+    async fn stop_before(mut self, limit: impl Future<Output = ()>) -> Result<(), StopError> {
         let edge = std::mem::take(&mut self.edge);
         let webhooks = Arc::clone(self.parts.push_policy.activity());
         let ((), _drained_webhooks) = tokio::join!(edge.stop(), webhooks.drain_all());
-        let stopped = tokio::time::timeout(limit, self.shut_down()).await;
-        stopped.unwrap_or(Err(StopError::Timeout))
+        tokio::select! {
+            biased;
+            stopped = self.shut_down() => stopped,
+            () = limit => Err(StopError::Timeout),
+        }
     }
 
     async fn shut_down(mut self) -> Result<(), StopError> {
@@ -366,6 +375,11 @@ fn validate_options(options: &BrokerOptions) -> Result<(), StartError> {
         ));
     }
     Ok(())
+}
+
+/// Returns the directories of the catalog, the replicas and the log.
+fn storage_dirs(options: &BrokerOptions) -> [PathBuf; 3] {
+    [options.data_dir.join("raft"), options.data_dir.join("replicas"), options.log_dir()]
 }
 
 fn make_dir(path: &Path) -> Result<(), StartError> {

@@ -70,7 +70,7 @@ pub enum StartError {
 
 impl StartError {
     pub(crate) fn may_be_a_disk_fault(&self) -> bool {
-        !matches!(self, StartError::Listen { .. } | StartError::Apart(_) | StartError::Options(_))
+        !matches!(self, StartError::Listen { .. } | StartError::Apart(_))
     }
 }
 

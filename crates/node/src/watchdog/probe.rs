@@ -5,10 +5,11 @@ use danube_protocol::watchdog::CHECK_INTERVAL;
 use danube_store::Store;
 use danube_store::disk::{self, OsDisk};
 use futures::FutureExt;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::Instant;
 
 /// The number of consecutive probes that the catalog's disk must pass after a failure.
 const RECOVERY_PROBES: u32 = 3;
@@ -49,34 +50,37 @@ impl DiskProbe {
     }
 }
 
-/// Waits until a disk error has stopped this cluster member's catalog in `dir`, and its disks work
+/// Waits until a disk error has stopped this cluster member's catalog, and its `dirs` work
 /// again. Only opening the catalog again then clears the failure. A standalone broker waits for
 /// ever, because a failed start would end the topics that it still serves.
-pub async fn until_catalog_disk_recovers(availability: &Availability, dir: &Path) {
+pub async fn until_catalog_disk_recovers(availability: &Availability, dirs: &[PathBuf]) {
     let mut passed = 0;
     while passed < RECOVERY_PROBES {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let works = availability.catalog.in_cluster()
             && availability.catalog.meta().has_disk_failed()
             && !availability.is_log_failing()
-            && is_writable(dir).await;
+            && do_disks_work(dirs).await;
         passed = if works { passed + 1 } else { 0 };
     }
 }
 
-/// Waits until all `dirs` can be written. Returns whether one of them could not at first.
+/// Waits until no disk of `dirs` fails or hangs. Returns whether one of them did.
 pub async fn until_disks_work(dirs: &[PathBuf]) -> bool {
-    let mut has_failed = false;
-    for dir in dirs {
-        while !is_writable(dir).await {
-            has_failed = true;
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
+    let begun = Instant::now();
+    while !do_disks_work(dirs).await {
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
-    has_failed
+    begun.elapsed() >= CHECK_INTERVAL
 }
 
-async fn is_writable(dir: &Path) -> bool {
-    let dir = dir.to_owned();
-    matches!(spawn_blocking(move || disk::probe(&OsDisk, &dir)).await, Ok(Ok(())))
+/// A full disk counts as working, because only a running broker can empty it. So does a directory
+/// that does not exist.
+async fn do_disks_work(dirs: &[PathBuf]) -> bool {
+    let is_harmless =
+        |error: io::Error| disk::is_full(&error) || error.kind() == ErrorKind::NotFound;
+    let dirs = dirs.to_vec();
+    let probe_all =
+        move || dirs.iter().all(|dir| disk::probe(&OsDisk, dir).err().is_none_or(is_harmless));
+    spawn_blocking(probe_all).await.unwrap_or(false)
 }
