@@ -39,6 +39,15 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the underlying I/O error.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
+    /// Opens an existing file that is only read. This also works on a disk that the kernel has made
+    /// read-only after errors.
+    ///
+    /// # Errors
+    /// Returns the underlying I/O error.
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.open(path)
+    }
+
     /// Opens an existing file for direct reads that bypass the page cache, for data that is read
     /// only once.
     ///
@@ -304,6 +313,10 @@ impl Disk for OsDisk {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(File::options().read(true).write(true).open(path)?))
+    }
+
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(File::open(path)?))
     }
 
     fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn UncachedFile>> {

@@ -181,19 +181,34 @@ impl TieredDisk {
     }
 }
 
-impl Disk for TieredDisk {
-    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.create(path)
-    }
-
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        match self.disk.open(path) {
+impl TieredDisk {
+    /// Returns the `local` file, or if that is missing, its offloaded segment.
+    fn or_offloaded(
+        &self,
+        path: &Path,
+        local: io::Result<Arc<dyn DiskFile>>,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        match local {
             Err(error) if error.kind() == ErrorKind::NotFound => match self.open_offloaded(path) {
                 Err(none) if none.kind() == ErrorKind::NotFound => Err(error),
                 offloaded => Ok(Arc::new(offloaded?)),
             },
             local => local,
         }
+    }
+}
+
+impl Disk for TieredDisk {
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.create(path)
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.or_offloaded(path, self.disk.open(path))
+    }
+
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.or_offloaded(path, self.disk.open_to_read(path))
     }
 
     fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn UncachedFile>> {

@@ -46,6 +46,10 @@ impl Disk for ReservedDisk {
         self.disk.open(path).map(|file| self.wrap(file))
     }
 
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.open_to_read(path)
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.disk.remove(path)
     }

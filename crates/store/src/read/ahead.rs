@@ -49,7 +49,7 @@ impl ReadAheadDisk {
 
 impl Disk for ReadAheadDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.disk.open(path)?;
+        let file = self.disk.open_to_read(path)?;
         let id = self.files.fetch_add(1, Relaxed);
         let ahead = Arc::clone(&self.ahead);
         Ok(Arc::new(ReadAheadFile { id, path: path.to_path_buf(), file, ahead }))

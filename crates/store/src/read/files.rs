@@ -92,7 +92,7 @@ impl FileCache {
     fn open_now(&self, number: u64) -> io::Result<Arc<dyn DiskFile>> {
         let SharedLog { disk, options, files, .. } = &*self.shared;
         let was_unnamed = files.is_unnamed(number);
-        if was_unnamed && let Ok(file) = disk.open(&journal_new_path(&options.dir)) {
+        if was_unnamed && let Ok(file) = disk.open_to_read(&journal_new_path(&options.dir)) {
             // Check the header: the temporary name may belong to the next file by now.
             let mut bytes = [0; FILE_HEADER_LEN];
             file.read_at(0, &mut bytes)?;
@@ -101,7 +101,7 @@ impl FileCache {
             }
         }
         let disk = if files.is_full(number) { &self.full } else { disk };
-        disk.open(&self.shared.path(number)).map_err(|error| match error.kind() {
+        disk.open_to_read(&self.shared.path(number)).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound if was_unnamed => io::Error::other(DATA_MOVING),
             _ => error,
         })

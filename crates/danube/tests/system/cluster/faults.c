@@ -26,7 +26,7 @@
 #define REAL(name) static __typeof__(name) *real; if (!real) real = dlsym(RTLD_NEXT, #name)
 enum { PEERS = 9, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2, LOG_FAILS = 3, LOG_FAILS_ONCE = 4 };
 // The values of `stalled` that select files by their path, or threads by their name.
-enum { WAL_FAILS = 5, WAL_HANGS, DATA_FAILS, DATA_HANGS, SERVING_BLOCKS, SERVING_SPINS };
+enum { WAL_FAILS = 5, WAL_HANGS, DATA_FAILS, DATA_HANGS, SERVING_BLOCKS, SERVING_SPINS, WAL_READ_ONLY };
 // How often a hung call checks whether it may continue. Its thread must sleep nearly all the time.
 enum { HANG_POLL_US = 50000 };
 // The value of `seed` with which the listed peers reject connections.
@@ -130,6 +130,7 @@ int open64(const char *path, int flags, ...) {
     mode_t mode = va_arg(rest, mode_t);
     va_end(rest);
     if (path_fault("open", path)) return -1;
+    if (faults->stalled == WAL_READ_ONLY && strstr(path, "/data/wal") && (flags & O_ACCMODE) != O_RDONLY) return errno = EROFS, -1;
     return real(strcmp(path, "/proc/sys/kernel/random/boot_id") ? path : getenv("BOOT_ID") ?: path, flags, mode);
 }
 
@@ -155,7 +156,7 @@ int fdatasync(int file) {
     char thread[16] = "";
     if (faults->stalled) prctl(PR_GET_NAME, thread);
     while (faults->stalled == ALL_DISKS || (faults->stalled == LOG_DISK && strstr(thread, "journal"))) usleep(HANG_POLL_US);
-    if (faults->stalled == LOG_FAILS && strstr(thread, "journal")) return errno = EIO, -1;
+    if ((faults->stalled == LOG_FAILS || faults->stalled == WAL_READ_ONLY) && strstr(thread, "journal")) return errno = EIO, -1;
     if (faults->stalled == LOG_FAILS_ONCE && !strcmp(thread, "journal-writer") && !has_failed++) return errno = EIO, -1;
     wait_for_next_round();
     if (faults->sync_delay_ms) usleep(faults->sync_delay_ms * 1000);

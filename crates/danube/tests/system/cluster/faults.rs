@@ -41,6 +41,8 @@ pub(super) enum Fault<'a> {
     /// The same for the log, the catalog and the replicas.
     DataFails,
     DataHangs,
+    /// The journal's fsyncs fail, and no file of the log can be opened for writing.
+    WalReadOnly,
     /// A serving thread sleeps when it next sends something.
     ServingBlocks,
     /// It stays runnable instead, like one that is busy or gets no processor.
@@ -77,6 +79,7 @@ fn encode<'a>(fault: Fault<'a>, others: &'a [usize]) -> ([i64; 6], &'a [usize]) 
         Fault::DataHangs => ([0, 8, 0, 0, 0, 0], &[]),
         Fault::ServingBlocks => ([0, 9, 0, 0, 0, 0], &[]),
         Fault::ServingSpins => ([0, 10, 0, 0, 0, 0], &[]),
+        Fault::WalReadOnly => ([0, 11, 0, 0, 0, 0], &[]),
         Fault::PartitionedFrom(peers) => ([0; 6], peers),
         Fault::RejectedBy(peers) => ([0, 0, -1, 0, 0, 0], peers),
         Fault::ConnectionsDropped => ([0, 0, 0, 0, 0, 1], others),

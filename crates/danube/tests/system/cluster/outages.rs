@@ -192,6 +192,22 @@ async fn a_broker_whose_disk_fails_again_while_it_restarts_waits_for_that_disk()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_topic_without_copies_moves_off_a_disk_that_has_become_read_only() {
+    const QUEUE: &str = "/default/local";
+    let (mut cluster, faults) = block_in_place(|| Faults::start(false));
+    cluster.ok("cluster replication --disable --force");
+    cluster.ok(&format!("topics create {QUEUE} --intent task_queue --persistence wal"));
+    cluster.ok(&format!("topics publish {QUEUE} -m kept"));
+    let owner = cluster.owner(QUEUE);
+    cluster.avoid(owner);
+    faults.set(&cluster, owner, Fault::WalReadOnly);
+    let publisher = keep_publishing(&cluster.nodes[cluster.ctl_target], QUEUE, "task").await;
+    until("the move", || cluster.owner(QUEUE) != owner).await;
+    publisher.abort();
+    assert_eq!(cluster.payloads(QUEUE)[0], "kept");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_refuses_sessions_until_it_works_again() {
     let mut scene = Scene::start(1).await;
     scene.set(Fault::DataHangs);
