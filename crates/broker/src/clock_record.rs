@@ -34,7 +34,8 @@ pub(crate) fn resume(log_dir: &Path) {
     } else {
         tracing::warn!(
             "the system clock is {seconds} s behind the time of this broker's previous run; the \
-             broker continues from that time until the clock is corrected, for at most {} minutes",
+             broker continues from that time until the clock is corrected, for at most {} minutes; \
+             if the clock is right, restart the broker again",
             HOLD_MS / 60_000
         );
     }
@@ -47,7 +48,7 @@ pub(crate) fn start(log_dir: &Path) -> Pin<Box<dyn Future<Output = ()> + Send>> 
     let (running, stopped) = sync_channel::<()>(0);
     let record = move || {
         loop {
-            let time = UNIX_EPOCH + Duration::from_millis(Clock::horizon().confirmed().0);
+            let time = UNIX_EPOCH + Duration::from_millis(Clock::time_to_record().0);
             if let Err(error) = File::open(&path).and_then(|file| file.set_modified(time)) {
                 tracing::debug!(%error, "cannot record the time; will retry");
             }

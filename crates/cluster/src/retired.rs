@@ -58,7 +58,8 @@ async fn delete(catalog: &CatalogClient) -> Result<(), BoxError> {
     let brokers = storage::brokers(&prefixes).into_iter().chain([NodeId::STANDALONE]);
     for broker in brokers.filter(|broker| view.broker(*broker).is_none()) {
         let store = object_store_of(storage, broker)?;
-        let now = UNIX_EPOCH + Duration::from_millis(Clock::horizon().confirmed().0);
+        let now = Clock::horizon().confirmed().min(Clock::earliest());
+        let now = UNIX_EPOCH + Duration::from_millis(now.0);
         let objects = danube_tier::delete_retired(&store, now).await?;
         if objects > 0 {
             tracing::info!(%broker, objects, "deleted the log of a removed broker");

@@ -102,7 +102,7 @@ impl GuardedClock {
         }
     }
 
-    /// Compares the time with the last [confirmed](Horizon::confirmed) time of the broker's
+    /// Compares the time with the last [recorded](Self::time_to_record) time of the broker's
     /// previous run. Returns how far it is ahead of that, unless the difference is small. A time
     /// that is behind is ignored like a jump, because other brokers would take its stamps for old.
     pub fn resume(&mut self, previous: WallMs) -> Option<i64> {
@@ -182,6 +182,16 @@ impl GuardedClock {
     /// Returns whether the broker's time differs from the system's.
     pub fn is_ignoring_jump(&self) -> bool {
         self.ignored_since.is_some()
+    }
+
+    /// Returns the time to record for the next start. A run that continues from such a record
+    /// leaves the system's time instead, so that another restart follows a clock that is right.
+    pub fn time_to_record(&self) -> WallMs {
+        if self.is_lower_bound {
+            WallMs(self.steady.0.saturating_add_signed(self.system_offset))
+        } else {
+            self.horizon().confirmed()
+        }
     }
 
     /// Returns the horizon at the last reading.

@@ -65,6 +65,17 @@ impl Clock {
         wall_clock::with_guard(|guard| guard.is_ignoring_jump())
     }
 
+    /// Returns the time that the broker's next start is to [resume](Clock::resume) from.
+    pub fn time_to_record() -> WallMs {
+        wall_clock::with_guard(|guard| guard.time_to_record())
+    }
+
+    /// Returns the earlier of the broker's time and the system clock's. They differ only while a
+    /// jump is ignored.
+    pub fn earliest() -> WallMs {
+        Clock::wall().min(Clock::unguarded_wall())
+    }
+
     /// Tells the clock the last confirmed time of the broker's previous run. Returns how many
     /// milliseconds it is ahead of that, unless the difference is small.
     pub fn resume(previous: WallMs) -> Option<i64> {

@@ -57,8 +57,8 @@ pub(crate) fn now() -> WallMs {
 pub(crate) fn with_guard<T>(action: impl FnOnce(&mut GuardedClock) -> T) -> T {
     let mut guard = GUARD.lock();
     let event = guard.update(read_clocks());
-    AGREED_AT.store(if guard.is_ignoring_jump() { NEVER } else { guard.now().0 }, Relaxed);
     let result = action(&mut guard);
+    AGREED_AT.store(if guard.is_ignoring_jump() { NEVER } else { guard.now().0 }, Relaxed);
     drop(guard);
     if let Some(event) = event {
         log(event);

@@ -499,7 +499,7 @@ impl AccessControl {
     /// `Unauthenticated`, with the reason.
     fn check_token_valid(&self, view: &Catalog, claims: &TokenClaims) -> Result<(), Fault> {
         if Clock::credential_time() >= claims.expires_at {
-            let is_in_doubt = Clock::wall() < claims.expires_at;
+            let is_in_doubt = Clock::earliest() < claims.expires_at;
             return Err(if is_in_doubt {
                 expired_by_jump()
             } else {
@@ -601,11 +601,11 @@ impl AccessControl {
     }
 }
 
-/// Refuses a token that has expired only by a jump of the system clock which the broker ignores.
-/// Clients retry, because the jump may be corrected.
+/// Refuses a token that has expired by only one of the broker's time and the system clock's.
+/// Clients retry, because the two will agree again.
 fn expired_by_jump() -> Fault {
     Fault::retry(
-        "this broker's system clock has jumped ahead, and by that time the token has expired",
+        "this broker's system clock has jumped, and by one of the two times the token has expired",
     )
 }
 

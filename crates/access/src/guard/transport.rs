@@ -40,7 +40,7 @@ impl AccessControl {
         let key = self.security.tokens.as_ref();
         let key = key.ok_or_else(|| super::refused("this broker has no key for tokens"))?;
         let claims = key.verify_scoped(token, now).map_err(|why| {
-            if Clock::is_ignoring_jump() && key.verify_scoped(token, Clock::wall()).is_ok() {
+            if Clock::is_ignoring_jump() && key.verify_scoped(token, Clock::earliest()).is_ok() {
                 super::expired_by_jump()
             } else {
                 super::refused(&format!("the token is refused: {why}"))

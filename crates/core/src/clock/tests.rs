@@ -136,6 +136,7 @@ fn a_start_with_a_clock_that_is_behind_continues_from_the_previous_run_for_the_h
     machine.clock.resume(WallMs(START - HOUR));
     assert_eq!(machine.pass(HOLD_MS - 1), None);
     assert_eq!(machine.broker_error_ms(), -HOUR.cast_signed());
+    assert_eq!(machine.clock.time_to_record(), reading(HOLD_MS - 1, -DAY).system);
     let mut corrected = Machine { clock: machine.clock.clone(), ..machine };
     assert_eq!(corrected.set_error(0), Some(ClockEvent::Followed { by_ms: HOUR.cast_signed() }));
     assert_eq!(corrected.set_error(DAY), Some(ClockEvent::Ignored { by_ms: DAY }));

@@ -149,7 +149,7 @@ fn a_token_that_expires_by_an_ignored_jump_gets_a_retryable_refusal_until_the_co
     assert_eq!(issued.code, 0, "{}", issued.stderr);
     let is_expired = || {
         let run = ctl_as(&issued.stdout, "ctl namespaces list");
-        let is_retryable = run.stderr.contains("clock has jumped ahead");
+        let is_retryable = run.stderr.contains("clock has jumped");
         assert_eq!(run.stderr.contains("expired"), is_retryable, "{run:?}");
         is_retryable
     };
