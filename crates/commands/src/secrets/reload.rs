@@ -81,7 +81,8 @@ impl CertificateReloader {
             Err(failure) => return self.refuse(None, failure),
         };
         if found != self.in_use {
-            let credentials = match self.files.check(&found, now) {
+            let checked = found.check_appended_authority(&self.in_use);
+            let credentials = match checked.and_then(|()| self.files.check(&found, now)) {
                 Ok(credentials) => credentials,
                 Err(failure) => return self.refuse(Some(found), failure),
             };

@@ -32,13 +32,26 @@ pub struct TlsContents {
     authority: Option<Vec<u8>>,
 }
 
+impl TlsContents {
+    /// Checks that a CA was not appended to a file without a final line break. Parsers skip such a
+    /// certificate in silence. A start accepts the file, and so does a reload that finds it unchanged.
+    pub fn check_appended_authority(&self, earlier: &TlsContents) -> Result<(), Failure> {
+        let pem = String::from_utf8_lossy(self.authority.as_deref().unwrap_or_default());
+        if self.authority != earlier.authority && pem.contains("----------BEGIN ") {
+            return Err(Failure::usage(
+                "the CA file has two certificates on one line; insert a line break before `-----BEGIN`",
+            ));
+        }
+        Ok(())
+    }
+}
+
 impl TlsFiles {
     pub fn read(&self) -> Result<TlsContents, Failure> {
-        let authority = self.authority.as_deref().map(files::read).transpose()?;
         Ok(TlsContents {
             certificate: files::read(&self.certificate)?,
             key: Zeroizing::new(files::read(&self.key)?),
-            authority: authority.map(separate_certificates),
+            authority: self.authority.as_deref().map(files::read).transpose()?,
         })
     }
 
@@ -74,27 +87,5 @@ impl TlsFiles {
             })?;
         }
         Ok(TlsCredentials { certificate, trust: Some(trust) })
-    }
-}
-
-/// Inserts the line break that is missing where a certificate was appended to a file without a
-/// final one. The parser would skip that certificate in silence.
-fn separate_certificates(pem: Vec<u8>) -> Vec<u8> {
-    match String::from_utf8(pem) {
-        Ok(text) => text.replace("----------BEGIN ", "-----\n-----BEGIN ").into_bytes(),
-        Err(error) => error.into_bytes(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_certificate_that_was_appended_without_a_line_break_begins_a_line() {
-        let one = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
-        let separate = format!("{one}\n{one}").into_bytes();
-        assert_eq!(separate_certificates(one.repeat(2).into_bytes()), separate);
-        assert_eq!(separate_certificates(separate.clone()), separate);
     }
 }

@@ -93,6 +93,16 @@ fn a_changed_ca_file_alone_is_reloaded() {
 }
 
 #[test]
+fn a_ca_that_was_appended_without_a_line_break_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut reloader = started_in(dir.path());
+    let [old, new] = ["a", "b"].map(|letter| authority(letter).certificate(NOW));
+    trust(dir.path(), &format!("{}{new}", old.trim_end()));
+    reloader.reload(NOW);
+    assert!(reloader.refusal.is_some_and(|refusal| refusal.reason.contains("line break")));
+}
+
+#[test]
 fn a_certificate_that_is_not_valid_yet_is_installed_once_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let mut reloader = started_in(dir.path());
