@@ -111,6 +111,9 @@ impl TopicShared {
         log.set_persistence(level);
         log.set_hides_unreplicated(level == Persistence::Tier && is_replicated);
         self.topic.is_replicated.store(is_replicated, Ordering::Relaxed);
+        let has_former_copy =
+            catalog.storage().is_some() && catalog.former_owners(self.topic.id).next().is_some();
+        self.topic.has_former_copy.store(has_former_copy, Ordering::Relaxed);
     }
 
     /// Returns the number of active producers, judged by open streams or by recent activity.

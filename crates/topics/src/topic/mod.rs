@@ -115,6 +115,8 @@ pub struct TopicIdentity {
     /// Whether other brokers hold copies of the topic, from which it fails over if its log is
     /// damaged.
     is_replicated: AtomicBool,
+    /// Whether a former owner had a copy when the settings were last applied. It repairs damage.
+    has_former_copy: AtomicBool,
     /// Set when a write of subscription progress fails, and cleared once all progress has been
     /// rewritten. Meanwhile even a successful write may depend on state that the log lacks.
     is_progress_unwritten: AtomicBool,
@@ -141,6 +143,7 @@ impl TopicIdentity {
             pending_receipts: Mutex::default(),
             sessions: OnceLock::new(),
             is_replicated: AtomicBool::new(false),
+            has_former_copy: AtomicBool::new(false),
             is_progress_unwritten: AtomicBool::new(false),
         }
     }

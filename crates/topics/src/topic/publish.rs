@@ -380,6 +380,9 @@ pub(super) fn append_fault(topic: &TopicIdentity, error: &AppendError) -> Fault 
         AppendError::NotUploaded | AppendError::Fenced { .. } | AppendError::Closed => {
             in_doubt::fault(message)
         }
+        AppendError::Damaged(_) if topic.has_former_copy.load(Ordering::Relaxed) => {
+            Fault::retry(message)
+        }
         _ => Fault::new(error.kind(), message),
     }
 }

@@ -7,6 +7,7 @@ use super::replication::files_below;
 use super::{Cluster, TIMEOUT};
 use crate::harness::danube;
 use crate::observe::count_offloaded_files;
+use crate::queues::{Queues, batch};
 use crate::wire::within;
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt;
@@ -77,6 +78,9 @@ async fn the_former_owner_repairs_adopted_segments_before_it_deletes_its_copy() 
         cluster.ctl(&format!("topics peek {JOBS} --from earliest -n {TASKS}"));
         cluster.ok("cluster status").contains("from a broker that is down, start that one")
     });
+    let refused =
+        Queues::connect(&cluster.nodes[successor]).await.publish(batch(JOBS, &["x"])).await;
+    assert_eq!(refused.expect_err("the queue is stopped").code(), tonic::Code::Unavailable);
 
     cluster.nodes[successor].set_fault_points(&[&format!("{VERIFICATION}=pause")]);
     cluster.nodes[former].restart();
