@@ -34,7 +34,7 @@ pub use danube_broker_access::shares::{Holder, Pool, Resource, SharedLimits};
 pub use danube_broker_access::{BrowserGuard, Quota, SecurityOptions};
 pub use danube_broker_admin::ConfigFiles;
 pub use danube_broker_cluster::{ClusterOptions, Recovery};
-pub use danube_broker_node::watchdog::serving_thread_names;
+pub use danube_broker_node::watchdog::start_serving_threads;
 pub use danube_broker_node::{Addresses, StorageOptions};
 pub use danube_broker_telemetry::logs::{LogLine, Logs};
 pub use danube_broker_telemetry::metrics::{MetricsOptions, metrics_contract, metrics_page};

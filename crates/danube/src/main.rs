@@ -97,12 +97,11 @@ fn run_in_runtime(command: Command) -> std::io::Result<Result<(), Failure>> {
     if matches!(command, Command::Start(_)) && workers() == 1 {
         return Ok(danube_broker::start_serving_thread()?.block_on(run(command)));
     }
-    let mut threads = tokio::runtime::Builder::new_multi_thread();
-    if let Command::Start(_) | Command::Bench(_) = command {
-        threads.worker_threads(workers());
-        threads.thread_name_fn(danube_broker::serving_thread_names(workers()));
-    }
-    let runtime = threads.enable_all().build()?;
+    let runtime = if let Command::Start(_) | Command::Bench(_) = command {
+        danube_broker::start_serving_threads(workers())?
+    } else {
+        tokio::runtime::Runtime::new()?
+    };
     let ended = runtime.block_on(run(command));
     // Do not wait for leftover tasks after a second signal or a hung call.
     runtime.shutdown_background();

@@ -5,7 +5,7 @@ mod probe;
 mod threads;
 
 pub use probe::{until_catalog_disk_recovers, until_disks_work};
-pub use threads::{SERVING_THREAD, serving_thread_names};
+pub use threads::{SERVING_THREAD, start_serving_threads};
 
 use crate::Availability;
 use danube_catalog::{BrokerHealth, CannotServe, RaftMemberStatus};

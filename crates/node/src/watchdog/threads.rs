@@ -6,9 +6,10 @@
 
 use danube_protocol::watchdog::Part;
 use std::fs;
+use std::io;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 
 /// The name of a broker's only serving thread. If there are several, each has a number after it.
@@ -18,14 +19,26 @@ const LOG_THREADS: [&str; 4] = ["journal-writer", "journal-sync", "journal-commi
 const PROBE_THREAD: &str = "journal-probe";
 const CATALOG_THREADS: [&str; 2] = ["danube-meta", "danube-meta-io"];
 
-/// Returns the function that names the threads of a runtime with this many `workers`, so that the
-/// watchdog finds them. Tokio starts the threads of its workers first.
-pub fn serving_thread_names(workers: usize) -> impl Fn() -> String + Send + Sync + 'static {
+/// Starts a runtime with this many `workers`, whose threads are named so that the watchdog finds
+/// them.
+///
+/// # Errors
+/// Fails if the runtime cannot be started.
+pub fn start_serving_threads(workers: usize) -> io::Result<Runtime> {
     let started = AtomicUsize::new(0);
-    move || match started.fetch_add(1, Relaxed) {
+    let next_name = move || match started.fetch_add(1, Relaxed) {
         index if index < workers => format!("{SERVING_THREAD}-{index}"),
         _ => "blocking".to_owned(),
+    };
+    let mut builder = Builder::new_multi_thread();
+    let runtime = builder.worker_threads(workers).thread_name_fn(next_name).enable_all().build()?;
+    // Workers and blocking tasks share one queue of Tokio's threads. A thread that is started for
+    // a blocking task could otherwise overtake a named one, and become a worker.
+    let metrics = runtime.metrics();
+    while (0..workers).any(|index| metrics.worker_park_count(index) == 0) {
+        std::thread::yield_now();
     }
+    Ok(runtime)
 }
 
 pub(super) fn watchdog_thread_names() -> impl Fn() -> String + Send + Sync + 'static {
@@ -131,9 +144,7 @@ mod tests {
 
     #[test]
     fn a_blocked_worker_makes_no_progress_while_another_does() {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(3).thread_name_fn(serving_thread_names(3)).build();
-        let runtime = runtime.expect("threads");
+        let runtime = start_serving_threads(3).expect("threads");
         let mut threads = ServingThreads::new(runtime.handle().clone());
         let (name_tx, name_rx) = std::sync::mpsc::sync_channel(0);
         let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
