@@ -116,7 +116,8 @@ pub fn find_journal_damage(log: &Store) -> Option<String> {
     }
 }
 
-/// Describes the damaged file that has made a snapshot fail, if that is the cause.
+/// Describes the damaged file that has made a snapshot fail, if that is the cause. Blocks on the
+/// disk.
 pub(crate) fn unreadable_segment(error: &MaintenanceError) -> Option<String> {
     let MaintenanceError::Io { path, .. } = error else { return None };
     error.truncated_segment().or_else(|| find_stub_damage(path, |_, _| true))

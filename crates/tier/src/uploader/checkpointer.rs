@@ -116,19 +116,19 @@ impl Checkpointer {
         let mode = mode.clone();
         let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
         Box::pin(async move {
-            // Snapshot the catalog second, so that it covers every topic in the checkpoint.
-            let take = move || {
-                snapshotter
-                    .take()
-                    .map(|snapshot| (snapshot, catalog_snapshot(CatalogRequest::Snapshot)))
+            let is_replicas = mode.is_replicas();
+            let take = move || match snapshotter.take() {
+                // Snapshot the catalog second, so that it covers every topic in the checkpoint.
+                Ok(snapshot) => Ok((snapshot, catalog_snapshot(CatalogRequest::Snapshot))),
+                Err(error) => {
+                    let damage = unreadable_segment(&error).filter(|_| is_replicas);
+                    Err(damage.map_or_else(|| error.into(), UploadError::LocalDamage))
+                }
             };
             let taken = tokio::task::spawn_blocking(take).await;
             // A panic in the task is a bug, so propagate it.
             let (mut snapshot, catalog_snapshot) =
-                taken.expect("the checkpoint task does not panic").map_err(|error| {
-                    let damage = unreadable_segment(&error).filter(|_| mode.is_replicas());
-                    damage.map_or_else(|| error.into(), UploadError::LocalDamage)
-                })?;
+                taken.expect("the checkpoint task does not panic")?;
             if let UploadMode::Replicas { protected } = mode {
                 snapshot = check_snapshot(&store, snapshot, protected)
                     .await?
