@@ -320,7 +320,7 @@ impl Broker {
         self.stop_before(async { tokio::time::sleep(STOP_TIMEOUT).await }).await
     }
 
-    /// Stops the broker, unless `limit` ends first. It is first polled once the clients have drained.
+    /// Stops the broker, unless `limit` ends first. That is polled once the clients have drained.
     async fn stop_before(mut self, limit: impl Future<Output = ()>) -> Result<(), StopError> {
         let edge = std::mem::take(&mut self.edge);
         let webhooks = Arc::clone(self.parts.push_policy.activity());

@@ -117,7 +117,7 @@ pub(crate) struct ConfirmRequest {
 pub enum WritePurpose {
     /// New messages, which are refused first.
     Publish,
-    /// Children and deferred tasks. A task waits for them, but they can also be what fills the disk.
+    /// Children and deferred tasks. A task waits for them, but they may be what fills the disk.
     Spawned,
     /// Messages without which a task cannot end, such as its steps or its dead letter.
     Draining,

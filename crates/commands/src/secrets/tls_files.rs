@@ -34,12 +34,14 @@ pub struct TlsContents {
 
 impl TlsContents {
     /// Checks that a CA was not appended to a file without a final line break. Parsers skip such a
-    /// certificate in silence. A start accepts the file, and so does a reload that finds it unchanged.
+    /// certificate in silence. A start accepts the file, and so does a reload that finds it
+    /// unchanged.
     pub fn check_appended_authority(&self, earlier: &TlsContents) -> Result<(), Failure> {
         let pem = String::from_utf8_lossy(self.authority.as_deref().unwrap_or_default());
         if self.authority != earlier.authority && pem.contains("----------BEGIN ") {
             return Err(Failure::usage(
-                "the CA file has two certificates on one line; insert a line break before `-----BEGIN`",
+                "the CA file has two certificates on one line; insert a line break before \
+                 `-----BEGIN`",
             ));
         }
         Ok(())
