@@ -5,10 +5,13 @@ import gzip
 import json
 import logging
 import random
+import subprocess
+import tempfile
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from lab import Package
 from replays.libraries import DECORATORS, LIBRARIES
 from replays.oracle import TOKEN
 from replays.play import DELIVERIES_MAX, DELIVERY_LIMIT_S
@@ -17,6 +20,13 @@ from replays.world import Delivery, Task
 RELEASED = Path(__file__).parent / "replays/released"
 # A `defer` returns nothing, which each language prints in its own way.
 PYTHON_SPELLINGS = {"undefined": "None"}
+NOTIFIED = ["released ann", "released bob"]
+APPROVED = {
+    "before the patch": [*NOTIFIED, "current payment of released 12 euros"],
+    "patch is false": [*NOTIFIED, "current payment of released 12 euros"],
+    "patch is true": [*NOTIFIED, "current payment of released 1200 cents"],
+    "agent": "current payment of released 12 euros",
+}
 
 
 class WatchedDelivery(Delivery):
@@ -86,3 +96,26 @@ class ReleasedLogs(unittest.IsolatedAsyncioTestCase):
                 break
         self.assertEqual(ending["end"], "done", f"{place}: {ending}")
         return ran, values
+
+
+class ReleasedApprovals(unittest.TestCase):
+    """Each task gets the signal that the release has asked for. Only the payment may then run."""
+
+    def test_python_continues_the_tasks_of_e5eacec0(self):
+        self.approve("e5eacec0", "python", APPROVED.keys())
+
+    def test_typescript_continues_the_tasks_of_e5eacec0(self):
+        self.approve("e5eacec0", "typescript", APPROVED.keys() - {"agent"})
+
+    def approve(self, release, name, cases):
+        exports = json.loads(gzip.decompress((RELEASED / f"{release}-approvals.json.gz").read_bytes()))
+        exports = {f"{export['package']}, {export['case']}": export for export in exports if export["case"] in cases}
+        self.assertEqual({export["case"] for export in exports.values()}, cases)
+        package = Package(name, Path(self.enterContext(tempfile.TemporaryDirectory())))
+        for file, export in exports.items():
+            (package.home / file).write_text(json.dumps(export))
+        command = [package.interpreter, f"approvals{package.extension}", *exports]
+        program = subprocess.run(command, cwd=package.home, capture_output=True, text=True)
+        self.assertEqual(program.returncode, 0, program.stderr)
+        results = dict(zip(exports, json.loads(program.stdout), strict=True))
+        self.assertEqual(results, {file: APPROVED[export["case"]] for file, export in exports.items()})
