@@ -11,6 +11,7 @@ import { StepRun } from "./steps/branches.js";
 import { never } from "./steps/call.js";
 import { Steps } from "./steps/calls.js";
 import type { Child, DeferOptions, JoinOptions, ParentEnd } from "./steps/children.js";
+import { IS_CONTEXT } from "./steps/fingerprint.js";
 import type { OptionsWithArgs, StepFunction, StepOptions } from "./steps/function.js";
 import type { WorkflowPolicy } from "./steps/policy.js";
 import type { RaceEntry, WinnerOf } from "./steps/race.js";
@@ -100,6 +101,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
     this.#client = client;
     this.#delivery = delivery;
     this.#checkpoint = delivery.message.checkpoint;
+  }
+
+  /** @internal */
+  get [IS_CONTEXT](): true {
+    return true;
   }
 
   /** @internal */
@@ -493,6 +499,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
   /** @internal */
   possibleRenames(): string[] {
     return this.#steps?.run.log.path.possibleRenames() ?? [];
+  }
+
+  /** @internal */
+  patchDoubts(): string[] {
+    return this.#steps?.run.log.path.patchDoubts() ?? [];
   }
 
   /** @internal */

@@ -40,10 +40,11 @@ from ._step_types import Child, ParentEnd, Returned, Signal, Winner
 from ._steps.calls import NO_DEFAULT, Steps
 from ._steps.children import checked_endings, child_message
 from ._steps.continuing import CONTINUE
-from ._steps.fingerprint import hash_in
+from ._steps.fingerprint import hash_in, is_context
 from ._steps.function import call_step_function, call_typed, call_untyped, fingerprint_for, policy_for, return_type
 from ._steps.policy import StepPolicy
 from ._steps.store import BrokerStore, StepStore
+from ._steps.targets import has_name
 from ._task_id import TaskId
 from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions
 from ._transport.io import block, on_io
@@ -121,6 +122,8 @@ class _GuardedClient:
 class Context(MessageFields, Generic[T]):
     """A task in a worker's hands. With the annotation `Context[T]`, `data` is a `T`."""
 
+    # Keeps the context out of a step's fingerprint.
+    _is_task_context = True
     _schema: Schema | None = None
     _data_type: Any = Any
     _has_timed_out = False
@@ -306,9 +309,10 @@ class Context(MessageFields, Generic[T]):
         else:
             call = partial(call_step_function, fn, args, kwargs)
         fingerprint = fingerprint_for(fn, args, kwargs)
-        if (args or kwargs) and not hash_in(fingerprint):
+        if not hash_in(fingerprint) and not all(map(is_context, (*args, *kwargs.values()))):
             steps.note_opaque_arguments(name)
-        value: R = await steps.step(name, kind, call, fingerprint, policy_for(fn, self._policy))
+        policy = policy_for(fn, self._policy)
+        value: R = await steps.step(name, kind, call, fingerprint, policy, has_named_function=partial(has_name, fn))
         return value
 
     @property
@@ -323,7 +327,7 @@ class Context(MessageFields, Generic[T]):
     async def patched(self, id: str) -> bool:
         """Returns False if the task passed this point in the code before this `patched` call was added, and else True.
 
-        The answer is recorded in the step log.
+        It is also False if code with other step names was interrupted here. The answer is recorded in the step log.
         """
         return await self._durable().patched(id)
 
@@ -596,6 +600,8 @@ class Context(MessageFields, Generic[T]):
 
 class SyncContext(Generic[T]):
     """The context of a plain `def` handler. It has the attributes of `Context`, and its methods block."""
+
+    _is_task_context = True
 
     def __init__(self, inner: Context[T]) -> None:
         self._inner = inner

@@ -14,7 +14,7 @@ R = TypeVar("R")
 
 
 def step(
-    *, retries: int | None = None, backoff: Duration | None = None, timeout: Duration | None = None
+    *, retries: int | None = None, backoff: Duration | None = None, timeout: Duration | None = None, strict: bool = False
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Sets how `ctx.step` tries a function. An option that is left out is the workflow's. A direct call is not affected.
 
@@ -24,8 +24,10 @@ def step(
         retries: The number of further tries after the first.
         backoff: The delay before the second try, which then doubles. It holds no worker.
         timeout: The time after which a try fails. An `async def` is cancelled then, but a `def` cannot be stopped.
+        strict: For a workflow's step that must not be repeated, such as a payment. It is recorded before each try, an
+            interruption uses one of its tries, and the task is held unless each replay reaches it with the same arguments.
     """
-    policy = policy_of(retries, backoff, timeout)
+    policy = policy_of(retries, backoff, timeout, strict)
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         if not callable(function):

@@ -127,6 +127,7 @@ class DryRun implements Observer {
         kind: "warning",
         reason: `calls \`${unnumbered(name)}\` with other arguments than it has recorded`,
       });
+    for (const reason of this.#ctx.patchDoubts()) warnings.push({ kind: "warning", reason });
     // A step that may have been renamed is only a warning: the replay has stopped before it, and the task may never get
     // there.
     for (const rename of this.#ctx.possibleRenames())

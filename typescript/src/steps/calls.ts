@@ -58,6 +58,7 @@ export class Steps {
     checkName(id);
     const { log } = this.run;
     return this.calls.unnumbered("patch", id, async (call) => {
+      log.path.patches.ask(id);
       const found = log.find("patch", id);
       if (found) return decodeEntry(found.value, Number) === true;
       const deciding = this.#patches.get(id) ?? this.#decidePatch(call);
@@ -156,7 +157,9 @@ export class Steps {
     const marks = awaitsAnswer ? [path.mark] : resuming.map((call) => path.markAfter(call));
     const obstacle = awaitsAnswer || this.calls.open.size ? path.lastingObstacle() : undefined;
     const [unreached = obstacle] = marks.flatMap((mark) => path.firstUnused(mark) ?? []);
-    return unreached ? skipReason("continue", unreached) : path.confusion()?.reason;
+    return unreached
+      ? skipReason("continue", unreached)
+      : (path.confusion() ?? path.submitDivergence(path.mark))?.reason;
   }
 
   /** Puts a workflow's task on hold if the handler has returned or thrown without replaying all its recorded calls. */
@@ -174,7 +177,8 @@ export class Steps {
 
   /**
    * Decides and records the result of `ctx.patched`. It is false if the task had already passed this point in the code:
-   * the step log then has a later call that no concurrent branch of the handler accounts for.
+   * the step log then has a later call that no concurrent branch of the handler accounts for. It is also false if
+   * code with other step names was interrupted here, so that the interrupted step keeps its name and its key.
    */
   async #decidePatch(call: Call): Promise<boolean> {
     const { run } = this;
@@ -186,8 +190,15 @@ export class Steps {
       if (next === unused) break;
       unused = next;
     }
-    const answer = !unused;
-    const entry = this.calls.flagged({ tag: "patch", name: call.name, value: encode(answer), is_inserted: true });
+    const answer = !unused && !run.log.path.wasInterruptedAt(call);
+    const place = !answer && { fingerprint: run.log.path.placeOfPatch(call.mark) };
+    const entry = this.calls.flagged({
+      tag: "patch",
+      name: call.name,
+      value: encode(answer),
+      is_inserted: true,
+      ...place,
+    });
     // Keep other calls from returning during this write. In a replay `patched` returns at once, and both runs must see
     // the same order.
     await run.holdTurns(() => run.writer.record(entry));

@@ -11,11 +11,11 @@ import type { Call } from "./call.js";
 import { fingerprintOf, fingerprintOfItems, hashIn } from "./fingerprint.js";
 import { storedFailure } from "./function.js";
 import { REQUEST_LEN_MAX } from "./log.js";
+import { SUBMIT_WITH_ACK } from "./path.js";
 import { SPAWN_CHILDREN_MAX } from "./replay.js";
 import type { Freshness } from "./store.js";
 import type { CallTracker } from "./tracker.js";
 
-const SUBMIT_WITH_ACK = "submit_with_ack";
 const ENDS = ["done", "failed", "cancelled", "expired", "purged"] as const;
 
 /** A task that `spawn` has started, and that returns an `R`. Pass it to `join`. */

@@ -2,13 +2,14 @@
 // step log is too weak to put the task on hold.
 
 import type { StepRun } from "./branches.js";
-import { hasEffect, type PathCall, quoted } from "./path.js";
+import { hasEffect, type PathCall, quoted, SUBMIT_WITH_ACK } from "./path.js";
 
 export class Doubts {
   #hasRunStep = false;
   #hasReportedSkip = false;
   #changesSeen = 0;
   readonly #reportedRenames = new Set<string>();
+  readonly #reportedPatches = new Set<string>();
 
   constructor(private readonly run: StepRun) {}
 
@@ -23,6 +24,24 @@ export class Doubts {
     ]) {
       if (doubt) host.warn(`task ${owner.id} runs \`${call.name}\` ${doubt}`);
     }
+    this.#warnOfUnaskedPatches();
+  }
+
+  warnBeforeReturn(): void {
+    const { host, owner, log } = this.run;
+    if (!owner.workflow() || host.dryRun) return;
+    const skipped = log.path.maybeReplacedBySubmit();
+    if (skipped) host.warn(`task ${owner.id} runs \`${SUBMIT_WITH_ACK}\` ${skipOf(skipped.name)}`);
+    this.#warnOfUnaskedPatches();
+  }
+
+  #warnOfUnaskedPatches(): void {
+    const { host, owner, log } = this.run;
+    for (const doubt of log.path.patchDoubts()) {
+      if (this.#reportedPatches.has(doubt)) continue;
+      this.#reportedPatches.add(doubt);
+      host.warn(`task ${owner.id} ${doubt}; its recorded value may mean something else`);
+    }
   }
 
   /**
@@ -33,7 +52,7 @@ export class Doubts {
     const skipped = !this.#hasReportedSkip && this.run.log.path.maybeReplacedBy(call);
     if (!skipped) return undefined;
     this.#hasReportedSkip = true;
-    return `and has skipped its recorded \`${skipped.name}\`; if that is the same call, it runs twice`;
+    return skipOf(skipped.name);
   }
 
   /**
@@ -69,4 +88,8 @@ export class Doubts {
     if (log.path.hasEntries(call) || !(isInterrupted || log.mayHaveLostStep(owner.attempt))) return undefined;
     return "after an attempt that ended without a record; if it began there under another name, its key has changed";
   }
+}
+
+function skipOf(name: string): string {
+  return `and has skipped its recorded \`${name}\`; if that is the same call, it runs twice`;
 }

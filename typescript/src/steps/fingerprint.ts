@@ -11,6 +11,11 @@ const PART_DIGITS = 6;
 const STORED_LEN_MAX = 64;
 const DEPTH_MAX = 100;
 const TARGETS_MAX = 1_024;
+/** How many levels of a class instance are searched for a context. */
+const CONTEXT_DEPTH = 2;
+
+/** Marks a handler's context. It is never hashed, because its attempt and its other fields differ between deliveries. */
+export const IS_CONTEXT = Symbol("context");
 
 /** Caches the hashes of recently used targets: the functions of steps, and the queues of spawns. */
 const targets = new Map<string, string>();
@@ -24,6 +29,15 @@ export interface Signature {
 /** Returns the name of a function, or else its source. A bound anonymous function has neither. */
 export function targetOf(fn: () => unknown): string {
   return fn.name ? fn.name.replace(/^(bound )+/, "") : Function.prototype.toString.call(fn);
+}
+
+/** Returns whether a function's target is its name, which an edit of its code does not change. */
+export function hasName(fn: () => unknown): boolean {
+  return /^(?!(bound )*$)/.test(fn.name);
+}
+
+export function isContext(value: unknown): boolean {
+  return typeof value === "object" && value !== null && IS_CONTEXT in value;
 }
 
 /**
@@ -50,7 +64,12 @@ export function hashIn(fingerprint: string): string {
 
 export function signatureOf(fingerprint: string): Signature {
   const mayHaveMore = fingerprint.length + PART_DIGITS > STORED_LEN_MAX;
-  return { target: /@(\w+)/.exec(fingerprint)?.[1] ?? "", parts: mayHaveMore ? [] : partsIn(fingerprint) };
+  return { target: targetIn(fingerprint), parts: mayHaveMore ? [] : partsIn(fingerprint) };
+}
+
+/** Returns whether two fingerprints both name a function or a queue, and not the same. */
+export function hasOtherTarget(a: string, b: string): boolean {
+  return !!targetIn(a) && !!targetIn(b) && targetIn(a) !== targetIn(b);
 }
 
 export function areDifferent(a: Signature, b: Signature): boolean {
@@ -74,6 +93,10 @@ export function isReordered(a: string, b: string): boolean {
 export function isAlike(a: string, b: string): boolean {
   const includes = (all: string[], some: string[]) => some.length > 0 && some.every((part) => all.includes(part));
   return includes(partsIn(a), partsIn(b)) || includes(partsIn(b), partsIn(a));
+}
+
+function targetIn(fingerprint: string): string {
+  return /@(\w+)/.exec(fingerprint)?.[1] ?? "";
 }
 
 function partsIn(fingerprint: string): string[] {
@@ -130,6 +153,8 @@ function canonical(value: unknown, depth: number): string {
   if (value instanceof Set) return `[${Array.from(value, nested).sort().join()}]`;
   if (value instanceof Map) return canonicalObject([...value], nested);
   if (isRecord(value)) return canonicalObject(Object.entries(value), nested);
+  if (isContext(value)) return "null";
+  if (holdsContext(value, CONTEXT_DEPTH)) return canonicalObject(Object.entries(value), nested);
   try {
     // Wrap the value in an array, so that bytes are encoded as JSON text too.
     return encode([value]).text?.slice(1, -1) ?? "null";
@@ -145,6 +170,13 @@ function canonicalObject(entries: [unknown, unknown][], textOf: (item: unknown) 
     .map(([key, item]) => ({ key: typeof key === "string" ? key : textOf(key), text: textOf(item) }))
     .sort((a, b) => (a.key < b.key ? -1 : 1));
   return `{${members.map(({ key, text }) => `${JSON.stringify(key)}:${text}`).join()}}`;
+}
+
+/** Returns whether the JSON of an object would include a context. */
+function holdsContext(value: unknown, depth: number): value is object {
+  if (!depth || typeof value !== "object" || !value || "toJSON" in value) return false;
+  if (Array.isArray(value) || ArrayBuffer.isView(value)) return false;
+  return Object.values(value).some((field) => isContext(field) || holdsContext(field, depth - 1));
 }
 
 function isRecord(value: unknown): value is object {

@@ -3,20 +3,21 @@
 import { type CurrentStep, runAsStep } from "../current.js";
 import { blameStep, LeaseLost, StepFailed, StepRefused, TimeoutError } from "../errors.js";
 import { after } from "../transport/async.js";
-import type { NewStep } from "../transport/wire.js";
+import type { Failure, NewStep } from "../transport/wire.js";
 import { type DataType, encode, exceeds } from "../values/codec.js";
 import type { Duration } from "../values/duration.js";
 import { checkNames, type Optional } from "../values/options.js";
 import { valueLenMax } from "../values/sizes.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
-import { fingerprintOf, hashIn, targetOf } from "./fingerprint.js";
+import { fingerprintOf, hashIn, hasName, isContext, targetOf } from "./fingerprint.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { fieldsOf } from "./replay.js";
+import { INTERRUPTED, START_VALUE } from "./strict.js";
 import type { CallTracker } from "./tracker.js";
 import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries.js";
 
-const OPTION_NAMES = ["resultType", "args", "retries", "backoff", "timeout"];
+const OPTION_NAMES = ["resultType", "args", "retries", "backoff", "timeout", "strict"];
 
 const WARNED_MAX = 256;
 /** The names of the steps about whose arguments this process has warned. */
@@ -32,6 +33,11 @@ export type StepOptions<R = unknown> = Optional<{
   backoff: Duration;
   /** The time limit of one try, after which its `ctx.signal` is aborted. The default is that of the workflow. */
   timeout: Duration;
+  /**
+   * For a workflow's step that must not be repeated, such as a payment. It is recorded before each try, an interruption
+   * uses one of its tries, and the task is held unless each replay reaches it with the same arguments.
+   */
+  strict: boolean;
 }>;
 
 export type OptionsWithArgs<R, Args extends unknown[] = unknown[]> = Omit<StepOptions<R>, "args"> & {
@@ -70,10 +76,17 @@ export class StepFunctions {
     const { calls } = this;
     const { log, owner } = calls.run;
     const policy = policyOf(options, owner.workflow()?.options);
+    const isStrict = options.strict ?? false;
+    if (typeof isStrict !== "boolean") throw new TypeError("`strict` is true or false");
+    if (isStrict && !owner.workflow())
+      throw new StepRefused(name, "Invalid", "a strict step needs a workflow; use workflow() instead of worker()");
     return calls.named("step", name, fingerprintOf(args, targetOf(fn)), async (call) => {
-      if (args.length && call.name !== name && !hashIn(call.fingerprint)) this.#warnOfOpaqueArguments(name);
+      if (call.name !== name && !hashIn(call.fingerprint) && !args.every(isContext)) this.#warnOfOpaqueArguments(name);
+      if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(fn) });
       const found = log.find("step", call.name);
-      const { entry, cause } = found ? { entry: found } : await this.#tryUntilEnd(call, () => fn(...args), policy);
+      const { entry, cause } = found
+        ? { entry: found }
+        : await this.#tryUntilEnd(call, () => fn(...args), policy, isStrict);
       await calls.takeTurn(call, log.endOf("step", call.name));
       if (!entry.is_failure) return calls.typed("step", call.name, entry.value, options.resultType);
       // The first run throws `StepFailed` just as a replay does, so that the handler takes the same path in both.
@@ -115,6 +128,14 @@ export class StepFunctions {
     await writer.record(this.calls.entryOf(call, { tag: "again", value: encode({ tag: "step" }) }));
   }
 
+  async #recordStart(call: Call): Promise<void> {
+    const { run } = this.calls;
+    throwIfCancelled(call);
+    run.check();
+    await run.writer.record(this.calls.entryOf(call, { tag: "again", value: encode(START_VALUE) }));
+    run.check();
+  }
+
   #warnOfOpaqueArguments(name: string): void {
     const { owner, host } = this.calls.run;
     if (!owner.workflow() || warned.has(name) || warned.size === WARNED_MAX) return;
@@ -125,8 +146,10 @@ export class StepFunctions {
     );
   }
 
-  async #tryUntilEnd(call: Call, fn: () => unknown, policy: TryPolicy | undefined): Promise<Ending> {
+  async #tryUntilEnd(call: Call, fn: () => unknown, policy: TryPolicy | undefined, isStrict: boolean): Promise<Ending> {
     const { run } = this.calls;
+    // The log carries the rule, so it also applies to code that has lost the option.
+    const recordsStart = isStrict || (run.log.path.hasStart(call) && !!run.owner.workflow());
     for (;;) {
       const previous = run.log.find("try", call.name);
       // `danube-tasks check` skips the backoff, to find out now whether the step's next try would diverge from the step
@@ -136,7 +159,14 @@ export class StepFunctions {
       if (run.host.dryRun) await run.until(() => ({ need: { step: call.name } }), call);
       if (previous) run.writer.restartOutput(call.name);
       const number = previous ? 1 + (Number(fieldsOf(previous).try) || 1) : 1;
+      if (recordsStart && policy && run.log.path.isInterrupted(call)) {
+        const entry = this.#failedTry(call, INTERRUPTED, policy, number);
+        await this.calls.record(call, entry);
+        if (entry.tag === "step") return { entry };
+        continue;
+      }
       if (run.owner.workflow() && !run.host.simulation) await (this.#namesRecorded ??= this.#recordNames(call));
+      if (recordsStart) await this.#recordStart(call);
       if (this.#isShuttingDown) await this.#recordMarker(call);
       throwIfCancelled(call);
       const began = performance.now();
@@ -157,7 +187,7 @@ export class StepFunctions {
     } catch (cause) {
       throwIfCancelled(call);
       const failure = failureOf(cause);
-      const { type, message, traceback } = failure;
+      const { type, message } = failure;
       if (!policy) {
         if (failure.permanent) return { entry: { tag: "step", ...storedFailure({ type, message }) }, cause };
         this.unrecorded ??= name;
@@ -166,16 +196,22 @@ export class StepFunctions {
       }
       // If the task's attempt was interrupted, throw here, so that the error does not use up one of the step's tries.
       run.check();
-      const ms = backoffAfter(policy, number, failure);
-      if (ms === undefined)
-        return { entry: { tag: "step", ...storedFailure({ type, message, traceback, tries: number }) }, cause };
-      run.host.warn(
-        `step ${JSON.stringify(name)} of task ${run.owner.id} failed at try ${number}, ` +
-          `and is tried again in ${ms / 1000} s: ${JSON.stringify(reasonOf(failure))}`,
-        framesOf(failure),
-      );
-      return { entry: { tag: "try", value: encode({ type, message, traceback, try: number, ms }) } };
+      return { entry: this.#failedTry(call, failure, policy, number), cause };
     }
+  }
+
+  /** Returns the entry for a failed try: the step's failure, or a `try` if it will be repeated. */
+  #failedTry({ name }: Call, failure: Failure, policy: TryPolicy, number: number): Ending["entry"] {
+    const { host, owner } = this.calls.run;
+    const { type, message, traceback } = failure;
+    const ms = backoffAfter(policy, number, failure);
+    if (ms === undefined) return { tag: "step", ...storedFailure({ type, message, traceback, tries: number }) };
+    host.warn(
+      `step ${JSON.stringify(name)} of task ${owner.id} failed at try ${number}, ` +
+        `and is tried again in ${ms / 1000} s: ${JSON.stringify(reasonOf(failure))}`,
+      framesOf(failure),
+    );
+    return { tag: "try", value: encode({ type, message, traceback, try: number, ms }) };
   }
 
   /**

@@ -2,11 +2,22 @@
 //
 // A recorded call is *unused* until the handler makes it. A *marker* is an `again` entry: it stands for a call that has
 // no result, but may have had its effect. The rules (see docs/design/steps.md) and the texts of the reasons are those
-// of the Python package.
+// of the Python package. The *start* of a strict step is an `again` entry too, but is ordered like a try.
 
-import { areDifferent, hashIn, isAlike, isReordered, type Signature, signatureOf } from "./fingerprint.js";
+import { Exchanges } from "./exchanges.js";
+import {
+  areDifferent,
+  hashIn,
+  hasOtherTarget,
+  isAlike,
+  isReordered,
+  type Signature,
+  signatureOf,
+} from "./fingerprint.js";
 import { Frontier } from "./frontier.js";
+import { Patches, placeBefore } from "./patches.js";
 import { type Rename, Renames } from "./renames.js";
+import type { Start } from "./strict.js";
 
 /** When a step's arguments have changed, they are compared with at most this many recorded steps of its name. */
 const COMPARED_MAX = 200;
@@ -22,6 +33,14 @@ const KINDS_BY_TAG = new Map([
   ["spawn", "spawn"],
   ["defer", "defer"],
 ]);
+export const SUBMIT_WITH_ACK = "submit_with_ack";
+/** For each kind of new call, the kinds of recorded calls whose work it may have taken over in a deploy. */
+const REPLACEABLE: Record<string, string[]> = {
+  step: ["step", "spawn"],
+  spawn: ["spawn", "step"],
+  defer: ["defer", "step"],
+  submit: ["step", "spawn"],
+};
 
 /** A durable call that the handler has made. A repeated name has a number, as in `fetch#2`. */
 export interface PathCall {
@@ -59,6 +78,20 @@ export interface RecordedCall {
   /** The fingerprints of all entries of the call. `signatures` caches their parsed form. */
   fingerprints: string[];
   signatures?: Signature[];
+  /** The index of the call's last entry, even if it has a marker. */
+  newestIndex: number;
+  hasResult?: boolean;
+  hasStart?: boolean;
+  /** Whether a worker has started the step as a strict one since an operator last retried the task. */
+  hasStartOfWorker?: boolean;
+  /** The kind of the call's last entry, if that is a start. */
+  openStart?: Start | undefined;
+}
+
+/** A replayed step that differs from its entry, and follows an answer of `patched` which the code had not asked for. */
+interface ChangedAfterPatch {
+  patch: string;
+  step: RecordedCall;
 }
 
 export interface Divergence {
@@ -80,6 +113,7 @@ export class Path {
   hasUnfitState = false;
   readonly renames = new Renames();
   readonly frontier = new Frontier();
+  readonly patches = new Patches();
   /**
    * The unrecorded calls that were preceded only by replayed results. An earlier delivery must also have got as far as
    * these calls, and then been interrupted.
@@ -115,6 +149,15 @@ export class Path {
    * acceptance.
    */
   readonly #accepted = new Map<string, number>();
+  readonly #exchanges = new Exchanges<RecordedCall>();
+  /** The reasons to hold for strict steps that have changed, each with the index of the last entry that it concerns. */
+  readonly #changedStrict = new Map<string, number>();
+  /** The steps after an unasked patch that now have another named function. */
+  readonly #replacedAfterPatch: ChangedAfterPatch[] = [];
+  /** The steps after an unasked patch that have changed, and whose function is anonymous. */
+  readonly #editedAfterPatch: ChangedAfterPatch[] = [];
+  /** The marks at which the handler has called `submitWithAck`. It has no entry, so it is judged at the return. */
+  readonly #submitMarks = new Set<number>();
 
   /** The number of calls that this run has begun. */
   get calls(): number {
@@ -125,12 +168,22 @@ export class Path {
   add(
     tag: string,
     name: string,
-    entry: { index: number; fingerprint?: string; is_inserted?: boolean; is_failure?: boolean },
-    isMarker: boolean,
+    entry: {
+      index: number;
+      position?: number;
+      attempt?: number | undefined;
+      fingerprint?: string;
+      is_inserted?: boolean;
+      is_failure?: boolean;
+    },
+    isAgain: boolean,
+    start?: Start,
   ): void {
     if (entry.is_failure) this.#firstFailure = Math.min(this.#firstFailure, entry.index);
     const kind = KINDS_BY_TAG.get(tag);
     if (!kind) return;
+    if (entry.position) this.renames.lastAttempt = entry.attempt ?? 0;
+    const isMarker = isAgain && start !== "ofWorker";
     const { index, fingerprint = "" } = entry;
     const key = keyOf({ kind, name });
     const earlier = this.#recorded.get(key);
@@ -139,12 +192,22 @@ export class Path {
       name,
       firstIndex: index,
       lastIndex: index,
+      newestIndex: index,
       fingerprint: "",
       fingerprints: [],
     };
+    if (!earlier && kind === "step") this.patches.addStep(name);
+    // A start that a retry has kept is a marker only if the retry has kept nothing else of its step.
+    if (recorded.openStart === "fromRetry" && recorded.newestIndex === recorded.lastIndex && start !== "ofWorker")
+      recorded.hasMarker = false;
     if (!recorded.hasMarker) recorded.lastIndex = index;
     recorded.hasMarker ||= isMarker;
     recorded.endsWithMarker = isMarker;
+    recorded.newestIndex = index;
+    recorded.hasResult ||= tag === "step" && !isAgain;
+    recorded.openStart = start;
+    if (start) recorded.hasStart = true;
+    if (start === "ofWorker") recorded.hasStartOfWorker = true;
     this.#recorded.set(key, recorded);
     if (this.#asked.has(key)) return;
 
@@ -189,7 +252,14 @@ export class Path {
       if (call.kind === "spawn" && isReordered(recorded.fingerprint, call.fingerprint))
         this.#mismatches.add(argumentsOf(recorded));
       if (this.isInserted(call)) this.#giveUpReplaced(call);
-    } else if (this.frontier.wasReachedBefore) this.#reachedBefore.add(call);
+      if (call.kind === "step" && recorded.fingerprints.some((old) => old !== call.fingerprint))
+        this.#exchanges.replayed(unnumbered(call.name), call.fingerprint, recorded, recorded.fingerprints);
+    } else {
+      if (this.frontier.wasReachedBefore) this.#reachedBefore.add(call);
+      if (call.kind === "step" && this.#exchanges.arePossible)
+        this.#exchanges.began(unnumbered(call.name), call.fingerprint);
+      if (call.kind === "submit") this.#submitMarks.add(call.mark);
+    }
     if (!this.#byArguments.size || !hashIn(call.fingerprint)) return;
     const key = this.#recordedArguments(call, recorded);
     const equals = this.#byArguments.get(key);
@@ -197,6 +267,80 @@ export class Path {
     const isMatched = recorded && (!recorded.fingerprint || equals.delete(recorded));
     if (!isMatched) this.#mismatches.add(key);
     else if (!equals.size) this.#byName.get(`${call.kind} ${quoted(call)}`)?.delete(recorded.fingerprint);
+  }
+
+  /** Compares a step with its last entry, if it has any. */
+  compare(call: PathCall, step: { isStrict: boolean; hasNamedFunction: boolean }): void {
+    const recorded = this.#recorded.get(keyOf(call));
+    const old = recorded?.fingerprints.at(-1);
+    if (!recorded || !old || old === call.fingerprint) return;
+    const hasOtherFunction = hasOtherTarget(old, call.fingerprint);
+    for (const patch of this.patches.unaskedBefore(recorded.name, recorded.firstIndex)) {
+      if (!step.hasNamedFunction) this.#editedAfterPatch.push({ patch, step: recorded });
+      else if (hasOtherFunction) this.#replacedAfterPatch.push({ patch, step: recorded });
+    }
+    if (!isStrict(recorded) && !(step.isStrict && recorded.hasResult)) return;
+    let hasOtherArguments = hashIn(old) !== hashIn(call.fingerprint);
+    // A deploy that makes a step strict may have to remove an argument, such as a timestamp.
+    if (!isStrict(recorded))
+      hasOtherArguments &&= !!hashIn(old) && !!hashIn(call.fingerprint) && !isAlike(old, call.fingerprint);
+    // If a deploy has removed one of several steps with this name, only its function tells this one from the others.
+    if (!hasOtherArguments && !(hasOtherFunction && this.renames.hasLostPlace(unnumbered(call.name)))) return;
+    const difference = hasOtherArguments ? "other arguments" : "another function";
+    const reason = `would call the strict step ${quoted(recorded)} with ${difference} than it has recorded`;
+    this.#changedStrict.set(reason, Math.max(recorded.newestIndex, this.#changedStrict.get(reason) ?? -1));
+  }
+
+  hasStart(call: PathCall): boolean {
+    return !!this.#recorded.get(keyOf(call))?.hasStart;
+  }
+
+  /** Returns whether a strict step has begun a try whose end is not recorded. */
+  isInterrupted(call: PathCall): boolean {
+    return this.#recorded.get(keyOf(call))?.openStart === "ofWorker";
+  }
+
+  /** Returns whether a delivery of code with other step names may have ended in a step that begins at this patch. */
+  wasInterruptedAt(patch: PathCall): boolean {
+    // After a call with a marker, the mark is earlier than the entry from which the handler has continued.
+    const previous = [...this.#recorded.values()].find(({ lastIndex }) => lastIndex === patch.mark);
+    const reached = previous?.newestIndex ?? patch.mark;
+    return this.renames.wasOtherCodeInterrupted(reached, this.frontier.loaded, this.#reachedBefore.has(patch));
+  }
+
+  /** Returns the fingerprint for a false answer of `patched` at `mark`. */
+  placeOfPatch(mark: number): string {
+    return placeBefore(this.unused().find(({ kind, lastIndex }) => kind === "step" && lastIndex > mark)?.name);
+  }
+
+  /** Returns how steps after an unasked patch have changed, where that is too weak for a hold. */
+  patchDoubts(): string[] {
+    return this.#editedAfterPatch
+      .filter(({ patch }) => this.patches.isUnasked(patch))
+      .map(
+        ({ patch, step }) =>
+          `replays ${quoted(step)} with other code or arguments, and no longer asks for the patch \`${patch}\``,
+      );
+  }
+
+  maybeReplacedBySubmit(): RecordedCall | undefined {
+    return this.#submitMarks.size ? this.maybeReplacedBy(submitAt(this.mark)) : undefined;
+  }
+
+  /** Returns a divergence if the tasks of `submitWithAck` could repeat a recorded call that the replay has passed by. */
+  submitDivergence(mark: number): Divergence | undefined {
+    if (!this.#submitMarks.size || !this.#unused.size) return undefined;
+    const call = submitAt(mark);
+    let isInPlace = this.#submitMarks.has(-1);
+    for (const old of [...this.#recorded.values()].sort((a, b) => a.lastIndex - b.lastIndex)) {
+      if (this.#asked.has(keyOf(old))) {
+        if (!this.#inserted.has(keyOf(old))) isInPlace = this.#submitMarks.has(old.lastIndex);
+      } else if (old.lastIndex <= mark && this.#unused.has(old) && !this.#mayReplace(call, old)) {
+        const isReplaced = isInPlace && REPLACEABLE.submit?.includes(old.kind) && !old.endsWithMarker;
+        if (isReplaced || this.#mustBeReached(old)) return { reason: runReason(call, old), isAccepted: false };
+      }
+    }
+    return undefined;
   }
 
   /**
@@ -234,16 +378,17 @@ export class Path {
   /** Returns a recorded call that the handler has not reached, and whose effect the new `call` could repeat. */
   maybeReplacedBy(call: PathCall): RecordedCall | undefined {
     if (!this.#unused.size || this.hasEntries(call) || this.isInserted(call)) return undefined;
-    return this.unused().find(({ kind }) => kind === call.kind);
+    const unused = this.unused();
+    return REPLACEABLE[call.kind]?.flatMap((kind) => unused.find((old) => old.kind === kind) ?? [])[0];
   }
 
   /**
    * Returns a recorded call that has not been replayed, and that would conflict with any new call of the same kind.
-   * Such a call was recorded after a failure, or has no fingerprint of its arguments.
+   * Such a call must be reached, was recorded after a failure, or has no fingerprint of its arguments.
    */
   lastingObstacle(): RecordedCall | undefined {
     const effects = this.unused().filter((old) => hasEffect(old.kind) && !old.endsWithMarker);
-    return effects.find((old) => !old.fingerprints.length || this.#followsFailure(old));
+    return effects.find((old) => !old.fingerprints.length || this.#followsFailure(old) || this.#mustBeReached(old));
   }
 
   unused(): RecordedCall[] {
@@ -261,7 +406,7 @@ export class Path {
     if (reason) return { reason, isAccepted: false };
     const isBegunWait = move.action === "run" && move.call.kind === "wait" && this.hasEntries(move.call);
     if (isBegunWait || (skip && !skip.isAccepted)) return skip;
-    return this.confusion() ?? (move.action === "run" ? this.#renameOf(move.call) : undefined) ?? skip;
+    return this.confusion() ?? this.#ownDivergence(move) ?? skip;
   }
 
   /**
@@ -284,7 +429,7 @@ export class Path {
 
   /**
    * Returns a divergence if calls would get each other's recorded results: calls of one name now have their arguments
-   * in another order, or a `spawnMany` has lost items.
+   * or functions in another order, a `spawnMany` has lost items, or a step has changed that must not.
    */
   confusion(): Divergence | undefined {
     for (const recorded of this.#shortened) {
@@ -297,7 +442,8 @@ export class Path {
         if (!this.#isAccepted(reason, recorded)) return { reason, isAccepted: false };
       }
     }
-    return undefined;
+    const reason = this.#changedStep();
+    return reason ? { reason, isAccepted: false } : undefined;
   }
 
   /** Lets a call run whose divergence from the log an operator has accepted. */
@@ -319,6 +465,26 @@ export class Path {
       if (this.#byArguments.get(other)?.size) return other;
     }
     return key;
+  }
+
+  #changedStep(): string | undefined {
+    for (const recorded of this.#exchanges.confused()) {
+      const reason = `would confuse the calls of ${quoted(recorded)}, whose functions were recorded in another order`;
+      if (!this.#isAccepted(reason, recorded)) return reason;
+    }
+    for (const { patch, step } of this.#replacedAfterPatch) {
+      const reason = `would replay ${quoted(step)} with another function, and no longer asks for the patch \`${patch}\``;
+      if (this.patches.isUnasked(patch) && !this.#isAccepted(reason, step)) return reason;
+    }
+    for (const [reason, newestIndex] of this.#changedStrict) {
+      if (newestIndex >= (this.#accepted.get(reason) ?? 0)) return reason;
+    }
+    return undefined;
+  }
+
+  #ownDivergence(move: Move): Divergence | undefined {
+    if (move.action === "run") return this.#renameOf(move.call);
+    return move.action === "return" ? this.submitDivergence(move.mark) : undefined;
   }
 
   #renameOf(call: PathCall): Divergence | undefined {
@@ -395,7 +561,19 @@ export class Path {
     if (ahead) yield ahead;
     if (!hasEffect(call.kind)) return;
     const signature = signatureOf(call.fingerprint);
-    yield* this.#passedBy(call).filter((old) => this.#followsFailure(old) || mayBeSame(call, signature, old));
+    yield* this.#passedBy(call).filter(
+      (old) => this.#followsFailure(old) || this.#mustBeReached(old) || mayBeSame(call, signature, old),
+    );
+  }
+
+  /** Returns whether skipping a recorded call holds any new effect, even one that the log shows to be another call. */
+  #mustBeReached(old: RecordedCall): boolean {
+    return isStrict(old) || (hasEffect(old.kind) && !old.endsWithMarker && this.patches.hasUnaskedFalse);
+  }
+
+  /** Returns whether a skipped call can hold a new call of another kind. */
+  #crossesKinds(call: PathCall, old: RecordedCall): boolean {
+    return hasEffect(call.kind) && (hasChangedKind(call, old) || this.#mustBeReached(old));
   }
 
   /**
@@ -412,7 +590,9 @@ export class Path {
 
   #passedBy(call: PathCall): RecordedCall[] {
     return this.unused().filter(
-      (old) => old.lastIndex <= call.mark && (old.kind === call.kind || this.#followsFailure(old)),
+      (old) =>
+        old.lastIndex <= call.mark &&
+        (old.kind === call.kind || this.#followsFailure(old) || this.#crossesKinds(call, old)),
     );
   }
 
@@ -451,8 +631,26 @@ export function hasEffect(kind: string): boolean {
   return kind === "step" || kind === "spawn" || kind === "defer";
 }
 
+/** Whether each replay must reach the step with the same arguments. A retry lifts that for a step without a result. */
+function isStrict({ hasStart, hasStartOfWorker, hasResult }: RecordedCall): boolean {
+  return !!hasStartOfWorker || (!!hasStart && !!hasResult);
+}
+
+function submitAt(mark: number): PathCall {
+  return { kind: "submit", name: SUBMIT_WITH_ACK, fingerprint: "", mark };
+}
+
+/** Whether a step, spawn or `defer` has the name of a recorded one of another kind. */
+function hasChangedKind(call: PathCall, old: RecordedCall): boolean {
+  return old.kind !== call.kind && hasEffect(old.kind) && unnumbered(old.name) === unnumbered(call.name);
+}
+
 /** Whether a new call may be a recorded one that was renamed and moved. */
 function mayBeSame(call: PathCall, signature: Signature, old: RecordedCall): boolean {
+  if (old.kind !== call.kind) {
+    const hasSameArguments = !!old.fingerprint && hashIn(old.fingerprint) === hashIn(call.fingerprint);
+    return hasChangedKind(call, old) && (!old.endsWithMarker || hasSameArguments);
+  }
   // If the recorded call has no result (`again`), require an equal fingerprint: after a retry, even unchanged code may
   // reach that call much later, or never.
   if (old.endsWithMarker) return old.fingerprints.includes(call.fingerprint);

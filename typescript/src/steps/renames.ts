@@ -26,6 +26,13 @@ export interface Code {
 
 type Version = Code & { index: number };
 
+/** A delivery that has ended without a record of where it was. */
+interface Interruption {
+  version: Version;
+  /** The index of the next version's list. The delivery has seen no entry from there on. */
+  entries: number;
+}
+
 export interface Rename {
   reason: string;
   /** The names that the step may have had before a deploy, quoted for a message. */
@@ -38,6 +45,9 @@ type IsRecorded = (name: string) => boolean;
 
 export class Renames {
   running: () => Code = () => ({ names: [], attempt: 1 });
+  /** The attempt that has written the last entry of a call, or the last list. */
+  lastAttempt = 0;
+  readonly #interruptions: Interruption[] = [];
   #latest: Version | undefined;
   #interrupted: Version[] = [];
   /** The recorded versions of the code whose step names differ from those of the running code. */
@@ -50,8 +60,31 @@ export class Renames {
   /** Adds a list of step names from the log. Call it once for each list, in the order of the log. */
   add(version: Version, followsInterruption: boolean): void {
     this.#interrupted = this.#interruptedBefore(version.attempt, followsInterruption);
+    if (this.#latest && (followsInterruption || this.#hasEndedBefore(version.attempt)))
+      this.#interruptions.push({ version: this.#latest, entries: version.index });
+    this.lastAttempt = version.attempt;
     this.#latest = version;
     if (!this.#isRunning(version)) this.#outdated.push(version);
+  }
+
+  /**
+   * Returns whether a delivery of code with other step names may have ended just after the log index `reached`. Earlier
+   * deliveries have written `loaded` entries.
+   */
+  wasOtherCodeInterrupted(reached: number, loaded: number, wasReachedBefore: boolean): boolean {
+    const { names, attempt } = this.running();
+    const interruptions = [...this.#interruptions];
+    if (this.#latest && (wasReachedBefore || this.#hasEndedBefore(attempt)))
+      interruptions.push({ version: this.#latest, entries: loaded });
+    return (
+      names.length > 0 && interruptions.some(({ version, entries }) => reached < entries && !this.#isRunning(version))
+    );
+  }
+
+  /** Returns whether an earlier version had this step name in more places than the running code has. */
+  hasLostPlace(name: string): boolean {
+    const places = count(this.running().names, name);
+    return places > 0 && this.#outdated.some(({ names }) => count(names, name) > places);
   }
 
   /**
@@ -77,6 +110,11 @@ export class Renames {
    */
   *unproven(name: string, isRecorded: IsRecorded): Generator<Rename> {
     for (const version of this.#outdated) yield* this.#since([version], name, isRecorded);
+  }
+
+  /** Returns whether an attempt has ended, or an operator has retried the task, since the last entry. */
+  #hasEndedBefore(attempt: number): boolean {
+    return this.lastAttempt !== attempt || this.#latest?.attempt === 0;
   }
 
   #isRunning(version: Version | undefined): boolean {

@@ -7,6 +7,7 @@ import { decode, JSON_TYPE, textOf } from "../values/codec.js";
 import { Path } from "./path.js";
 import { RaceResults } from "./race-results.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
+import { startIn } from "./strict.js";
 import { ENTRIES_MAX, LogUsage } from "./usage.js";
 
 export type Tag =
@@ -302,15 +303,26 @@ export class StepLog {
     renames.add({ names: names.map(String), index: entry.index, attempt }, follows_interruption === true);
   }
 
+  #addAgain(name: string, entry: Recorded): void {
+    if (name === ENTRY_NAME) this.#addNames(entry);
+    const fields = fieldsOf(entry);
+    this.path.add(String(fields.tag), name, entry, true, startIn(fields, entry));
+  }
+
+  #addPatch(name: string, { index, value, fingerprint = "" }: Recorded): void {
+    this.path.patches.add(name, { index, isTrue: textOf(value ?? {}).trim() === "true", place: fingerprint });
+  }
+
   #add(tag: string, name: string, entry: Recorded): void {
     // A read that began before a write may bring an earlier try of the same step.
     const previous = this.#recorded.get(keyOf(tag, name));
     if (entry.index < (previous?.index ?? 0)) return;
     this.#recorded.set(keyOf(tag, name), entry);
     if (entry.index >= this.nextIndex) {
-      if (tag === "again" && name === ENTRY_NAME) this.#addNames(entry);
-      if (tag === "race") this.#addRace(entry);
-      else this.path.add(tag === "again" ? String(fieldsOf(entry).tag) : tag, name, entry, tag === "again");
+      if (tag === "again") this.#addAgain(name, entry);
+      else if (tag === "race") this.#addRace(entry);
+      else if (tag === "patch") this.#addPatch(name, entry);
+      else this.path.add(tag, name, entry, false);
       if (tag !== "defer") this.#children += entry.count ?? 0;
       this.usage.addRecorded(tag === "spawn" ? (entry.count ?? 0) : 0, entry.value);
       this.nextIndex = entry.index + 1;

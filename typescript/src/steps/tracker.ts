@@ -149,6 +149,7 @@ export class CallTracker {
     this.#callsBeforeEnd = this.#calls;
     if (run.owner.workflow() || run.host.dryRun) await run.call("handler", () => this.#gate.pass(move));
     else this.#gate.warnOf(move);
+    if (action === "return") this.#doubts.warnBeforeReturn();
   }
 
   /** Builds the step log entry for `call`, by adding its name, fingerprint and flags to `fields`. */

@@ -114,7 +114,7 @@ class _DryRun:
         if failure and (unreached or not (failure.is_retry or _is_recorded(error))):
             return [Finding(Kind.FAILS, failure.type, failure.message)]
         awaits_answer = isinstance(outcome, Parked) and outcome._wait is None
-        if reason := _hold_after_wait(log, awaits_answer) or log.path.later_hold():
+        if reason := _hold_after_wait(log, awaits_answer) or log.path.later_hold() or log.path.submit_hold():
             return [Finding(Kind.HELD_LATER if is_workflow else Kind.REPEATS, reason)]
         # If the replay has not reached a call in the step log, the new code has removed that call or makes it later. The replay
         # cannot tell whether it was also renamed.
@@ -129,6 +129,7 @@ class _DryRun:
         for name in log.path.changed_arguments:
             reason = f"calls `{_unnumbered(log.path.describe(name))}` with other arguments than it has recorded"
             warnings.append(Finding(Kind.WARNING, reason))
+        warnings += [Finding(Kind.WARNING, reason) for reason in log.path.patch_doubts()]
         # A step that may have been renamed is only a warning: the replay has stopped before it, and the task may never reach it.
         if log.path.renames.are_possible:
             for reason in filter(None, map(log.path.rename_to, dict.fromkeys(log.path.renames.names))):

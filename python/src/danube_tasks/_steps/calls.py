@@ -31,17 +31,17 @@ from .late import LateBranches
 from .log import StepLog, check_size
 from .origins import Origin, Origins
 from .output_buffer import encode_chunk
-from .path import Call, has_written_name
+from .path import WITH_ACK, Call, has_written_name
 from .policy import StepPolicy
 from .race import Races
 from .replay import Need, SignalKey
 from .store import StepStore
+from .strict import INTERRUPTED, INTERRUPTED_MESSAGE, START_VALUE
 from .tries import Tries
 from .waits import Waits, timeout_of
 
 WITH_ACK_LEN_MAX = 2 << 20
 NO_DEFAULT: Any = type("NoDefault", (), {"__repr__": lambda self: "<no default>"})()
-_WITH_ACK = "submit_with_ack"
 
 Build = Callable[[Sequence[Any]], Awaitable[list[Any]]]
 """A function that builds one message from the data of each child task."""
@@ -159,15 +159,22 @@ class Steps:
         policy: StepPolicy | None = None,
         may_insert: bool = False,
         mark: int | None = None,
+        has_named_function: Callable[[], bool] = bool,
     ) -> Any:
         """Runs a step, or returns its recorded value.
 
         Without a `policy`, an error that is not permanent is raised without being recorded. With `may_insert`, the step runs even
-        if it diverges from the step log.
+        if it diverges from the step log. `has_named_function` is called only if the step differs from its entry.
         """
         cause = None
+        is_strict = policy is not None and policy.is_strict
+        if is_strict and not self.is_workflow:
+            raise StepRefused(name, "Invalid", "a strict step needs a workflow; use @workflow instead of @worker")
         async with self._open("step", name):
             call = await self._ask("step", name, fingerprint, mark)
+            if not (call.is_new or call.is_repeat):
+                with self._lock:
+                    self.path.compare(call, is_strict, has_named_function)
             while not (entry := self._replay.find("step", call.name)):
                 cause = await self._try(call, function, policy, may_insert)
             await self._races.take_turn(call, self._replay.end_of("step", call.name))
@@ -270,18 +277,24 @@ class Steps:
         check_name(name)
         async with self._open("patch", name, is_exclusive=False):
             await self._load()
+            with self._lock:
+                self.path.patches.ask(name)
             if entry := self._replay.find("patch", name):
                 return json.loads(entry.value) is True
             call = Call("patch", name, self._gate.mark())
+            was_reached_before = self.path.frontier.was_reached_before
             with self._gate.patching():
-                answer = not await self._gate.has_passed(call.mark)
+                has_passed = await self._gate.has_passed(call.mark)
             # Concurrent durable calls are blocked while the result of `patched` is recorded. That gives the same order as a
             # replay, in which `patched` returns at once.
             with self._branches.holding_turns():
                 with self._lock:
                     is_first = name not in self._patches
+                    answer = not (has_passed or self.path.was_interrupted_at(call.mark, was_reached_before))
                     answer = self._patches.setdefault(name, answer)
+                    place = "" if answer else self.path.place_of_patch(call.mark)
                 step = json_step("patch", name, answer)
+                step.fingerprint = place
                 step.is_inserted = True
                 await (self.log.record(step) if is_first else self.log.flush())
             self._gate.returned(call)
@@ -363,18 +376,20 @@ class Steps:
         return [failure or self._result_of(child, outcome, kind) for child, outcome, failure in ended]
 
     async def submit_with_ack(self, topic: str, data: Any, build: Build) -> None:
-        async with self._open("submit", _WITH_ACK, is_exclusive=False):
+        async with self._open("submit", WITH_ACK, is_exclusive=False):
             if not self.log.is_loaded:
                 await self.log.load()
+            mark = self.mark()
             (message,) = await build([data])
-            check_size(Step(name=_WITH_ACK, spawn={"topic": topic, "messages": [message]}))
+            check_size(Step(name=WITH_ACK, spawn={"topic": topic, "messages": [message]}))
             with self._lock:
                 if self.nodes.is_repeat("submit", topic):
                     return
                 if (total := self._with_ack_len + message.ByteSize()) > WITH_ACK_LEN_MAX:
                     reason = f"an ack carries at most {WITH_ACK_LEN_MAX} bytes of tasks; use `spawn_many`"
-                    raise StepRefused(_WITH_ACK, "StepTooLarge", reason)
+                    raise StepRefused(WITH_ACK, "StepTooLarge", reason)
                 self._with_ack_len = total
+                self.path.submit(mark)
                 self._with_ack.setdefault(topic, []).append(message)
 
     async def should_continue(self) -> bool:
@@ -493,7 +508,7 @@ class Steps:
         steps = list(self._unwaits)
         for topic, messages in self._with_ack.items():
             for step in spawn_steps("submit", topic, messages):
-                step.name = self._replay.number("submit", _WITH_ACK)
+                step.name = self._replay.number("submit", WITH_ACK)
                 steps.append(step)
         if self.continuing.successor is not None:
             steps.append(self.continuing.successor)
@@ -578,8 +593,14 @@ class Steps:
         await self._gate.admit(call, may_insert)
         if self._store.dry_run:
             await self._branches.until(lambda: Need(call.name))
+        is_strict = self.is_workflow and policy is not None and (policy.is_strict or self.path.has_start(call))
+        if is_strict and self.path.is_interrupted(call):
+            await self._record(self._tries.entry_of(call, Failure(INTERRUPTED, INTERRUPTED_MESSAGE), policy), call)
+            return None
         if self.path.renames.needs_entry() and self._store.is_durable and has_written_name(call):
             await self.log.record_names(call)
+        if is_strict:
+            await self.log.record(json_step("again", call.name, START_VALUE), call)
         try:
             cause = await self._tries.run(call, function, policy)
         except Exception as error:

@@ -1,8 +1,12 @@
 """Warns before a side effect if a workflow's code may have changed, but the evidence is too weak to put its task on hold."""
 
 from .late import LateBranches
-from .path import KINDS_WITH_EFFECTS, Call, unnumbered
+from .path import KINDS_WITH_EFFECTS, WITH_ACK, Call, unnumbered
 from .replay import Replay
+
+
+def _skip_of(name: str) -> str:
+    return f"and has skipped its recorded `{name}`; if that is the same call, it runs twice"
 
 
 class Doubts:
@@ -16,23 +20,35 @@ class Doubts:
         self._reported_renames: set[str] = set()
         self._has_reported_skip = False
         self._changes_seen = 0
+        self._reported_patches: set[str] = set()
 
     def before(self, call: Call) -> list[str]:
-        """Returns the warnings to log before a call runs. Each completes a sentence that begins with `task ID runs NAME`."""
+        """Returns the warnings to log before a call runs. Each completes a sentence that begins with `task ID`."""
+        if call.kind == "return":
+            return [*self._skipped_by_submit(), *self._unasked_patches()]
         if call.kind not in KINDS_WITH_EFFECTS:
             return []
         doubts = (self._skipped_call(call), self._changed_arguments(), self._lost_attempt(call), self._renamed_step(call))
-        return list(filter(None, doubts))
+        return [*(f"runs `{call.name}` {doubt}" for doubt in doubts if doubt), *self._unasked_patches()]
+
+    def _skipped_by_submit(self) -> list[str]:
+        skipped = self._path.maybe_replaced_by_submit()
+        return [f"runs `{WITH_ACK}` {_skip_of(skipped.name)}"] if skipped else []
+
+    def _unasked_patches(self) -> list[str]:
+        doubts = [doubt for doubt in dict.fromkeys(self._path.patch_doubts()) if doubt not in self._reported_patches]
+        self._reported_patches.update(doubts)
+        return [f"{doubt}; its recorded value may mean something else" for doubt in doubts]
 
     def _skipped_call(self, call: Call) -> str | None:
-        """Returns a warning if the replay has skipped a recorded call of the same kind as this new one.
+        """Returns a warning if the replay has skipped a recorded call that this new one may have replaced.
 
         No rule can tell a call that was renamed, moved and changed from one call removed and another added.
         """
         if self._has_reported_skip or not (skipped := self._path.maybe_replaced_by(call)):
             return None
         self._has_reported_skip = True
-        return f"and has skipped its recorded `{skipped.name}`; if that is the same call, it runs twice"
+        return _skip_of(skipped.name)
 
     def _changed_arguments(self) -> str | None:
         """Returns a warning if a replayed call has other arguments than were recorded.

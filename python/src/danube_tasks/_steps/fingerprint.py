@@ -35,12 +35,14 @@ _VALUES_MAX = 2_000
 _DEPTH_MAX = 50
 _OUTLINE_DEPTH = 2
 _OUTLINE_WIDTH = 40
+# The class attribute that marks a handler's context. Its attempt and its other fields differ between deliveries.
+_CONTEXT_MARK = "_is_task_context"
 _JSON_SCALARS = (str, int, float, type(None))
 _OTHER_SCALARS = (date, time, timedelta, UUID, Decimal, PurePath, Enum)
 
 
 def fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any] | None = None, target: str = "") -> str:
-    """Returns a call's fingerprint, without the arguments that cannot be encoded, such as a connection.
+    """Returns a call's fingerprint, without the arguments that cannot be encoded, such as a connection or the context.
 
     If no argument remains, it has only the hash of `target`, the function or queue. Objects of unknown classes count only if no
     other argument does, because the state of a client object differs between processes.
@@ -68,6 +70,21 @@ def hash_in(fingerprint: str) -> str:
     return fingerprint.partition("@")[0]
 
 
+def is_context(argument: Any) -> bool:
+    return hasattr(type(argument), _CONTEXT_MARK)
+
+
+def has_other_target(one: str, other: str) -> bool:
+    """Returns whether two fingerprints both name a function or a queue, and not the same."""
+    first = _target_in(one)
+    second = _target_in(other)
+    return bool(first and second) and first != second
+
+
+def _target_in(fingerprint: str) -> str:
+    return fingerprint.partition("@")[2].partition(":")[0]
+
+
 class Signature(NamedTuple):
     """The hashes in a fingerprint of a call's function or queue, and of each argument. A field is empty if it is unknown."""
 
@@ -89,8 +106,7 @@ def signature_of(fingerprint: str) -> Signature:
     if is_of_agent(fingerprint):
         return Signature("agent", frozenset(fingerprint.split(":")[2:3]))
     may_have_more = len(fingerprint) + _PART_DIGITS > _STORED_LEN_MAX
-    target = fingerprint.partition("@")[2].partition(":")[0]
-    return Signature(target, frozenset(() if may_have_more else _parts_in(fingerprint)))
+    return Signature(_target_in(fingerprint), frozenset(() if may_have_more else _parts_in(fingerprint)))
 
 
 def is_reordered(one: str, other: str) -> bool:
@@ -145,6 +161,8 @@ def _encoded(argument: Any) -> str | None:
 
 
 def _encoded_attributes(argument: Any) -> str | None:
+    if is_context(argument):
+        return None
     with suppress(Exception):
         if public := {name: value for name, value in _attributes(argument).items() if not name.startswith("_")}:
             return _encoded(public)

@@ -134,6 +134,8 @@ class Gate:
                 raise
             finally:
                 self._branches.leave(kind, "")
+        if self._holds and not self._branches.is_parked:
+            self._warn_of_doubts(call)
 
     def close(self) -> None:
         """Checks the calls of a plain worker that have not returned, and warns if they have diverged from the log."""
@@ -178,7 +180,7 @@ class Gate:
             with self._lock:
                 warnings = self._doubts.before(call)
             for warning in warnings:
-                log.warning("task %s runs `%s` %s", self._task, call.name, warning)
+                log.warning("task %s %s", self._task, warning)
 
     def is_clear(self, call: Call) -> bool:
         with self._lock:

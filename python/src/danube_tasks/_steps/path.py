@@ -7,7 +7,7 @@ unless their argument fingerprints show otherwise. After a failure the mark is u
 had abandoned may have moved it, and may now be awaited.
 
 A new call that an operator has accepted is *inserted*: it does not move the mark. A *marker* is an `again` entry, which stands
-for a call that has no result but may have had its side effect.
+for a call that has no result but may have had its side effect. The *start* of a strict step is ordered like a try instead.
 """
 
 import json
@@ -21,9 +21,12 @@ from functools import cached_property
 from itertools import islice
 from typing import Any, NamedTuple
 
-from .fingerprint import Signature, hash_in, is_alike, is_of_agent, is_reordered, signature_of
+from .exchanges import Exchanges
+from .fingerprint import Signature, has_other_target, hash_in, is_alike, is_of_agent, is_reordered, signature_of
 from .frontier import Frontier
+from .patches import Patches, place_before
 from .renames import Rename, Renames
+from .strict import Start, start_in
 
 START = -1
 """The replay's log index (the mark) before any call has returned."""
@@ -35,6 +38,14 @@ _KINDS = {
     **{tag: tag for tag in ("sleep", "spawn", "defer")},
 }
 KINDS_WITH_EFFECTS = ("step", "spawn", "defer")
+WITH_ACK = "submit_with_ack"
+# For each kind of new call, the kinds of recorded calls whose work it may have taken over in a deploy.
+_REPLACEABLE = {
+    "step": ("step", "spawn"),
+    "spawn": ("spawn", "step"),
+    "defer": ("defer", "step"),
+    "submit": ("step", "spawn"),
+}
 # When a step's arguments have changed, they are compared with at most this many recorded steps of the same name.
 _COMPARED_MAX = 200
 _USE_NUMBER = re.compile(r"#\d+$")
@@ -101,10 +112,49 @@ class Recorded:
     ends_with_marker: bool = False
     all_stored: set[str] = field(default_factory=set)
     """The whole fingerprints of the call's entries, including those that have no arguments."""
+    newest: int = START
+    """The index of the call's last entry, even if it has a marker."""
+    newest_fingerprint: str = ""
+    has_result: bool = False
+    has_start: bool = False
+    has_start_of_worker: bool = False
+    """Whether a worker has started the step as a strict one since an operator last retried the task."""
+    open_start: Start | None = None
+    """The kind of the call's last entry, if that is a start."""
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether each replay must reach the step with the same arguments. A retry lifts that for a step without a result."""
+        return self.has_start_of_worker or (self.has_start and self.has_result)
+
+    def add(self, entry: Any) -> None:
+        start = start_in(entry)
+        # A start that a retry has kept is a marker only if the retry has kept nothing else of its step.
+        if self.open_start is Start.FROM_RETRY and self.newest == self.last and start is not Start.OF_WORKER:
+            self.has_marker = False
+        self.ends_with_marker = entry.tag == "again" and start is not Start.OF_WORKER
+        if not self.has_marker:
+            self.last = entry.index
+            self.has_marker = self.ends_with_marker
+        self.is_inserted |= entry.is_inserted
+        self.newest = entry.index
+        self.newest_fingerprint = entry.fingerprint or self.newest_fingerprint
+        self.has_result |= entry.tag == "step"
+        self.open_start = start
+        if start:
+            self.has_start = True
+            self.has_start_of_worker |= start is Start.OF_WORKER
 
     @cached_property
     def signatures(self) -> list[Signature]:
         return [signature_of(fingerprint) for fingerprint in self.all_stored or [""]]
+
+
+class _ChangedAfterPatch(NamedTuple):
+    """A replayed step that differs from its entry, and follows an answer of `patched` which the code had not asked for."""
+
+    patch: str
+    step: Recorded
 
 
 class _Arguments(NamedTuple):
@@ -117,6 +167,11 @@ class _Arguments(NamedTuple):
 
 def _arguments_of(call: Call | Recorded, fingerprint: str) -> _Arguments:
     return _Arguments(call.kind, unnumbered(call.name), fingerprint)
+
+
+def _has_changed_kind(call: Call, old: Recorded) -> bool:
+    """Returns whether a step, spawn or `defer` has the name of a recorded one of another kind."""
+    return old.kind != call.kind and old.kind in KINDS_WITH_EFFECTS and unnumbered(old.name) == unnumbered(call.name)
 
 
 class Path:
@@ -137,6 +192,7 @@ class Path:
         """Whether the task is a successor whose data the running code cannot read."""
         self.renames = Renames()
         self.frontier = Frontier()
+        self.patches = Patches()
         self._first_failure = math.inf
         self._recorded: dict[tuple[str, str], Recorded] = {}
         self._asked: dict[tuple[str, str], Call] = {}
@@ -163,24 +219,34 @@ class Path:
         self._by_name: dict[tuple[str, str], dict[str, str]] = {}
         # The new calls that were cancelled before they could run, each with the number of log entries replayed by then.
         self._abandoned: dict[Call, int] = {}
+        self._exchanges: Exchanges[Recorded] = Exchanges()
+        # The reasons to hold for strict steps that have changed, each with the index of the last entry that it concerns.
+        self._changed_strict: dict[str, int] = {}
+        # The steps after an unasked patch that now have another named function, and those that have changed in a weaker way.
+        self._replaced_after_patch: list[_ChangedAfterPatch] = []
+        self._edited_after_patch: list[_ChangedAfterPatch] = []
+        # The marks at which the handler has called `submit_with_ack`.
+        self._submit_marks: set[int] = set()
 
     def add(self, entry: Any) -> None:
         """Adds a log entry that the handler has written. Call it once for each entry, in order."""
         if entry.is_failure:
             self._first_failure = min(self._first_failure, entry.index)
+        if entry.tag == "patch":
+            self.patches.add(entry)
         if (kind := _kind_of(entry)) is None:
             return
+        if entry.position:
+            self.renames.last_attempt = entry.attempt
         key = (kind, entry.name)
         if key not in self._recorded:
             self._recorded[key] = Recorded(kind, entry.name, entry.index, entry.index, entry.is_inserted)
             if call := self._asked.get(key):
                 self._match_call(call)
+            if kind == "step":
+                self.patches.add_step(entry.name)
         recorded = self._recorded[key]
-        recorded.is_inserted |= entry.is_inserted
-        recorded.ends_with_marker = entry.tag == "again"
-        if not recorded.has_marker:
-            recorded.last = entry.index
-            recorded.has_marker = entry.tag == "again"
+        recorded.add(entry)
         # A replay may skip a call that is recorded without a result (`again`), unless it is a step or a spawn. Only those may
         # have had a side effect that a renamed call would repeat.
         if key not in self._asked and (entry.tag != "again" or kind in ("step", "spawn")):
@@ -212,15 +278,93 @@ class Path:
                 self.changed_arguments.append(name)
             if recorded.is_inserted:
                 self._insert(call)
+            if kind == "step" and (len(recorded.all_stored) > 1 or stored_fingerprint not in recorded.all_stored):
+                self._exchanges.replayed(unnumbered(name), stored_fingerprint, recorded, recorded.all_stored)
             if fingerprint in recorded.fingerprints or not recorded.fingerprints:
                 self._match_entry(recorded, fingerprint)
                 return call
             if kind == "spawn" and is_reordered(recorded.stored_fingerprint, stored_fingerprint):
                 self._reordered.append(recorded)
+        elif kind == "step" and self._exchanges.are_possible:
+            self._exchanges.began(unnumbered(name), stored_fingerprint)
         if fingerprint and self._unmatched_entries and (arguments := _arguments_of(call, fingerprint)) in self._unmatched_entries:
             self._unmatched_calls[arguments] += 1
             self._confused[arguments] = None
         return call
+
+    def compare(self, call: Call, is_strict: bool, has_named_function: Callable[[], bool]) -> None:
+        """Compares a step that has entries with the last of them."""
+        recorded = self._recorded[call.kind, call.name]
+        old = recorded.newest_fingerprint
+        if not old or old == call.stored_fingerprint:
+            return
+        has_other_function = has_other_target(old, call.stored_fingerprint)
+        for patch in self.patches.unasked_before(recorded.name, recorded.first):
+            if not has_named_function():
+                self._edited_after_patch.append(_ChangedAfterPatch(patch, recorded))
+            elif has_other_function:
+                self._replaced_after_patch.append(_ChangedAfterPatch(patch, recorded))
+        if not (recorded.is_strict or (is_strict and recorded.has_result)):
+            return
+        has_other_arguments = hash_in(old) != hash_in(call.stored_fingerprint)
+        if not recorded.is_strict:
+            # A deploy that makes a step strict may have to remove an argument, such as a timestamp.
+            has_both = bool(hash_in(old) and hash_in(call.stored_fingerprint))
+            has_other_arguments &= has_both and not is_alike(old, call.stored_fingerprint)
+        # If a deploy has removed one of several steps with this name, only its function tells this one from the others.
+        if has_other_arguments or (has_other_function and self.renames.has_lost_place(unnumbered(call.name))):
+            difference = "other arguments" if has_other_arguments else "another function"
+            reason = f"would call the strict step `{self._shown(recorded)}` with {difference} than it has recorded"
+            self._changed_strict[reason] = max(recorded.newest, self._changed_strict.get(reason, START))
+
+    def has_start(self, call: Call) -> bool:
+        recorded = self._recorded.get((call.kind, call.name))
+        return recorded is not None and recorded.has_start
+
+    def is_interrupted(self, call: Call) -> bool:
+        """Returns whether a strict step has begun a try whose end is not recorded."""
+        recorded = self._recorded.get((call.kind, call.name))
+        return recorded is not None and recorded.open_start is Start.OF_WORKER
+
+    def was_interrupted_at(self, mark: int, was_reached_before: bool) -> bool:
+        """Returns whether a delivery of code with other step names may have ended in a step that begins at `mark`."""
+        # After a call with a marker, the mark is earlier than the entry from which the handler has continued.
+        reached = max((old.newest for old in self._recorded.values() if old.last == mark), default=mark)
+        return self.renames.was_other_code_interrupted(reached, self.frontier.loaded, was_reached_before)
+
+    def place_of_patch(self, mark: int) -> str:
+        """Returns the fingerprint for a false answer of `patched` at `mark`."""
+        return place_before(next((old.name for old in self._unused_after(mark) if old.kind == "step"), None))
+
+    def patch_doubts(self) -> list[str]:
+        """Returns how steps after an unasked patch have changed, where that is too weak for a hold."""
+        return [
+            f"replays `{self._shown(step)}` with other code or arguments, and no longer asks for the patch `{patch}`"
+            for patch, step in self._edited_after_patch
+            if self.patches.is_unasked(patch)
+        ]
+
+    def submit(self, mark: int) -> None:
+        """Notes a `submit_with_ack`. It has no entry before the ack, so it is judged when the handler returns."""
+        self._submit_marks.add(mark)
+
+    def maybe_replaced_by_submit(self) -> Recorded | None:
+        return self.maybe_replaced_by(Call("submit", WITH_ACK, self.mark)) if self._submit_marks else None
+
+    def submit_hold(self) -> str | None:
+        """Returns why the tasks of `submit_with_ack` could repeat a recorded call that the replay has passed by, or None."""
+        if not (self._submit_marks and self._unused):
+            return None
+        call = Call("submit", WITH_ACK, self.mark)
+        is_in_place = START in self._submit_marks
+        for old in sorted(self._recorded.values(), key=lambda old: old.last):
+            if (old.kind, old.name) in self._asked:
+                is_in_place = is_in_place if old.is_inserted else old.last in self._submit_marks
+            elif old.last <= self.mark and self.is_unused(old.kind, old.name) and not self._is_accepted(call, old):
+                is_replaced = is_in_place and old.kind in _REPLACEABLE[call.kind] and not self._may_be_skipped(old)
+                if is_replaced or self._must_be_reached(old):
+                    return self._reason(call, old)
+        return None
 
     def shorten(self, call: Call) -> None:
         """Notes that a fan-out has fewer items than were recorded, so that the remaining ones may get the wrong results."""
@@ -252,7 +396,7 @@ class Path:
         """Returns whether a durable call is consistent with the step log, without waiting for concurrent branches to replay."""
         if self.has_unfit_state:
             return False
-        return self._skipped_by(call) is None and self.later_hold() is None and self._rename_of(call) is None
+        return self._skipped_by(call) is None and self.later_hold() is None and self._own_hold(call) is None
 
     def reason_for(self, call: Call) -> str | None:
         """Returns why a durable call diverges from the step log, or None. Assumes that concurrent branches replay no further."""
@@ -263,7 +407,7 @@ class Path:
             return reason
         if self.has_unfit_state and not skipped and _UNFIT_STATE not in self._accepted:
             return _UNFIT_STATE
-        return self.later_hold() or self._rename_of(call)
+        return self.later_hold() or self._own_hold(call)
 
     def judge(self, call: Call) -> str | None:
         """Returns how a durable call diverges from the step log, once concurrent branches have replayed as far as they can.
@@ -295,7 +439,24 @@ class Path:
         for name, reason in self.objections():
             if self._recorded["step", name].first >= self._accepted.get(reason, 0):
                 return reason
+        return self._changed_step_hold()
+
+    def _changed_step_hold(self) -> str | None:
+        for recorded in self._exchanges.confused() if self._exchanges.are_possible else ():
+            reason = f"would confuse the calls of `{self._shown(recorded)}`, whose functions were recorded in another order"
+            if recorded.first >= self._accepted.get(reason, 0):
+                return reason
+        for patch, step in self._replaced_after_patch:
+            reason = f"would replay `{self._shown(step)}` with another function, and no longer asks for the patch `{patch}`"
+            if self.patches.is_unasked(patch) and step.first >= self._accepted.get(reason, 0):
+                return reason
+        for reason, newest in self._changed_strict.items():
+            if newest >= self._accepted.get(reason, 0):
+                return reason
         return None
+
+    def _own_hold(self, call: Call) -> str | None:
+        return self.submit_hold() if call.kind == "return" else self._rename_of(call)
 
     def rename_to(self, name: str, follows_interruption: bool = False) -> str | None:
         """Returns the reason to put the task on hold if a step was renamed, and an interrupted attempt may have run it."""
@@ -338,15 +499,18 @@ class Path:
         """Returns a recorded call that has not been replayed, and whose side effect this new call could repeat."""
         if not self._unused or not call.is_new or call.is_inserted:
             return None
-        return next((recorded for recorded in self._unused.values() if recorded.kind == call.kind), None)
+        of_kinds = (old for kind in _REPLACEABLE[call.kind] for old in self._unused.values() if old.kind == kind)
+        return next(of_kinds, None)
 
     def lasting_obstacle(self) -> Recorded | None:
         """Returns a recorded call that has not been replayed, and that would conflict with any new call of the same kind.
 
-        Such a call was recorded after a failure, or has no fingerprint of its arguments.
+        Such a call must be reached, was recorded after a failure, or has no fingerprint of its arguments.
         """
         effects = (old for old in self._unused.values() if old.kind in KINDS_WITH_EFFECTS and not old.ends_with_marker)
-        return next((old for old in effects if not old.all_stored or self._follows_failure(old)), None)
+        return next(
+            (old for old in effects if not old.all_stored or self._follows_failure(old) or self._must_be_reached(old)), None
+        )
 
     def has_entries(self, call: Call) -> bool:
         return (call.kind, call.name) in self._recorded
@@ -422,17 +586,30 @@ class Path:
         if call.kind in KINDS_WITH_EFFECTS:
             signature = signature_of(call.stored_fingerprint)
             yield from (
-                old for old in self._passed_by(call) if self._follows_failure(old) or self._may_be_same(call, signature, old)
+                old
+                for old in self._passed_by(call)
+                if self._follows_failure(old) or self._must_be_reached(old) or self._may_be_same(call, signature, old)
             )
+
+    def _must_be_reached(self, old: Recorded) -> bool:
+        """Returns whether skipping a recorded call holds any new effect, even one that the log shows to be another call."""
+        if old.is_strict:
+            return True
+        return old.kind in KINDS_WITH_EFFECTS and not self._may_be_skipped(old) and self.patches.has_unasked_false
+
+    def _may_be_skipped(self, old: Recorded) -> bool:
+        """Returns whether unchanged code may leave a recorded call unused."""
+        return old.ends_with_marker or old.stored_fingerprint in self._known_runs
 
     def _follows_failure(self, old: Recorded) -> bool:
         """Returns whether a recorded call may be a side effect with which the handler has reacted to an earlier failure."""
-        is_exempt = old.ends_with_marker or old.stored_fingerprint in self._known_runs
-        return old.last > self._first_failure and old.kind in KINDS_WITH_EFFECTS and not is_exempt
+        return old.last > self._first_failure and old.kind in KINDS_WITH_EFFECTS and not self._may_be_skipped(old)
 
     def _may_be_same(self, call: Call, signature: Signature, old: Recorded) -> bool:
         if old.stored_fingerprint in self._known_runs:
             return False
+        if old.kind != call.kind:
+            return _has_changed_kind(call, old) and (not old.ends_with_marker or call.fingerprint in old.fingerprints)
         # If the recorded call has no result (`again`), treat the new call as its rename only if their arguments are equal. After
         # an operator's retry, even unchanged code may reach the recorded call much later, or never.
         if old.ends_with_marker:
@@ -441,7 +618,11 @@ class Path:
 
     def _passed_by(self, call: Call) -> list[Recorded]:
         passed = (old for old in self._unused.values() if old.last <= call.mark)
-        return [old for old in passed if old.kind == call.kind or self._follows_failure(old)]
+        return [old for old in passed if old.kind == call.kind or self._follows_failure(old) or self._crosses_kinds(call, old)]
+
+    def _crosses_kinds(self, call: Call, old: Recorded) -> bool:
+        """Returns whether a skipped call can hold a new call of another kind."""
+        return call.kind in KINDS_WITH_EFFECTS and (_has_changed_kind(call, old) or self._must_be_reached(old))
 
     def _unused_after(self, mark: int) -> Iterator[Recorded]:
         return (recorded for recorded in self._unused.values() if recorded.last > mark)

@@ -20,6 +20,7 @@ class StepPolicy:
     retries: int | None = None
     backoff_ms: int | None = None
     timeout_ms: int | None = None
+    is_strict: bool = False
     names: tuple[str, ...] = field(default=(), compare=False)
     """The step names that were found in a workflow's source. Only the workflow's default policy has them."""
 
@@ -30,6 +31,7 @@ class StepPolicy:
             defaults.retries if self.retries is None else self.retries,
             defaults.backoff_ms if self.backoff_ms is None else self.backoff_ms,
             defaults.timeout_ms if self.timeout_ms is None else self.timeout_ms,
+            self.is_strict or defaults.is_strict,
         )
 
     def delay_ms(self, tries: int, failure: Failure) -> int | None:
@@ -40,12 +42,16 @@ class StepPolicy:
         return failure.delay_ms or min(first << (tries - 1), max(_BACKOFF_CAP_MS, _BACKOFF_CAP_FACTOR * first))
 
 
-def policy_of(retries: int | None, backoff: Duration | None, timeout: Duration | None) -> StepPolicy:
+def policy_of(retries: int | None, backoff: Duration | None, timeout: Duration | None, strict: bool = False) -> StepPolicy:
     """Raises `ValueError` for an option that is out of range."""
+    if not isinstance(strict, bool):
+        raise TypeError(f"strict is {strict!r}; give True or False")
     retries = whole(retries)
     if retries is not None and (type(retries) is not int or not 0 <= retries < 1 << 32):
         raise ValueError(f"retries is {retries!r}; it counts repeats, so it is a whole number from 0")
     for name, duration in (("backoff", backoff), ("timeout", timeout)):
         if duration is not None and millis(duration) == 0 and (name == "timeout" or str(duration).startswith("-")):
             raise ValueError(f"{name} is {duration!r}; give a positive duration, or None")
-    return StepPolicy(retries, None if backoff is None else millis(backoff), None if timeout is None else millis(timeout))
+    backoff_ms = None if backoff is None else millis(backoff)
+    timeout_ms = None if timeout is None else millis(timeout)
+    return StepPolicy(retries, backoff_ms, timeout_ms, strict)

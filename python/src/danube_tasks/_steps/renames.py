@@ -27,6 +27,14 @@ class _Version(NamedTuple):
     """The number of the attempt that wrote these step names to the log. It is 0 once an operator has retried the task."""
 
 
+class _Interruption(NamedTuple):
+    """A delivery that has ended without a record of where it was."""
+
+    names: Counter[str]
+    entries: int
+    """The index of the next version's list. The delivery has seen no entry from there on."""
+
+
 class Rename(NamedTuple):
     new: str
     old: str
@@ -44,6 +52,9 @@ class Renames:
         self.names: tuple[str, ...] = ()
         """The step names in the running code, once for each call site."""
         self.attempt = 1
+        self.last_attempt = 0
+        """The attempt that has written the last entry of a call, or the last list."""
+        self._interruptions: list[_Interruption] = []
         self._latest: _Version | None = None
         self._interrupted: list[_Version] = []
         # The workflow versions listed in the step log that have a step name which the running code no longer has.
@@ -59,7 +70,11 @@ class Renames:
             names = Counter(value["names"])
             if value.get("language") == _LANGUAGE and (not self._latest or entry.index > self._latest.listed_at):
                 attempt = entry.attempt if entry.position else self.attempt
-                self._interrupted = self._interrupted_before(attempt, value.get("follows_interruption") is True)
+                follows_interruption = value.get("follows_interruption") is True
+                self._interrupted = self._interrupted_before(attempt, follows_interruption)
+                if self._latest and (follows_interruption or self._has_ended_before(attempt)):
+                    self._interruptions.append(_Interruption(self._latest.names, entry.index))
+                self.last_attempt = attempt
                 self._latest = _Version(names, entry.index, attempt)
                 if entry.position and names - Counter(self.names):
                     self._outdated.append(self._latest)
@@ -79,6 +94,25 @@ class Renames:
 
     def entry_value(self, follows_interruption: bool) -> dict[str, Any]:
         return {"names": self.names, "language": _LANGUAGE, "follows_interruption": follows_interruption}
+
+    def was_other_code_interrupted(self, reached: int, loaded: int, was_reached_before: bool) -> bool:
+        """Returns whether a delivery of code with other step names may have ended just after the log index `reached`.
+
+        Earlier deliveries have written `loaded` entries.
+        """
+        interruptions = list(self._interruptions)
+        if self._latest and (was_reached_before or self._has_ended_before(self.attempt)):
+            interruptions.append(_Interruption(self._latest.names, loaded))
+        own = Counter(self.names)
+        return bool(own) and any(reached < entries and names != own for names, entries in interruptions)
+
+    def has_lost_place(self, name: str) -> bool:
+        """Returns whether an earlier version had this step name in more places than the running code has."""
+        return any(version.names[name] > self.names.count(name) > 0 for version in self._outdated)
+
+    def _has_ended_before(self, attempt: int) -> bool:
+        """Returns whether an attempt has ended, or an operator has retried the task, since the last entry."""
+        return self.last_attempt != attempt or (self._latest is not None and not self._latest.attempt)
 
     @property
     def are_possible(self) -> bool:

@@ -22,6 +22,11 @@ def target_of(function: Callable[..., Any]) -> str:
     return str(getattr(function, "__qualname__", type(function).__qualname__)).rpartition("<locals>.")[2]
 
 
+def has_name(function: Callable[..., Any]) -> bool:
+    """Returns whether a function's target is its name, which an edit of its code does not change."""
+    return not target_of(function).startswith("[")
+
+
 @lru_cache(maxsize=1024)
 def _target_of_code(code: CodeType) -> str:
     """Returns the names and strings in a lambda's code.

@@ -1,0 +1,99 @@
+"""A crash or a deploy must not repeat a payment under another key, beyond its tries, or without a warning."""
+
+from scenarios.steps import _parks, _result
+
+
+def _write_edited(lab, version, old, new):
+    """Returns the name of the new module. Scenarios run side by side, so each has its own."""
+    module = f"payments_{version}_{lab.directory.name}"
+    home = lab.package.home
+    source = (home / f"payments{lab.package.extension}").read_text()
+    (home / f"{module}{lab.package.extension}").write_text(source.replace(old, new))
+    return module
+
+
+def _keys(lab, task):
+    return [began["key"] for began in lab.records("began") if began["task"] == task]
+
+
+async def _kill_in_steps(lab, worker, tasks):
+    await lab.recorded("began", len(tasks))
+    await worker.kill()
+    lab.open_gate("go")
+    for task in tasks:
+        await lab.reaches(task, "waiting", "retrying")
+
+
+async def a_patch_keeps_the_name_of_an_interrupted_step(lab):
+    await lab.create_queue_for_deaths(lab.queue, 20)
+    old = await lab.worker("payments")
+    waiting = await lab.client.submit(lab.queue, "waiting")
+    await lab.reaches(waiting, "parked")
+    killed = [await lab.client.submit(lab.queue, flow) for flow in ("direct", "slept")]
+    await _kill_in_steps(lab, old, killed)
+
+    python = '"charge_card" if await ctx.patched("rename") else "charge"'
+    typescript = '(await ctx.patched("rename")) ? "charge_card" : "charge"'
+    await lab.worker(_write_edited(lab, "patched", '"charge"', python if lab.package.is_python else typescript))
+    await lab.client.signal(waiting, "go")
+    answers = []
+    for task in (*killed, waiting):
+        await _result(lab, task)
+        lab.test.assertEqual(len(set(_keys(lab, task))), 1)
+        answers += [entry.value for entry in await lab.client.steps(task) if entry.name == "rename"]
+    lab.test.assertEqual(answers, [False, False, True])
+
+
+async def an_interruption_uses_a_try_of_a_strict_step(lab):
+    queues = (lab.queue, f"{lab.queue}-blocking")
+    for queue in queues:
+        await lab.create_queue_for_deaths(queue, 20)
+    old = await lab.worker("payments")
+    single = [await lab.client.submit(queue, "once") for queue in queues]
+    twice = await lab.client.submit(lab.queue, "twice")
+    await _kill_in_steps(lab, old, [*single, twice])
+
+    check = await lab.command("check", _write_edited(lab, "dearer", "12", "13") + lab.package.extension)
+    lab.test.assertEqual(await check.ended(), 1)
+    lab.test.assertIn("1 would be held: would call the strict step `twice` with other arguments", check.output)
+
+    new = await lab.worker("payments")
+    lab.test.assertEqual(await _result(lab, twice), 12)
+    lab.test.assertEqual(_keys(lab, twice), 2 * _keys(lab, twice)[:1])
+    for task in single:
+        await lab.reaches(task, "dead_lettered")
+        failures = [entry.value["type"] for entry in await lab.client.steps(task) if entry.is_failure]
+        lab.test.assertEqual(failures, ["StepInterrupted"])
+        lab.test.assertEqual(len(_keys(lab, task)), 1)
+    await new.kill()
+
+    # After an operator's retry, the step has its tries again, and its arguments may change.
+    await lab.broker.ctl("tasks", "retry", single[1])
+    await lab.worker(_write_edited(lab, "dearer", "12", "13"))
+    retried = f"{queues[1]}@1"
+    lab.test.assertEqual(await _result(lab, retried), 13)
+    lab.test.assertEqual(_keys(lab, retried), _keys(lab, single[1]))
+
+
+async def a_step_that_has_become_a_task_is_held_or_reported(lab):
+    old = await lab.worker("payments")
+    flows = ("in place", "submit", "spawn", "patch")
+    in_place, submit, spawn, patch = tasks = [await lab.client.submit(f"{lab.queue}-edited", flow) for flow in flows]
+    for task in tasks:
+        await lab.reaches(task, "parked")
+    await old.kill()
+
+    reason = "would run `submit_with_ack`, but has not reached its recorded `pay`"
+    doubt = "replays `price` with other code or arguments, and no longer asks for the patch `cents`"
+    check = await lab.command("check", "payments" + lab.package.extension, EDITED="1")
+    lab.test.assertEqual(await check.ended(), 1)
+    lab.test.assertIn(reason, check.output)
+    lab.test.assertIn(doubt, check.output)
+
+    new = await lab.worker("payments", EDITED="1")
+    for task in tasks:
+        await lab.client.signal(task, "go")
+    await _parks(lab, in_place, reason)
+    await new.prints(f"task {submit} runs `submit_with_ack` and has skipped its recorded `pay`")
+    await new.prints(f"task {spawn} runs `child` and has skipped its recorded `pay`")
+    await new.prints(f"task {patch} {doubt}")

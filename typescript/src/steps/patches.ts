@@ -1,0 +1,64 @@
+// Tracks the recorded answers of `ctx.patched` that the running code has not asked for. It does no I/O.
+//
+// A rollback and a correct clean-up both leave such an answer, so it is only evidence together with a step that has
+// changed. That step is the first one after the answer. A false answer is recorded at the end of the log, behind the
+// calls that the task had passed, so its entry names that step in its fingerprint.
+
+import { sha256 } from "./fingerprint.js";
+
+const PLACE_PREFIX = "before:";
+const PLACE_DIGITS = 16;
+
+interface Answer {
+  index: number;
+  isTrue: boolean;
+  place: string;
+  /** The first step that begins after the answer's entry. */
+  nextStep?: string;
+}
+
+/** Returns the fingerprint of a false answer. `step` is the first step that the task has recorded beyond it, if any. */
+export function placeBefore(step: string | undefined): string {
+  return PLACE_PREFIX + (step ? sha256(step).slice(0, PLACE_DIGITS) : "");
+}
+
+export class Patches {
+  readonly #asked = new Set<string>();
+  readonly #unasked = new Map<string, Answer>();
+  readonly #withoutNextStep: Answer[] = [];
+
+  get hasUnaskedFalse(): boolean {
+    return [...this.#unasked.values()].some(({ isTrue }) => !isTrue);
+  }
+
+  add(name: string, answer: Answer): void {
+    if (this.#asked.has(name)) return;
+    this.#unasked.set(name, answer);
+    this.#withoutNextStep.push(answer);
+  }
+
+  /** Notes the first log entry of a step. */
+  addStep(name: string): void {
+    for (let answer; (answer = this.#withoutNextStep.pop());) answer.nextStep = name;
+  }
+
+  ask(name: string): void {
+    this.#asked.add(name);
+    this.#unasked.delete(name);
+  }
+
+  isUnasked(name: string): boolean {
+    return this.#unasked.has(name);
+  }
+
+  /** Returns the unasked patches whose first step is `step`, which begins at the log index `firstIndex`. */
+  unaskedBefore(step: string, firstIndex: number): string[] {
+    return [...this.#unasked].filter(([, answer]) => precedes(answer, step, firstIndex)).map(([name]) => name);
+  }
+}
+
+function precedes({ index, isTrue, place, nextStep }: Answer, step: string, firstIndex: number): boolean {
+  if (place && place !== PLACE_PREFIX) return place === placeBefore(step);
+  // A false answer of release 0.3.0 has no place, so it may belong before any earlier step.
+  return step === nextStep || (!isTrue && !place && firstIndex < index);
+}
