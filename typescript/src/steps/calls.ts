@@ -157,9 +157,7 @@ export class Steps {
     const marks = awaitsAnswer ? [path.mark] : resuming.map((call) => path.markAfter(call));
     const obstacle = awaitsAnswer || this.calls.open.size ? path.lastingObstacle() : undefined;
     const [unreached = obstacle] = marks.flatMap((mark) => path.firstUnused(mark) ?? []);
-    return unreached
-      ? skipReason("continue", unreached)
-      : (path.confusion() ?? path.submitDivergence(path.mark))?.reason;
+    return unreached ? skipReason("continue", unreached) : (path.confusion() ?? path.submitDivergence())?.reason;
   }
 
   /** Puts a workflow's task on hold if the handler has returned or thrown without replaying all its recorded calls. */

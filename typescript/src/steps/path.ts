@@ -328,14 +328,17 @@ export class Path {
   }
 
   /** Returns a divergence if the tasks of `submitWithAck` could repeat a recorded call that the replay has passed by. */
-  submitDivergence(mark: number): Divergence | undefined {
+  submitDivergence(): Divergence | undefined {
     if (!this.#submitMarks.size || !this.#unused.size) return undefined;
-    const call = submitAt(mark);
+    const call = submitAt(this.mark);
+    const inOrder = [...this.#recorded.values()].sort((a, b) => a.lastIndex - b.lastIndex);
+    // A wait that is still open has not moved the mark, but the deploy check must see what lies before it.
+    const reached = inOrder.findLast((old) => this.#asked.has(keyOf(old)))?.lastIndex ?? -1;
     let isInPlace = this.#submitMarks.has(-1);
-    for (const old of [...this.#recorded.values()].sort((a, b) => a.lastIndex - b.lastIndex)) {
+    for (const old of inOrder) {
       if (this.#asked.has(keyOf(old))) {
         if (!this.#inserted.has(keyOf(old))) isInPlace = this.#submitMarks.has(old.lastIndex);
-      } else if (old.lastIndex <= mark && this.#unused.has(old) && !this.#mayReplace(call, old)) {
+      } else if (old.lastIndex <= reached && this.#unused.has(old) && !this.#mayReplace(call, old)) {
         const isReplaced = isInPlace && REPLACEABLE.submit?.includes(old.kind) && !old.endsWithMarker;
         if (isReplaced || this.#mustBeReached(old)) return { reason: runReason(call, old), isAccepted: false };
       }
@@ -484,7 +487,7 @@ export class Path {
 
   #ownDivergence(move: Move): Divergence | undefined {
     if (move.action === "run") return this.#renameOf(move.call);
-    return move.action === "return" ? this.submitDivergence(move.mark) : undefined;
+    return move.action === "return" ? this.submitDivergence() : undefined;
   }
 
   #renameOf(call: PathCall): Divergence | undefined {

@@ -356,11 +356,13 @@ class Path:
         if not (self._submit_marks and self._unused):
             return None
         call = Call("submit", WITH_ACK, self.mark)
+        # A wait that is still open has not moved the mark, but the deploy check must see what lies before it.
+        reached = max((old.last for key, old in self._recorded.items() if key in self._asked), default=START)
         is_in_place = START in self._submit_marks
         for old in sorted(self._recorded.values(), key=lambda old: old.last):
             if (old.kind, old.name) in self._asked:
                 is_in_place = is_in_place if old.is_inserted else old.last in self._submit_marks
-            elif old.last <= self.mark and self.is_unused(old.kind, old.name) and not self._is_accepted(call, old):
+            elif old.last <= reached and self.is_unused(old.kind, old.name) and not self._is_accepted(call, old):
                 is_replaced = is_in_place and old.kind in _REPLACEABLE[call.kind] and not self._may_be_skipped(old)
                 if is_replaced or self._must_be_reached(old):
                     return self._reason(call, old)
