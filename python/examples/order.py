@@ -41,10 +41,11 @@ class Provider:
 provider = Provider()
 
 
-@step(retries=5, backoff=0.1, timeout="30s")
-async def charge(ctx: Context[Order]) -> str:
+# A strict step holds its task if a deploy skips it or changes its arguments.
+@step(strict=True, retries=5, backoff=0.1, timeout="30s")
+async def charge(ctx: Context[Order], order: Order) -> str:
     # Every try has the same key, so the customer pays once.
-    return provider.charge(ctx.data, idempotency_key=ctx.step_key)
+    return provider.charge(order, idempotency_key=ctx.step_key)
 
 
 def pack(order: Order) -> None:
@@ -61,7 +62,7 @@ async def refund(ctx: Context[Order]) -> None:
 async def fulfil(ctx: Context[Order]) -> str:
     # This comes first, because a charge that fails or is interrupted may still have taken the money.
     await ctx.defer("refund", refund, ctx.data, on=("failed", "cancelled"))
-    receipt = await ctx.step("charge", charge, ctx)
+    receipt = await ctx.step("charge", charge, ctx, ctx.data)
     await ctx.step("pack", pack, ctx.data)
     parcel = await ctx.wait("shipped", timeout="14d")
     return f"{receipt}, {parcel}"
