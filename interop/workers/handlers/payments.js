@@ -13,6 +13,13 @@ export const main = workflow(QUEUE, { concurrency: 8 }, async (ctx) => {
   const args = [ctx, 12];
   if (ctx.data === "once") return ctx.step("once", charge, { args, strict: true, retries: 0 });
   if (ctx.data === "twice") return ctx.step("twice", charge, { args, strict: true, retries: 1, backoff: 0 });
+  if (ctx.data === "accepted") {
+    // ADDED
+    await ctx.step("strict", Number, { strict: true });
+    await ctx.wait("go");
+    // MOVED
+    return null;
+  }
   await ctx.step("quote", Number);
   if (ctx.data === "slept") await ctx.sleep("nap", "1ms");
   else if (ctx.data === "waiting") await ctx.wait("go");

@@ -19,6 +19,12 @@ async def main(ctx: Context[str]) -> Any:
         return await ctx.step("once", step(strict=True, retries=0)(charge), ctx, 12)
     if ctx.data == "twice":
         return await ctx.step("twice", step(strict=True, retries=1, backoff=0)(charge), ctx, 12)
+    if ctx.data == "accepted":
+        # ADDED
+        await ctx.step("strict", step(strict=True)(int))
+        await ctx.wait("go")
+        # MOVED
+        return None
     await ctx.step("quote", int)
     if ctx.data == "slept":
         await ctx.sleep("nap", "1ms")

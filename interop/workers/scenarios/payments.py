@@ -3,12 +3,14 @@
 from scenarios.steps import _parks, _result
 
 
-def _write_edited(lab, version, old, new):
+def _write_edited(lab, version, edits):
     """Returns the name of the new module. Scenarios run side by side, so each has its own."""
     module = f"payments_{version}_{lab.directory.name}"
     home = lab.package.home
     source = (home / f"payments{lab.package.extension}").read_text()
-    (home / f"{module}{lab.package.extension}").write_text(source.replace(old, new))
+    for old, new in edits.items():
+        source = source.replace(old, new)
+    (home / f"{module}{lab.package.extension}").write_text(source)
     return module
 
 
@@ -34,7 +36,7 @@ async def a_patch_keeps_the_name_of_an_interrupted_step(lab):
 
     python = '"charge_card" if await ctx.patched("rename") else "charge"'
     typescript = '(await ctx.patched("rename")) ? "charge_card" : "charge"'
-    await lab.worker(_write_edited(lab, "patched", '"charge"', python if lab.package.is_python else typescript))
+    await lab.worker(_write_edited(lab, "patched", {'"charge"': python if lab.package.is_python else typescript}))
     await lab.client.signal(waiting, "go")
     answers = []
     for task in (*killed, waiting):
@@ -53,7 +55,7 @@ async def an_interruption_uses_a_try_of_a_strict_step(lab):
     twice = await lab.client.submit(lab.queue, "twice")
     await _kill_in_steps(lab, old, [*single, twice])
 
-    check = await lab.command("check", _write_edited(lab, "dearer", "12", "13") + lab.package.extension)
+    check = await lab.command("check", _write_edited(lab, "dearer", {"12": "13"}) + lab.package.extension)
     lab.test.assertEqual(await check.ended(), 1)
     lab.test.assertIn("1 would be held: would call the strict step `twice` with other arguments", check.output)
 
@@ -69,7 +71,7 @@ async def an_interruption_uses_a_try_of_a_strict_step(lab):
 
     # After an operator's retry, the step has its tries again, and its arguments may change.
     await lab.broker.ctl("tasks", "retry", single[1])
-    await lab.worker(_write_edited(lab, "dearer", "12", "13"))
+    await lab.worker(_write_edited(lab, "dearer", {"12": "13"}))
     retried = f"{queues[1]}@1"
     lab.test.assertEqual(await _result(lab, retried), 13)
     lab.test.assertEqual(_keys(lab, retried), _keys(lab, single[1]))
@@ -97,3 +99,24 @@ async def a_step_that_has_become_a_task_is_held_or_reported(lab):
     await new.prints(f"task {submit} runs `submit_with_ack` and has skipped its recorded `pay`")
     await new.prints(f"task {spawn} runs `child` and has skipped its recorded `pay`")
     await new.prints(f"task {patch} {doubt}")
+
+
+async def an_accepted_addition_does_not_free_a_strict_step(lab):
+    comment, function, other = ("#", "float", "str") if lab.package.is_python else ("//", "Boolean", "String")
+    added = {f"{comment} ADDED": f'await ctx.step("added", {function})'}
+    moved = {**added, 'await ctx.step("strict"': comment, f"{comment} MOVED": f'await ctx.step("moved", {other})'}
+    worker = await lab.worker("payments")
+    task = await lab.client.submit(lab.queue, "accepted")
+    await lab.reaches(task, "parked")
+    await worker.kill()
+
+    worker = await lab.worker(_write_edited(lab, "added", added))
+    await lab.client.signal(task, "other")
+    await _parks(lab, task, "would run `added`, but has not reached its recorded `strict`")
+    await lab.broker.ctl("tasks", "accept", task)
+    await _parks(lab, task, 'waiting for signal "go"')
+    await worker.kill()
+
+    await lab.worker(_write_edited(lab, "moved", moved))
+    await lab.client.signal(task, "go")
+    await _parks(lab, task, "would run `moved`, but has not reached its recorded `strict`")

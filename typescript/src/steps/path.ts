@@ -610,7 +610,10 @@ export class Path {
   #giveUpReplaced(call: PathCall): void {
     const own = [call.fingerprint, hashIn(call.fingerprint)];
     const isAccepted = (old: RecordedCall) => this.#mayReplace(call, old);
+    const inserted = this.#recorded.get(keyOf(call));
     const giveUp = (old: RecordedCall, doubts: string[]) => {
+      // If the accepted code still had a strict step, the call has not replaced it. A later deploy must not skip it either.
+      if (isStrict(old) && inserted && this.renames.hasKept(unnumbered(old.name), old.firstIndex, inserted.firstIndex)) return;
       this.#unused.delete(old);
       for (const doubt of doubts) if (doubt && !own.includes(doubt)) setIn(this.#doubtful, doubt).add(old);
     };

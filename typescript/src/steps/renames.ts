@@ -48,6 +48,7 @@ export class Renames {
   /** The attempt that has written the last entry of a call, or the last list. */
   lastAttempt = 0;
   readonly #interruptions: Interruption[] = [];
+  readonly #versions: Version[] = [];
   #latest: Version | undefined;
   #interrupted: Version[] = [];
   /** The recorded versions of the code whose step names differ from those of the running code. */
@@ -64,6 +65,7 @@ export class Renames {
       this.#interruptions.push({ version: this.#latest, entries: version.index });
     this.lastAttempt = version.attempt;
     this.#latest = version;
+    this.#versions.push(version);
     if (!this.#isRunning(version)) this.#outdated.push(version);
   }
 
@@ -79,6 +81,15 @@ export class Renames {
     return (
       names.length > 0 && interruptions.some(({ version, entries }) => reached < entries && !this.#isRunning(version))
     );
+  }
+
+  /** Returns whether the code has changed between two log indexes, and has kept all its places with this step name. */
+  hasKept(name: string, earlier: number, later: number): boolean {
+    const before = this.#versions.findLast(({ index }) => index < earlier);
+    const after = this.#versions.findLast(({ index }) => index < later);
+    if (!before || !after || before === after) return false;
+    const written = before.names.filter((pattern) => pattern === name || (pattern !== COMPUTED && fits(name, pattern)));
+    return written.length > 0 && written.every((pattern) => count(after.names, pattern) >= count(before.names, pattern));
   }
 
   /** Returns whether an earlier version had this step name in more places than the running code has. */

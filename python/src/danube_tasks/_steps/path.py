@@ -642,12 +642,16 @@ class Path:
             self._doubtful[fingerprint] = [old for old in self._doubtful[fingerprint] if not self._is_accepted(call, old)]
         for old in self._passed_by(call):
             if self._is_accepted(call, old):
-                self._give_up(old, old.all_stored - own)
+                self._give_up(call, old, old.all_stored - own)
         ahead = (old for old in self._unused_after(call.mark) if old.kind == call.kind or old.kind not in KINDS_WITH_EFFECTS)
         if replaced := next((old for old in ahead if self._is_accepted(call, old)), None):
-            self._give_up(replaced, (replaced.all_stored | replaced.fingerprints) - own)
+            self._give_up(call, replaced, (replaced.all_stored | replaced.fingerprints) - own)
 
-    def _give_up(self, old: Recorded, doubts: set[str]) -> None:
+    def _give_up(self, call: Call, old: Recorded, doubts: set[str]) -> None:
+        # If the accepted code still had a strict step, the call has not replaced it. A later deploy must not skip it either.
+        inserted = self._recorded.get((call.kind, call.name))
+        if old.is_strict and inserted and self.renames.has_kept(unnumbered(old.name), old.first, inserted.first):
+            return
         del self._unused[old.kind, old.name]
         if is_of_agent(old.stored_fingerprint):
             self._known_runs.add(old.stored_fingerprint)

@@ -55,6 +55,7 @@ class Renames:
         self.last_attempt = 0
         """The attempt that has written the last entry of a call, or the last list."""
         self._interruptions: list[_Interruption] = []
+        self._versions: list[_Version] = []
         self._latest: _Version | None = None
         self._interrupted: list[_Version] = []
         # The workflow versions listed in the step log that have a step name which the running code no longer has.
@@ -76,6 +77,7 @@ class Renames:
                     self._interruptions.append(_Interruption(self._latest.names, entry.index))
                 self.last_attempt = attempt
                 self._latest = _Version(names, entry.index, attempt)
+                self._versions.append(self._latest)
                 if entry.position and names - Counter(self.names):
                     self._outdated.append(self._latest)
             return True
@@ -109,6 +111,15 @@ class Renames:
     def has_lost_place(self, name: str) -> bool:
         """Returns whether an earlier version had this step name in more places than the running code has."""
         return any(version.names[name] > self.names.count(name) > 0 for version in self._outdated)
+
+    def has_kept(self, name: str, earlier: int, later: int) -> bool:
+        """Returns whether the code has changed between two log indexes, and has kept all its places with this step name."""
+        old = next((version for version in reversed(self._versions) if version.listed_at < earlier), None)
+        new = next((version for version in reversed(self._versions) if version.listed_at < later), None)
+        if old is None or new is None or old is new:
+            return False
+        written = [pattern for pattern in old.names if pattern == name or (pattern != COMPUTED and _fits(name, pattern))]
+        return bool(written) and all(new.names[pattern] >= old.names[pattern] for pattern in written)
 
     def _has_ended_before(self, attempt: int) -> bool:
         """Returns whether an attempt has ended, or an operator has retried the task, since the last entry."""
