@@ -613,7 +613,8 @@ export class Path {
     const inserted = this.#recorded.get(keyOf(call));
     const giveUp = (old: RecordedCall, doubts: string[]) => {
       // If the accepted code still had a strict step, the call has not replaced it. A later deploy must not skip it either.
-      if (isStrict(old) && inserted && this.renames.hasKept(unnumbered(old.name), old.firstIndex, inserted.firstIndex)) return;
+      if (isStrict(old) && inserted && this.renames.hasKept(unnumbered(old.name), old.firstIndex, inserted.firstIndex))
+        return;
       this.#unused.delete(old);
       for (const doubt of doubts) if (doubt && !own.includes(doubt)) setIn(this.#doubtful, doubt).add(old);
     };

@@ -89,7 +89,9 @@ export class Renames {
     const after = this.#versions.findLast(({ index }) => index < later);
     if (!before || !after || before === after) return false;
     const written = before.names.filter((pattern) => pattern === name || (pattern !== COMPUTED && fits(name, pattern)));
-    return written.length > 0 && written.every((pattern) => count(after.names, pattern) >= count(before.names, pattern));
+    return (
+      written.length > 0 && written.every((pattern) => count(after.names, pattern) >= count(before.names, pattern))
+    );
   }
 
   /** Returns whether an earlier version had this step name in more places than the running code has. */
