@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import TypedDict
+from unittest import mock
 
 from danube_tasks import StepRefused, current_task, worker, workflow
 from danube_tasks.testing import TestContext
@@ -130,6 +131,21 @@ class RepeatedNodes(AgentCase):
 
     def test_a_retry_policy_repeats_no_step(self):
         self.assertEqual((self.finish(self.retried(self.pay)), self.price), ([[], [100]], 100))
+
+    def share_scratchpad(self):
+        """Makes the attempts of a node share their scratchpad, as they do before LangGraph 1.2.20."""
+        self.enterContext(mock.patch("langgraph.pregel._retry._reset_interrupt_counter", lambda config: config, create=True))
+
+    def test_a_retry_policy_repeats_no_step_with_a_shared_scratchpad(self):
+        self.share_scratchpad()
+        self.assertEqual((self.finish(self.retried(self.pay)), self.price), ([[], [100]], 100))
+
+    def test_a_retry_policy_without_attempt_numbers_warns(self):
+        self.share_scratchpad()
+        self.enterContext(mock.patch("danube_tasks._steps.graph_nodes._attempt_in", return_value=None))
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            self.park(self.retried(self.pay))
+        self.assertIn("`quote#2`, if a `RetryPolicy` runs it again; upgrade LangGraph", logs.output[0])
 
     def test_a_retry_policy_that_starts_a_new_task_or_subgraph_warns(self):
         for work in (graph_task(self.pay), graph_of(self.pay).compile().ainvoke):

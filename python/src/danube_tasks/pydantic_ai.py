@@ -49,6 +49,15 @@ from ._workers.outcome import Parked
 
 __all__ = ["DanubeDurability"]
 
+# The private members of Pydantic AI's base class that `DanubeDurability` overrides. If one is renamed there, its override would
+# be ignored, and a replay could give one run the steps of another.
+_PRIVATE_HOOKS = (
+    "_companion_capabilities",
+    "_get_default_run_id_for_inputs",
+    "_model_stream_event_handler",
+    "_records_wrapper_toolset_leaves",
+)
+
 _run_id: ContextVar[str | None] = ContextVar("danube_agent_run", default=None)
 # The tasks for which a warning about dropped output has already been logged.
 _warned: WeakSet[object] = WeakSet()
@@ -84,6 +93,9 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
 
         With `approval_timeout`, a tool call that needs approval waits that long for a signal. The other options are those of
         every durable engine of Pydantic AI."""
+        if missing := [hook for hook in _PRIVATE_HOOKS if not hasattr(BaseDurabilityCapability, hook)]:
+            advice = "upgrade danube-tasks, or install an earlier Pydantic AI"
+            raise ImportError(f"this version of Pydantic AI lacks `{missing[0]}`, which DanubeDurability needs; {advice}")
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
         self._streams = stream
         self._approval_timeout = None if approval_timeout is None else timedelta(milliseconds=millis(approval_timeout))

@@ -1,7 +1,7 @@
 """Gives the calls of a LangGraph node the same names each time that the node runs.
 
 LangGraph runs a node again from its first line after an `interrupt`, and under a retry policy. All those runs have one checkpoint
-namespace, and each has its own scratchpad. The next visit of the node in a loop has another namespace.
+namespace, and each has its own scratchpad or attempt number. The next visit of the node in a loop has another namespace.
 """
 
 import inspect
@@ -44,6 +44,8 @@ class _NodeRun:
     node: str
     family: str
     scratchpad: Any
+    may_hide_retries: bool = False
+    """Whether a retry of the node may count as the same run, because this version of LangGraph does not number its attempts."""
     uses: Counter[tuple[str, str]] = field(default_factory=Counter)
 
     def next_place(self, kind: str, name: str) -> _Place:
@@ -65,8 +67,9 @@ class GraphNodes:
         self._replay = replay
         self._is_workflow = is_workflow
         self._is_quiet = is_quiet
-        # The runs of nodes, by the `id` of their LangGraph scratchpad, which each `_NodeRun` keeps alive.
-        self._runs: dict[int, _NodeRun] = {}
+        # The runs of nodes, by their attempt and the `id` of their LangGraph scratchpad, which each `_NodeRun` keeps alive.
+        # Before LangGraph 1.2.20, the attempts under a retry policy share a scratchpad.
+        self._runs: dict[tuple[int, int | None], _NodeRun] = {}
         self._calls: dict[_Place, _FirstCall] = {}
         self._hidden_runs = itertools.count()
         # Maps a durable call and its argument fingerprint (None for any) to the first LangGraph node that made it. Nodes that may
@@ -95,6 +98,8 @@ class GraphNodes:
             self._warn(f"was started anew, so its `interrupt` may get an answer that was given before `{numbered}`; {_ADVICE}")
         elif may_be_repeat:
             self._warn(f"may repeat a call as `{numbered}` with other arguments, if it was started anew; {_ADVICE_IF_ANEW}")
+        elif place.use > 1 and run.may_hide_retries:
+            self._warn(f"may repeat a call as `{numbered}`, if a `RetryPolicy` runs it again; upgrade LangGraph")
         return Named(numbered)
 
     def is_repeat(self, kind: str, name: str) -> bool:
@@ -149,9 +154,12 @@ class GraphNodes:
             # A runnable with its own `configurable` lacks the scratchpad that identifies the node's run. Treat each of its calls
             # as a separate run.
             return _NodeRun(str(next(self._hidden_runs)), _family_of(config), None)
-        if id(scratchpad) not in self._runs:
-            self._runs[id(scratchpad)] = _NodeRun(_node_of(config), _family_of(config), scratchpad)
-        return self._runs[id(scratchpad)]
+        attempt = _attempt_in(config)
+        key = (id(scratchpad), attempt)
+        if key not in self._runs:
+            self._runs[key] = _NodeRun(_node_of(config), _family_of(config), scratchpad)
+        self._runs[key].may_hide_retries = attempt is None and bool(config["configurable"].get("__pregel_resuming"))
+        return self._runs[key]
 
     def _warn(self, complaint: str) -> None:
         if not self._is_quiet:
@@ -161,6 +169,11 @@ class GraphNodes:
 
 def _scratchpad_in(config: dict[str, Any]) -> Any:
     return config.get("configurable", {}).get("__pregel_scratchpad")
+
+
+def _attempt_in(config: dict[str, Any]) -> int | None:
+    runtime = config["configurable"].get("__pregel_runtime")
+    return getattr(getattr(runtime, "execution_info", None), "node_attempt", None)
 
 
 def _node_of(config: dict[str, Any]) -> str:
