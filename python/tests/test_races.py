@@ -7,7 +7,7 @@ import unittest
 from contextlib import suppress
 from unittest import mock
 
-from danube_tasks import LeaseLost, StepFailed, WaitTimeout, step, worker, workflow
+from danube_tasks import LeaseLost, StepFailed, StepRefused, WaitTimeout, step, worker, workflow
 from danube_tasks.testing import TestContext
 from support import PATIENCE_S, soon
 
@@ -39,6 +39,17 @@ class Races(unittest.IsolatedAsyncioTestCase):
             self.ctx.signal("paid")
             self.ctx._store.now += 60_000
             self.assertEqual(await self.deliver(handler), winner)
+
+    async def test_a_call_that_has_lost_cannot_race_again(self):
+        async def handler(ctx):
+            deadline = asyncio.ensure_future(ctx.sleep("deadline", 3))
+            while (await ctx.race(ctx.wait("go"), deadline)).index == 0:
+                pass
+
+        self.ctx.signal("go", after=1)
+        with self.assertRaisesRegex(StepRefused, "index 1 was cancelled, or has lost a race; make the call again"):
+            await self.deliver(handler)
+        self.assertEqual([entry.name for entry in self.ctx.steps if entry.tag == "race"], ["race"])
 
     async def test_the_first_signal_wins_and_the_other_stays(self):
         async def handler(ctx):

@@ -14,6 +14,7 @@ from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any, NamedTuple
 
+from .._step_errors import StepRefused
 from .._step_types import Winner
 from .._transport.io import log
 from .branches import Branches, OpenCall, pause, running_task
@@ -31,6 +32,7 @@ from .store import StepStore
 
 # How long a replay waits for a loser to make its recorded calls, in seconds. After a deploy it may never make them.
 _LATE_LOSER_S = 30
+_HAS_LOST = "has lost a race; make the call again"
 
 Futures = dict[Contestant, asyncio.Future[Any]]
 
@@ -137,10 +139,10 @@ class Races:
                 contestant.mark = self._replay.path.mark
 
     async def race(self, calls: Sequence[Awaitable[Any]]) -> Winner[Any]:
-        if not calls or not all(map(inspect.isawaitable, calls)):
+        if refusal := _refusal_of(calls):
             for call in filter(inspect.iscoroutine, calls):
                 call.close()
-            raise TypeError('`race` takes calls that were not awaited yet: ctx.race(ctx.wait("a"), ctx.sleep("b", 60))')
+            raise refusal
         self._branches.late.is_enabled = True
         contest = Contest(len(calls), self._gate.mark(), self._replay.races)
         futures = {
@@ -181,7 +183,7 @@ class Races:
         if not contest.is_over:
             contest.end()
             for contestant, future in futures.items():
-                future.cancel()
+                future.cancel(f"the call {_HAS_LOST}")
                 self._update(contestant)
 
     def _ended(self, futures: Futures) -> list[Contestant]:
@@ -238,7 +240,7 @@ class Races:
         value = contest.describe(winner)
         self._warn_of_consumed_signals(contest, winner)
         self._cancel(contest, futures)
-        error = None if futures[winner].cancelled() else futures[winner].exception()
+        error = asyncio.CancelledError() if futures[winner].cancelled() else futures[winner].exception()
         origin = self._origins.find(error)
         # A race that ends with an unrecorded error is not recorded either, since the next attempt might not get that error.
         if error is not None and not (origin and origin.is_recorded):
@@ -314,3 +316,12 @@ class Races:
             await self._branches.take_turn(rival.turn or self._replay.end_of_replay())
         for contestant in racing.contestants:
             contestant.ended_at = max(contestant.ended_at, moment)
+
+
+def _refusal_of(calls: Sequence[Awaitable[Any]]) -> Exception | None:
+    if not calls or not all(map(inspect.isawaitable, calls)):
+        return TypeError('`race` takes calls that were not awaited yet: ctx.race(ctx.wait("a"), ctx.sleep("b", 60))')
+    for index, call in enumerate(calls):
+        if asyncio.isfuture(call) and call.cancelled():
+            return StepRefused("race", "Invalid", f"its call at index {index} was cancelled, or {_HAS_LOST}")
+    return None
