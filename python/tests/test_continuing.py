@@ -164,7 +164,7 @@ class ContinueWith(unittest.TestCase):
             return await ctx.continue_with("text")
 
         self.refused(handler, "not a valid Count", InvalidPayload)
-        self.refused(lambda ctx: ctx.continue_with(bytes(1 << 20)), "StepTooLarge")
+        self.refused(lambda ctx: ctx.continue_with(bytes(4 << 20)), "StepTooLarge")
 
     def test_another_branch_must_end_or_be_cancelled(self):
         branches = []

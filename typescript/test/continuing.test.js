@@ -230,3 +230,11 @@ test("a log is nearly full from 80 % of either limit, and again at each further 
   ];
   assert.deepEqual(levels, [0, 80, 80, 85, 90]);
 });
+
+test("a successor's data can be as large as a message", async () => {
+  const growing = (size) => workflow("chat", (ctx) => ctx.continueWith("x".repeat(size)));
+  const task = new TestContext("");
+  await task.run(growing(4_000_000));
+  assert.equal(task.successor.data.length, 4_000_000);
+  await assert.rejects(new TestContext("").run(growing(4_200_000)), { type: "StepTooLarge" });
+});

@@ -2,7 +2,8 @@
 
 import { asError, StepRefused } from "../errors.js";
 import { type NewMessage, type NewStep, NO_WORKFLOWS } from "../transport/wire.js";
-import { encode } from "../values/codec.js";
+import { bytesOf, encode, exceeds } from "../values/codec.js";
+import { LARGE_VALUE_LEN_MAX } from "../values/sizes.js";
 import { never } from "./call.js";
 import type { Children } from "./children.js";
 import { fieldsOf } from "./replay.js";
@@ -107,12 +108,29 @@ export class Continuation {
       throw invalid(`another branch is in ${other.kind} ${JSON.stringify(other.name)}; await it, or use ctx.race`);
     this.#isContinuing = true;
     try {
-      const messages = [await calls.run.call(NAME, encodeSuccessor)];
-      this.entry = { tag: "continue", name: NAME, spawn: { topic, messages, is_successor: true } };
+      const message = await calls.run.call(NAME, encodeSuccessor);
+      this.#checkSize(message);
+      this.entry = { tag: "continue", name: NAME, spawn: { topic, messages: [message], is_successor: true } };
     } catch (error) {
       this.#isContinuing = false;
       throw error;
     }
+  }
+
+  /** Refuses data that the broker would refuse with the ack. Warns before, since a session's state tends to grow. */
+  #checkSize(message: NewMessage): void {
+    if (!exceeds(message, (3 * LARGE_VALUE_LEN_MAX) / 4)) return;
+    const size = bytesOf(message).length;
+    if (size > LARGE_VALUE_LEN_MAX) {
+      const advice = "store the data elsewhere, and pass a reference";
+      const reason = `it has ${size} bytes, and at most ${LARGE_VALUE_LEN_MAX} are stored; ${advice}`;
+      throw new StepRefused(NAME, "StepTooLarge", reason);
+    }
+    const { host, owner } = this.calls.run;
+    host.warn(
+      `task ${owner.id} continues with ${size} bytes of data, and fails above ${LARGE_VALUE_LEN_MAX}; ` +
+        "shorten it, or pass a reference",
+    );
   }
 
   #isLong(): boolean {

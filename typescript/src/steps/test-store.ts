@@ -3,10 +3,9 @@
 import type { Parked } from "../errors.js";
 import type { Entries, Indexed, LogEntry, LogPage, NewStep, Refusal } from "../transport/wire.js";
 import { bytesOf, exceeds } from "../values/codec.js";
+import { valueLenMax } from "../values/sizes.js";
 import { StepLog } from "./replay.js";
 import { ENTRIES_MAX, LOG_LEN_MAX } from "./usage.js";
-
-const ENTRY_LEN_MAX = 1 << 20;
 
 export class SimulatedTask {
   readonly entries: LogEntry[] = [];
@@ -109,8 +108,11 @@ export class SimulatedTask {
     const valuesLen = steps.reduce((sum, { value }) => sum + bytesOf(value ?? {}).length, this.#valuesLen);
     if (needed && valuesLen > LOG_LEN_MAX)
       return { type: "StepLogFull", message: `a step log has at most ${LOG_LEN_MAX} bytes` };
-    if (steps.some(({ spawn }) => spawn?.messages.some((message) => exceeds(message, ENTRY_LEN_MAX))))
-      return { type: "StepTooLarge", message: `an entry has at most ${ENTRY_LEN_MAX} bytes` };
+    for (const { spawn } of steps) {
+      const lenMax = valueLenMax(!!spawn?.is_successor);
+      if (spawn?.messages.some((message) => exceeds(message, lenMax)))
+        return { type: "StepTooLarge", message: `an entry has at most ${lenMax} bytes` };
+    }
     return undefined;
   }
 }

@@ -7,7 +7,7 @@ import { type Attributes, PREFIX } from "./options.js";
 
 const VALUE_LEN_MAX = 1 << 20;
 /** The size of the largest message. */
-const LARGE_VALUE_LEN_MAX = (4 << 20) - (64 << 10);
+export const LARGE_VALUE_LEN_MAX = (4 << 20) - (64 << 10);
 /** The broker sets this attribute on the children of workflows. */
 export const ALLOW_LARGE_RESULT = `${PREFIX}allow-large-result`;
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from .._step_errors import StepRefused
 from .._step_types import Child
+from .._values.sizes import LARGE_VALUE_LEN_MAX
 from .._workers.outcome import Held, Parked
 from .entries import json_step
 from .path import START
@@ -118,6 +119,13 @@ class Continuing:
         # If this run has skipped a recorded wait, after a checkpoint or a deploy, an earlier run has consumed its signal.
         waits = self._replay.recorded_waits.items()
         return {key for name, key in waits if name in self._returned_waits or ("wait", name) not in self._replay.used}
+
+
+def nearly_full(size: int) -> str | None:
+    """Returns a warning if a successor's data has three quarters of its limit, since a session's state tends to grow."""
+    if 4 * size < 3 * LARGE_VALUE_LEN_MAX:
+        return None
+    return f"continues with {size} bytes of data, and fails above {LARGE_VALUE_LEN_MAX}; shorten it, or pass a reference"
 
 
 def _refusal(reason: str) -> StepRefused:

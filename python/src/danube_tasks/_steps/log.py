@@ -318,7 +318,7 @@ class StepLog:
 
 
 def _may_be_large(step: Any) -> bool:
-    return bool(step.is_workflow and not step.HasField("spawn"))
+    return bool(step.spawn.is_successor if step.HasField("spawn") else step.is_workflow)
 
 
 def check_size(step: Any) -> int:
@@ -326,7 +326,7 @@ def check_size(step: Any) -> int:
     counted = size
     len_max = ENTRY_LEN_MAX
     if size > ENTRY_LEN_MAX and _may_be_large(step):
-        counted = len(step.value)
+        counted = len(step.value) + sum(message.ByteSize() for message in step.spawn.messages)
         len_max = LARGE_VALUE_LEN_MAX
     if counted > len_max:
         advice = "store the data elsewhere, and pass a reference"
