@@ -92,6 +92,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   #leave: ((parked: Parked) => void) | undefined;
   #isLeft = false;
   #hasReturned = false;
+  #hasWarnedOfAbandonedBranch = false;
   readonly #links: WorkerLinks = { onStrayError: undefined, scheduled: undefined };
 
   constructor(client: Client, delivery: Delivery, readInteger: IntegerReader = client.backend.transport.readInteger) {
@@ -209,7 +210,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     checkNames(options, ["checkpoint", "timeout", "default", "yesOrNo"]);
     this.#steps?.calls.checkOutsideStep("park");
     this.#steps?.continuation.checkCall();
-    if (this.parked?.wait) return this.#never();
+    if (this.parked?.wait) return this.#abandon();
     const yesOrNo = !!options.yesOrNo;
     const fallback = yesOrNo ? (options.default ?? false) : options.default;
     if (yesOrNo && typeof fallback !== "boolean")
@@ -237,6 +238,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<TaskId<R>>;
   submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, SubmitOptions>): Promise<TaskId<R>>;
   submit(target: Named, data?: unknown, options: SubmitOptions = {}): Promise<string> {
+    if (this.#isLeft) return this.#abandon();
     const child = withTenant(this, below(this, data, options));
     return this.#counted(() =>
       sendChild(this, child, (final) => this.client.submit<unknown, unknown>(target, data, final)),
@@ -247,6 +249,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   request<R = unknown>(topic: string, data?: unknown, options?: RequestOptions<R>): Promise<R>;
   request<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, RequestOptions<R>>): Promise<R>;
   request(target: Named, data?: unknown, options: RequestOptions = {}): Promise<unknown> {
+    if (this.#isLeft) return this.#abandon();
     const child = below(this, data, { ...options, signal: options.signal ?? this.signal });
     return this.#counted(() =>
       sendChild(this, child, (final) => this.client.request<unknown, unknown>(target, data, final)),
@@ -292,7 +295,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
    */
   race<const Calls extends readonly RaceEntry[]>(calls: Calls): Promise<WinnerOf<Calls>> {
     const { run, races } = this.#ownSteps();
-    return run.hasEnded ? this.#never() : handled(races.race(calls) as Promise<WinnerOf<Calls>>);
+    return run.hasEnded ? this.#abandon() : handled(races.race(calls) as Promise<WinnerOf<Calls>>);
   }
 
   /**
@@ -589,7 +592,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     const steps = this.#ownSteps();
     // After the handler's end a durable call never settles, except inside a running step, where it is refused as a
     // misuse.
-    if (steps.run.hasEnded && steps.calls.current === undefined) return this.#never();
+    if (steps.run.hasEnded && steps.calls.current === undefined) return this.#abandon();
     const checked = async () => {
       // Throw `Parked` again if the handler has caught it and continued.
       if (this.parked) throw this.parked;
@@ -606,6 +609,17 @@ export class Context<T = unknown> extends StoredMessage<T> {
   #never(): Promise<never> {
     if (this.parked) this.#leave?.(this.parked);
     return never();
+  }
+
+  /** Like `#never`, and warns if the caller is a branch of the handler that was still busy when the task parked. */
+  #abandon(): Promise<never> {
+    if (this.parked?.wait && !this.parked.isHold && !this.#leave && !this.#hasWarnedOfAbandonedBranch) {
+      this.#hasWarnedOfAbandonedBranch = true;
+      this.#ownSteps().run.host.warn(
+        `task ${this.id} parked before a branch reached its next call; move its slow work into a step`,
+      );
+    }
+    return this.#never();
   }
 
   /** Runs `call`, and keeps the task from parking meanwhile, because the caller may run another step afterwards. */

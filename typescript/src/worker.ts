@@ -124,7 +124,12 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
   // `danube-tasks worker` wraps a workflow to override its options. The wrapper keeps the workflow's rules for replays.
   const wrapped = isWorker(handler) ? handler.policy : undefined;
   const policy = hasRules
-    ? { options: { ...options }, names: stepNamesOf(handler, workflow), recentHolds: new RecentHolds() }
+    ? {
+        options: { ...options },
+        names: stepNamesOf(handler, workflow),
+        source: String(handler),
+        recentHolds: new RecentHolds(),
+      }
     : wrapped;
   const call = async (ctx: Context) => {
     if (policy) ctx.workflow ??= policy;

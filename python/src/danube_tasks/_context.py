@@ -41,10 +41,12 @@ from ._steps.calls import NO_DEFAULT, Steps
 from ._steps.children import checked_endings, child_message
 from ._steps.continuing import CONTINUE
 from ._steps.fingerprint import hash_in, is_context
-from ._steps.function import call_step_function, call_typed, call_untyped, fingerprint_for, policy_for, return_type
+from ._steps.function import call_step_function, fingerprint_for, policy_for, return_type
+from ._steps.lost_options import CalledStep, called_step
 from ._steps.policy import StepPolicy
 from ._steps.store import BrokerStore, StepStore
 from ._steps.targets import has_name
+from ._steps.values import encode_result
 from ._task_id import TaskId
 from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions
 from ._transport.io import block, on_io
@@ -302,16 +304,18 @@ class Context(MessageFields, Generic[T]):
         `StepFailed`. In a workflow, so is any error once the step's retries are used up. A plain `def` runs on a thread."""
         steps = self._durable()
         kind = return_type(fn)
-        if kind is Any:
-            call = partial(call_untyped, name, fn, args, kwargs)
-        elif steps.is_workflow:
-            call = partial(call_typed, kind, fn, args, kwargs)
-        else:
-            call = partial(call_step_function, fn, args, kwargs)
+        policy = policy_for(fn, self._policy)
+
+        async def call() -> Any:
+            token = called_step.set(CalledStep(name, fn, policy))
+            try:
+                return encode_result(name, await call_step_function(fn, args, kwargs), kind, steps.is_workflow)
+            finally:
+                called_step.reset(token)
+
         fingerprint = fingerprint_for(fn, args, kwargs)
         if not hash_in(fingerprint) and not all(map(is_context, (*args, *kwargs.values()))):
             steps.note_opaque_arguments(name)
-        policy = policy_for(fn, self._policy)
         value: R = await steps.step(name, kind, call, fingerprint, policy, has_named_function=partial(has_name, fn))
         return value
 
@@ -559,6 +563,8 @@ class Context(MessageFields, Generic[T]):
         That is safe, because a cancellation also finds a child by its parent.
         """
         below = self._below(data, options)
+        if self._steps:
+            self._steps.warn_if_abandoned("submit")
         with self._acting(), CurrentTask(self):
             try:
                 return await send(below)

@@ -9,9 +9,12 @@ from ._errors import InvalidPayload, Refused
 from ._message import Options, schema_choice, topic_name
 from ._task_id import UNTYPED, Expected, R_co
 from ._task_name import T_co, TaskName
+from ._values.changes import SENDER, first_change, warn_of_change
+from ._values.class_labels import WrittenClasses
 from ._values.codec import content_type_of, decode, encode_labelled
 from ._values.floats import non_finite
 from ._values.intact import check_intact
+from ._values.records import may_arrive_changed
 
 T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
@@ -157,9 +160,11 @@ def check_arrival(data: Any, kind: Any, attributes: Mapping[str, str], path: str
     # A dict becomes a Protobuf message by the topic's schema, which checks it.
     if not hasattr(kind, "FromString"):
         labelled = dict(attributes)
-        with non_finite("refuse"):
+        with non_finite("refuse"), WrittenClasses() as classes:
             payload = encode_labelled(data, labelled)
         arrived = decode(payload, content_type_of(labelled), kind)
         # Bytes are not compared, because with a content type from the application they stand for the value that they encode.
         if not is_binary:
             check_intact(data, arrived, kind, path)
+        if any(map(may_arrive_changed, classes)) and (change := first_change(data, arrived)):
+            warn_of_change(SENDER, change)

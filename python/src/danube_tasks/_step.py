@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar
 
 from ._steps.function import DECLARED, Declared
+from ._steps.lost_options import check_options_apply
 from ._steps.policy import policy_of
 from ._values.duration import Duration
 
@@ -18,6 +19,8 @@ def step(
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Sets how `ctx.step` tries a function. An option that is left out is the workflow's. A direct call is not affected.
 
+    A call from inside another step, as in `lambda: charge(order)`, has that step's options, and logs a warning.
+    It is refused if that would lose `strict`.
     For one call only, write `ctx.step("charge", step(retries=0)(charge), order)`.
 
     Args:
@@ -32,15 +35,18 @@ def step(
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         if not callable(function):
             raise TypeError(f"@step takes a function, not a {type(function).__name__}")
+        declared = Declared(function, policy)
 
         def call(*arguments: Any, **named: Any) -> Any:
+            check_options_apply(declared)
             return function(*arguments, **named)
 
         async def call_async(*arguments: Any, **named: Any) -> Any:
+            check_options_apply(declared)
             return await function(*arguments, **named)
 
         wrapper = functools.wraps(function)(call_async if inspect.iscoroutinefunction(function) else call)
-        setattr(wrapper, DECLARED, Declared(function, policy))
+        setattr(wrapper, DECLARED, declared)
         return wrapper
 
     return decorate

@@ -7,6 +7,8 @@
 export class Frontier {
   /** The number of step log entries that workers have written in earlier deliveries. */
   loaded = 0;
+  /** How many of the `loaded` entries are deferred tasks that the broker has copied, and no delivery has recorded. */
+  inherited = 0;
   #isPassed = false;
 
   /**
@@ -14,7 +16,7 @@ export class Frontier {
    * result yet.
    */
   get wasReachedBefore(): boolean {
-    return this.loaded > 0 && !this.#isPassed;
+    return this.loaded > this.inherited && !this.#isPassed;
   }
 
   /**

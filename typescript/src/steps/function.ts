@@ -11,6 +11,7 @@ import { valueLenMax } from "../values/sizes.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
 import { fingerprintOf, hashIn, hasName, isContext, targetOf } from "./fingerprint.js";
+import { warningOfLostType } from "./lost-types.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { fieldsOf } from "./replay.js";
 import { INTERRUPTED, START_VALUE } from "./strict.js";
@@ -54,6 +55,8 @@ type Stored = Pick<NewStep, "value" | "is_failure">;
 interface Ending {
   entry: Omit<NewStep, "name">;
   cause?: unknown;
+  /** What the function has returned. */
+  result?: unknown;
 }
 
 /** @internal */
@@ -84,9 +87,10 @@ export class StepFunctions {
       if (call.name !== name && !hashIn(call.fingerprint) && !args.every(isContext)) this.#warnOfOpaqueArguments(name);
       if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(fn) });
       const found = log.find("step", call.name);
-      const { entry, cause } = found
+      const { entry, cause, result }: Omit<Ending, "entry"> & { entry: Stored } = found
         ? { entry: found }
         : await this.#tryUntilEnd(call, () => fn(...args), policy, isStrict);
+      if (!found && !entry.is_failure && !options.resultType) this.#warnOfLostType(name, fn, result);
       await calls.takeTurn(call, log.endOf("step", call.name));
       if (!entry.is_failure) return calls.typed("step", call.name, entry.value, options.resultType);
       // The first run throws `StepFailed` just as a replay does, so that the handler takes the same path in both.
@@ -136,6 +140,12 @@ export class StepFunctions {
     run.check();
   }
 
+  #warnOfLostType(name: string, fn: StepFunction, result: unknown): void {
+    const { owner, host } = this.calls.run;
+    const warning = warningOfLostType({ name, target: targetOf(fn), handlerSource: owner.workflow()?.source }, result);
+    if (warning) host.warn(warning);
+  }
+
   #warnOfOpaqueArguments(name: string): void {
     const { owner, host } = this.calls.run;
     if (!owner.workflow() || warned.has(name) || warned.size === WARNED_MAX) return;
@@ -183,7 +193,7 @@ export class StepFunctions {
     const { name } = call;
     try {
       const result = await this.#invoke(call, fn, policy?.timeoutMs ?? Infinity);
-      return { entry: { tag: "step", ...storedValue(result, valueLenMax(!!run.owner.workflow())) } };
+      return { entry: { tag: "step", ...storedValue(result, valueLenMax(!!run.owner.workflow())) }, result };
     } catch (cause) {
       throwIfCancelled(call);
       const failure = failureOf(cause);

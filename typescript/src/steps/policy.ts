@@ -28,5 +28,7 @@ export interface WorkflowPolicy {
   options: TryOptions;
   /** The step names found in the workflow's source files. */
   names: readonly string[];
+  /** The source of the handler's function. */
+  source?: string;
   recentHolds: RecentHolds;
 }

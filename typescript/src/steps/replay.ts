@@ -7,6 +7,7 @@ import { decode, JSON_TYPE, textOf } from "../values/codec.js";
 import { Path } from "./path.js";
 import { RaceResults } from "./race-results.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
+import { SKIP_ENTRY_NAME, SkippedSignals } from "./skipped-signals.js";
 import { startIn } from "./strict.js";
 import { ENTRIES_MAX, LogUsage } from "./usage.js";
 
@@ -79,6 +80,7 @@ const REASON_LEN = 1_000;
 export class StepLog {
   readonly path = new Path();
   readonly races = new RaceResults();
+  readonly skips = new SkippedSignals();
   readonly usage = new LogUsage();
   /** The position of the last entry that was read. */
   seen = 0;
@@ -116,7 +118,10 @@ export class StepLog {
       else if (entry.kind === "outcome") this.#addOutcome(entry);
       else if (entry.kind === "step" || entry.kind === "spawn") {
         this.#add(entry.tag ?? "", entry.name, entry as Recorded);
-        if (entry.tag === "void" && entry.on?.length && entry.fingerprint) this.#inheritedDeferrals.push(entry);
+        if (entry.tag === "void" && entry.on?.length) {
+          this.path.frontier.inherited++;
+          if (entry.fingerprint) this.#inheritedDeferrals.push(entry);
+        }
         if (entry.tag === "step" || entry.tag === "try") this.#lastStepAttempt = entry.attempt;
         this.#times.push(Math.max(entry.at, this.#times.at(-1) ?? 0));
       }
@@ -144,6 +149,12 @@ export class StepLog {
 
   signal(name: string, number: number): LogEntry | undefined {
     return this.#signals.get(name)?.[number - 1];
+  }
+
+  /** Returns the later signals of the same name that no wait has skipped. */
+  correctionsOf(name: string, number: number): LogEntry[] {
+    const signals = this.#signals.get(name) ?? [];
+    return signals.filter((signal, index) => index >= number && !this.skips.has(signal, index + 1));
   }
 
   signalTakenBy(wait: string): string | undefined {
@@ -319,7 +330,8 @@ export class StepLog {
     if (entry.index < (previous?.index ?? 0)) return;
     this.#recorded.set(keyOf(tag, name), entry);
     if (entry.index >= this.nextIndex) {
-      if (tag === "again") this.#addAgain(name, entry);
+      if (tag === "again" && name === SKIP_ENTRY_NAME) this.skips.add(fieldsOf(entry));
+      else if (tag === "again") this.#addAgain(name, entry);
       else if (tag === "race") this.#addRace(entry);
       else if (tag === "patch") this.#addPatch(name, entry);
       else this.path.add(tag, name, entry, false);

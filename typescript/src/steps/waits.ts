@@ -1,6 +1,7 @@
 // The calls that wait for a time or a signal.
 
-import { asError, WaitTimeout } from "../errors.js";
+import { asError, StepRefused, WaitTimeout } from "../errors.js";
+import type { LogEntry } from "../transport/wire.js";
 import { bytesOf, convert, type DataType, decodeEntry, encode } from "../values/codec.js";
 import { type Duration, millis } from "../values/duration.js";
 import { checkNames, type Optional } from "../values/options.js";
@@ -74,20 +75,49 @@ export class Waits {
     ms: number | undefined,
     type: DataType<unknown> | undefined,
   ): Promise<WaitEnd> {
-    const { log, host } = this.calls.run;
     await this.calls.admit(call);
     for (;;) {
       const end = await this.#awaitAnyValue(call, signals, ms);
       if (!("signal" in end)) return end;
-      try {
-        convert(decodeEntry(log.signal(end.signal, end.number)?.value, this.calls.readInteger), type);
-        return end;
-      } catch (error) {
-        const reason = asError(error).message;
-        host.dryRun?.misfit("signal", end.signal, reason);
-        host.warn(`skips a signal ${JSON.stringify(end.signal)} that does not fit its type: ${reason}`);
-      }
+      const signal = this.calls.run.log.signal(end.signal, end.number);
+      if (!signal) return end;
+      const misfit = this.#misfitOf(signal, type);
+      if (misfit !== undefined) await this.#skip(signal, end.number, misfit);
+      else if (!this.#isReplaced(signal, end.number, type)) return end;
     }
+  }
+
+  #misfitOf(signal: LogEntry, type: DataType<unknown> | undefined): string | undefined {
+    try {
+      convert(decodeEntry(signal.value, this.calls.readInteger), type);
+      return undefined;
+    } catch (error) {
+      return asError(error).message;
+    }
+  }
+
+  async #skip(signal: LogEntry, number: number, reason: string): Promise<void> {
+    const { log, host, writer } = this.calls.run;
+    host.dryRun?.misfit("signal", signal.name, reason);
+    host.warn(`skips a signal ${JSON.stringify(signal.name)} that does not fit its type: ${reason}`);
+    const entry = log.skips.newEntry(signal, number);
+    try {
+      if (entry) await writer.record(this.calls.flagged(entry));
+    } catch (error) {
+      // A full log must not fail the task for a signal that it does not take.
+      if (!(error instanceof StepRefused)) throw error;
+    }
+  }
+
+  /** Returns whether a signal that fits was skipped before, and its sender has corrected it. Warns of either case. */
+  #isReplaced(signal: LogEntry, number: number, type: DataType<unknown> | undefined): boolean {
+    const { log, host } = this.calls.run;
+    if (!log.skips.has(signal, number)) return false;
+    const name = JSON.stringify(signal.name);
+    const isReplaced = log.correctionsOf(signal.name, number).some((each) => this.#misfitOf(each, type) === undefined);
+    if (isReplaced) host.warn(`skips a signal ${name} again, although it fits now: a later one replaces it`);
+    else host.warn(`takes a signal ${name} that it has skipped before, since it fits its type now`);
+    return isReplaced;
   }
 
   async #awaitAnyValue(call: Call, signals: string[], ms: number | undefined): Promise<WaitEnd> {

@@ -18,6 +18,7 @@ from .._errors import LeaseLost
 from .._step_errors import StepRefused
 from .._transport.io import Promise, is_blocking, log
 from .._workers.outcome import Held, Parked
+from .busy_branches import busy_branches
 from .late import POLL_S, LateBranches
 from .log import StepLog
 from .loop_tasks import has_late_sibling, has_other_tasks, observers_of, pass_on_parks
@@ -109,9 +110,8 @@ class Branches:
     def enter(self, tag: str, name: str, is_exclusive: bool) -> None:
         branch = current_branch()
         with self._lock:
-            if self._park and branch not in self._unwinding:
-                self._unwinding.add(branch)
-                log.warning('task %s parked before a branch reached "%s"; move its slow work into a step', self._task, name)
+            if self._park:
+                self.warn_if_abandoned(name)
             self.check_open()
             # Only asyncio tasks are tracked. A pool's thread does not identify a branch, since it runs several in sequence.
             task = None if branch == self._main else running_task()
@@ -122,6 +122,22 @@ class Branches:
                 self._tasks_in_calls.add(task)
             self.has_others = self.has_others or branch != self._main
             self._count(+1)
+
+    def warn_if_abandoned(self, call: str) -> None:
+        """Warns if the current branch makes a call after the task has parked without it."""
+        if self._park and (branch := current_branch()) not in self._unwinding:
+            self._unwinding.add(branch)
+            log.warning('task %s parked before a branch reached "%s"; move its slow work into a step', self._task, call)
+
+    def _warn_of_busy_branches(self) -> None:
+        task = running_task()
+        if not task or is_blocking() or self._store.dry_run or self.is_restarting:
+            return
+        if busy := busy_branches({task, *self._tasks_in_calls}, self._main):
+            self._unwinding.update(map(id, busy))
+            names = ", ".join(sorted({f"`{getattr(each.get_coro(), '__name__', 'unnamed')}`" for each in busy}))
+            text = "task %s parks and abandons %s, which is busy outside a step; move its slow work into a step"
+            log.warning(text, self._task, names)
 
     def leave(self, tag: str, name: str) -> None:
         with self._lock:
@@ -414,6 +430,7 @@ class Branches:
                 waiter.woken.set_result(None)
         if may_park and not self._park and len(needs) == len(self._waiters):
             self.park(self._log.replay.park(needs))
+            self._warn_of_busy_branches()
 
     def check_open(self) -> None:
         self.raise_if_parked()

@@ -21,7 +21,7 @@ from .._workers.support import NO_WORKFLOWS
 from .branches import Branches, OpenCall
 from .child_schemas import ChildSchemas
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
-from .continuing import CONTINUE, Continuing
+from .continuing import CONTINUE, Continuing, nearly_full
 from .entries import check_name, failure_step, json_step
 from .fingerprint import fingerprint_of, fingerprint_of_items, hash_in
 from .function import warn_of_opaque_arguments
@@ -113,6 +113,10 @@ class Steps:
         self._tries.check_current()
         if self.is_workflow:
             self._branches.raise_if_parked()
+
+    def warn_if_abandoned(self, call: str) -> None:
+        if self.is_workflow:
+            self._branches.warn_if_abandoned(call)
 
     @contextmanager
     def acting(self) -> Iterator[None]:
@@ -414,7 +418,8 @@ class Steps:
                     raise StepRefused(CONTINUE, "Unsupported", NO_SESSIONS)
                 message = await build()
             step = Step(tag=CONTINUE, name=CONTINUE, spawn={"topic": topic, "messages": [message], "is_successor": True})
-            check_size(step)
+            if (complaint := nearly_full(check_size(step))) and not self._store.dry_run:
+                log.warning("task %s %s", self._task, complaint)
             self.continuing.successor = step
 
     async def check_return(self, result: Any) -> None:

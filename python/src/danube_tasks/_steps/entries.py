@@ -1,7 +1,7 @@
 """Builds the step log entries for a handler's durable calls. docs/design/steps.md lists the entries' values."""
 
 import json
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._errors import InvalidPayload, PermanentError
 from .._step_errors import StepRefused
@@ -21,14 +21,25 @@ def check_name(name: object) -> None:
         raise StepRefused(name[:NAME_LEN_MAX], "Invalid", f"a name has 1 to {NAME_LEN_MAX} bytes")
 
 
-def value_step(name: str, value: Any) -> Any:
+class Encoded(NamedTuple):
+    """The value of a step as it is stored."""
+
+    payload: bytes
+    content_type: str
+
+
+def encode_value(value: Any) -> Encoded:
     try:
         with non_finite("keep"):
-            payload, content_type = encode(value)
+            return Encoded(*encode(value))
     except PermanentError:
         raise
     except Exception as error:
         raise InvalidPayload(f"its value cannot be encoded: {error}") from error
+
+
+def value_step(name: str, value: Any) -> Any:
+    payload, content_type = value if isinstance(value, Encoded) else encode_value(value)
     return Step(tag="step", name=name, value=payload, content_type=content_type)
 
 

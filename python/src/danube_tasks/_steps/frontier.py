@@ -9,12 +9,14 @@ class Frontier:
     def __init__(self) -> None:
         self.loaded = 0
         """The number of log entries that the handler has recorded in earlier deliveries."""
+        self.inherited = 0
+        """How many of the `loaded` entries are deferred tasks that the broker has copied, and no delivery has recorded."""
         self._is_passed = False
 
     @property
     def was_reached_before(self) -> bool:
         """Whether an earlier delivery has reached this point in the handler: all results so far came from the step log."""
-        return self.loaded > 0 and not self._is_passed
+        return self.loaded > self.inherited and not self._is_passed
 
     def returned(self, end: tuple[int, float, int]) -> None:
         """Notes that a durable call has returned. `end` is the position of its completion in the step log.

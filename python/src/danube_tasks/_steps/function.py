@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import itertools
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +15,6 @@ from weakref import WeakKeyDictionary, finalize
 from .._transport.io import Promise, block, is_blocking, log, unblocked
 from .._values.annotations import return_annotation_of
 from .._values.hints import resolve
-from .._values.intact import check_classes
 from .fingerprint import fingerprint_of
 from .policy import StepPolicy
 from .targets import target_of
@@ -25,8 +23,6 @@ from .targets import target_of
 STEP_THREADS = 1_024
 # The attribute of a function in which the `@step` decorator stores its options, as a `Declared`.
 DECLARED = "_danube_step"
-# How many nested values of an unannotated step's result are searched for a type that JSON would not preserve.
-_PARTS_MAX = 64
 
 # The time limit for an `async def` step that runs on an event loop of its own, in seconds.
 _limit_s: ContextVar[float | None] = ContextVar("danube_step_limit", default=None)
@@ -139,44 +135,6 @@ def warn_of_opaque_arguments(name: str) -> None:
     log.warning(
         'step "%s" is repeated with arguments that cannot be compared, so a changed order goes unnoticed; pass an id', name
     )
-
-
-async def call_typed(kind: Any, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-    """Calls a typed step of a workflow. Raises `InvalidPayload` if its value would be decoded as another member of a union."""
-    value = await call_step_function(function, arguments, named)
-    check_classes(value, kind)
-    return value
-
-
-async def call_untyped(name: str, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-    """Calls a function without a return type. Warns if the handler will not get the type that a type checker infers."""
-    value = await call_step_function(function, arguments, named)
-    if not isinstance(value, bytes) and (lost := _lost_type(value)):
-        _warn_of_lost_type(name, lost)
-    return value
-
-
-def _lost_type(value: Any) -> str | None:
-    """Returns the name of a type in `value` that JSON would not preserve. Of a list, it checks only the first non-None item."""
-    parts = [value]
-    for part in itertools.islice(parts, _PARTS_MAX):
-        if isinstance(part, dict):
-            if not isinstance(key := next(iter(part), ""), str):
-                return f"dict with {type(key).__name__} keys"
-            parts += itertools.islice(part.values(), _PARTS_MAX)
-        elif isinstance(part, list):
-            parts.append(next((item for item in part if item is not None), None))
-        elif type(part) is tuple:
-            parts += part[:_PARTS_MAX]
-        elif part is not None and not isinstance(part, str | int | float):
-            return type(part).__name__
-    return None
-
-
-@lru_cache(maxsize=256)
-def _warn_of_lost_type(name: str, kind: str) -> None:
-    advice = "pass a function with a return annotation, and then its arguments: ctx.step(name, f, x)"
-    log.warning('step "%s" returns a %s, but the handler gets plain JSON data; %s', name, kind, advice)
 
 
 async def call_step_function(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:

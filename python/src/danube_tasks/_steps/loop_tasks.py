@@ -97,8 +97,20 @@ def _interrupt_if_parked(observers: Observers, task: asyncio.Future[Any]) -> Non
 
 
 def has_other_tasks() -> bool:
-    """Returns whether the running handler has started an asyncio task that has not ended."""
-    return any(_other_tasks())
+    """Returns whether the running handler has started an asyncio task that has not ended, or may have."""
+    return any(_other_tasks()) or _has_task_of_unknown_origin()
+
+
+def _has_task_of_unknown_origin() -> bool:
+    """Returns whether an asyncio task is ready to run on an event loop that does not show its context, such as uvloop."""
+    if sys.version_info >= (3, 12) or _ready_handles() is not None:
+        return False
+    awaited = (getattr(task, "_fut_waiter", None) for task in asyncio.all_tasks() - {asyncio.current_task()})
+    return any(future is None or future.done() for future in awaited)
+
+
+def _ready_handles() -> Iterable[Any] | None:
+    return getattr(asyncio.get_running_loop(), "_ready", None)
 
 
 def _other_tasks() -> Iterator[asyncio.Task[Any]]:
@@ -112,7 +124,7 @@ def _contexts_of_others() -> Iterator[tuple[asyncio.Task[Any], Context]]:
         yield from ((task, task.get_context()) for task in others)
     else:
         # Before Python 3.12, an asyncio task's context can be read only from the callback that will resume the task.
-        callbacks = [(handle._callback, handle._context) for handle in list(getattr(asyncio.get_running_loop(), "_ready", ()))]
+        callbacks = [(handle._callback, handle._context) for handle in list(_ready_handles() or ())]
         for task in others:
             callbacks += _callbacks(getattr(task, "_fut_waiter", None))
         for callback, variables in callbacks:

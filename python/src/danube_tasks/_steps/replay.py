@@ -13,6 +13,7 @@ from .._step_types import Child
 from .._workers.outcome import Parked, StepWait
 from .path import Path
 from .race_results import RaceResults
+from .skipped_signals import SkippedSignals
 from .usage import LOG_ENTRIES, Usage
 
 CHILDREN_PER_ENTRY_MAX = 1_000
@@ -58,6 +59,7 @@ class Replay:
         self.needs: Sequence[Need] = ()
         self.path = Path()
         self.races = RaceResults()
+        self.skips = SkippedSignals()
         self.usage = Usage()
         # The signal that each recorded wait has consumed, by the name of the wait.
         self.recorded_waits: dict[str, SignalKey] = {}
@@ -108,7 +110,7 @@ class Replay:
                 self._count(entry)
             if entry.position:
                 self._times.append(max(entry.at, self._times[-1] if self._times else 0))
-            if self.path.renames.add(entry):
+            if self.path.renames.add(entry) or self.skips.add(entry):
                 return
             if entry.position or is_new or (entry.tag, entry.name) not in self._recorded:
                 self._recorded[entry.tag, entry.name] = entry
@@ -140,8 +142,10 @@ class Replay:
             self.races.add(entry, self.find)
         elif entry.tag == "try":
             self._tries[entry.name] += 1
-        elif entry.tag == "void" and entry.on and entry.fingerprint:
-            self._inherited_deferrals.setdefault(entry.name, set()).add(entry.fingerprint)
+        elif entry.tag == "void" and entry.on:
+            self.path.frontier.inherited += 1
+            if entry.fingerprint:
+                self._inherited_deferrals.setdefault(entry.name, set()).add(entry.fingerprint)
 
     def adds_to_inherited(self, name: str, fingerprint: str) -> bool:
         """Returns whether deferred tasks named `name` were inherited from a predecessor, but none with this fingerprint.
@@ -287,6 +291,11 @@ class Replay:
 
     def signal(self, key: SignalKey) -> Any:
         return self._signals[key.name][key.number - 1]
+
+    def corrections_of(self, key: SignalKey) -> list[Any]:
+        """Returns the later signals of the same name that no wait has skipped."""
+        later = enumerate(self._signals[key.name][key.number :], key.number + 1)
+        return [signal for number, signal in later if not self.skips.has(signal, number)]
 
     def signals_except(self, keys: set[SignalKey]) -> list[Any]:
         """Returns the signals that are not in `keys`, in the order of their arrival and without duplicates."""

@@ -1,10 +1,11 @@
 """Waits for the signal or the timeout of a `wait`, and records its beginning and its end."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from .._errors import InvalidPayload
-from .._step_errors import WaitTimeout
+from .._step_errors import StepRefused, WaitTimeout
 from .._step_types import decode_value
 from .._transport.io import log
 from .branches import Branches
@@ -28,17 +29,33 @@ class Waits:
         """Waits for a signal or the timeout, and returns the value to record.
 
         It skips signals that do not fit the type `kind`. Once recorded, one would fail the task and each of its retries.
+        A skipped signal that fits later is taken only if its sender has not corrected it.
         """
         while "signal" in (ended := await self._await_any_value(call, signals, timeout_ms)):
-            entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
-            try:
-                decode_value(entry.value, entry.content_type, kind)
+            if await self._takes(SignalKey(ended["signal"], ended["number"]), kind):
                 break
-            except InvalidPayload as error:
-                if self._store.dry_run:
-                    self._store.dry_run.misfit("signal", entry.name, str(error))
-                log.warning('task %s skips a signal "%s" that does not fit its type: %s', self._task, entry.name, error)
         return ended
+
+    async def _takes(self, key: SignalKey, kind: Any) -> bool:
+        signal = self._replay.signal(key)
+        if error := _misfit_of(signal, kind):
+            if self._store.dry_run:
+                self._store.dry_run.misfit("signal", key.name, str(error))
+            log.warning('task %s skips a signal "%s" that does not fit its type: %s', self._task, key.name, error)
+            if step := self._replay.skips.new_entry(signal, key.number):
+                # A full log must not fail the task for a signal that it does not take.
+                with suppress(StepRefused):
+                    await self._log.record(step)
+            return False
+        if not self._replay.skips.has(signal, key.number):
+            return True
+        with self._log.lock:
+            later = self._replay.corrections_of(key)
+        if any(_misfit_of(correction, kind) is None for correction in later):
+            log.warning('task %s skips a signal "%s" again, although it fits now: a later one replaces it', self._task, key.name)
+            return False
+        log.warning('task %s takes a signal "%s" that it has skipped before, since it fits its type now', self._task, key.name)
+        return True
 
     async def _await_any_value(self, call: Call, signals: Sequence[str], timeout_ms: int | None) -> dict[str, Any]:
         def need() -> Need | None:
@@ -66,6 +83,14 @@ class Waits:
     async def _record(self, step: Any, call: Call) -> None:
         await self._log.record(step, call)
         await self._branches.restart_if_testing(step.name)
+
+
+def _misfit_of(signal: Any, kind: Any) -> InvalidPayload | None:
+    try:
+        decode_value(signal.value, signal.content_type, kind)
+    except InvalidPayload as error:
+        return error
+    return None
 
 
 def timeout_of(name: str) -> WaitTimeout:

@@ -37,6 +37,20 @@ written_classes: ContextVar[set[type] | None] = ContextVar("written_classes", de
 sent_classes: ContextVar[dict[int, str] | None] = ContextVar("sent_classes", default=None)
 
 
+class WrittenClasses:
+    """Collects the types that are not JSON's own, while a `with` block encodes a value."""
+
+    __slots__ = ("_token",)
+
+    def __enter__(self) -> set[type]:
+        classes: set[type] = set()
+        self._token = written_classes.set(classes)
+        return classes
+
+    def __exit__(self, *_: object) -> None:
+        written_classes.reset(self._token)
+
+
 @lru_cache(maxsize=1_024)
 def has_lookalike(kind: type) -> bool:
     """Returns whether `kind` is a dataclass or model with the same field names as another one in its module.

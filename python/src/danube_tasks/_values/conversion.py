@@ -1,9 +1,12 @@
 """Converts application values to JSON, and decoded data back to annotated types. It never imports Pydantic."""
 
 import base64
+import copy
 import dataclasses
 import json
 from collections import Counter, OrderedDict, abc, defaultdict, deque
+from contextlib import suppress
+from contextvars import ContextVar
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -21,6 +24,8 @@ from .class_labels import sent_classes, written_classes
 from .floats import with_non_finite
 from .hints import choices_of, entry_types, field_types, is_record, is_typed_dict, item_types, required_keys, unwrap
 from .json import check_keys, distinct, writer
+from .records import has_own_constructor, has_set_field
+from .sorted_sets import in_order, with_sorted_sets
 from .unions import by_fit, class_of, is_record_class, reads_step_log, warn_if_ambiguous
 
 # What Pydantic writes in place of a secret.
@@ -34,6 +39,10 @@ _COLLECTIONS: dict[Any, Any] = {
 # The types of a `defaultdict`'s values that can be its factory.
 _FACTORIES = (int, float, bool, str, bytes, Decimal, timedelta, list, set, frozenset, deque, dict, Counter, OrderedDict)
 
+# While this is set, a decoded dataclass keeps the values of its fields, even if its constructor changes them. It collects the
+# classes for which that has made a difference.
+restored_classes: ContextVar[set[type] | None] = ContextVar("restored_classes", default=None)
+
 
 def simplify(value: Any) -> Any:
     """Returns the JSON form of a value that `json` does not know. Nested values are left as they are."""
@@ -41,6 +50,10 @@ def simplify(value: Any) -> Any:
         raise TypeError(f"the class {value.__name__} cannot be sent; pass an instance")
     if (written := written_classes.get()) is not None:
         written.add(type(value))
+    if hasattr(value, "__pydantic_serializer__") and has_set_field(value.__class__):
+        # A model with a private attribute that cannot be copied is written in the order that it has.
+        with suppress(Exception):
+            value = with_sorted_sets(copy.deepcopy(value))
     if hasattr(value, "model_dump"):
         return _dump(value, value.model_dump, **({} if _reads_names(value.__class__) else {"by_alias": True}))
     if hasattr(value, "__pydantic_serializer__"):
@@ -57,6 +70,9 @@ def simplify(value: Any) -> Any:
         return value.value
     if isinstance(value, bytes | bytearray):
         return base64.b64encode(value).decode()
+    if isinstance(value, set | frozenset):
+        # A workflow iterates a decoded set in this order. A reader that gets the list, as in TypeScript, then has the same.
+        return list(in_order(value))
     if isinstance(value, abc.Set | deque):
         return list(value)
     if isinstance(value, abc.Mapping):
@@ -266,9 +282,21 @@ def _record(value: dict[str, Any], hint: Any, path: str) -> Any:
             raise ValueError(f"missing {', '.join(sorted(missing))}")
         return fields
     later = {field.name: fields.pop(field.name) for field in dataclasses.fields(kind) if not field.init and field.name in fields}
-    record = kind(**fields)
+    restored = restored_classes.get()
+    record = _with_fields(kind, fields, restored) if restored is not None and has_own_constructor(kind) else kind(**fields)
     for name, item in later.items():
         object.__setattr__(record, name, item)
+    return record
+
+
+def _with_fields(kind: Any, fields: dict[str, Any], restored: set[type]) -> Any:
+    """Builds a dataclass, and undoes the changes that its constructor makes to the JSON form of `fields`."""
+    originals = copy.deepcopy(fields)
+    record = kind(**fields)
+    for name, original in originals.items():
+        if to_json(getattr(record, name)) != to_json(original):
+            object.__setattr__(record, name, original)
+            restored.add(kind)
     return record
 
 

@@ -16,7 +16,7 @@ _OPERATIONS = (
 
 class SortedSet(set[Any]):
     def __iter__(self) -> Iterator[Any]:
-        return _in_order(super().__iter__())
+        return in_order(super().__iter__())
 
     def __repr__(self) -> str:
         return f"{{{', '.join(map(repr, self))}}}" if self else "set()"
@@ -31,7 +31,7 @@ class SortedSet(set[Any]):
 
 class SortedFrozenSet(frozenset[Any]):
     def __iter__(self) -> Iterator[Any]:
-        return _in_order(super().__iter__())
+        return in_order(super().__iter__())
 
     def __repr__(self) -> str:
         return f"frozenset({SortedSet(self) or ''})"
@@ -78,7 +78,7 @@ def with_sorted_sets(value: Any, seen: set[int] | None = None) -> Any:
     return value
 
 
-def _in_order(items: Iterable[Any]) -> Iterator[Any]:
+def in_order(items: Iterable[Any]) -> Iterator[Any]:
     return iter(sorted(items, key=_key))
 
 
