@@ -1,7 +1,8 @@
 // Decides how long a run waits for a *late branch*: a concurrent flow of the handler that awaits something other than a
 // durable call, and may still make a recorded call.
 
-import { type Path, quoted, type RecordedCall } from "./path.js";
+import { type Path, quoted } from "./path.js";
+import type { RecordedCall } from "./recorded.js";
 import type { RecentHolds } from "./policy.js";
 
 /** How long a branch of the handler that awaits other I/O has to make its next recorded call. */

@@ -16,6 +16,7 @@ import {
 } from "./fingerprint.js";
 import { Frontier } from "./frontier.js";
 import { Patches, placeBefore } from "./patches.js";
+import { addEntry, contradicts, isStrict, type RecordedCall } from "./recorded.js";
 import { type Rename, Renames } from "./renames.js";
 import type { Start } from "./strict.js";
 
@@ -60,33 +61,6 @@ export type End = "return" | `fail with ${string}`;
 
 /** What the handler is about to do. */
 export type Move = { action: "run"; call: PathCall } | { action: End; mark: number };
-
-/** A summary of the step log entries of one durable call. */
-export interface RecordedCall {
-  kind: string;
-  name: string;
-  firstIndex: number;
-  lastIndex: number;
-  /** The fingerprint (the hash of the arguments) of the call's last entry that has arguments. */
-  fingerprint: string;
-  /**
-   * Whether the step log has a placeholder (`again`) entry for the call, written while it had no result. `lastIndex`
-   * then stays at the placeholder, even if a result is recorded later.
-   */
-  hasMarker?: boolean;
-  endsWithMarker?: boolean;
-  /** The fingerprints of all entries of the call. `signatures` caches their parsed form. */
-  fingerprints: string[];
-  signatures?: Signature[];
-  /** The index of the call's last entry, even if it has a marker. */
-  newestIndex: number;
-  hasResult?: boolean;
-  hasStart?: boolean;
-  /** Whether a worker has started the step as a strict one since an operator last retried the task. */
-  hasStartOfWorker?: boolean;
-  /** The kind of the call's last entry, if that is a start. */
-  openStart?: Start | undefined;
-}
 
 /** A replayed step that differs from its entry, and follows an answer of `patched` which the code had not asked for. */
 interface ChangedAfterPatch {
@@ -197,17 +171,7 @@ export class Path {
       fingerprints: [],
     };
     if (!earlier && kind === "step") this.patches.addStep(name);
-    // A start that a retry has kept is a marker only if the retry has kept nothing else of its step.
-    if (recorded.openStart === "fromRetry" && recorded.newestIndex === recorded.lastIndex && start !== "ofWorker")
-      recorded.hasMarker = false;
-    if (!recorded.hasMarker) recorded.lastIndex = index;
-    recorded.hasMarker ||= isMarker;
-    recorded.endsWithMarker = isMarker;
-    recorded.newestIndex = index;
-    recorded.hasResult ||= tag === "step" && !isAgain;
-    recorded.openStart = start;
-    if (start) recorded.hasStart = true;
-    if (start === "ofWorker") recorded.hasStartOfWorker = true;
+    addEntry(recorded, { index, isMarker, isResult: tag === "step" && !isAgain, start });
     this.#recorded.set(key, recorded);
     if (this.#asked.has(key)) return;
 
@@ -280,10 +244,7 @@ export class Path {
       else if (hasOtherFunction) this.#replacedAfterPatch.push({ patch, step: recorded });
     }
     if (!isStrict(recorded) && !(step.isStrict && recorded.hasResult)) return;
-    let hasOtherArguments = hashIn(old) !== hashIn(call.fingerprint);
-    // A deploy that makes a step strict may have to remove an argument, such as a timestamp.
-    if (!isStrict(recorded))
-      hasOtherArguments &&= !!hashIn(old) && !!hashIn(call.fingerprint) && !isAlike(old, call.fingerprint);
+    const hasOtherArguments = contradicts(recorded, call.fingerprint);
     // If a deploy has removed one of several steps with this name, only its function tells this one from the others.
     if (!hasOtherArguments && !(hasOtherFunction && this.renames.hasLostPlace(unnumbered(call.name)))) return;
     const difference = hasOtherArguments ? "other arguments" : "another function";
@@ -636,11 +597,6 @@ export class Path {
 
 export function hasEffect(kind: string): boolean {
   return kind === "step" || kind === "spawn" || kind === "defer";
-}
-
-/** Whether each replay must reach the step with the same arguments. A retry lifts that for a step without a result. */
-function isStrict({ hasStart, hasStartOfWorker, hasResult }: RecordedCall): boolean {
-  return !!hasStartOfWorker || (!!hasStart && !!hasResult);
 }
 
 function submitAt(mark: number): PathCall {

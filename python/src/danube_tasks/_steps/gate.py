@@ -17,7 +17,8 @@ from .doubts import Doubts
 from .late import POLL_S
 from .log import StepLog
 from .loop_tasks import has_other_tasks
-from .path import START, Call, Recorded
+from .path import START, Call
+from .recorded import Recorded
 from .replay import Moment
 from .store import StepStore
 from .turns import let_branches_run

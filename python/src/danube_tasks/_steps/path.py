@@ -16,8 +16,7 @@ import re
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
-from functools import cached_property
+from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -25,8 +24,9 @@ from .exchanges import Exchanges
 from .fingerprint import Signature, has_other_target, hash_in, is_alike, is_of_agent, is_reordered, signature_of
 from .frontier import Frontier
 from .patches import Patches, place_before
+from .recorded import Recorded
 from .renames import Rename, Renames
-from .strict import Start, start_in
+from .strict import Start
 
 START = -1
 """The replay's log index (the mark) before any call has returned."""
@@ -90,64 +90,6 @@ class Call:
 def has_written_name(call: Call) -> bool:
     """Returns whether the call is a step whose name comes from the application, and not from the agent adapter."""
     return call.kind == "step" and not is_of_agent(call.stored_fingerprint)
-
-
-@dataclass(eq=False)
-class Recorded:
-    """The entries of one call, from the index `first` to `last`."""
-
-    kind: str
-    name: str
-    first: int
-    last: int
-    is_inserted: bool
-    fingerprints: set[str] = field(default_factory=set)
-    """The argument hashes of all tries of the call. Each try may have had other arguments, and its side effect."""
-    stored_fingerprint: str = ""
-    has_marker: bool = False
-    """Whether the step log has a placeholder (`again`) entry for the call: it may have run without recording a result.
-
-    `last` then stays at the placeholder's index, even if a result is recorded later.
-    """
-    ends_with_marker: bool = False
-    all_stored: set[str] = field(default_factory=set)
-    """The whole fingerprints of the call's entries, including those that have no arguments."""
-    newest: int = START
-    """The index of the call's last entry, even if it has a marker."""
-    newest_fingerprint: str = ""
-    has_result: bool = False
-    has_start: bool = False
-    has_start_of_worker: bool = False
-    """Whether a worker has started the step as a strict one since an operator last retried the task."""
-    open_start: Start | None = None
-    """The kind of the call's last entry, if that is a start."""
-
-    @property
-    def is_strict(self) -> bool:
-        """Whether each replay must reach the step with the same arguments. A retry lifts that for a step without a result."""
-        return self.has_start_of_worker or (self.has_start and self.has_result)
-
-    def add(self, entry: Any) -> None:
-        start = start_in(entry)
-        # A start that a retry has kept is a marker only if the retry has kept nothing else of its step.
-        if self.open_start is Start.FROM_RETRY and self.newest == self.last and start is not Start.OF_WORKER:
-            self.has_marker = False
-        self.ends_with_marker = entry.tag == "again" and start is not Start.OF_WORKER
-        if not self.has_marker:
-            self.last = entry.index
-            self.has_marker = self.ends_with_marker
-        self.is_inserted |= entry.is_inserted
-        self.newest = entry.index
-        self.newest_fingerprint = entry.fingerprint or self.newest_fingerprint
-        self.has_result |= entry.tag == "step"
-        self.open_start = start
-        if start:
-            self.has_start = True
-            self.has_start_of_worker |= start is Start.OF_WORKER
-
-    @cached_property
-    def signatures(self) -> list[Signature]:
-        return [signature_of(fingerprint) for fingerprint in self.all_stored or [""]]
 
 
 class _ChangedAfterPatch(NamedTuple):
@@ -306,11 +248,7 @@ class Path:
                 self._replaced_after_patch.append(_ChangedAfterPatch(patch, recorded))
         if not (recorded.is_strict or (is_strict and recorded.has_result)):
             return
-        has_other_arguments = hash_in(old) != hash_in(call.stored_fingerprint)
-        if not recorded.is_strict:
-            # A deploy that makes a step strict may have to remove an argument, such as a timestamp.
-            has_both = bool(hash_in(old) and hash_in(call.stored_fingerprint))
-            has_other_arguments &= has_both and not is_alike(old, call.stored_fingerprint)
+        has_other_arguments = recorded.has_other_arguments(call.stored_fingerprint)
         # If a deploy has removed one of several steps with this name, only its function tells this one from the others.
         if has_other_arguments or (has_other_function and self.renames.has_lost_place(unnumbered(call.name))):
             difference = "other arguments" if has_other_arguments else "another function"
