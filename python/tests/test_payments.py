@@ -230,6 +230,18 @@ class Patches(Deploying):
         self.ctx.signal("go")
         self.assertIsNone(await self.deploy(lambda ctx: ctx.step("other", quote, "other"), before))
 
+    async def test_a_later_step_is_held_if_it_is_strict_and_else_gets_a_warning(self):
+        def quoting(function, is_strict):
+            return lambda ctx: ctx.step("quote", step(strict=is_strict)(function), 12)
+
+        await self.wait_after(lambda ctx: ctx.patched("cents"), other, quoting(quote_cents, True))
+        self.assertEqual(await self.deploy(other, quoting(quote, True), "go"), OTHER_FUNCTION)
+        self.assertEqual(await self.deploy(other, quoting(lambda euros: euros, True), "go"), OTHER_FUNCTION)
+        await self.wait_after(lambda ctx: ctx.patched("cents"), other, quoting(quote_cents, False))
+        with self.assertLogs("danube_tasks") as logs:
+            self.assertIsNone(await self.deploy(other, quoting(quote, False), "go"))
+        self.assertIn("no longer asks for the patch `cents`", logs.output[0])
+
     async def test_an_anonymous_function_gets_a_warning(self):
         before, patched, _ = self.versions(lambda euros: quote(euros), lambda euros: quote_cents(euros))
         await self.deploy(patched)

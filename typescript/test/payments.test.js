@@ -151,6 +151,15 @@ describe("a patch that is no longer asked for", { concurrency: true }, () => {
     assert.deepEqual(order.paid, [12]);
   });
 
+  for (const strict of [true, false]) {
+    test(`a later step with another function is ${strict ? "held if it is strict" : "otherwise not held"}`, async () => {
+      const order = new Order();
+      const quoting = (fn) => (ctx) => ctx.step("quote", fn, { args: [12], strict });
+      await order.waitAfter((ctx) => ctx.patched("cents"), other, quoting(quoteCents));
+      assert.equal(await order.deploy(other, quoting(quote), "go"), strict ? OTHER_FUNCTION : undefined);
+    });
+  }
+
   test("a step that a false answer has kept cannot be skipped", async () => {
     const order = new Order();
     const patched = async (ctx) => (await ctx.patched("later")) || order.plain(12)(ctx);

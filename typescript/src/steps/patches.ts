@@ -1,8 +1,8 @@
 // Tracks the recorded answers of `ctx.patched` that the running code has not asked for. It does no I/O.
 //
 // A rollback and a correct clean-up both leave such an answer, so it is only evidence together with a step that has
-// changed. That step is the first one after the answer. A false answer is recorded at the end of the log, behind the
-// calls that the task had passed, so its entry names that step in its fingerprint.
+// changed. The first step after the answer is the strongest. A false answer is recorded at the end of the log, behind
+// the calls that the task had passed, so its entry names that step in its fingerprint.
 
 import { sha256 } from "./fingerprint.js";
 
@@ -15,6 +15,12 @@ interface Answer {
   place: string;
   /** The first step that begins after the answer's entry. */
   nextStep?: string;
+}
+
+export interface Unasked {
+  patch: string;
+  /** Whether no other step lies between the patch and the step in question. */
+  isDirect: boolean;
 }
 
 /** Returns the fingerprint of a false answer. `step` is the first step that the task has recorded beyond it, if any. */
@@ -51,13 +57,15 @@ export class Patches {
     return this.#unasked.has(name);
   }
 
-  /** Returns the unasked patches whose first step is `step`, which begins at the log index `firstIndex`. */
-  unaskedBefore(step: string, firstIndex: number): string[] {
-    return [...this.#unasked].filter(([, answer]) => precedes(answer, step, firstIndex)).map(([name]) => name);
+  /** Returns the unasked patches that may have guarded `step`, which begins at the log index `firstIndex`. */
+  unaskedBefore(step: string, firstIndex: number): Unasked[] {
+    return [...this.#unasked]
+      .filter(([, { index, isTrue }]) => index < firstIndex || !isTrue)
+      .map(([patch, answer]) => ({ patch, isDirect: directlyPrecedes(answer, step, firstIndex) }));
   }
 }
 
-function precedes({ index, isTrue, place, nextStep }: Answer, step: string, firstIndex: number): boolean {
+function directlyPrecedes({ index, isTrue, place, nextStep }: Answer, step: string, firstIndex: number): boolean {
   if (place && place !== PLACE_PREFIX) return place === placeBefore(step);
   // A false answer of release 0.3.0 has no place, so it may belong before any earlier step.
   return step === nextStep || (!isTrue && !place && firstIndex < index);

@@ -126,10 +126,10 @@ export class Path {
   readonly #exchanges = new Exchanges<RecordedCall>();
   /** The reasons to hold for strict steps that have changed, each with the index of the last entry that it concerns. */
   readonly #changedStrict = new Map<string, number>();
-  /** The steps after an unasked patch that now have another named function. */
+  /** The steps after an unasked patch whose change of function holds the task. */
   readonly #replacedAfterPatch: ChangedAfterPatch[] = [];
-  /** The steps after an unasked patch that have changed, and whose function is anonymous. */
-  readonly #editedAfterPatch: ChangedAfterPatch[] = [];
+  /** The steps after an unasked patch whose change gets only a warning, one for each name and patch. */
+  readonly #editedAfterPatch = new Map<string, ChangedAfterPatch>();
   /** The marks at which the handler has called `submitWithAck`. It has no entry, so it is judged at the return. */
   readonly #submitMarks = new Set<number>();
 
@@ -239,11 +239,14 @@ export class Path {
     const old = recorded?.fingerprints.at(-1);
     if (!recorded || !old || old === call.fingerprint) return;
     const hasOtherFunction = hasOtherTarget(old, call.fingerprint);
-    for (const patch of this.patches.unaskedBefore(recorded.name, recorded.firstIndex)) {
-      if (!step.hasNamedFunction) this.#editedAfterPatch.push({ patch, step: recorded });
-      else if (hasOtherFunction) this.#replacedAfterPatch.push({ patch, step: recorded });
+    const isGuarded = isStrict(recorded) || (step.isStrict && recorded.hasResult);
+    for (const { patch, isDirect } of this.patches.unaskedBefore(recorded.name, recorded.firstIndex)) {
+      if (hasOtherFunction && (isGuarded || (isDirect && step.hasNamedFunction)))
+        this.#replacedAfterPatch.push({ patch, step: recorded });
+      else if (hasOtherFunction || (isDirect && !step.hasNamedFunction))
+        this.#editedAfterPatch.set(`${quoted(recorded)} ${patch}`, { patch, step: recorded });
     }
-    if (!isStrict(recorded) && !(step.isStrict && recorded.hasResult)) return;
+    if (!isGuarded) return;
     const hasOtherArguments = contradicts(recorded, call.fingerprint);
     // If a deploy has removed one of several steps with this name, only its function tells this one from the others.
     if (!hasOtherArguments && !(hasOtherFunction && this.renames.hasLostPlace(unnumbered(call.name)))) return;
@@ -276,7 +279,7 @@ export class Path {
 
   /** Returns how steps after an unasked patch have changed, where that is too weak for a hold. */
   patchDoubts(): string[] {
-    return this.#editedAfterPatch
+    return [...this.#editedAfterPatch.values()]
       .filter(({ patch }) => this.patches.isUnasked(patch))
       .map(
         ({ patch, step }) =>

@@ -36,7 +36,7 @@ class Doubts:
         return [f"runs `{WITH_ACK}` {_skip_of(skipped.name)}"] if skipped else []
 
     def _unasked_patches(self) -> list[str]:
-        doubts = [doubt for doubt in dict.fromkeys(self._path.patch_doubts()) if doubt not in self._reported_patches]
+        doubts = [doubt for doubt in self._path.patch_doubts() if doubt not in self._reported_patches]
         self._reported_patches.update(doubts)
         return [f"{doubt}; its recorded value may mean something else" for doubt in doubts]
 

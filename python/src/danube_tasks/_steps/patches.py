@@ -1,13 +1,13 @@
 """Tracks the recorded answers of `ctx.patched` that the running code has not asked for. It does no I/O.
 
-A rollback and a correct clean-up both leave such an answer, so it is only evidence together with a step that has changed. That
-step is the first one after the answer. A false answer is recorded at the end of the log, behind the calls that the task had
+A rollback and a correct clean-up both leave such an answer, so it is only evidence together with a step that has changed. The
+first step after the answer is the strongest. A false answer is recorded at the end of the log, behind the calls that the task had
 passed, so its entry names that step in its fingerprint.
 """
 
 import hashlib
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 _PLACE_PREFIX = "before:"
 _PLACE_DIGITS = 16
@@ -26,11 +26,17 @@ class _Answer:
     next_step: str | None = None
     """The first step that begins after the answer's entry."""
 
-    def precedes(self, step: str, first: int) -> bool:
+    def directly_precedes(self, step: str, first: int) -> bool:
         if self.place not in ("", _PLACE_PREFIX):
             return self.place == place_before(step)
         # A false answer of release 0.3.0 has no place, so it may belong before any earlier step.
         return step == self.next_step or (not self.is_true and not self.place and first < self.index)
+
+
+class Unasked(NamedTuple):
+    patch: str
+    is_direct: bool
+    """Whether no other step lies between the patch and the step in question."""
 
 
 class Patches:
@@ -61,6 +67,7 @@ class Patches:
     def has_unasked_false(self) -> bool:
         return any(not answer.is_true for answer in self._unasked.values())
 
-    def unasked_before(self, step: str, first: int) -> list[str]:
-        """Returns the unasked patches whose first step is `step`, which begins at the log index `first`."""
-        return [name for name, answer in self._unasked.items() if answer.precedes(step, first)]
+    def unasked_before(self, step: str, first: int) -> list[Unasked]:
+        """Returns the unasked patches that may have guarded `step`, which begins at the log index `first`."""
+        earlier = ((name, answer) for name, answer in self._unasked.items() if answer.index < first or not answer.is_true)
+        return [Unasked(name, answer.directly_precedes(step, first)) for name, answer in earlier]

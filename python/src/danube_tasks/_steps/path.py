@@ -164,9 +164,10 @@ class Path:
         self._exchanges: Exchanges[Recorded] = Exchanges()
         # The reasons to hold for strict steps that have changed, each with the index of the last entry that it concerns.
         self._changed_strict: dict[str, int] = {}
-        # The steps after an unasked patch that now have another named function, and those that have changed in a weaker way.
+        # The steps after an unasked patch whose change of function holds the task.
         self._replaced_after_patch: list[_ChangedAfterPatch] = []
-        self._edited_after_patch: list[_ChangedAfterPatch] = []
+        # The unasked patches and the names of the steps after them whose change gets only a warning, as an ordered set.
+        self._edited_after_patch: dict[tuple[str, str], None] = {}
         # The marks at which the handler has called `submit_with_ack`.
         self._submit_marks: set[int] = set()
 
@@ -241,12 +242,13 @@ class Path:
         if not old or old == call.stored_fingerprint:
             return
         has_other_function = has_other_target(old, call.stored_fingerprint)
-        for patch in self.patches.unasked_before(recorded.name, recorded.first):
-            if not has_named_function():
-                self._edited_after_patch.append(_ChangedAfterPatch(patch, recorded))
-            elif has_other_function:
+        is_guarded = recorded.is_strict or (is_strict and recorded.has_result)
+        for patch, is_direct in self.patches.unasked_before(recorded.name, recorded.first):
+            if has_other_function and (is_guarded or (is_direct and has_named_function())):
                 self._replaced_after_patch.append(_ChangedAfterPatch(patch, recorded))
-        if not (recorded.is_strict or (is_strict and recorded.has_result)):
+            elif has_other_function or (is_direct and not has_named_function()):
+                self._edited_after_patch[patch, self._shown(recorded)] = None
+        if not is_guarded:
             return
         has_other_arguments = recorded.has_other_arguments(call.stored_fingerprint)
         # If a deploy has removed one of several steps with this name, only its function tells this one from the others.
@@ -277,7 +279,7 @@ class Path:
     def patch_doubts(self) -> list[str]:
         """Returns how steps after an unasked patch have changed, where that is too weak for a hold."""
         return [
-            f"replays `{self._shown(step)}` with other code or arguments, and no longer asks for the patch `{patch}`"
+            f"replays `{step}` with other code or arguments, and no longer asks for the patch `{patch}`"
             for patch, step in self._edited_after_patch
             if self.patches.is_unasked(patch)
         ]
