@@ -14,7 +14,7 @@ const TARGETS_MAX = 1_024;
 /** How many levels of a class instance are searched for a context. */
 const CONTEXT_DEPTH = 2;
 
-/** Marks a handler's context. It is never hashed, because its attempt and its other fields differ between deliveries. */
+/** Marks a handler's context. It is never hashed, because its fields differ between deliveries. */
 export const IS_CONTEXT = Symbol("context");
 
 /** Caches the hashes of recently used targets: the functions of steps, and the queues of spawns. */

@@ -291,7 +291,7 @@ export class Path {
     return this.#submitMarks.size ? this.maybeReplacedBy(submitAt(this.mark)) : undefined;
   }
 
-  /** Returns a divergence if the tasks of `submitWithAck` could repeat a recorded call that the replay has passed by. */
+  /** Returns a divergence if the tasks of `submitWithAck` could repeat a call that the replay has passed by. */
   submitDivergence(): Divergence | undefined {
     if (!this.#submitMarks.size || !this.#unused.size) return undefined;
     const call = submitAt(this.mark);
@@ -576,7 +576,7 @@ export class Path {
     const isAccepted = (old: RecordedCall) => this.#mayReplace(call, old);
     const inserted = this.#recorded.get(keyOf(call));
     const giveUp = (old: RecordedCall, doubts: string[]) => {
-      // If the accepted code still had a strict step, the call has not replaced it. A later deploy must not skip it either.
+      // If the accepted code still had a strict step, the call has not replaced it, and no later deploy may skip it.
       if (isStrict(old) && inserted && this.renames.hasKept(unnumbered(old.name), old.firstIndex, inserted.firstIndex))
         return;
       this.#unused.delete(old);
