@@ -58,7 +58,8 @@ async def refund(ctx: Context[Order]) -> None:
     print(f"order {ctx.data.number}: refunded {provider.void(ctx.data)} EUR")
 
 
-@workflow("orders")
+# A bug in this handler holds the order until a deploy fixes it. Failing would refund an order that may have shipped.
+@workflow("orders", on_error="hold")
 async def fulfil(ctx: Context[Order]) -> str:
     # This comes first, because a charge that fails or is interrupted may still have taken the money.
     await ctx.defer("refund", refund, ctx.data, on=("failed", "cancelled"))

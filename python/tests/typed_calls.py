@@ -21,6 +21,7 @@ from danube_tasks import (
     run,
     step,
     worker,
+    workflow,
 )
 from danube_tasks.testing import TestContext
 
@@ -221,3 +222,8 @@ async def sessions(client: Client, blocking: SyncClient, ctx: Context[Email], sy
 
 async def session_without_result(ctx: Context[int]) -> None:
     return await ctx.continue_with(1)
+
+
+workflow("orders", on_error="hold")
+workflow("orders", on_error="park")  # type: ignore[call-overload]
+worker("orders", on_error="hold")  # type: ignore[call-overload]

@@ -10,6 +10,7 @@ import { type DataAnd, type Given, type Named, nameOf, Queue, resolve, type Targ
 import { StepRun } from "./steps/branches.js";
 import { never } from "./steps/call.js";
 import { Steps } from "./steps/calls.js";
+import { HeldOnError, holdFor, markHold } from "./steps/error-holds.js";
 import type { Child, DeferOptions, JoinOptions, ParentEnd } from "./steps/children.js";
 import { IS_CONTEXT } from "./steps/fingerprint.js";
 import type { OptionsWithArgs, StepFunction, StepOptions } from "./steps/function.js";
@@ -73,7 +74,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
   /** @internal */
   workflow: WorkflowPolicy | undefined;
   /**
-   * Whether the log says that the task has failed. That entry would renew the retries, so the nack must be permanent.
+   * Whether the log says that the task has failed, or an operator has accepted that. An entry would renew the retries,
+   * so the nack must be permanent.
    * @internal
    */
   hasFailedForGood = false;
@@ -458,7 +460,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
     }
     // Check the step log even if the handler has made no durable call, because it may have skipped recorded ones.
     const checksLog = this.#delivery.message.steps && (this.workflow ?? this.#delivery.host?.dryRun);
-    if (this.#steps || checksLog) await this.#finishSteps(this.#ownSteps(), ending);
+    const mayHold = ending.status === "rejected" && this.workflow?.holdsOnError;
+    if (this.#steps || checksLog || mayHold) await this.#finishSteps(this.#ownSteps(), ending);
     if (this.parked?.isHold) throw this.parked;
     if (ending.status === "rejected") throw ending.reason;
     return ending.value;
@@ -542,6 +545,20 @@ export class Context<T = unknown> extends StoredMessage<T> {
    */
   noteUnfitData(): void {
     if (this.workflow && FIRST_TASK in this.attributes) this.#ownSteps().run.log.path.hasUnfitState = true;
+  }
+
+  /**
+   * Holds the task in place of an error that would end it, if the workflow asks for that.
+   * @internal
+   */
+  holdOnError(error: unknown): void {
+    if (!this.workflow?.holdsOnError || this.parked || this.cancelled || isRequest(this.attributes)) return;
+    const { run } = this.#ownSteps();
+    // An error before the first entry may be due to bad input. A successor's data comes from the workflow itself.
+    if (!run.log.nextIndex && !(FIRST_TASK in this.attributes)) return;
+    const hold = holdFor(error, this.#endsTask(error), run);
+    if (hold === "accepted") this.hasFailedForGood = true;
+    else this.parked = hold;
   }
 
   /** @internal */
@@ -648,6 +665,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
       this.parked = undefined;
       throw error;
     }
+    if (ending.status === "rejected") this.holdOnError(ending.reason);
+    if (this.parked instanceof HeldOnError) await markHold(steps.run);
     if (ending.status === "rejected" && steps.run.log.nextIndex && this.#endsWorkflow(ending.reason)) {
       await steps.recordFailure(ending.reason);
       this.hasFailedForGood = true;

@@ -51,5 +51,5 @@ export type { OutputEvent, OutputOptions, OutputUrlOptions } from "./messaging/t
 export type { SignalOptions, StepEntry } from "./messaging/task-steps.js";
 export type { Logger } from "./transport/log.js";
 export { worker, workflow } from "./worker.js";
-export type { Worker, WorkerOptions } from "./worker.js";
+export type { Worker, WorkerOptions, WorkflowOptions } from "./worker.js";
 export type { Working } from "./workers/group.js";

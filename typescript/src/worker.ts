@@ -47,8 +47,20 @@ type EventOptions = Optional<{
 
 export type WorkerOptions<T = unknown> = Optional<TaskOptions<T> & EventOptions>;
 
+type ErrorOptions = Optional<{
+  /**
+   * With "hold", an error outside steps that has used up the retries holds the task until a deploy fixes it, and so
+   * does a recorded value that does not fit its type. A `PermanentError`, such as `StepFailed`, still fails the task,
+   * as does an error before anything is recorded. The default is "fail".
+   */
+  onError: "fail" | "hold";
+}>;
+
+export type WorkflowOptions<T = unknown> = WorkerOptions<T> & ErrorOptions;
+
 /** Calling a worker with a context calls its handler. A client can submit a `T` to it, and gets an `R`. */
-export interface Worker<R = unknown, T = unknown> extends Readonly<TaskOptions>, Readonly<EventOptions> {
+export interface Worker<R = unknown, T = unknown>
+  extends Readonly<TaskOptions>, Readonly<EventOptions>, Readonly<ErrorOptions> {
   (ctx: Context): Promise<R>;
   /** Carries the data and result types for the compiler. It does not exist at run time. */
   "~types"?(data: T): R;
@@ -64,13 +76,13 @@ export interface Worker<R = unknown, T = unknown> extends Readonly<TaskOptions>,
   /** @internal */
   readonly policy: WorkflowPolicy | undefined;
   /** The options as they were given. */
-  readonly options: Readonly<WorkerOptions>;
+  readonly options: Readonly<WorkflowOptions>;
   /** Returns a reference to the task named `text` in this worker's queue. */
   named(text: string): TaskName<T, R>;
 }
 
 type Handler<T, R> = (ctx: Context<T>) => R | Promise<R>;
-type Definition<T, R> = [Handler<T, R>] | [WorkerOptions<T>, Handler<T, R>];
+type Definition<T, R> = [Handler<T, R>] | [WorkflowOptions<T>, Handler<T, R>];
 
 /**
  * Makes a function the worker of a topic, a pattern or a `Queue`. Its return value is the task's result. An exception
@@ -100,13 +112,13 @@ export function worker<T, R>(queue: string | Queue<T, R>, ...rest: Definition<T,
 export function workflow<T = unknown, R = unknown>(topic: string, handler: Handler<T, R>): Worker<R, T>;
 export function workflow<T = unknown, R = unknown>(
   topic: string,
-  options: WorkerOptions<T>,
+  options: WorkflowOptions<T>,
   handler: Handler<T, R>,
 ): Worker<R, T>;
 export function workflow<T, R>(queue: Queue<T, R>, handler: Handler<Given<T>, Given<R>>): Worker<R, T>;
 export function workflow<T, R>(
   queue: Queue<T, R>,
-  options: WorkerOptions<Given<T>>,
+  options: WorkflowOptions<Given<T>>,
   handler: Handler<Given<T>, Given<R>>,
 ): Worker<R, T>;
 export function workflow<T, R>(queue: string | Queue<T, R>, ...rest: Definition<T, R>): Worker<R, T> {
@@ -114,7 +126,7 @@ export function workflow<T, R>(queue: string | Queue<T, R>, ...rest: Definition<
 }
 
 function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRules: boolean): Worker<R, T> {
-  const [given, handler]: [WorkerOptions<T>, Handler<T, R>] = rest.length === 1 ? [{}, rest[0]] : rest;
+  const [given, handler]: [WorkflowOptions<T>, Handler<T, R>] = rest.length === 1 ? [{}, rest[0]] : rest;
   if (typeof handler !== "function" || handler.constructor.name.includes("Generator")) {
     throw new TypeError("a handler is a function without `yield`: write worker(topic, options, (ctx) => ...)");
   }
@@ -123,12 +135,15 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
   const options = queue instanceof Queue ? withQueue(given, queue) : given;
   // `danube-tasks worker` wraps a workflow to override its options. The wrapper keeps the workflow's rules for replays.
   const wrapped = isWorker(handler) ? handler.policy : undefined;
+  const holdsOnError = options.onError === "hold";
+  if (holdsOnError && !hasRules && !wrapped?.holdsOnError) throw new TypeError('onError: "hold" needs a `workflow`');
   const policy = hasRules
     ? {
         options: { ...options },
         names: stepNamesOf(handler, workflow),
         source: String(handler),
         recentHolds: new RecentHolds(),
+        holdsOnError,
       }
     : wrapped;
   const call = async (ctx: Context) => {
@@ -158,13 +173,13 @@ export function isWorker(value: unknown): value is Worker {
   return typeof value === "function" && "topic" in value && "options" in value;
 }
 
-function withQueue<T>(options: WorkerOptions<T>, { topic, subscription, dataType }: Queue<T>): WorkerOptions<T> {
+function withQueue<T>(options: WorkflowOptions<T>, { topic, subscription, dataType }: Queue<T>): WorkflowOptions<T> {
   if ((options.subscription ?? subscription) !== subscription)
     throw new RangeError(`the Queue ${topic} has the subscription "${subscription}"; give the other one to the Queue`);
   return { ...options, subscription, dataType: options.dataType ?? dataType };
 }
 
-function checkOptions(options: WorkerOptions): void {
+function checkOptions(options: WorkflowOptions): void {
   checkNames(options, [
     "concurrency",
     "subscription",
@@ -178,7 +193,10 @@ function checkOptions(options: WorkerOptions): void {
     "storeResult",
     "dataType",
     "readerVersion",
+    "onError",
   ]);
+  if (!["fail", "hold"].includes(options.onError ?? "fail"))
+    throw new RangeError(`onError is ${JSON.stringify(options.onError)}; write "fail" or "hold"`);
   checkWhole("concurrency", options.concurrency ?? 1, 1, LEASES_MAX);
   subscribingOf(options);
   checkTryOptions(options);

@@ -108,7 +108,11 @@ is<Receipt>()(tested);
 for await (const { data } of client.output<string>(task, { signal: AbortSignal.timeout(1) })) is<string[]>()(data);
 
 declare function deliver(email: Email, copies: number): Promise<Receipt>;
-workflow(emails, { retries: 2 }, async (ctx) => {
+// @ts-expect-error Only a workflow can hold its task.
+worker("orders", { onError: "hold" }, () => 1);
+// @ts-expect-error There is no such choice.
+workflow("orders", { onError: "park" }, () => 1);
+workflow(emails, { retries: 2, onError: "hold" }, async (ctx) => {
   await ctx.defer("apologize", send, ctx.data, { on: ["failed"] });
   // @ts-expect-error
   await ctx.defer("apologize", send, 1);

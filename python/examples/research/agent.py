@@ -18,7 +18,7 @@ async def search(ctx: Context[str]) -> str:
     return await model.search(ctx.data)
 
 
-@workflow("research", concurrency=8, retries=5, backoff=0.1)
+@workflow("research", concurrency=8, retries=5, backoff=0.1, on_error="hold")
 async def research(ctx: Context[str]) -> str | None:
     plan = await ctx.step("plan", generate, ctx, "plan", [ctx.data])
     findings = await ctx.join(await ctx.spawn_many("ask", search, plan.splitlines()))

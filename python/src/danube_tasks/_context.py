@@ -499,7 +499,9 @@ class Context(MessageFields, Generic[T]):
         # The weak reference avoids a reference cycle, so that a finished task's payload and step log are freed at once.
         on_record = partial(_renew_retries, weakref.ref(self))
         is_named = self.task_name is not None
-        created = Steps(self.id, self.attempt, self._step_store(), self._main_branch, on_record, self._policy, is_named)
+        is_successor = FIRST_TASK_ATTRIBUTE in self.attributes
+        store = self._step_store()
+        created = Steps(self.id, self.attempt, store, self._main_branch, on_record, self._policy, is_named, is_successor)
         # `setdefault` keeps a single `Steps` object if several threads of the handler create one at the same time.
         steps: Steps = vars(self).setdefault("_steps", created)
         if self._is_shutting_down:

@@ -32,7 +32,7 @@ from ._wire import Message, Settle
 from ._wire import StepEntry as EntryMessage
 from ._worker import Worker
 from ._workers.call import run_blocking_to_end, run_to_end
-from ._workers.outcome import Failure, Held, Outcome, Parked, Success, of_exception, of_return
+from ._workers.outcome import Failure, Held, HeldOnError, Outcome, Parked, Success, of_exception, of_return
 
 R = TypeVar("R")
 
@@ -167,7 +167,7 @@ class TestContext(Context[Any]):
     async def run(self, worker: Worker[Any, R], *, replay: bool = False) -> R:
         """Calls a handler until it has ended, and skips the time of its waits. After an error, another call is the next attempt.
 
-        It raises `Parked` if nothing would end a wait, and `Held` if a workflow leaves its recorded path.
+        It raises `Parked` if nothing would end a wait, and `Held` if a broker would hold the task.
         With `replay`, the handler also runs from the top after each entry.
         """
         if not isinstance(worker, Worker):
@@ -186,7 +186,7 @@ class TestContext(Context[Any]):
                     self._publish_deferred("done")
                 return result
             except Held as held:
-                if used:
+                if used and not isinstance(held, HeldOnError):
                     raise AssertionError(f"the handler is not replay-safe: it {held.reason}") from None
                 raise
             except Parked as parked:
@@ -197,7 +197,8 @@ class TestContext(Context[Any]):
                     raise
             except Exception as error:
                 self._has_failed = True
-                if isinstance(failure := of_exception(error), Failure) and self._is_final(failure):
+                is_accepted = delivery._steps and delivery._steps.error_holds.is_accepted
+                if is_accepted or (isinstance(failure := of_exception(error), Failure) and self._is_final(failure)):
                     self._publish_deferred("failed")
                 raise
 

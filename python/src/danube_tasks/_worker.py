@@ -9,6 +9,7 @@ from functools import cache, cached_property, partial
 from typing import (
     TYPE_CHECKING,
     Any,
+    Literal,
     Protocol,
     TypeAlias,
     TypedDict,
@@ -36,6 +37,7 @@ from ._values.versions import ReaderVersion, checked_reader_version
 from ._workers.outcome import Review
 
 Function = Callable[[Any], Any]
+OnError = Literal["fail", "hold"]
 
 
 @dataclass(frozen=True)
@@ -66,6 +68,7 @@ class Worker(Declaration[T_co, R_co]):
     start: str | int | date | None = None
     key_filters: Sequence[str] = ()
     reader_version: ReaderVersion | None = None
+    on_error: OnError = "fail"
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "concurrency", whole(self.concurrency))
@@ -76,6 +79,7 @@ class Worker(Declaration[T_co, R_co]):
         object.__setattr__(self, "key_filters", checked_filters(self.key_filters))
         object.__setattr__(self, "reader_version", checked_reader_version(self.reader_version))
         consumer_fields(self.type, self.start, self.key_filters)
+        _check_on_error(self.on_error, self.is_workflow)
         if self.is_workflow and not self._step_names:
             object.__setattr__(self, "_step_names", step_names_of(self.function))
 
@@ -86,7 +90,10 @@ class Worker(Declaration[T_co, R_co]):
     @cached_property
     def _policy(self) -> StepPolicy | None:
         """The defaults for the steps of a workflow."""
-        return replace(policy_of(self.retries, self.backoff, self.timeout), names=self._step_names) if self.is_workflow else None
+        if not self.is_workflow:
+            return None
+        policy = policy_of(self.retries, self.backoff, self.timeout)
+        return replace(policy, names=self._step_names, holds_on_error=self.on_error == "hold")
 
     def __call__(self, ctx: Context[Any] | SyncContext[Any]) -> Any:
         if isinstance(ctx, SyncContext):
@@ -122,6 +129,10 @@ class _WorkerOptions(TypedDict, total=False):
     start: str | int | date | None
     key_filters: Sequence[str]
     reader_version: ReaderVersion | None
+
+
+class _WorkflowOptions(_WorkerOptions, total=False):
+    on_error: OnError
 
 
 if TYPE_CHECKING:
@@ -179,9 +190,9 @@ def worker(
 
 
 @overload
-def workflow(topic: str, **options: Unpack[_WorkerOptions]) -> "_Decorator": ...
+def workflow(topic: str, **options: Unpack[_WorkflowOptions]) -> "_Decorator": ...
 @overload
-def workflow(topic: "Queue[T, R]", **options: Unpack[_WorkerOptions]) -> "Callable[[_Handler[T, R]], Worker[T, R]]": ...
+def workflow(topic: "Queue[T, R]", **options: Unpack[_WorkflowOptions]) -> "Callable[[_Handler[T, R]], Worker[T, R]]": ...
 def workflow(
     topic: str | Queue[Any, Any],
     *,
@@ -195,6 +206,7 @@ def workflow(
     start: str | int | date | None = None,
     key_filters: Sequence[str] = (),
     reader_version: ReaderVersion | None = None,
+    on_error: OnError = "fail",
 ) -> Callable[[Function], Worker[Any, Any]]:
     """Makes a function a `worker` whose replay does what the first run did, or holds the task and says why.
 
@@ -204,9 +216,14 @@ def workflow(
         retries: The further tries of each step, and the redeliveries after an error outside steps.
         backoff: The delay before the first of either, which then doubles.
         timeout: The limit for each try of a step. A delivery fails when it has run this long beyond the limit of its last try.
+        on_error: With "hold", an error outside steps that has used up the retries holds the task until a deploy fixes it, and
+            so does a recorded value that does not fit its type. A `PermanentError`, such as `StepFailed`, still fails the task,
+            as does an error before anything is recorded.
     """
+    _check_on_error(on_error, is_workflow=True)
     joining = {"type": type, "start": start, "key_filters": checked_filters(key_filters), "reader_version": reader_version}
-    return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, joining, is_workflow=True)
+    named = {**joining, "on_error": on_error}
+    return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, named, is_workflow=True)
 
 
 def _decorator(
@@ -217,7 +234,7 @@ def _decorator(
     backoff: Duration | None,
     timeout: Duration | None,
     store_result: bool,
-    joining: dict[str, Any],
+    named: dict[str, Any],
     is_workflow: bool,
 ) -> Callable[[Function], Worker[Any, Any]]:
     kind = "workflow" if is_workflow else "worker"
@@ -231,8 +248,8 @@ def _decorator(
         subscription = queue.subscription
     slots = whole(concurrency)
     _check_options(slots, whole(retries), backoff, timeout)
-    consumer_fields(joining["type"], joining["start"], joining["key_filters"])
-    checked_reader_version(joining["reader_version"])
+    consumer_fields(named["type"], named["start"], named["key_filters"])
+    checked_reader_version(named["reader_version"])
 
     def make(function: Function) -> Worker[Any, Any]:
         inner = inspect.unwrap(function)
@@ -249,7 +266,7 @@ def _decorator(
         options = (slots, subscription, retries, backoff, timeout, store_result)
         is_declared = not isinstance(concurrency, _Default)
         types = (data_type, result_type)
-        return Worker(function, name, *options, is_blocking, *types, is_declared, queue, is_workflow=is_workflow, **joining)
+        return Worker(function, name, *options, is_blocking, *types, is_declared, queue, is_workflow=is_workflow, **named)
 
     return make
 
@@ -259,13 +276,20 @@ class _Default(int):
 
 
 worker.__kwdefaults__ = {**(worker.__kwdefaults__ or {}), "concurrency": _Default(1)}
-workflow.__kwdefaults__ = dict(worker.__kwdefaults__)
+workflow.__kwdefaults__ = {**(workflow.__kwdefaults__ or {}), **worker.__kwdefaults__}
 
 
 def _check_options(concurrency: int, retries: int | None, backoff: Duration | None, timeout: Duration | None) -> None:
     if not hasattr(concurrency, "__index__") or concurrency < 1:
         raise ValueError(f"concurrency is {concurrency!r}; a worker runs 1 task at a time, or a larger whole number")
     policy_of(retries, backoff, timeout)
+
+
+def _check_on_error(on_error: OnError, is_workflow: bool) -> None:
+    if on_error not in get_args(OnError):
+        raise ValueError(f'on_error is {on_error!r}; write "fail" or "hold"')
+    if on_error == "hold" and not is_workflow:
+        raise ValueError('on_error="hold" needs a @workflow')
 
 
 def _data_type(function: Function, local_names: dict[str, Any], queue: Queue[Any, Any] | None) -> Any:

@@ -192,6 +192,11 @@ export class Path {
     this.#accepted.set(reason, entriesBefore);
   }
 
+  /** Returns the reasons that an operator has accepted after the handler wrote `entries` step log entries. */
+  acceptedSince(entries: number): string[] {
+    return [...this.#accepted].filter(([, written]) => written >= entries).map(([reason]) => reason);
+  }
+
   hasEntries(call: PathCall): boolean {
     return this.#recorded.has(keyOf(call));
   }

@@ -31,4 +31,6 @@ export interface WorkflowPolicy {
   /** The source of the handler's function. */
   source?: string;
   recentHolds: RecentHolds;
+  /** Whether the workflow has `onError: "hold"`. */
+  holdsOnError: boolean;
 }

@@ -11,6 +11,7 @@ import type { StepRun } from "./branches.js";
 import { Abandoned, type Call, never, throwIfCancelled } from "./call.js";
 import { Branch, placesOf, register } from "./contest.js";
 import { Doubts } from "./doubts.js";
+import { asMisfit } from "./error-holds.js";
 import { Gate } from "./gate.js";
 import type { End } from "./path.js";
 import { type ChildPlace, type Moment, StepNames, type Tag } from "./replay.js";
@@ -241,7 +242,7 @@ export class CallTracker {
     } catch (error) {
       const { message, cause } = asError(error);
       this.run.host.dryRun?.misfit(tag, step, message);
-      throw new InvalidPayload(`step ${JSON.stringify(step)}: ${message}`, { cause });
+      throw asMisfit(new InvalidPayload(`step ${JSON.stringify(step)}: ${message}`, { cause }));
     }
   }
 

@@ -4,11 +4,12 @@ import type { Context } from "../context.js";
 import { logFields, runAsTask } from "../current.js";
 import { asError, type Parked } from "../errors.js";
 import type { Outcome } from "../messaging/requests.js";
+import { HeldOnError } from "../steps/error-holds.js";
 import type { Log } from "../transport/log.js";
 import type { Actions } from "../transport/wire.js";
 import { toBase64 } from "../values/codec.js";
 import type { Worker } from "../worker.js";
-import { callHandler, reportFailure } from "./call.js";
+import { callHandler, reportFailure, reportHold } from "./call.js";
 import { failureOf, framesOf, reasonOf } from "./outcome.js";
 import { onStrayError } from "./strays.js";
 
@@ -34,6 +35,7 @@ export function attempt(worker: Worker, ctx: Context, logger: Log): Promise<Verd
       const failure = failureOf(error);
       failure.permanent ||= ctx.hasFailedForGood;
       if (!hasEnded && !ctx.cancelled && !ctx.parked) reportFailure(logger, ctx, failure, error);
+      if (!hasEnded && ctx.parked instanceof HeldOnError) reportHold(logger, ctx, ctx.parked);
       end({ failure });
     };
     onStrayError(ctx, (error) => {
@@ -41,6 +43,7 @@ export function attempt(worker: Worker, ctx: Context, logger: Log): Promise<Verd
       if (ctx.parked?.wait && [error, (Object(error) as Error).cause].includes(ctx.parked)) return;
       if (hasEnded || ctx.cancelled || ctx.parked) logLateError(logger, ctx, error);
       if (hasEnded) return;
+      ctx.holdOnError(error);
       fail(error);
       interrupt(ctx, asError(error));
     });

@@ -6,11 +6,12 @@ import { flushLogs, flushMetrics, flushSpans, registeredSdk } from "../messaging
 import { inProcessSpan } from "../messaging/tracing.js";
 import { handlerMiddleware } from "../middleware.js";
 import { sentry } from "../sentry.js";
+import type { HeldOnError } from "../steps/error-holds.js";
 import { afterReading, Deferred } from "../transport/async.js";
 import type { Log } from "../transport/log.js";
 import type { Failure } from "../transport/wire.js";
 import type { Worker } from "../worker.js";
-import { framesOf, reasonOf } from "./outcome.js";
+import { failureOf, framesOf, reasonOf } from "./outcome.js";
 
 const FLUSH_MS = 2_000;
 
@@ -33,14 +34,33 @@ export function callHandler(worker: Worker, ctx: Context): Promise<unknown> {
 
 /** Logs a failed attempt, and reports a final one to Sentry. Call it once per attempt. */
 export function reportFailure(logger: Log, ctx: Context, failure: Failure, thrown?: unknown): void {
+  const isFinal = failure.permanent || ctx.isLastAttempt;
+  report(ctx, () => logFailure(logger, ctx, failure), isFinal ? { failure, thrown } : undefined);
+}
+
+/**
+ * Logs the error for which a task is held. Held tasks are delivered again and again, so each type of error gets a stack
+ * trace and a Sentry event only once a minute.
+ */
+export function reportHold(logger: Log, ctx: Context, { reason, cause }: HeldOnError): void {
+  const failure = failureOf(cause);
+  const subject = `error ${failure.type}`;
+  const isNew = !ctx.workflow?.recentHolds.has(subject);
+  ctx.workflow?.recentHolds.add(subject);
+  const frames = isNew ? framesOf(failure) : [];
+  const log = () => logger.error(`task ${ctx.id} is held: it ${reason}`, logFields(ctx), frames);
+  report(ctx, log, isNew ? { failure, thrown: cause } : undefined);
+}
+
+/** Calls `log` within the task's Sentry scope, after it has sent `captured` there. */
+function report(ctx: Context, log: () => void, captured: { failure: Failure; thrown: unknown } | undefined): void {
   const reporter = sentry;
-  const log = () => logFailure(logger, ctx, failure);
-  const report = () => {
-    if (failure.permanent || ctx.isLastAttempt) reporter?.capture(ctx, failure, thrown);
+  const captureAndLog = () => {
+    if (captured) reporter?.capture(ctx, captured.failure, captured.thrown);
     reporter?.muted(log);
   };
   try {
-    runAsTask(ctx, () => (reporter ? reporter.inScope(ctx, report) : log()));
+    runAsTask(ctx, () => (reporter ? reporter.inScope(ctx, captureAndLog) : log()));
   } catch {
     // A logger that throws must not keep the attempt from ending.
   }

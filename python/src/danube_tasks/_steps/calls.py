@@ -23,6 +23,7 @@ from .child_schemas import ChildSchemas
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
 from .continuing import CONTINUE, Continuing, nearly_full
 from .entries import check_name, failure_step, json_step
+from .error_holds import ErrorHolds, as_misfit
 from .fingerprint import fingerprint_of, fingerprint_of_items, hash_in
 from .function import warn_of_opaque_arguments
 from .gate import Gate
@@ -59,6 +60,7 @@ class Steps:
         on_record: Callable[[], None],
         policy: StepPolicy | None,
         is_named: bool,
+        is_successor: bool,
     ) -> None:
         self.is_workflow = policy is not None
         self.log = StepLog(task, store, on_record, self.is_workflow)
@@ -75,6 +77,7 @@ class Steps:
         self._gate = Gate(task, self.log, self._branches, self.is_workflow, store, attempt)
         self._tries = Tries(task, self.log, store)
         self._waits = Waits(task, self.log, self._branches, store, self.is_workflow)
+        self.error_holds = ErrorHolds(attempt, self.log, self._branches, store, is_successor)
         self.continuing = Continuing(self._replay, is_named)
         self.schemas = ChildSchemas(store)
         self._unwaits: list[Any] = []
@@ -462,6 +465,8 @@ class Steps:
             if not is_interrupted:
                 await self.log.drain(has_running_calls=self._branches.running > 0)
                 self._gate.close()
+            if error is not None and self._policy and self._policy.holds_on_error and not self._branches.is_parked:
+                await self.error_holds.hold_for(error, is_final)
             if self.is_workflow and isinstance(error, Exception) and not self._branches.is_parked:
                 await self._record_end(of_exception(error), is_final)
         finally:
@@ -505,7 +510,7 @@ class Steps:
         """Returns the failure with the name of the durable call that has raised it. Call it after `end`."""
         # Recording the final failure in the step log has reset the task's retry count. Mark the failure as permanent, so that the
         # broker does not retry the task.
-        is_permanent = failure.is_permanent or self._has_failed_for_good
+        is_permanent = failure.is_permanent or self._has_failed_for_good or self.error_holds.is_accepted
         return replace(failure, step=self._origin.name if self._origin else "", is_permanent=is_permanent)
 
     def entries_for_ack(self) -> bytes:
@@ -645,7 +650,7 @@ class Steps:
     def _misfit(self, tag: str, name: str, message: str) -> Exception:
         if self._store.dry_run:
             self._store.dry_run.misfit(tag, name, message)
-        return self._raised_by(tag, name, InvalidPayload(message), is_recorded=False)
+        return self._raised_by(tag, name, as_misfit(InvalidPayload(message)), is_recorded=False)
 
     async def _admit_children(self, call: Call, topic: str, items: Sequence[Any], build: Build) -> Iterator[Any]:
         """Returns the step log entries that spawn the child tasks, or raises `Held` if the spawn diverges from the log.
@@ -686,7 +691,7 @@ class Steps:
 
     async def _record_end(self, failure: Failure | Parked, is_final: Callable[[Failure], bool]) -> None:
         """Records in the step log which failure has ended the task, for use when an operator retries the task."""
-        if not (self._replay.next_index and isinstance(failure, Failure) and is_final(failure)):
+        if not (self._replay.next_index and isinstance(failure, Failure) and is_final(self.explain(failure))):
             return
         step = json_step("failed", "handler", {})
         if (origin := self._origin) and origin.is_recorded:

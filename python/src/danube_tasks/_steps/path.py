@@ -207,6 +207,10 @@ class Path:
         """Notes that an operator has accepted the divergence `reason` after the handler wrote `entries` step log entries."""
         self._accepted[reason] = entries
 
+    def accepted_since(self, entries: int) -> list[str]:
+        """Returns the reasons that an operator has accepted after the handler wrote `entries` step log entries."""
+        return [reason for reason, written in self._accepted.items() if written >= entries]
+
     def ask(self, kind: str, name: str, stored_fingerprint: str, mark: int) -> Call:
         fingerprint = self._recorded_hash(kind, name, stored_fingerprint)
         call = self._asked[kind, name] = Call(kind, name, mark, fingerprint, stored_fingerprint=stored_fingerprint)

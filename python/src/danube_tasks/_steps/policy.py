@@ -23,6 +23,8 @@ class StepPolicy:
     is_strict: bool = False
     names: tuple[str, ...] = field(default=(), compare=False)
     """The step names that were found in a workflow's source. Only the workflow's default policy has them."""
+    holds_on_error: bool = False
+    """Whether the workflow has `on_error="hold"`. Only its default policy says so."""
 
     def over(self, defaults: "StepPolicy | None") -> "StepPolicy":
         if defaults is None:

@@ -14,7 +14,7 @@ from .._sentry import sentry
 from .._transport.io import block, log
 from .._worker import Worker
 from .logs import add_task_to_records
-from .outcome import Failure, application_frames
+from .outcome import Failure, HeldOnError, application_frames, of_exception
 
 FLUSH_S = 2.0
 # `FLUSH_S` is counted in this many short waits, so that a pause of the whole process uses up only one.
@@ -112,6 +112,24 @@ def report_failure(ctx: Context[Any], failure: Failure, error: BaseException | N
                 reporter.capture(ctx, failure, error)
         with reporter.muted() if reporter else nullcontext():
             _log_failure(ctx, failure, error, note)
+
+
+def report_hold(ctx: Context[Any], held: HeldOnError) -> None:
+    """Logs the error for which a task is held.
+
+    Held tasks are delivered again and again, so each type of error gets a traceback and a Sentry event only once a minute.
+    """
+    error = held.__cause__
+    if error is None or not isinstance(failure := of_exception(error), Failure):
+        return
+    reporter = sentry()
+    with suppress(Exception), CurrentTask(ctx), reporter.scope(ctx) if reporter else nullcontext():
+        is_new = ctx._own_steps().error_holds.is_new(failure.type)
+        if reporter and is_new:
+            reporter.capture(ctx, failure, error)
+        shown = (type(error), error, application_frames(error)) if is_new else None
+        with reporter.muted() if reporter else nullcontext():
+            log.error("task %s is held: it %s", ctx.id, held.reason, exc_info=shown)
 
 
 def _log_failure(ctx: Context[Any], failure: Failure, error: BaseException | None, note: str) -> None:

@@ -16,8 +16,8 @@ from .._transport.io import io_thread, log, own_mailbox, wake_thread
 from .._values.codec import REFUSALS, content_type_of, received
 from .._values.sizes import VALUE_LEN_MAX, result_len_max
 from .._worker import Worker
-from .call import call_blocking_handler, call_handler, report_failure
-from .outcome import Failure, Outcome, Review, Success, of_exception, of_return
+from .call import call_blocking_handler, call_handler, report_failure, report_hold
+from .outcome import Failure, HeldOnError, Outcome, Review, Success, of_exception, of_return
 
 CONTENT_TYPE_LEN_MAX = 256
 # How long an interrupted handler is waited for at a shutdown, or before its child process is killed, in seconds.
@@ -165,4 +165,6 @@ def raised(job: Job, error: BaseException) -> Outcome:
         outcome = job.review(job.ctx.attempt, outcome, error)
     if isinstance(outcome, Failure) and not job.ctx.cancelled:
         report_failure(job.ctx, outcome, error)
+    elif isinstance(outcome, HeldOnError):
+        report_hold(job.ctx, outcome)
     return outcome

@@ -47,6 +47,10 @@ class Held(Parked):
     """Ends the handler of a workflow whose replay has diverged from its step log. The task tries again at growing intervals."""
 
 
+class HeldOnError(Held):
+    """Holds a task in place of its handler's error, which is the `__cause__`."""
+
+
 @dataclass(slots=True)
 class Success:
     payload: bytes
@@ -123,6 +127,11 @@ def mark_permanent(error: Exception) -> None:
 
 def _is_permanent(error: BaseException) -> bool:
     return isinstance(error, PermanentError) or _PERMANENT in vars(error)
+
+
+def permanent_errors(error: BaseException) -> list[BaseException]:
+    """Returns the error if it is permanent, or the permanent members of an exception group."""
+    return list(filter(_is_permanent, _leaves(error)))
 
 
 def of_exception(error: BaseException) -> Failure | Parked:
