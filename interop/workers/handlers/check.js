@@ -1,10 +1,10 @@
 // A task's data names its flow. With `DEPLOY=new`, each flow has the change that it is named after.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { Retry, run, worker, workflow } from "danube-tasks";
+import { PermanentError, Retry, run, worker, workflow } from "danube-tasks";
 import { QUEUE, record } from "./observed.js";
 
-const { DEPLOY, FAULT, PARTS, PLAIN } = process.env;
+const { DEPLOY, FAULT, PARTS, PLAIN, SUBSCRIPTION } = process.env;
 const IS_NEW = DEPLOY === "new";
 
 function effect(who = "") {
@@ -29,6 +29,33 @@ const flows = {
 
   async removed(ctx) {
     if (!IS_NEW) await ctx.step("notify", effect);
+  },
+
+  async moved(ctx) {
+    if (!IS_NEW) await ctx.step("charge", effect);
+    await ctx.wait("paid");
+    await ctx.step("charge_card", effect);
+  },
+
+  async retried(ctx) {
+    await ctx.step("quote", effect);
+    await ctx.wait("paid");
+    await ctx.step("charge", effect);
+    throw new PermanentError("out of stock");
+  },
+
+  async defers(ctx) {
+    await ctx.defer("refund", IS_NEW ? `${PARTS}-new` : PARTS);
+    await ctx.defer("mail", `${PARTS}-elsewhere`);
+    await ctx.defer("follow up", IS_NEW ? `${PARTS}-new` : QUEUE);
+  },
+
+  async widened(ctx) {
+    const valueType = (value) => {
+      if (!IS_NEW && !Number.isInteger(value)) throw new TypeError("expected an integer");
+      return value;
+    };
+    await ctx.wait("amount", { valueType });
   },
 
   async reordered(ctx) {
@@ -119,7 +146,7 @@ const flows = {
   },
 };
 
-export const flow = (PLAIN ? worker : workflow)(QUEUE, { concurrency: 8 }, async (ctx) => {
+export const flow = (PLAIN ? worker : workflow)(QUEUE, { concurrency: 8, subscription: SUBSCRIPTION }, async (ctx) => {
   if (ctx.data === "emptied" && IS_NEW) return;
   await (flows[ctx.data] ?? flows.renamed)(ctx);
   await ctx.wait("go");

@@ -5,11 +5,12 @@ import os
 import sys
 from contextlib import suppress
 
-from danube_tasks import InvalidPayload, Retry, run, worker, workflow
+from danube_tasks import InvalidPayload, PermanentError, Retry, run, worker, workflow
 from observed import QUEUE, gate, record
 
 IS_NEW = os.environ.get("DEPLOY") == "new"
 PARTS = os.environ.get("PARTS", "")
+SUBSCRIPTION = os.environ.get("SUBSCRIPTION", "workers")
 
 
 def effect(who: str = "") -> str:
@@ -35,6 +36,30 @@ async def patched(ctx):
 async def removed(ctx):
     if not IS_NEW:
         await ctx.step("notify", effect)
+
+
+async def moved(ctx):
+    if not IS_NEW:
+        await ctx.step("charge", effect)
+    await ctx.wait("paid")
+    await ctx.step("charge_card", effect)
+
+
+async def retried(ctx):
+    await ctx.step("quote", effect)
+    await ctx.wait("paid")
+    await ctx.step("charge", effect)
+    raise PermanentError("out of stock")
+
+
+async def defers(ctx):
+    await ctx.defer("refund", f"{PARTS}-new" if IS_NEW else PARTS)
+    await ctx.defer("mail", f"{PARTS}-elsewhere")
+    await ctx.defer("follow up", f"{PARTS}-new" if IS_NEW else QUEUE)
+
+
+async def widened(ctx):
+    await ctx.wait("amount", value_type=float if IS_NEW else int)
 
 
 async def reordered(ctx):
@@ -143,7 +168,7 @@ async def handle(ctx):
     await ctx.wait("go")
 
 
-flow = (worker if "PLAIN" in os.environ else workflow)(QUEUE, concurrency=8)(handle)
+flow = (worker if "PLAIN" in os.environ else workflow)(QUEUE, concurrency=8, subscription=SUBSCRIPTION)(handle)
 
 if os.environ.get("FAULT") == "runs":
     run(flow)

@@ -138,10 +138,57 @@ async def a_check_reads_every_partition_of_a_pattern_and_the_whole_of_a_long_log
     lab.test.assertEqual((lines[1], lines[-1]), (f"  6 would be held: {RENAMED}", "failed: 6 of 6 tasks"))
 
 
+async def a_check_passes_before_the_first_deploy(lab):
+    title = f"{lab.queue} (flow): 0 unfinished tasks with a step log"
+    passed = [title, "  its queue or subscription does not exist yet", "passed: 0 tasks"]
+    lab.test.assertEqual(await _check(lab, 0), passed)
+    (task,) = await _waiting(lab, ["renamed"])
+    # A subscription with another name would run the waiting task again.
+    renamed = await _check(lab, 1, SUBSCRIPTION="others")
+    lab.test.assertRegex(renamed[1], "^  incomplete: .*has no subscription `others`")
+    lab.test.assertEqual(renamed[2], "failed: 0 of 0 tasks; the check of 1 worker is incomplete")
+    await lab.client.cancel(task)
+    lab.test.assertEqual(await _check(lab, 0, SUBSCRIPTION="others"), passed)
+    # Neither of these shows that no task exists.
+    lab.test.assertRegex((await _check(lab, 1, QUEUE=f"{lab.queue}/*"))[1], "^  incomplete: .*matches no queue")
+    if not lab.package.is_python:
+        lab.test.assertRegex((await _check(lab, 1, f"--url={lab.broker.console_url}/v1"))[1], "^  incomplete: ")
+
+
+async def a_check_names_stranded_deferrals_and_skipped_signals_and_can_fail_on_skipped_calls(lab):
+    process = await lab.worker("check", PARTS=f"{lab.queue}-parts")
+    moved, defers, widened, dead = [
+        await lab.client.submit(lab.queue, flow) for flow in ("moved", "defers", "widened", "retried")
+    ]
+    await lab.client.signal(widened, "amount", 12.5)
+    await process.prints('skips a signal "amount"')
+    await lab.client.signal(dead, "paid")
+    await lab.reaches(dead, "dead_lettered")
+    retried = (await lab.client.retry(dead, from_step="quote")).new_task
+    for task in (moved, defers, widened, retried):
+        await lab.reaches(task, "parked")
+    process.send(signal.SIGTERM)
+    await process.ended()
+    lab.test.assertEqual((await _check(lab, 0, "--fail-on-skipped"))[-1], "passed: 4 tasks")
+    title = f"{lab.queue} (flow): 4 unfinished tasks with a step log"
+    skipped = ["    it is held at any new call that may be this one under another name"]
+    warnings = [
+        f"  1 with a warning: has deferred `refund` to {lab.queue}-parts, which the checked code does not use",
+        "    keep a worker on that queue until these tasks have ended",
+        f"    {defers}",
+        "  1 with a warning: would take a signal `amount` that the deployed code has left",
+        "    if that code has skipped it for its type, the task takes it at its next signal or `tasks resume`",
+        f"    {widened}",
+    ]
+    both = ["  2 with a warning: does not reach its recorded `charge`", *skipped, f"    {moved}, {retried}"]
+    lab.test.assertEqual(await _check(lab, 0, DEPLOY="new"), [title, *both, *warnings, "passed: 4 tasks"])
+    failed = ["  1 would skip a recorded call: does not reach its recorded `charge`", *skipped, f"    {moved}"]
+    warnings += ["  1 with a warning: does not reach its recorded `charge`", *skipped, f"    {retried}"]
+    expected = [title, *failed, *warnings, "failed: 1 of 4 tasks"]
+    lab.test.assertEqual(await _check(lab, 1, "--fail-on-skipped", DEPLOY="new"), expected)
+
+
 async def a_check_fails_if_it_cannot_replay_a_task(lab):
-    missing = await _check(lab, 1)
-    lab.test.assertRegex(missing[1], f"^  incomplete: .*{lab.queue}")
-    lab.test.assertEqual(missing[2], "failed: 0 of 0 tasks; the check of 1 worker is incomplete")
     await _waiting(lab, ["misbehaves"], FAULT="none")
     complaints = {
         "hangs": "1 not checked: the replay has not ended within --timeout",

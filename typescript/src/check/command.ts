@@ -10,9 +10,10 @@ import { after, Deferred } from "../transport/async.js";
 import type { Transport } from "../transport/transport.js";
 import type { Worker } from "../worker.js";
 import { Working } from "../workers/group.js";
+import type { Deploy } from "./deploy.js";
 import { replay } from "./dry-run.js";
 import { type Finding, Report, summary } from "./report.js";
-import { batches } from "./unfinished.js";
+import { batches, NewQueue } from "./unfinished.js";
 import { failIfBlocked, failOnEarlyExit } from "./watchdog.js";
 
 const NOTICE = "No step runs, and ctx sends nothing. All other code of the modules, middleware and handlers does run.";
@@ -28,14 +29,16 @@ export async function runCheck(command: Command, limits: CheckLimits): Promise<n
   const logger = loggerOf(command);
   const { transport } = clientOf(command, logger).backend;
   failIfBlocked(limits.timeoutMs, logger);
+  const deploy: Deploy = { topics: workers.map(({ topic }) => topic), failsOnSkipped: limits.failsOnSkipped };
   const reports: Report[] = [];
   for (const worker of workers.sort((a, b) => (a.name < b.name ? -1 : 1))) {
     const report = new Report(worker.topic, worker.name);
     try {
-      await check(transport, worker, report, limits);
+      await check(transport, worker, deploy, report, limits);
     } catch (error) {
-      if (!(error instanceof DanubeError)) throw error;
-      report.gap = error.message;
+      if (error instanceof NewQueue) report.isNew = true;
+      else if (error instanceof DanubeError) report.gap = error.message;
+      else throw error;
     }
     await print(report.text());
     reports.push(report);
@@ -45,12 +48,18 @@ export async function runCheck(command: Command, limits: CheckLimits): Promise<n
   return hasPassed ? 0 : 1;
 }
 
-async function check(transport: Transport, worker: Worker, report: Report, limits: CheckLimits): Promise<void> {
+async function check(
+  transport: Transport,
+  worker: Worker,
+  deploy: Deploy,
+  report: Report,
+  limits: CheckLimits,
+): Promise<void> {
   for await (const batch of batches(transport, worker, limits.concurrency)) {
     const timeout = new Deferred<Finding[]>();
     const cancelTimer = after(limits.timeoutMs, () => timeout.resolve(HANGING));
     const replays = batch.map(async (task) => {
-      const findings = await Promise.race([replay(worker, task, transport.readInteger), timeout.promise]);
+      const findings = await Promise.race([replay(worker, task, transport.readInteger, deploy), timeout.promise]);
       return { id: task.id, findings };
     });
     for (const { id, findings } of await Promise.all(replays).finally(cancelTimer)) report.add(id, findings);

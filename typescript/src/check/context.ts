@@ -4,7 +4,8 @@ import { Client } from "../client.js";
 import { Context } from "../context.js";
 import { asError } from "../errors.js";
 import { type Named, nameOf, TaskName } from "../queue.js";
-import type { Child, JoinOptions } from "../steps/children.js";
+import type { Child, DeferOptions, JoinOptions } from "../steps/children.js";
+import { fieldsOf } from "../steps/replay.js";
 import type { StepHost } from "../steps/store.js";
 import { SimulatedTask } from "../steps/test-store.js";
 import { storedError } from "../task.js";
@@ -17,13 +18,23 @@ import type { Unfinished } from "./unfinished.js";
 export interface Observer extends NonNullable<StepHost["dryRun"]> {
   /** Ends the replay at a call whose result only the broker knows. */
   needsBroker(): void;
+  /** Reports the queue that the handler passes to `ctx.defer`. */
+  defersTo(queue: string): void;
+  /** Reports a signal that this replay is the first to take. */
+  takesSignal(name: string): void;
 }
 
 export function dryContext(task: Unfinished, observer: Observer, readInteger: IntegerReader): Context {
   const log = new SimulatedTask(task);
   log.load(task.entries);
   const host: StepHost = {
-    append: (entries) => Promise.resolve(log.append(entries, task.attempt)),
+    append: (entries) => {
+      for (const entry of entries.record.filter(({ tag }) => tag === "wait")) {
+        const { signal } = fieldsOf(entry);
+        if (typeof signal === "string") observer.takesSignal(signal);
+      }
+      return Promise.resolve(log.append(entries, task.attempt));
+    },
     read: (after) => Promise.resolve(log.read(after)),
     encodeChild: ({ data }, options) => {
       const attributes = attributesOf(options);
@@ -47,7 +58,12 @@ export function dryContext(task: Unfinished, observer: Observer, readInteger: In
     }
   };
   const join = ctx.join.bind(ctx);
+  const defer = ctx.defer.bind(ctx);
   return Object.assign(ctx, {
+    defer: (name: string, target: string, data?: unknown, options?: DeferOptions) => {
+      observer.defersTo(topicName(nameOf(target)));
+      return defer(name, target, data, options);
+    },
     // Bypass `Context.request`, which keeps the task from parking until the reply arrives. In a check, none ever does.
     request: (topic: string) => ctx.client.request(topic),
     join: (children: Child[], options: JoinOptions = {}) => {

@@ -4,6 +4,7 @@ import type { Context } from "../context.js";
 import { runAsTask } from "../current.js";
 import { asError, ChildFailed, InvalidPayload, StepFailed, WaitTimeout } from "../errors.js";
 import { handlerMiddleware } from "../middleware.js";
+import { canBeFixed } from "../steps/error-holds.js";
 import { hasEffect, unnumbered } from "../steps/path.js";
 import { Deferred } from "../transport/async.js";
 import type { IntegerReader } from "../values/json.js";
@@ -11,12 +12,15 @@ import type { Worker } from "../worker.js";
 import { failureOf, reasonOf } from "../workers/outcome.js";
 import { onStrayError } from "../workers/strays.js";
 import { dryContext, type Observer } from "./context.js";
+import { type Deploy, serves } from "./deploy.js";
 import type { Finding } from "./report.js";
 import type { Unfinished } from "./unfinished.js";
 
 const NEEDS_BROKER = "the handler needs a response from the broker outside a step";
 const UNKNOWN_STEP = "is running or was interrupted, so its current step is unknown; do not rename or patch that step";
 const HOLDS_LATER = "it is held at any new call that may be this one under another name";
+const OLD_QUEUE = "keep a worker on that queue until these tasks have ended";
+const LEFT_SIGNAL = "if that code has skipped it for its type, the task takes it at its next signal or `tasks resume`";
 const SUBJECTS: Record<string, string> = {
   step: "the value of step",
   wait: "the signal for",
@@ -24,16 +28,23 @@ const SUBJECTS: Record<string, string> = {
   join: "a result of",
 };
 
-export async function replay(worker: Worker, task: Unfinished, readInteger: IntegerReader): Promise<Finding[]> {
-  const run = new DryRun(worker, task, readInteger);
+export async function replay(
+  worker: Worker,
+  task: Unfinished,
+  readInteger: IntegerReader,
+  deploy: Deploy = { topics: [], failsOnSkipped: false },
+): Promise<Finding[]> {
+  const run = new DryRun(worker, task, deploy, readInteger);
   await run.call();
-  return [...run.findings(), ...run.unknownStep()];
+  return [...run.findings(), ...run.leftSignals(), ...run.unknownStep()];
 }
 
 class DryRun implements Observer {
   readonly #ctx: Context;
   readonly #divergences: string[] = [];
   readonly #misfits: Finding[] = [];
+  readonly #deferralQueues = new Set<string>();
+  readonly #newSignals: string[] = [];
   /** Settled to end the replay without waiting for the handler. */
   readonly #interrupted = new Deferred<undefined>();
   #hasNeededBroker = false;
@@ -42,6 +53,7 @@ class DryRun implements Observer {
   constructor(
     private readonly worker: Worker,
     private readonly task: Unfinished,
+    private readonly deploy: Deploy,
     readInteger: IntegerReader,
   ) {
     this.#ctx = dryContext(task, this, readInteger);
@@ -63,6 +75,14 @@ class DryRun implements Observer {
   needsBroker(): void {
     this.#hasNeededBroker = true;
     this.#interrupted.resolve(undefined);
+  }
+
+  defersTo(queue: string): void {
+    this.#deferralQueues.add(queue);
+  }
+
+  takesSignal(name: string): void {
+    this.#newSignals.push(name);
   }
 
   /** Calls the handler within its middleware, on which it may depend, but without a span or a Sentry scope. */
@@ -90,6 +110,16 @@ class DryRun implements Observer {
     return [...misfits, ...this.#pathFindings()];
   }
 
+  /** Warns of each signal that the new code takes, although the task has parked without it. */
+  leftSignals(): Finding[] {
+    if (this.task.state !== "parked") return [];
+    return this.#newSignals.map((name) => ({
+      kind: "warning",
+      reason: `would take a signal \`${name}\` that the deployed code has left`,
+      detail: LEFT_SIGNAL,
+    }));
+  }
+
   unknownStep(): Finding[] {
     const { state } = this.task;
     const mayBeLost = state !== "parked" && this.#ctx.mayHaveLostStep();
@@ -109,17 +139,22 @@ class DryRun implements Observer {
       return this.#divergences.map((reason) => ({ kind: isWorkflow ? "held" : "repeats", reason, detail }));
     }
     if (unreached.length && this.#hasNeededBroker) return [{ kind: "unchecked", reason: NEEDS_BROKER }];
-    if (failure && (unreached.length || !(failure.isRetry || isRecorded(this.#error))))
+    if (failure && (unreached.length || !(failure.isRetry || isRecorded(this.#error)))) {
+      if (this.worker.policy?.holdsOnError && canBeFixed(this.#error))
+        return [{ kind: "held", reason: `would fail with ${failure.type}`, detail: failure.message }];
       return [{ kind: "fails", reason: failure.type, detail: failure.message }];
+    }
     const reason = this.#ctx.laterHold();
     if (reason) return [{ kind: isWorkflow ? "heldLater" : "repeats", reason }];
-    // The new code has either removed an unreached recorded call or moved it to a later point. Only warn, because the
-    // replay cannot tell whether it was also renamed.
+    // The new code has either removed an unreached recorded call or moved it to a later point. By default only warn,
+    // because the replay cannot tell whether it was also renamed.
+    const awaited = this.#droppedByRetry();
     const warnings = unreached.map(({ tag, name }): Finding => ({
-      kind: "warning",
+      kind: this.deploy.failsOnSkipped && !awaited.has(name) ? "skips" : "warning",
       reason: `does not reach its recorded \`${unnumbered(name)}\``,
       detail: isWorkflow && hasEffect(tag) ? HOLDS_LATER : "",
     }));
+    warnings.push(...this.#strandedDeferrals());
     // Only warn if a step's arguments differ from the recorded ones, since a new text such as a prompt is harmless. If
     // a loop's order has changed, the task is put on hold once another iteration passes the recorded arguments.
     for (const name of this.#ctx.changedArguments())
@@ -133,6 +168,25 @@ class DryRun implements Observer {
     for (const rename of this.#ctx.possibleRenames())
       warnings.push({ kind: "warning", reason: `may be held later: ${rename}` });
     return warnings;
+  }
+
+  /** Returns the names of the calls that an operator's retry runs again. Unchanged code may reach them much later. */
+  #droppedByRetry(): Set<string> {
+    const names = new Set<string>();
+    for (const { kind, tag, name, attempt } of this.task.entries) {
+      if (tag === "again" && !attempt) names.add(name);
+      else if ((kind === "step" || kind === "spawn") && tag !== "key") names.delete(name);
+    }
+    return names;
+  }
+
+  /** Warns of each deferred task whose queue the new code neither defers to nor has a worker for. */
+  #strandedDeferrals(): Finding[] {
+    return this.task.entries.flatMap(({ name, topic = "", on }): Finding[] => {
+      if (!on?.length || this.#deferralQueues.has(topic) || serves(this.deploy, topic)) return [];
+      const reason = `has deferred \`${unnumbered(name)}\` to ${topic}, which the checked code does not use`;
+      return [{ kind: "warning", reason, detail: OLD_QUEUE }];
+    });
   }
 }
 

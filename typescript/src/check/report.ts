@@ -13,6 +13,7 @@ const KINDS = {
   held: "would be held",
   heldLater: "may be held after a wait",
   repeats: "may repeat or skip an effect",
+  skips: "would skip a recorded call",
   misfit: "cannot read a recorded value",
   fails: "would fail",
   unchecked: "not checked",
@@ -38,6 +39,8 @@ export class Report {
   failed = 0;
   /** Why there may be tasks that the check has not seen. */
   gap: string | undefined;
+  /** Whether the worker's queue or subscription does not exist yet. */
+  isNew = false;
   readonly #title: string;
   /** The findings, grouped by kind and then by reason. */
   readonly #groups = new Map<string, Map<string, Group>>();
@@ -61,6 +64,7 @@ export class Report {
 
   text(): string {
     const lines = [`${this.#title}: ${counted(this.tasks, "unfinished task")} with a step log`];
+    if (this.isNew) lines.push("  its queue or subscription does not exist yet");
     for (const [kind, label] of Object.entries(KINDS)) {
       const groups = [...(this.#groups.get(kind) ?? [])].sort(([, a], [, b]) => b.count - a.count);
       for (const [reason, { count, detail, examples }] of groups) {

@@ -28,10 +28,16 @@ export interface ExportPage {
 /** An unfinished task with its whole step log. `now` is the broker's time when the task was read. */
 export type Unfinished = ExportedTask & { now: number };
 
-/** Yields up to `size` tasks at a time. A task whose step log is too long for the broker's page gets its own batch. */
+/** The worker's queue or subscription does not exist yet, so it has no task to replay. */
+export class NewQueue extends Error {}
+
+/**
+ * Yields up to `size` tasks at a time. A task whose step log is too long for the broker's page gets its own batch.
+ * Throws `NewQueue` before the first deploy of the worker.
+ */
 export async function* batches(transport: Transport, worker: Worker, size: number): AsyncGenerator<Unfinished[]> {
   const decoder = new Decoder(transport, worker.readerVersion);
-  for await (const { tasks, now } of pages(transport, worker)) {
+  for await (const { tasks, now } of workerPages(transport, worker)) {
     await decoder.checkBroker(undefined);
     await decoder.decode(tasks, AbortSignal.timeout(DECODE_MS));
     const batch: Unfinished[] = [];
@@ -48,7 +54,42 @@ export async function* batches(transport: Transport, worker: Worker, size: numbe
   }
 }
 
-async function* pages(transport: Transport, { topic, subscription }: Worker): AsyncGenerator<ExportPage> {
+async function* workerPages(transport: Transport, { topic, subscription }: Worker): AsyncGenerator<ExportPage> {
+  let hasBegun = false;
+  try {
+    for await (const page of pages(transport, topic, subscription)) {
+      hasBegun = true;
+      yield page;
+    }
+  } catch (error) {
+    throw isNotFound(error) && !hasBegun && (await isUnused(transport, topic)) ? new NewQueue() : error;
+  }
+}
+
+/**
+ * Returns whether a queue is missing, or has no unfinished task with a step log in any subscription. If it has one, the
+ * deploy may have renamed the subscription, and would then run that task again from the start.
+ */
+async function isUnused(transport: Transport, topic: string): Promise<boolean> {
+  try {
+    for await (const { tasks } of pages(transport, topic, undefined)) if (tasks.length) return false;
+    return true;
+  } catch (error) {
+    if (!(error instanceof Refused)) throw error;
+    // The answer is the same for a pattern if the caller may read none of its queues, and for a URL with a wrong path.
+    return isNotFound(error) && !topic.includes("*") && (await hasExportRoute(transport)) === true;
+  }
+}
+
+function isNotFound(error: unknown): boolean {
+  return error instanceof Refused && error.kind === "not_found";
+}
+
+async function* pages(
+  transport: Transport,
+  topic: string,
+  subscription: string | undefined,
+): AsyncGenerator<ExportPage> {
   let after = "";
   do {
     const path = topicPath(topic, "unfinished") + queryOf({ subscription, after });
@@ -64,8 +105,13 @@ async function* pages(transport: Transport, { topic, subscription }: Worker): As
 /** Returns whether the broker is too old to export tasks. A missing route and a missing queue both give `not_found`. */
 async function isFromOldBroker(transport: Transport, { kind }: Refused): Promise<boolean> {
   if (kind !== "not_found") return kind === "unsupported";
+  return (await hasExportRoute(transport)) === false;
+}
+
+/** Returns whether the broker lists the route `:unfinished`, or undefined if its list cannot be read. */
+async function hasExportRoute(transport: Transport): Promise<boolean | undefined> {
   const document = await transport.call<{ paths?: object }>("/v1/openapi.json").catch(() => undefined);
-  return !!document?.paths && !Object.keys(document.paths).some((path) => path.endsWith(":unfinished"));
+  return document?.paths && Object.keys(document.paths).some((path) => path.endsWith(":unfinished"));
 }
 
 /** Reads the rest of a task's step log. Returns undefined if the task has finished meanwhile, and its log is gone. */

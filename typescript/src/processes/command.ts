@@ -38,7 +38,8 @@ Replays the workers against their unfinished tasks, and exits with 1 if a deploy
 ctx sends nothing. All other code does run. It takes --url, --token-file, --ca, --bigints and --log-level, and:
 
   -c, --concurrency N    replay N tasks at a time (default: 256)
-      --timeout DURATION how long the replay of a task may take (default: 60s)`;
+      --timeout DURATION how long the replay of a task may take (default: 60s)
+      --fail-on-skipped  fail instead of warning if the code does not reach a recorded call`;
 const FLAGS = {
   url: { type: "string" },
   endpoint: { type: "string" },
@@ -50,6 +51,7 @@ const FLAGS = {
   "max-memory-per-child": { type: "string" },
   grace: { type: "string" },
   timeout: { type: "string" },
+  "fail-on-skipped": { type: "boolean" },
   bigints: { type: "boolean" },
   reload: { type: "boolean" },
   "log-level": { type: "string", short: "l" },
@@ -58,7 +60,7 @@ const FLAGS = {
 } as const;
 /** The flags that each subcommand refuses. */
 const FOREIGN_FLAGS = {
-  worker: ["timeout"],
+  worker: ["timeout", "fail-on-skipped"],
   check: ["processes", "max-tasks-per-child", "max-memory-per-child", "grace", "reload"],
 };
 const LEVELS = ["debug", "info", "warning", "error"];
@@ -79,6 +81,7 @@ export interface PoolLimits {
 export interface CheckLimits {
   concurrency: number;
   timeoutMs: number;
+  failsOnSkipped: boolean;
 }
 
 export interface Command {
@@ -118,7 +121,7 @@ export function parseCommand(args: string[]): Command | "help" | "version" {
   const { grace = DEFAULT_GRACE } = values;
   checkUsage(() => millis(grace));
   return {
-    check: verb === "check" ? checkLimits(values.concurrency, values.timeout) : undefined,
+    check: verb === "check" ? checkLimits(values.concurrency, values.timeout, values["fail-on-skipped"]) : undefined,
     targets,
     url: values.url ?? values.endpoint,
     ca: values.ca ?? process.env.DANUBE_CA,
@@ -152,10 +155,10 @@ function logLevel(name: string): number {
   return index;
 }
 
-function checkLimits(concurrency = "256", timeout = "60s"): CheckLimits {
+function checkLimits(concurrency = "256", timeout = "60s", failsOnSkipped = false): CheckLimits {
   const timeoutMs = checkUsage(() => millis(timeout));
   if (timeoutMs <= 0) throw new UsageError("--timeout must be positive");
-  return { concurrency: count("--concurrency", concurrency, CHECK_CONCURRENCY_MAX), timeoutMs };
+  return { concurrency: count("--concurrency", concurrency, CHECK_CONCURRENCY_MAX), timeoutMs, failsOnSkipped };
 }
 
 function poolLimits(processes?: string, tasks?: string, memory?: string): PoolLimits | undefined {

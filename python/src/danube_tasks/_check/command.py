@@ -17,9 +17,10 @@ from .._values.duration import seconds
 from .._worker import Worker
 from .._workers.group import RunnerGroup
 from .._workers.logs import log_to_stderr
+from .deploy import Deploy
 from .dry_run import replay
 from .report import Finding, Kind, Report, summary
-from .unfinished import batches
+from .unfinished import NewQueue, batches
 from .watchdog import fail_if_blocked
 
 NOTICE = "No step runs, and ctx sends nothing. All other code of the modules, middleware and handlers does run."
@@ -30,6 +31,7 @@ def add_check_options(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--concurrency", "-c", type=int, default=256, metavar="N", help="replay N tasks at a time (default: 256)")
     add("--timeout", default="60s", metavar="DURATION", help="how long the replay of a task may take (default: 60s)")
+    add("--fail-on-skipped", action="store_true", help="fail instead of warning if the code does not reach a recorded call")
     # Log only errors, or a plain `@worker` would repeat each problem that the check finds for every task.
     parser.set_defaults(log_level="error")
 
@@ -48,13 +50,14 @@ def run_check(load: Callable[[], dict[str, Worker]], connect: Callable[[], Clien
     try:
         workers = load()
         log_to_stderr(options.log_level)
-        return asyncio.run(_check_all(connect(), workers, options.concurrency, timeout_s))
+        deploy = Deploy([worker.topic for worker in workers.values()], options.fail_on_skipped)
+        return asyncio.run(_check_all(connect(), workers, deploy, options.concurrency, timeout_s))
     except SystemExit:
         print("failed: the process has ended before the check", flush=True)
         return 1
 
 
-async def _check_all(client: Client, workers: dict[str, Worker], concurrency: int, timeout_s: float) -> int:
+async def _check_all(client: Client, workers: dict[str, Worker], deploy: Deploy, concurrency: int, timeout_s: float) -> int:
     fail_if_blocked(timeout_s)
     reports = []
     # A worker that several modules import is checked once.
@@ -63,7 +66,9 @@ async def _check_all(client: Client, workers: dict[str, Worker], concurrency: in
         for name, worker in sorted(distinct.values(), key=lambda named: named[0]):
             report = Report(worker.topic, name)
             try:
-                await _check(client, worker, report, concurrency, timeout_s)
+                await _check(client, worker, deploy, report, concurrency, timeout_s)
+            except NewQueue:
+                report.is_new = True
             except (DanubeError, TimeoutError) as error:
                 report.gap = str(error)
             print(report.text(), flush=True)
@@ -75,9 +80,9 @@ async def _check_all(client: Client, workers: dict[str, Worker], concurrency: in
     return code
 
 
-async def _check(client: Client, worker: Worker, report: Report, concurrency: int, timeout_s: float) -> None:
+async def _check(client: Client, worker: Worker, deploy: Deploy, report: Report, concurrency: int, timeout_s: float) -> None:
     async for batch in batches(client, worker, concurrency):
-        replays = [asyncio.create_task(replay(worker, task)) for task in batch]
+        replays = [asyncio.create_task(replay(worker, task, deploy)) for task in batch]
         _, hanging = await asyncio.wait(replays, timeout=timeout_s)
         for task, running in zip(batch, replays, strict=True):
             if running in hanging:

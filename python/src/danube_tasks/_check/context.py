@@ -1,5 +1,6 @@
 """A context that replays one task from memory, and sends nothing."""
 
+import json
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
@@ -67,10 +68,22 @@ class DryContext(Context[Any]):
         self._store = MemoryStore()
         self._store.load(task.entries, task.now)
         self._store.dry_run = observer
+        self._loaded = len(task.entries)
+        self.deferral_queues: set[str] = set()
+        """The queues that the handler has passed to `defer`."""
 
     @property
     def cancelled(self) -> bool:
         return False
+
+    def new_signals(self) -> list[str]:
+        """Returns the names of the signals that this replay is the first to take."""
+        ends = (json.loads(entry.value) for entry in self._store.entries[self._loaded :] if entry.tag == "wait")
+        return [end["signal"] for end in ends if "signal" in end]
+
+    async def defer(self, name: str, topic: Any, data: Any = None, **options: Any) -> Any:
+        self.deferral_queues.add(topic_name(name_of(topic)))
+        return await super().defer(name, topic, data, **options)
 
     async def join(self, children: Any, *, return_errors: bool = False, result_type: Any = Any) -> Any:
         """Joins child tasks, but first type-checks the results so far. A real join decodes none until all have arrived."""

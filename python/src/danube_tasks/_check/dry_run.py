@@ -7,6 +7,7 @@ from .._errors import InvalidPayload
 from .._middleware import Chain, handler_middleware
 from .._step_errors import ChildFailed, StepFailed, WaitTimeout
 from .._steps.branches import current_branch
+from .._steps.error_holds import can_be_fixed
 from .._steps.path import KINDS_WITH_EFFECTS
 from .._steps.replay import Replay
 from .._transport.io import block, in_thread
@@ -14,21 +15,24 @@ from .._worker import Worker
 from .._workers.call import run_blocking_to_end, run_to_end
 from .._workers.outcome import Failure, Held, Parked, of_exception
 from .context import DryClient, DryContext, NeedsBroker
+from .deploy import Deploy
 from .report import Finding, Kind
 from .unfinished import Unfinished
 
 _NEEDS_BROKER = "the handler needs a response from the broker outside a step"
 _UNKNOWN_STEP = "is running or was interrupted, so its current step is unknown; do not rename or patch that step"
 _HOLDS_LATER = "it is held at any new call that may be this one under another name"
+_OLD_QUEUE = "keep a worker on that queue until these tasks have ended"
+_LEFT_SIGNAL = "if that code has skipped it for its type, the task takes it at its next signal or `tasks resume`"
 _SUBJECTS = {"step": "the value of step", "wait": "the signal for", "signal": "a signal", "join": "a result of"}
 # The errors by which a handler learns of a failure that is in the step log. The deployed code gets them too.
 _RECORDED_ERRORS = (StepFailed, ChildFailed, WaitTimeout)
 
 
-async def replay(worker: Worker, task: Unfinished) -> list[Finding]:
-    run = _DryRun(worker, task)
+async def replay(worker: Worker, task: Unfinished, deploy: Deploy | None = None) -> list[Finding]:
+    run = _DryRun(worker, task, deploy or Deploy())
     error = await (in_thread(run.call_blocking) if worker.is_blocking else run.call())
-    return [*run.findings(error), *run.unknown_step(task.exported.state)]
+    return [*run.findings(error), *run.left_signals(), *run.unknown_step(task.exported.state)]
 
 
 class _Observer:
@@ -52,8 +56,10 @@ class _Observer:
 class _DryRun:
     """The replay of one task. Middleware runs, since the handler may depend on it, but without a span or a Sentry scope."""
 
-    def __init__(self, worker: Worker, task: Unfinished) -> None:
+    def __init__(self, worker: Worker, task: Unfinished, deploy: Deploy) -> None:
         self._worker = worker
+        self._task = task
+        self._deploy = deploy
         self._client = DryClient()
         self._observer = _Observer(self._client, task.exported.state == "parked")
         self._ctx = DryContext(task, self._client, self._observer)
@@ -94,6 +100,13 @@ class _DryRun:
             return misfits
         return [*misfits, *self._path_findings(cause)]
 
+    def left_signals(self) -> list[Finding]:
+        """Warns of each signal that the new code takes, although the task has parked without it."""
+        names = self._ctx.new_signals() if self._task.exported.state == "parked" else []
+        return [
+            Finding(Kind.WARNING, f"would take a signal `{name}` that the deployed code has left", _LEFT_SIGNAL) for name in names
+        ]
+
     def unknown_step(self, state: str) -> list[Finding]:
         may_be_lost = state != "parked" and self._ctx._own_steps().log.replay.may_have_lost_step(self._ctx.attempt)
         return [Finding(Kind.WARNING, _UNKNOWN_STEP)] if state == "running" or may_be_lost else []
@@ -112,6 +125,8 @@ class _DryRun:
         if self._client.has_needed_broker and (unreached or not isinstance(error, NeedsBroker)):
             return [Finding(Kind.UNCHECKED, _NEEDS_BROKER)]
         if failure and (unreached or not (failure.is_retry or _is_recorded(error))):
+            if self._worker.on_error == "hold" and error and can_be_fixed(error):
+                return [Finding(Kind.HELD, f"would fail with {failure.type}", failure.message)]
             return [Finding(Kind.FAILS, failure.type, failure.message)]
         awaits_answer = isinstance(outcome, Parked) and outcome._wait is None
         if reason := _hold_after_wait(log, awaits_answer) or log.path.later_hold() or log.path.submit_hold():
@@ -119,11 +134,12 @@ class _DryRun:
         # If the replay has not reached a call in the step log, the new code has removed that call or makes it later. The replay
         # cannot tell whether it was also renamed.
         warnings = []
+        awaited = self._dropped_by_retry()
         for call_kind, name in unreached:
+            kind = Kind.SKIPS if self._deploy.fails_on_skipped and name not in awaited else Kind.WARNING
             reason = f"does not reach its recorded `{_unnumbered(log.path.describe(name))}`"
-            warnings.append(
-                Finding(Kind.WARNING, reason, _HOLDS_LATER if is_workflow and call_kind in KINDS_WITH_EFFECTS else "")
-            )
+            warnings.append(Finding(kind, reason, _HOLDS_LATER if is_workflow and call_kind in KINDS_WITH_EFFECTS else ""))
+        warnings += self._stranded_deferrals()
         # Changed step arguments may be harmless, as with an edited LLM prompt. But if they come from a reordered loop, the task
         # is put on hold once the loop reaches an item that it has already processed.
         for name in log.path.changed_arguments:
@@ -134,6 +150,20 @@ class _DryRun:
         if log.path.renames.are_possible:
             for reason in filter(None, map(log.path.rename_to, dict.fromkeys(log.path.renames.names))):
                 warnings.append(Finding(Kind.WARNING, f"may be held later: {reason}"))
+        return warnings
+
+    def _dropped_by_retry(self) -> set[str]:
+        """Returns the names of the calls that an operator's retry runs again. Unchanged code may reach them much later."""
+        latest = {entry.name: entry for entry in self._task.entries if entry.kind in ("step", "spawn") and entry.tag != "key"}
+        return {name for name, entry in latest.items() if entry.tag == "again" and not entry.attempt}
+
+    def _stranded_deferrals(self) -> list[Finding]:
+        """Warns of each deferred task whose queue the new code neither defers to nor has a worker for."""
+        warnings = []
+        for entry in self._task.entries:
+            if entry.on and entry.topic not in self._ctx.deferral_queues and not self._deploy.serves(entry.topic):
+                reason = f"has deferred `{_unnumbered(entry.name)}` to {entry.topic}, which the checked code does not use"
+                warnings.append(Finding(Kind.WARNING, reason, _OLD_QUEUE))
         return warnings
 
 

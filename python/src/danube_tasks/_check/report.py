@@ -18,6 +18,7 @@ class Kind(StrEnum):
     HELD = "would be held"
     HELD_LATER = "may be held after a wait"
     REPEATS = "may repeat or skip an effect"
+    SKIPS = "would skip a recorded call"
     MISFIT = "cannot read a recorded value"
     FAILS = "would fail"
     UNCHECKED = "not checked"
@@ -46,6 +47,8 @@ class Report:
         self.failed = 0
         # Why there may be tasks that the check has not seen.
         self.gap: str | None = None
+        # Whether the worker's queue or subscription does not exist yet.
+        self.is_new = False
         self._title = f"{topic} ({worker})"
         self._groups: dict[Kind, dict[str, _Group]] = {kind: {} for kind in Kind}
 
@@ -75,6 +78,8 @@ class Report:
 
     def _lines(self) -> Iterator[str]:
         yield f"{self._title}: {_counted(self.tasks, 'unfinished task')} with a step log"
+        if self.is_new:
+            yield "  its queue or subscription does not exist yet"
         for kind, groups in self._groups.items():
             for reason, group in sorted(groups.items(), key=lambda item: -item[1].count):
                 yield f"  {group.count} {kind}: {reason}"

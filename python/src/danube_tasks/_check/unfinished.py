@@ -10,8 +10,13 @@ from .._transport.io import on_io
 from .._values.schema import Schema
 from .._worker import Worker
 
-# The gRPC status of an RPC that the broker does not implement.
+# The gRPC statuses for a missing queue or subscription, and for an RPC that the broker does not implement.
+_NOT_FOUND = 5
 _UNIMPLEMENTED = 12
+
+
+class NewQueue(Exception):
+    """The worker's queue or subscription does not exist yet, so it has no task to replay."""
 
 
 class Unfinished(NamedTuple):
@@ -24,9 +29,12 @@ class Unfinished(NamedTuple):
 
 
 async def batches(client: Client, worker: Worker, size: int) -> AsyncIterator[list[Unfinished]]:
-    """Yields up to `size` tasks at a time. A task whose log has not fitted into its page comes alone."""
+    """Yields up to `size` tasks at a time. A task whose log has not fitted into its page comes alone.
+
+    Raises `NewQueue` before the first deploy of the worker.
+    """
     schemas = ReaderSchemas(worker.reader_version)
-    async for page in _pages(client, worker):
+    async for page in _worker_pages(client, worker):
         batch: list[Unfinished] = []
         for exported in page.tasks:
             task = Unfinished(exported, list(exported.entries), page.now, await _schema(client, schemas, exported.message))
@@ -41,11 +49,38 @@ async def batches(client: Client, worker: Worker, size: int) -> AsyncIterator[li
             yield batch
 
 
-async def _pages(client: Client, worker: Worker) -> AsyncIterator[Any]:
+async def _worker_pages(client: Client, worker: Worker) -> AsyncIterator[Any]:
+    has_begun = False
+    try:
+        async for page in _pages(client, worker.topic, worker.subscription):
+            has_begun = True
+            yield page
+    except Refused as refusal:
+        if refusal._code == _NOT_FOUND and not has_begun and await _is_unused(client, worker.topic):
+            raise NewQueue from None
+        raise
+
+
+async def _is_unused(client: Client, topic: str) -> bool:
+    """Returns whether a queue is missing, or has no unfinished task with a step log in any subscription.
+
+    If it has one, the deploy may have renamed the subscription, and would then run that task again from the start.
+    """
+    try:
+        async for page in _pages(client, topic, subscription=""):
+            if page.tasks:
+                return False
+    except Refused as refusal:
+        # For a pattern, the broker gives the same answer if the caller may read none of its queues.
+        return refusal._code == _NOT_FOUND and "*" not in topic
+    return True
+
+
+async def _pages(client: Client, topic: str, subscription: str) -> AsyncIterator[Any]:
     after = ""
     while True:
         try:
-            page = await client._call("ExportTasks", topic=worker.topic, subscription=worker.subscription, after=after)
+            page = await client._call("ExportTasks", topic=topic, subscription=subscription, after=after)
         except Refused as refusal:
             if refusal._code == _UNIMPLEMENTED:
                 raise Refused("the broker cannot export tasks; upgrade it, and in a cluster finalize the upgrade") from None
