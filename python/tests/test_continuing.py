@@ -317,5 +317,5 @@ class Check(unittest.IsolatedAsyncioTestCase):
 
         waiting = await begun_by(collect)
         waiting.signal("message")
-        self.assertEqual(await findings(waiting, partial(handler, None)), [])
-        self.assertEqual(await findings(waiting, partial(handler, 1)), [(Kind.FAILS, "StepRefused")])
+        self.assertEqual(await findings(waiting, partial(handler, None), "waiting"), [])
+        self.assertEqual(await findings(waiting, partial(handler, 1), "waiting"), [(Kind.FAILS, "StepRefused")])
