@@ -177,7 +177,7 @@ async def a_check_names_stranded_deferrals_and_skipped_signals_and_can_fail_on_s
         "    keep a worker on that queue until these tasks have ended",
         f"    {defers}",
         "  1 with a warning: would take a signal `amount` that the deployed code has left",
-        "    if that code has skipped it for its type, the task takes it at its next signal or `tasks resume`",
+        "    if that code has skipped it for its type, resume the task after the deploy, or send a corrected signal",
         f"    {widened}",
     ]
     both = ["  2 with a warning: does not reach its recorded `charge`", *skipped, f"    {moved}, {retried}"]
@@ -186,6 +186,9 @@ async def a_check_names_stranded_deferrals_and_skipped_signals_and_can_fail_on_s
     warnings += ["  1 with a warning: does not reach its recorded `charge`", *skipped, f"    {retried}"]
     expected = [title, *failed, *warnings, "failed: 1 of 4 tasks"]
     lab.test.assertEqual(await _check(lab, 1, "--fail-on-skipped", DEPLOY="new"), expected)
+    await lab.client.resume(widened)
+    await lab.reaches(widened, "waiting")
+    lab.test.assertIn(warnings[3], await _check(lab, 0, DEPLOY="new"))
 
 
 async def a_check_fails_if_it_cannot_replay_a_task(lab):

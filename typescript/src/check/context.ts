@@ -21,7 +21,7 @@ export interface Observer extends NonNullable<StepHost["dryRun"]> {
   /** Reports the queue that the handler passes to `ctx.defer`. */
   defersTo(queue: string): void;
   /** Reports a signal that this replay is the first to take. */
-  takesSignal(name: string): void;
+  takesSignal(name: string, number: number): void;
 }
 
 export function dryContext(task: Unfinished, observer: Observer, readInteger: IntegerReader): Context {
@@ -30,8 +30,8 @@ export function dryContext(task: Unfinished, observer: Observer, readInteger: In
   const host: StepHost = {
     append: (entries) => {
       for (const entry of entries.record.filter(({ tag }) => tag === "wait")) {
-        const { signal } = fieldsOf(entry);
-        if (typeof signal === "string") observer.takesSignal(signal);
+        const { signal, number } = fieldsOf(entry);
+        if (typeof signal === "string") observer.takesSignal(signal, Number(number));
       }
       return Promise.resolve(log.append(entries, task.attempt));
     },

@@ -6,6 +6,7 @@ import { asError, ChildFailed, InvalidPayload, StepFailed, WaitTimeout } from ".
 import { handlerMiddleware } from "../middleware.js";
 import { canBeFixed } from "../steps/error-holds.js";
 import { hasEffect, unnumbered } from "../steps/path.js";
+import { StepLog } from "../steps/replay.js";
 import { Deferred } from "../transport/async.js";
 import type { IntegerReader } from "../values/json.js";
 import type { Worker } from "../worker.js";
@@ -20,7 +21,8 @@ const NEEDS_BROKER = "the handler needs a response from the broker outside a ste
 const UNKNOWN_STEP = "is running or was interrupted, so its current step is unknown; do not rename or patch that step";
 const HOLDS_LATER = "it is held at any new call that may be this one under another name";
 const OLD_QUEUE = "keep a worker on that queue until these tasks have ended";
-const LEFT_SIGNAL = "if that code has skipped it for its type, the task takes it at its next signal or `tasks resume`";
+const LEFT_SIGNAL =
+  "if that code has skipped it for its type, resume the task after the deploy, or send a corrected signal";
 const SUBJECTS: Record<string, string> = {
   step: "the value of step",
   wait: "the signal for",
@@ -44,11 +46,13 @@ class DryRun implements Observer {
   readonly #divergences: string[] = [];
   readonly #misfits: Finding[] = [];
   readonly #deferralQueues = new Set<string>();
-  readonly #newSignals: string[] = [];
+  readonly #leftSignals: string[] = [];
   /** Settled to end the replay without waiting for the handler. */
   readonly #interrupted = new Deferred<undefined>();
   #hasNeededBroker = false;
   #error: Error | undefined;
+  /** The step log as it was exported. It is read only if the replay takes a signal. */
+  #recorded: StepLog | undefined;
 
   constructor(
     private readonly worker: Worker,
@@ -81,8 +85,9 @@ class DryRun implements Observer {
     this.#deferralQueues.add(queue);
   }
 
-  takesSignal(name: string): void {
-    this.#newSignals.push(name);
+  takesSignal(name: string, number: number): void {
+    // Release 0.3.0 records no skips.
+    if (this.task.state === "parked" || this.#hasSkipped(name, number)) this.#leftSignals.push(name);
   }
 
   /** Calls the handler within its middleware, on which it may depend, but without a span or a Sentry scope. */
@@ -110,10 +115,9 @@ class DryRun implements Observer {
     return [...misfits, ...this.#pathFindings()];
   }
 
-  /** Warns of each signal that the new code takes, although the task has parked without it. */
+  /** Warns of each signal that the new code takes, although the task has skipped it or parked without it. */
   leftSignals(): Finding[] {
-    if (this.task.state !== "parked") return [];
-    return this.#newSignals.map((name) => ({
+    return this.#leftSignals.map((name) => ({
       kind: "warning",
       reason: `would take a signal \`${name}\` that the deployed code has left`,
       detail: LEFT_SIGNAL,
@@ -124,6 +128,15 @@ class DryRun implements Observer {
     const { state } = this.task;
     const mayBeLost = state !== "parked" && this.#ctx.mayHaveLostStep();
     return state === "running" || mayBeLost ? [{ kind: "warning", reason: UNKNOWN_STEP }] : [];
+  }
+
+  #hasSkipped(name: string, number: number): boolean {
+    if (!this.#recorded) {
+      this.#recorded = new StepLog();
+      this.#recorded.addPage({ ...this.task, is_expired: false });
+    }
+    const signal = this.#recorded.signal(name, number);
+    return !!signal && this.#recorded.skips.has(signal, number);
   }
 
   #noteError(error: unknown): void {

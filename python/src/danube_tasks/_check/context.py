@@ -12,6 +12,7 @@ from .._message import topic_name
 from .._queue import name_of
 from .._step_types import Child
 from .._steps.children import failure_of
+from .._steps.replay import SignalKey
 from .._steps.store import DryRun, StepStore
 from .._steps.test_store import MemoryStore
 from .._task_name import as_name
@@ -76,10 +77,10 @@ class DryContext(Context[Any]):
     def cancelled(self) -> bool:
         return False
 
-    def new_signals(self) -> list[str]:
-        """Returns the names of the signals that this replay is the first to take."""
+    def new_signals(self) -> list[SignalKey]:
+        """Returns the signals that this replay is the first to take."""
         ends = (json.loads(entry.value) for entry in self._store.entries[self._loaded :] if entry.tag == "wait")
-        return [end["signal"] for end in ends if "signal" in end]
+        return [SignalKey(end["signal"], end["number"]) for end in ends if "signal" in end]
 
     async def defer(self, name: str, topic: Any, data: Any = None, **options: Any) -> Any:
         self.deferral_queues.add(topic_name(name_of(topic)))

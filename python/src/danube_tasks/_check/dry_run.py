@@ -23,7 +23,7 @@ _NEEDS_BROKER = "the handler needs a response from the broker outside a step"
 _UNKNOWN_STEP = "is running or was interrupted, so its current step is unknown; do not rename or patch that step"
 _HOLDS_LATER = "it is held at any new call that may be this one under another name"
 _OLD_QUEUE = "keep a worker on that queue until these tasks have ended"
-_LEFT_SIGNAL = "if that code has skipped it for its type, the task takes it at its next signal or `tasks resume`"
+_LEFT_SIGNAL = "if that code has skipped it for its type, resume the task after the deploy, or send a corrected signal"
 _SUBJECTS = {"step": "the value of step", "wait": "the signal for", "signal": "a signal", "join": "a result of"}
 # The errors by which a handler learns of a failure that is in the step log. The deployed code gets them too.
 _RECORDED_ERRORS = (StepFailed, ChildFailed, WaitTimeout)
@@ -101,8 +101,11 @@ class _DryRun:
         return [*misfits, *self._path_findings(cause)]
 
     def left_signals(self) -> list[Finding]:
-        """Warns of each signal that the new code takes, although the task has parked without it."""
-        names = self._ctx.new_signals() if self._task.exported.state == "parked" else []
+        """Warns of each signal that the new code takes, although the task has skipped it or parked without it."""
+        log = self._ctx._own_steps().log.replay
+        # Release 0.3.0 records no skips.
+        is_parked = self._task.exported.state == "parked"
+        names = [key.name for key in self._ctx.new_signals() if is_parked or log.skips.has(log.signal(key), key.number)]
         return [
             Finding(Kind.WARNING, f"would take a signal `{name}` that the deployed code has left", _LEFT_SIGNAL) for name in names
         ]
