@@ -15,11 +15,14 @@ from lab import Package
 from replays.libraries import DECORATORS, LIBRARIES
 from replays.oracle import TOKEN
 from replays.play import DELIVERIES_MAX, DELIVERY_LIMIT_S
+from replays.programs import RETRIES
 from replays.world import Delivery, Task
 
 RELEASED = Path(__file__).parent / "replays/released"
 # A `defer` returns nothing, which each language prints in its own way.
 PYTHON_SPELLINGS = {"undefined": "None"}
+# The fields that the code in older files lacks.
+ORDINARY_STEP = {"is_strict": False, "is_in_cents": False, "retries": RETRIES}
 NOTIFIED = ["released ann", "released bob"]
 APPROVED = {
     "before the patch": [*NOTIFIED, "current payment of released 12 euros"],
@@ -37,7 +40,7 @@ class WatchedDelivery(Delivery):
 
     def run(self, node, key):
         self._ran.add(node["call"])
-        return super().run(node, key)
+        return super().run({**ORDINARY_STEP, **node}, key)
 
     def got(self, node, text):
         self._values[node["call"]] = value_in(text)

@@ -18,6 +18,11 @@ function asWritten({ function: name = "effect", is_anonymous }, run) {
   return Object.defineProperty(run, "name", { value: name });
 }
 
+function textOf(error) {
+  if (error instanceof WaitTimeout) return "timeout";
+  return error.type === "StepInterrupted" ? "interrupted" : error.message;
+}
+
 export class Interpreter {
   /** `duration` is that of each sleep and timeout. */
   constructor(ctx, world, duration) {
@@ -40,7 +45,7 @@ export class Interpreter {
       this.world.got(node, String(value));
       return value;
     } catch (error) {
-      if (isRecordedFailure(error)) this.world.got(node, error instanceof WaitTimeout ? "timeout" : error.message);
+      if (isRecordedFailure(error)) this.world.got(node, textOf(error));
       throw error;
     }
   }
@@ -53,7 +58,8 @@ export class Interpreter {
       if (node.mode === "fails_permanently") throw new PermanentError(effect.token);
       return effect.token;
     };
-    return this.observe(node, this.ctx.step(node.name, asWritten(node, run), node.args.length ? { args: node.args } : {}));
+    const options = { ...node.options, ...(node.args.length ? { args: node.args } : {}) };
+    return this.observe(node, this.ctx.step(node.name, asWritten(node, run), options));
   }
 
   sleep(node) {
@@ -76,8 +82,14 @@ export class Interpreter {
     return this.observe(node, this.ctx.defer(node.name, CHILDREN, { call: node.call }));
   }
 
+  async submit(node) {
+    await this.ctx.submitWithAck(CHILDREN, { call: node.call });
+    this.world.submits(node);
+  }
+
   async patched(node) {
-    if (await this.observe(node, this.ctx.patched(node.name))) await this.run(node.blocks[0]);
+    const isPatched = await this.observe(node, this.ctx.patched(node.name));
+    await this.run(node.blocks[isPatched ? 0 : 1]);
   }
 
   async recorded_set(node) {

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from danube_tasks import ChildFailed, PermanentError, StepFailed, WaitTimeout
+from danube_tasks import ChildFailed, PermanentError, StepFailed, WaitTimeout, step
 
 Node = dict[str, Any]
 Block = list[Node]
@@ -35,9 +35,17 @@ def end_step(node: Node, effect: dict[str, Any]) -> Any:
 
 
 def as_written(node: Node, function: Callable[..., Any]) -> Any:
-    """Gives a step's function its name, or wraps it in a `lambda` that calls it by that name."""
+    """Gives a step's function its name, or wraps it in a `lambda` that calls it by that name, and adds its options."""
     name = function.__qualname__ = node.get("function", "effect")
-    return eval(f"lambda *args: {name}(*args)", {name: function}) if node.get("is_anonymous") else function
+    if node.get("is_anonymous"):
+        function = eval(f"lambda *args: {name}(*args)", {name: function})
+    return step(**node["options"])(function) if node.get("options") else function
+
+
+def text_of(error: StepFailed | ChildFailed | WaitTimeout) -> str:
+    if isinstance(error, WaitTimeout):
+        return "timeout"
+    return "interrupted" if error.type == "StepInterrupted" else str(error)
 
 
 class Interpreter:
@@ -66,7 +74,7 @@ class Interpreter:
         try:
             value = await self.call(method, *args, **options)
         except (StepFailed, ChildFailed, WaitTimeout) as error:
-            self.world.got(node, "timeout" if isinstance(error, WaitTimeout) else str(error))
+            self.world.got(node, text_of(error))
             raise
         self.world.got(node, str(value))
         return value
@@ -94,9 +102,13 @@ class Interpreter:
     async def run_defer(self, node: Node) -> None:
         await self.observe(node, "defer", node["name"], CHILDREN, {"call": node["call"]})
 
+    async def run_submit(self, node: Node) -> None:
+        await self.call("submit_with_ack", CHILDREN, {"call": node["call"]})
+        self.world.submits(node)
+
     async def run_patched(self, node: Node) -> None:
-        if await self.observe(node, "patched", node["name"]):
-            await self.run(node["blocks"][0])
+        new, old = node["blocks"]
+        await self.run(new if await self.observe(node, "patched", node["name"]) else old)
 
     async def run_recorded_set(self, node: Node) -> None:
         for item in await self.call("step", node["name"], list_items):

@@ -22,6 +22,7 @@ async function deliver({ delivery, decorator, code, steps, has_entries, attempt,
   const world = {
     run: (node, key) => request("run", node, key),
     waits: (node) => send({ method: "waits", args: [node] }),
+    submits: (node) => send({ method: "submits", args: [node] }),
     got: (node, text) => send({ method: "got", args: [node, text] }),
   };
   const host = {

@@ -4,43 +4,22 @@ import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from .programs import Block, Generator, Node, walk
+from .edits import CONVERSIONS, HARMLESS_EDITS, PATCHES, RANDOM_EDITS, SAFE_EDITS, STRICT_EDITS, Edit, random_edit
+from .programs import RETRIES, SHARED_NAMES, Block, Generator, Node, walk
 
-FAMILIES = ("unchanged", "unordered sets", "own names", "repeated names", "harmless edits", "nested branches")
-RANDOM_EDITS = ("add", "remove", "rename", "reorder", "rename_and_move")
-#: These may hold no task.
-SAFE_EDITS = ("append", "change_argument", "add_patched")
-HARMLESS_EDITS = (*SAFE_EDITS, "remove", "reorder")
-
-
-@dataclass(frozen=True)
-class Edit:
-    kind: str
-    target: int
-    new: Block = ()
-    distance: int = 1
-
-    def apply(self, block: Block) -> Block:
-        if self.kind == "append":
-            return block + self.new
-        nodes = [replace(node, blocks=tuple(map(self.apply, node.blocks))) for node in block]
-        at = next((at for at, node in enumerate(nodes) if node.id == self.target), None)
-        if at is None:
-            return tuple(nodes)
-        if self.kind == "remove":
-            del nodes[at]
-        elif self.kind == "rename":
-            nodes[at] = replace(nodes[at], name=f"new_{nodes[at].name}")
-        elif self.kind == "rename_and_move":
-            moved = nodes.pop(at)
-            nodes.insert(0 if at == len(nodes) else at + self.distance, replace(moved, name=f"new_{moved.name}"))
-        elif self.kind == "change_argument":
-            nodes[at] = replace(nodes[at], argument=f"new {nodes[at].argument}")
-        elif self.kind == "reorder":
-            nodes.insert((at + 1) % len(nodes), nodes.pop(at))
-        else:
-            nodes[at:at] = self.new
-        return tuple(nodes)
+ORDINARY_FAMILIES = (
+    "unchanged",
+    "unordered sets",
+    "own names",
+    "repeated names",
+    "harmless edits",
+    "nested branches",
+    "patches",
+    "patch crash points",
+    "steps and tasks",
+)
+STRICT_FAMILIES = ("strict unchanged", "strict edits", "strict crash points", "strict harmless edits")
+FAMILIES = ORDINARY_FAMILIES + STRICT_FAMILIES
 
 
 @dataclass(frozen=True)
@@ -52,10 +31,37 @@ class Case:
     deploys: tuple[tuple[Edit, ...], ...] = ()
     accepts: bool = False
     """Whether the operator accepts a change that holds the task, or rolls it back."""
+    first_crash: int | None = None
+    """The number of crash points before the first crash, which the first deploy follows. None leaves both to chance."""
 
     @property
     def edits(self) -> set[str]:
         return {edit.kind for deploy in self.deploys for edit in deploy}
+
+    @property
+    def is_safe(self) -> bool:
+        """Whether no edit may hold the task."""
+        strict = {node.id for node in walk(self.program) if node.is_strict}
+        changed = {edit.target for deploy in self.deploys for edit in deploy if edit.kind == "change_argument"}
+        return self.edits <= {*SAFE_EDITS, *PATCHES} and not strict & changed
+
+    @property
+    def shares_names(self) -> bool:
+        return any(node.name.endswith(SHARED_NAMES) for version in self.versions() for node in walk(version))
+
+    @property
+    def has_rename_patch(self) -> bool:
+        patches = (node for version in self.versions() for node in walk(version) if node.kind == "patched")
+        return any(new.name != old.name for patch in patches for new, old in zip(*patch.blocks, strict=False))
+
+    @property
+    def has_cents_in_branch(self) -> bool:
+        gathers = (node for version in self.versions() for node in walk(version) if node.kind == "gather")
+        return any(node.function == "cents" for node in walk(tuple(gathers)))
+
+    @property
+    def is_unordered(self) -> bool:
+        return any(node.kind == "unordered_set" for node in walk(self.program))
 
     def versions(self) -> list[Block]:
         versions = [self.program]
@@ -67,7 +73,11 @@ class Case:
 
 
 def generate(family: str, seed: str) -> Case:
+    if family == "strict harmless edits":
+        return _with_a_strict_step(replace(generate("harmless edits", seed), family=family))
     dice = random.Random(f"{family} {seed}")
+    if family in STRICT_FAMILIES:
+        return _strict_case(family, seed, dice)
     accepts = family == "own names" and dice.random() < 0.3
     # An acceptance gives up a recorded step for all calls that look the same, but the oracle excuses only the one that it names.
     generator = Generator(dice, shares_names=family in ("unchanged", "repeated names"), shares_functions=not accepts)
@@ -75,41 +85,74 @@ def generate(family: str, seed: str) -> Case:
     if family == "unchanged":
         return case
     if family == "unordered sets":
-        return replace(case, program=(case.program[0], generator.unordered_loop(), case.program[1]))
+        return _with_unordered_loop(generator, case)
     if family == "harmless edits":
-        return replace(case, deploys=((_edit(generator, case.program, HARMLESS_EDITS),),))
+        return _with_edit(generator, case, HARMLESS_EDITS)
     if family == "nested branches":
-        program = generator.branching_program()
-        return replace(case, program=program, deploys=((_edit(generator, program, (*RANDOM_EDITS, "rename", *SAFE_EDITS)),),))
+        case = replace(case, program=generator.branching_program())
+        return _with_edit(generator, case, (*RANDOM_EDITS, "rename", *SAFE_EDITS))
+    if family == "patches":
+        return _with_patch(generator, case)
+    if family == "patch crash points":
+        return _with_patch(generator, replace(case, program=(*case.program[:2], generator.call("step"))))
+    if family == "steps and tasks":
+        return _with_edit(generator, case, (*CONVERSIONS, "to_step"))
+    return replace(_with_random_edits(generator, case, RANDOM_EDITS), accepts=accepts)
+
+
+def _strict_case(family: str, seed: str, dice: random.Random) -> Case:
+    generator = Generator(dice, shares_names=dice.random() < 0.5, strict_chance=0.5)
+    if family == "strict crash points":
+        program = list(generator.program()[:2])
+        program.insert(dice.randint(0, 2), generator.as_strict(generator.call("step")))
+        case = Case(family, seed, tuple(program))
+        return case if dice.random() < 0.2 else _with_edit(generator, case, (*STRICT_EDITS, *PATCHES))
+    case = Case(family, seed, generator.branching_program() if dice.random() < 0.25 else generator.program())
+    if family == "strict unchanged":
+        return case
+    (change,) = dice.choices(["order", "patch", "edits"], [1, 2, 5])
+    if change == "order":
+        return _with_unordered_loop(generator, case)
+    if change == "patch":
+        return _with_patch(generator, case)
+    return replace(_with_random_edits(generator, case, STRICT_EDITS), accepts=dice.random() < 0.15)
+
+
+def _with_a_strict_step(case: Case) -> Case:
+    steps = [node for node in walk(case.program) if node.kind == "step"]
+    if not steps:
+        return case
+    paying = random.Random(f"strict {case.seed}").choice(steps)
+    return replace(case, program=Edit("toggle_strict", paying.id).apply(case.program))
+
+
+def _with_unordered_loop(generator: Generator, case: Case) -> Case:
+    return replace(case, program=(case.program[0], generator.unordered_loop(), case.program[1]))
+
+
+def _with_edit(generator: Generator, case: Case, kinds: tuple[str, ...]) -> Case:
+    return replace(case, deploys=((random_edit(generator, case.program, kinds),),))
+
+
+def _with_random_edits(generator: Generator, case: Case, kinds: tuple[str, ...]) -> Case:
+    dice = generator.dice
     for _ in range(dice.choice([1, 1, 2])):
-        edits = tuple(_edit(generator, case.versions()[-1], RANDOM_EDITS) for _ in range(dice.choice([1, 1, 2])))
+        edits = tuple(random_edit(generator, case.versions()[-1], kinds) for _ in range(dice.choice([1, 1, 2])))
         case = replace(case, deploys=(*case.deploys, edits))
-    return replace(case, accepts=accepts)
+    return case
 
 
-def _edit(generator: Generator, program: Block, kinds: tuple[str, ...]) -> Edit:
-    kind = generator.dice.choice(kinds)
-    new = generator.call()
-    if kind == "add_patched":
-        number = generator.new_id()
-        new = Node("patched", number, f"patched{number}", blocks=((new,),))
-    targets = _targets(program, kind)
-    if not targets:
-        return Edit("append", 0, (new,))
-    return Edit(kind, generator.dice.choice(targets).id, (new,), distance=generator.dice.randint(1, 3))
-
-
-def _targets(program: Block, kind: str) -> list[Node]:
-    nodes = list(walk(program))
-    if kind == "rename":
-        return [node for node in nodes if node.kind in ("step", "child", "defer")]
-    if kind == "rename_and_move":
-        return [node for node in _targets(program, "rename") if node in _targets(program, "reorder")]
-    if kind == "change_argument":
-        return [node for node in nodes if node.kind == "step"]
-    # A longer or shorter contestant makes another race, which may rightly have another winner.
-    contestants = {call.id for node in nodes if node.kind == "race" for block in node.blocks[:2] for call in block}
-    return [node for node in nodes if node.id not in contestants and not (kind == "remove" and node.blocks)]
+def _with_patch(generator: Generator, case: Case) -> Case:
+    """Deploys a patch, which mostly is then rolled back or loses its condition. The task may also begin under the patch."""
+    dice = generator.dice
+    case = _with_edit(generator, case, PATCHES)
+    ((patch,),) = case.deploys
+    if patch.kind == "append" or dice.random() < 0.25:
+        return case
+    removal = Edit(dice.choice(["roll_back", "clean_up"]), patch.new[0].id)
+    if dice.random() < 0.4:
+        return replace(case, program=case.versions()[1], deploys=((removal,),))
+    return replace(case, deploys=((patch,), (removal,)))
 
 
 def simpler(case: Case) -> Iterator[Case]:
@@ -133,6 +176,8 @@ def _simpler_nodes(node: Node) -> Iterator[Block]:
     yield from filter(None, node.blocks)
     if node.lateness:
         yield (replace(node, lateness=""),)
+    if node.is_strict:
+        yield (replace(node, is_strict=False, retries=RETRIES),)
     if node.mode:
         yield (replace(node, mode=""),)
     for at, inner in enumerate(node.blocks):

@@ -13,8 +13,7 @@ from danube_tasks._wire import ReadStepsResponse
 from danube_tasks.testing import Held, Parked, TestContext
 from handlers.interpreter import FAILURES, BlockingInterpreter, Interpreter, Outage, finish
 
-from .oracle import RETRIES
-from .programs import Json, spell_steps
+from .programs import RETRIES, Json, spell_steps
 from .world import DURATION, Crash, Delivery
 
 

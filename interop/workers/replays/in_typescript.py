@@ -11,8 +11,7 @@ from subprocess import PIPE
 
 from lab import Package
 
-from .oracle import RETRIES
-from .programs import Json, spell_steps
+from .programs import RETRIES, Json, spell_steps
 from .world import DURATION, Crash, Delivery
 
 

@@ -5,17 +5,21 @@ import random
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from .cases import SAFE_EDITS, Case, simpler
+from .cases import Case, simpler
 from .oracle import ACTED_ON, CHANGED_KEY, IN_THE_PAST, REPEATED, SKIPPED, WRONG_VALUE
 from .programs import Json, Scope, show, unroll
 from .world import Delivery, Task
 
 HELD = "held"
 HELD_BY_OWN_CODE = "held by the code that wrote its whole log"
+HELD_AFTER_CLEAN_UP = "held after a correct removal of a patch's condition"
+HELD_AFTER_ACCEPTANCE = "held again for the reason that was accepted"
 BROKEN = "stranded, or an unexpected error"
 
 CRASH_CHANCE = 0.35
 CRASH_POINTS = 12
+# No task has this many crash points, so its first crash is the loss of its ack.
+BEFORE_THE_ACK = 1_000_000
 ATTEMPTS_MAX = 3
 DELIVERIES_MAX = 200
 DELIVERY_LIMIT_S = 90
@@ -34,6 +38,8 @@ class Played:
     case: Case
     findings: dict[str, str]
     story: list[str]
+    points: int
+    """The crash points up to the first crash."""
 
     @property
     def violations(self) -> set[str]:
@@ -47,21 +53,45 @@ class Played:
 
 def allowed(case: Case) -> set[str]:
     """Returns the findings that a workflow's rules do not exclude. They are counted."""
-    if case.family == "unordered sets":
-        return {HELD, HELD_BY_OWN_CODE, ACTED_ON, CHANGED_KEY}
-    if case.edits <= set(SAFE_EDITS):
+    if case.is_unordered:
+        of_ordinary_steps = {REPEATED, SKIPPED, WRONG_VALUE} if case.family == "strict edits" else set()
+        return {HELD, HELD_BY_OWN_CODE, ACTED_ON, CHANGED_KEY, *of_ordinary_steps}
+    if case.is_safe and not (case.edits and case.shares_names):
         return set()
-    if case.family == "repeated names":
-        return {HELD, REPEATED, SKIPPED, WRONG_VALUE, ACTED_ON, IN_THE_PAST, CHANGED_KEY}
     found = {HELD}
+    # A version that was interrupted anywhere holds each new name for as long as the task lasts, once the old one is gone.
+    if case.has_rename_patch:
+        found.add(HELD_AFTER_CLEAN_UP)
+    if case.family in ("repeated names", "strict edits", "strict crash points"):
+        return {*found, REPEATED, SKIPPED, WRONG_VALUE, ACTED_ON, IN_THE_PAST, CHANGED_KEY}
+    if case.family == "steps and tasks":
+        return _allowed_after_conversion(case)
+    # The patched version has both names, so its list does not show which one was interrupted.
+    if case.has_rename_patch and "roll_back" in case.edits:
+        found.add(CHANGED_KEY)
+    # Only the first step after an answer is compared, and that may be another branch's. The worker then warns.
+    if case.has_cents_in_branch:
+        found |= {WRONG_VALUE, ACTED_ON}
     if case.accepts or case.edits & {"reorder", "rename_and_move"}:
         found.add(IN_THE_PAST)
     return found
 
 
+def _allowed_after_conversion(case: Case) -> set[str]:
+    # An ordinary step that was interrupted has no record, which could hold a task of its name.
+    found = {HELD, CHANGED_KEY}
+    for edit in (edit for deploy in case.deploys for edit in deploy if edit.distance):
+        found.add(IN_THE_PAST)
+        # `submit_with_ack` has no name, so only its place can show which step it replaces.
+        if edit.kind == "to_submit":
+            found.add(REPEATED)
+    return found
+
+
 class Player:
-    def __init__(self, case: Case, library: Library, decorator: str) -> None:
+    def __init__(self, case: Case, library: Library, decorator: str, omits_strict: bool = False) -> None:
         self._case = case
+        self._scope = Scope(omits_strict=omits_strict)
         self._library = library
         self._decorator = decorator
         self._dice = random.Random(case.seed)
@@ -72,6 +102,9 @@ class Player:
         self._undeployed = list(range(1, len(self._versions)))
         self._writers: set[int] = set()
         self._holds = 0
+        self._accepted_reason: str | None = None
+        self._has_crashed = False
+        self._points = 0
         self._failed_attempts = 0
         self._story: list[str] = []
 
@@ -81,19 +114,22 @@ class Player:
                 break
         else:
             self._findings[BROKEN] = "it does not end"
-        return Played(self._case, self._findings, self._story)
+        return Played(self._case, self._findings, self._story, self._points)
 
     async def _deliver(self) -> Json:
         task = self._task
         recorded = task.recorded
-        code = unroll(self._versions[self._version], self._dice, Scope())
-        delivery = Delivery(task, self._dice.randrange(CRASH_POINTS) if self._dice.random() < CRASH_CHANCE else None)
+        code = unroll(self._versions[self._version], self._dice, self._scope)
+        delivery = Delivery(task, self._crash_point())
         try:
             ending = await asyncio.wait_for(self._library.deliver(self._decorator, code, delivery), DELIVERY_LIMIT_S)
         except TimeoutError:
             ending = {"end": "error", "reason": "the handler hangs"}
         delivery.kill()
+        if not self._has_crashed:
+            self._points += delivery.points
         if task.recorded > recorded:
+            self._accepted_reason = None
             self._writers.add(self._version)
             self._failed_attempts = 0
         if ending["end"] == "retry":
@@ -104,11 +140,19 @@ class Player:
         # Losing the ack lets every deploy meet its task.
         if ending["end"] in ("done", "failed") and (self._undeployed or self._dice.random() < CRASH_CHANCE):
             ending = {"end": "crashed", "reason": f"before reporting {ending['end']}"}
+        if ending["end"] == "done":
+            for node in delivery.with_ack:
+                task.oracle.published(node["call"], node["name"])
         if ending["end"] in ("crashed", "retry"):
             task.attempt += 1
         self._story.append(f"  v{self._version}: {', '.join(task.trace)} -> {ending['end']} {ending.get('reason', '')}")
         task.trace.clear()
         return ending
+
+    def _crash_point(self) -> int | None:
+        if self._case.first_crash is not None and not self._has_crashed:
+            return self._case.first_crash - self._points
+        return self._dice.randrange(CRASH_POINTS) if self._dice.random() < CRASH_CHANCE else None
 
     def _continue_after(self, ending: Json) -> bool:
         end = ending["end"]
@@ -119,7 +163,8 @@ class Player:
             return self._continue_held(ending["reason"])
         # Workers can be down for longer than any timer.
         self._task.advance(self._dice.choice([0, 0, 0, 1_000_000]))
-        if self._undeployed and self._dice.random() < 0.5:
+        self._has_crashed |= end == "crashed"
+        if self._undeployed and (self._dice.random() < 0.5 if self._case.first_crash is None else self._has_crashed):
             self._version = self._undeployed.pop(0)
         return end not in ("done", "failed")
 
@@ -127,8 +172,14 @@ class Player:
         self._findings.setdefault(HELD, reason)
         if self._writers <= {self._version}:
             self._findings.setdefault(HELD_BY_OWN_CODE, reason)
+        is_cleaned_up = "clean_up" in self._case.edits and self._version == len(self._versions) - 1
+        if is_cleaned_up and self._task.oracle.patch_answers == {True}:
+            self._findings.setdefault(HELD_AFTER_CLEAN_UP, reason)
+        if reason == self._accepted_reason and "accepting has no effect" not in reason:
+            self._findings.setdefault(HELD_AFTER_ACCEPTANCE, reason)
         self._holds += 1
         if self._case.accepts:
+            self._accepted_reason = reason
             self._task.accept(reason)
         else:
             self._version = max(0, self._version - 1)
@@ -139,8 +190,9 @@ class Player:
 async def shrink(played: Played, library: Library) -> Played:
     """Returns the simplest case found with one of the same violations. A simpler one may need other crashes."""
     for case in simpler(played.case):
-        seeds = [case.seed, *map(str, range(1, SEEDS_PER_SIMPLIFICATION))]
-        tries = await asyncio.gather(*(Player(replace(case, seed=seed), library, "workflow").play() for seed in seeds))
+        seeds = map(str, range(1, SEEDS_PER_SIMPLIFICATION))
+        variants = [case, *(replace(case, seed=seed, first_crash=None) for seed in seeds)]
+        tries = await asyncio.gather(*(Player(variant, library, "workflow").play() for variant in variants))
         if failing := [tried for tried in tries if tried.violations & played.violations]:
             return await shrink(min(failing, key=lambda tried: len(tried.story)), library)
     return played

@@ -9,12 +9,14 @@ from typing import Any, TypeAlias
 Block: TypeAlias = tuple["Node", ...]
 Json: TypeAlias = dict[str, Any]
 
+RETRIES = 1
 DEPTH_MAX = 2
 ITEMS = ("a", "b", "c")
 SHARED_NAMES = ("x", "y")
 CALL_WEIGHTS = {"step": 12, "sleep": 2, "wait": 3, "child": 2, "defer": 1}
 LATENESS_WEIGHTS = {"": 6, "progress": 1, "pause": 1}
 FUNCTION_WEIGHTS = {"named": 2, "anonymous": 2}
+FUNCTION_NAMES = {"shared": "effect", "rewritten": "rewritten_{}", "cents": "cents_{}"}
 LATE_MS = (0, 2, 20)
 STRUCTURE_WEIGHTS = {"loop": 3, "recorded_set": 1, "gather": 4, "race": 3, "try": 3}
 
@@ -30,16 +32,29 @@ class Node:
     argument: str = ""
     """A step's argument, in which `{}` stands for the call. Empty if it has none."""
     function: str = ""
-    """A step has a `named` or an `anonymous` function of its own, or one that is `shared` with other steps."""
+    """A step has a `named` or an `anonymous` function of its own, or one that is `shared` with other steps.
+
+    An edit can give it another named function: a `rewritten` one, or one whose value is in `cents`.
+    """
+    is_strict: bool = False
+    retries: int = RETRIES
     lateness: str = ""
     """What a concurrent branch awaits before this call: `progress`, or a `pause` whose length differs in each delivery."""
     blocks: tuple[Block, ...] = ()
-    """A race has its two contestants, and then the block that follows the win of each."""
+    """A race has its two contestants, and then the block that follows the win of each. `patched` has one for each answer."""
+
+    @property
+    def is_distinct(self) -> bool:
+        """Whether a step has a name, an argument or a function of its own. No library could tell it from another otherwise."""
+        return not self.name.endswith(SHARED_NAMES) or "{}" in self.argument or self.function != "shared"
 
 
 class Generator:
-    def __init__(self, dice: random.Random, shares_names: bool = False, shares_functions: bool = True) -> None:
+    def __init__(
+        self, dice: random.Random, shares_names: bool = False, shares_functions: bool = True, strict_chance: float = 0
+    ) -> None:
         self.dice = dice
+        self._strict_chance = strict_chance
         self._shares_names = shares_names
         self._functions = {**FUNCTION_WEIGHTS, "shared": int(shares_functions)}
         self._ids = itertools.count(1)
@@ -73,12 +88,17 @@ class Generator:
             mode = self._choose({"fails_always": 1, "fails_permanently": 1} if fails else {"": 7, "fails_once": 1})
             name = self.dice.choice([node.name, *SHARED_NAMES]) if self._shares_names else node.name
             argument = self._choose({"{}": 3, "constant": 1, "": 2})
-            return replace(node, name=name, mode=mode, argument=argument, function=self._choose(self._functions))
+            step = replace(node, name=name, mode=mode, argument=argument, function=self._choose(self._functions))
+            return self.as_strict(step) if self._strict_chance and self.dice.random() < self._strict_chance else step
         if kind == "wait":
             return replace(node, mode="timeout" if fails else self.dice.choice(["", "", "default"]))
         if kind == "child" and fails:
             return replace(node, mode="fails_permanently")
         return node
+
+    def as_strict(self, step: Node) -> Node:
+        argument = step.argument if step.is_distinct else "{}"
+        return replace(step, is_strict=True, retries=self.dice.choice([0, RETRIES, RETRIES]), argument=argument)
 
     def _block(self, depth: int, may_fail: bool, shortest: int = 1) -> Block:
         return tuple(self._node(depth, may_fail) for _ in range(self.dice.randint(shortest, shortest + 1)))
@@ -121,6 +141,8 @@ class Scope:
     """False in a race of the language, whose winner is not recorded."""
     names_items: bool = False
     """Whether names include the items. A branch that can outlive its iteration needs that."""
+    omits_strict: bool = False
+    """Whether strict steps lack their option, while the oracle still expects its guarantees."""
 
 
 def unroll(block: Block, dice: random.Random, scope: Scope) -> list[Json]:
@@ -136,10 +158,15 @@ def unroll(block: Block, dice: random.Random, scope: Scope) -> list[Json]:
             {
                 "kind": node.kind,
                 "call": call,
+                "place": node.id,
                 "name": _name(node, scope),
                 "mode": node.mode,
                 "args": [node.argument.format(call)] if node.argument else [],
-                "function": "effect" if node.function == "shared" else f"effect_{node.id}",
+                "function": FUNCTION_NAMES.get(node.function, "effect_{}").format(node.id),
+                "is_in_cents": node.function == "cents",
+                "is_strict": node.is_strict,
+                "retries": node.retries,
+                "options": _options(node, scope),
                 "is_anonymous": node.function == "anonymous",
                 "is_concurrent": scope.is_concurrent,
                 "reports": scope.is_concurrent and node.lateness == "progress",
@@ -148,6 +175,11 @@ def unroll(block: Block, dice: random.Random, scope: Scope) -> list[Json]:
             }
         )
     return code
+
+
+def _options(node: Node, scope: Scope) -> Json:
+    options: Json = {} if node.retries == RETRIES else {"retries": node.retries}
+    return {**options, "strict": True} if node.is_strict and not scope.omits_strict else options
 
 
 def _name(node: Node, scope: Scope) -> str:
@@ -176,15 +208,15 @@ def _scopes(node: Node, scope: Scope) -> Iterator[tuple[Block, Scope]]:
 
 def spell_steps(code: list[Json]) -> str:
     """Returns the step calls as a list in either language. A library reads a handler's source, where an interpreter has none."""
-    return "[" + ", ".join(f'ctx.step("{name}", effect)' for name in sorted(set(_step_names(code)))) + "]"
+    return "[" + ", ".join(f'ctx.step("{name}", effect)' for name, _ in sorted(set(_step_places(code)))) + "]"
 
 
-def _step_names(code: list[Json]) -> Iterator[str]:
+def _step_places(code: list[Json]) -> Iterator[tuple[str, int]]:
     for node in code:
         if node["kind"] in ("step", "recorded_set"):
-            yield node["name"]
+            yield node["name"], node.get("place", 0)
         for block in node["blocks"]:
-            yield from _step_names(block)
+            yield from _step_places(block)
 
 
 def walk(block: Block) -> Iterator[Node]:
@@ -202,8 +234,14 @@ def _show_node(node: Node) -> str:
     words = [node.name or node.kind]
     if node.argument:
         words[0] += f"({node.argument.format(node.id)})"
+    if node.kind not in words[0]:
+        words.append(f"as {node.kind}")
     if node.function:
         words.append(node.function)
+    if node.is_strict:
+        words.append("strict")
+    if node.retries != RETRIES:
+        words.append(f"retries={node.retries}")
     if node.lateness:
         words.append(f"after {node.lateness}")
     if node.mode:

@@ -116,9 +116,12 @@ class Delivery:
         self.has_entries = bool(task.entries)
         self.attempt = task.attempt
         self.has_crashed = False
+        self.points = 0
+        """The crash points that it has reached."""
+        self.with_ack: list[Json] = []
+        """The calls of `submit_with_ack`, which have their effect only if the ack arrives."""
         self._task = task
         self._crash_point = crash_point
-        self._points = itertools.count()
         self._lock = threading.Lock()
 
     def read(self, after: int) -> Json:
@@ -153,6 +156,10 @@ class Delivery:
         with self._lock:
             self._task.signal_once(node)
 
+    def submits(self, node: Json) -> None:
+        with self._lock:
+            self.with_ack.append(node)
+
     def got(self, node: Json, text: str) -> None:
         with self._lock:
             if not self.has_crashed:
@@ -164,8 +171,9 @@ class Delivery:
             self.has_crashed = True
 
     def _may_crash(self) -> None:
-        if next(self._points) == self._crash_point:
+        if self.points == self._crash_point:
             self.has_crashed = True
+        self.points += 1
         self._check_alive()
 
     def _check_alive(self) -> None:
