@@ -55,9 +55,9 @@ class Case:
         return any(new.name != old.name for patch in patches for new, old in zip(*patch.blocks, strict=False))
 
     @property
-    def has_cents_in_branch(self) -> bool:
+    def nodes_in_branches(self) -> list[Node]:
         gathers = (node for version in self.versions() for node in walk(version) if node.kind == "gather")
-        return any(node.function == "cents" for node in walk(tuple(gathers)))
+        return list(walk(tuple(gathers)))
 
     @property
     def is_unordered(self) -> bool:

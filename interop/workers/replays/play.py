@@ -70,7 +70,7 @@ def allowed(case: Case) -> set[str]:
     if case.has_rename_patch and "roll_back" in case.edits:
         found.add(CHANGED_KEY)
     # Only the first step after an answer is compared, and that may be another branch's. The worker then warns.
-    if case.has_cents_in_branch:
+    if any(node.function == "cents" for node in case.nodes_in_branches):
         found |= {WRONG_VALUE, ACTED_ON}
     if case.accepts or case.edits & {"reorder", "rename_and_move"}:
         found.add(IN_THE_PAST)
@@ -80,6 +80,9 @@ def allowed(case: Case) -> set[str]:
 def _allowed_after_conversion(case: Case) -> set[str]:
     # An ordinary step that was interrupted has no record, which could hold a task of its name.
     found = {HELD, CHANGED_KEY}
+    # Another branch's entry can lie between a `submit_with_ack` and the step that it replaces. The worker then warns.
+    if any(node.kind == "submit" for node in case.nodes_in_branches):
+        found.add(REPEATED)
     for edit in (edit for deploy in case.deploys for edit in deploy if edit.distance):
         found.add(IN_THE_PAST)
         # `submit_with_ack` has no name, so only its place can show which step it replaces.
