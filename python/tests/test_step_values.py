@@ -1,20 +1,22 @@
 """A handler gets the value that its step has returned, with the step's options, or else a warning."""
 
+import itertools
 import json
+import threading
 import unittest
 from collections import Counter
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial, wraps
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from danube_tasks import Queue, StepFailed, step, worker, workflow
+from danube_tasks import InvalidPayload, Queue, StepFailed, step, worker, workflow
 from danube_tasks._values.changes import warn_of_change
-from danube_tasks._values.codec import JSON, _tried_classes
+from danube_tasks._values.codec import JSON, encode
 from danube_tasks._workers.outcome import of_return
 from danube_tasks.testing import TestContext
-from pydantic import BaseModel, field_validator
+from pydantic import BaseModel, Field, PrivateAttr, RootModel, field_serializer, field_validator
 
 T = TypeVar("T")
 LETTERS = "hgfedcba"
@@ -73,6 +75,48 @@ class Normalized:
         self.path = Path(self.path)
 
 
+@dataclass
+class Line:
+    cents: int
+    seen: int = 0
+
+    def __post_init__(self):
+        self.seen += 1
+
+
+@dataclass
+class Cart:
+    lines: list
+
+    def __post_init__(self):
+        self.lines = [Line(**line) if isinstance(line, dict) else line for line in self.lines]
+
+
+@dataclass
+class Folder:
+    path: str
+
+    def __post_init__(self):
+        self.path = Path(self.path) / "in"
+
+
+@dataclass
+class Locked:
+    euros: int
+
+    def __post_init__(self):
+        self.lock = threading.Lock()
+
+
+@dataclass
+class Sale:
+    items: list[Locked]
+
+    def __post_init__(self):
+        for item in self.items:
+            item.euros -= 1
+
+
 class Cents(BaseModel):
     amount: int
 
@@ -114,7 +158,6 @@ def returning(value, kind=None):
 class ValueCase(unittest.TestCase):
     def setUp(self):
         warn_of_change.cache_clear()
-        _tried_classes.clear()
 
     def received(self, value, kind=None, decorator=workflow):
         """Returns what a `def` handler gets in a replay, after checking that an `async def` gets the same in its first run."""
@@ -183,12 +226,74 @@ class Constructors(ValueCase):
             TestContext().run_sync(handler)
         self.assertEqual([("sends a value whose `Taxed.euros` changes" in line) for line in logs.output], [True])
 
-    def test_a_value_that_is_sent_without_a_type_is_reported(self):
-        for send in (lambda value: TestContext().signal("go", value), TestContext, lambda value: of_return(value, False, True)):
-            self.setUp()
-            with self.assertLogs("danube_tasks", "WARNING") as logs:
-                send({"prices": [Taxed(100)]})
-            self.assertIn("sends a value whose `Taxed.euros` changes", logs.output[0])
+    def test_a_conversion_is_not_undone(self):
+        self.assertIn("`Line.seen` changes", self.warning_of(Cart([Line(5)]), Cart))
+        self.assertEqual((self.received(Cart([Line(5)]), Cart).lines[0].cents, self.ctx.steps[0].content_type), (5, JSON))
+        self.assertIn("`Folder.path` changes", self.warning_of(Folder("a"), Folder))
+        self.assertIsInstance(self.received(Folder("a"), Folder).path, Path)
+
+    def test_a_value_that_loses_a_class_is_not_marked(self):
+        self.assertIn("a Price in a field that does not declare it", self.warning_of((Taxed(100), Price(1)), tuple[Taxed, Any]))
+        self.assertEqual(self.ctx.steps[0].content_type, JSON)
+
+    def test_a_dict_beside_an_instance_goes_through_the_constructor(self):
+        with self.assertLogs("danube_tasks", "WARNING"):
+            self.assertEqual(self.received([Taxed(100), {"euros": 100}], list[Taxed])[1], Taxed(100))
+
+    def test_nested_objects_are_restored_without_a_copy(self):
+        with self.assertNoLogs("danube_tasks"):
+            self.assertEqual(self.received(Sale([Locked(10)]), Sale).items[0].euros, 9)
+
+    def test_a_step_constructs_its_value_once_more(self):
+        @dataclass
+        class Invoice:
+            euros: int
+            number: int = field(init=False)
+
+            def __post_init__(self):
+                self.number = next(numbers)
+                self.euros *= factor
+
+        def issue() -> Invoice:
+            return Invoice(1)
+
+        async def awaiting(ctx):
+            return [(await ctx.step("issue", issue)).number for _ in range(3)]
+
+        def blocking(ctx):
+            return [ctx.step("issue", issue).number for _ in range(3)]
+
+        for decorator, handler, factor in itertools.product((workflow, worker), (awaiting, blocking), (1, 2)):
+            numbers = itertools.count(1)
+            self.assertEqual(TestContext().run_sync(decorator("jobs")(handler)), [1, 3, 5], factor)
+
+    def test_a_validator_that_refuses_a_value_runs_once(self):
+        calls = []
+
+        @dataclass
+        class Once:
+            def __post_init__(self):
+                calls.append(self)
+                if len(calls) > 1:
+                    raise ValueError("again")
+
+        with self.assertRaisesRegex(InvalidPayload, "does not fit the return annotation.*again"):
+            TestContext().run_sync(workflow("jobs")(lambda ctx: ctx.step("once", returning(Once(), Once))))
+        self.assertEqual(len(calls), 2)
+
+    def test_a_sender_without_a_type_runs_no_constructor(self):
+        calls = []
+
+        @dataclass
+        class Counted:
+            def __post_init__(self):
+                calls.append(self)
+
+        value = Counted()
+        TestContext(value).signal("go", value)
+        of_return(value, False, True)
+        TestContext().run_sync(workflow("jobs")(lambda ctx: ctx.spawn("child", "other", value).number))
+        self.assertEqual(len(calls), 1)
 
 
 class PlainData(ValueCase):
@@ -208,6 +313,62 @@ class Sets(ValueCase):
                 self.assertEqual(list(self.received(members, set)), json.loads(self.ctx.steps[0].payload))
             model = self.received(Outer(inner=Model(members=set(LETTERS))), Outer)
         self.assertEqual([list(model.inner.members), self.ctx.steps[0].value["inner"]["members"]], [sorted(LETTERS)] * 2)
+
+    def recorded(self, value, kind=None, decorator=workflow):
+        ctx = TestContext()
+        ctx.run_sync(decorator("jobs")(lambda ctx: bool(ctx.step("quote", returning(value, kind)))))
+        return json.loads(ctx.steps[0].payload)
+
+    def test_nested_sets_are_recorded_in_that_order_too(self):
+        class Aliased(BaseModel):
+            model_config = {"serialize_by_alias": True}
+            groups: dict[int, list[set[int]]] = Field(alias="Groups")
+
+        nested = {frozenset({8, 1}), frozenset({2})}
+        for value, kind, expected in (
+            (nested, set[frozenset[int]], [[1, 8], [2]]),
+            (RootModel[set[frozenset[int]]](nested), RootModel[set[frozenset[int]]], [[1, 8], [2]]),
+            (Aliased(Groups={1: [{8, 1}]}), Aliased, {"Groups": {"1": [[1, 8]]}}),
+        ):
+            self.assertEqual(self.recorded(value, kind), expected)
+
+    def test_other_payloads_keep_the_order_of_a_set(self):
+        members = {8, 1}
+        self.assertEqual(list(members), [8, 1])
+        self.assertEqual(self.recorded(members, set[int], worker), [8, 1])
+        for value in (members, RootModel[set[int]](members)):
+            self.assertEqual(json.loads(encode(value)[0]), [8, 1])
+
+    def test_an_order_of_the_application_is_kept(self):
+        class Descending(set):
+            def __iter__(self):
+                return iter(sorted(super().__iter__(), reverse=True))
+
+        class Ranked(BaseModel):
+            ranks: set[int]
+
+            @field_serializer("ranks")
+            def descending(self, ranks):
+                return sorted(ranks, reverse=True)
+
+        self.assertEqual(self.recorded(Descending({1, 2, 8}), set[int]), [8, 2, 1])
+        self.assertEqual(self.recorded(Ranked(ranks={1, 2, 8}), Ranked), {"ranks": [8, 2, 1]})
+
+    def test_a_model_is_not_copied(self):
+        closed = []
+
+        class Handle:
+            def __del__(self):
+                closed.append(True)
+
+        class Connected(Model):
+            _handle: Any = PrivateAttr(None)
+
+        model = Connected(members=set(LETTERS))
+        model._handle = Handle()
+        encode(model)
+        self.assertEqual(self.recorded(model, Connected), {"members": sorted(LETTERS)})
+        self.assertEqual((closed, type(model.members)), ([], set))
 
     def test_a_set_that_is_not_sorted_is_reported(self):
         self.assertIn("a Tags, whose order differs", self.warning_of(Tags(LETTERS), Tags))

@@ -17,7 +17,7 @@ from urllib.parse import quote
 from ._messaging.admin import Retried, ScheduleInfo, retry_task, schedule_of, set_paused
 from ._messaging.backend import TASKS, Backend
 from ._messaging.listing import Filters, Listing
-from ._values.codec import content_type_of, decode, encode, encode_checked, encode_labelled
+from ._values.codec import content_type_of, decode, encode, encode_labelled
 from ._values.duration import Duration, millis, seconds
 from ._errors import Refused, ResultExpired
 from ._workers.group import running
@@ -288,7 +288,7 @@ class Client:
         With `start`, a name that has no unfinished task gets one, with that data and the `options` of a submit. The call then
         returns the id of the task that has the signal.
         """
-        payload, content_type = encode_checked(value)
+        payload, content_type = encode(value)
         check_signal(payload, allow_large)
         is_large = len(payload) > VALUE_LEN_MAX
         signal = {"name": name, "value": payload, "content_type": content_type, "id": id or secrets.token_hex(16)}

@@ -46,7 +46,7 @@ from ._steps.lost_options import CalledStep, called_step
 from ._steps.policy import StepPolicy
 from ._steps.store import BrokerStore, StepStore
 from ._steps.targets import has_name
-from ._steps.values import encode_result
+from ._steps.values import Trial, encode_result
 from ._task_id import TaskId
 from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions
 from ._transport.io import block, on_io
@@ -305,18 +305,19 @@ class Context(MessageFields, Generic[T]):
         steps = self._durable()
         kind = return_type(fn)
         policy = policy_for(fn, self._policy)
+        trial = Trial()
 
         async def call() -> Any:
             token = called_step.set(CalledStep(name, fn, policy))
             try:
-                return encode_result(name, await call_step_function(fn, args, kwargs), kind, steps.is_workflow)
+                return encode_result(name, await call_step_function(fn, args, kwargs), kind, steps.is_workflow, trial)
             finally:
                 called_step.reset(token)
 
         fingerprint = fingerprint_for(fn, args, kwargs)
         if not hash_in(fingerprint) and not all(map(is_context, (*args, *kwargs.values()))):
             steps.note_opaque_arguments(name)
-        value: R = await steps.step(name, kind, call, fingerprint, policy, has_named_function=partial(has_name, fn))
+        value: R = await steps.step(name, kind, call, fingerprint, policy, has_named_function=partial(has_name, fn), trial=trial)
         return value
 
     @property

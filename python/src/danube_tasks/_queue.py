@@ -1,6 +1,7 @@
 """Defines the typed `Queue`, and checks submitted data against the types that a `Queue` or `Worker` declares."""
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cached_property
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar, get_args, get_type_hints, overload
@@ -166,5 +167,7 @@ def check_arrival(data: Any, kind: Any, attributes: Mapping[str, str], path: str
         # Bytes are not compared, because with a content type from the application they stand for the value that they encode.
         if not is_binary:
             check_intact(data, arrived, kind, path)
-        if any(map(may_arrive_changed, classes)) and (change := first_change(data, arrived)):
-            warn_of_change(SENDER, change)
+        # A value that cannot be compared is still sent.
+        with suppress(Exception):
+            if any(map(may_arrive_changed, classes)) and (change := first_change(data, arrived)):
+                warn_of_change(SENDER, change)

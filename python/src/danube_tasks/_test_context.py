@@ -25,7 +25,7 @@ from ._steps.test_store import MemoryStore, Spawned
 from ._task_id import expected_of, expecting
 from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions, check_task_name, split_options
 from ._transport.io import block, is_blocking, unblocked
-from ._values.codec import CONTENT_TYPE, PAYLOAD_TYPE, decode, encode, encode_checked, encode_labelled, encode_with_classes
+from ._values.codec import CONTENT_TYPE, PAYLOAD_TYPE, decode, encode, encode_labelled, encode_with_classes
 from ._values.duration import Duration, millis
 from ._values.sizes import ALLOW_LARGE_RESULT, check_signal, result_len_max
 from ._wire import Message, Settle
@@ -155,7 +155,7 @@ class TestContext(Context[Any]):
         self, name: str, value: Any = None, *, after: Duration = 0, id: str | None = None, allow_large: bool = False
     ) -> None:
         """Sends a signal to the task, now or after some virtual time."""
-        payload, content_type = encode_checked(value)
+        payload, content_type = encode(value)
         check_signal(payload, allow_large)
         entry = EntryMessage(kind="signal", name=name, value=payload, content_type=content_type, id=id)
         self._store.arrive(entry, self._store.now + millis(after))

@@ -39,6 +39,7 @@ from .replay import Need, SignalKey
 from .store import StepStore
 from .strict import INTERRUPTED, INTERRUPTED_MESSAGE, START_VALUE
 from .tries import Tries
+from .values import Trial
 from .waits import Waits, timeout_of
 
 WITH_ACK_LEN_MAX = 2 << 20
@@ -167,6 +168,7 @@ class Steps:
         may_insert: bool = False,
         mark: int | None = None,
         has_named_function: Callable[[], bool] = bool,
+        trial: Trial | None = None,
     ) -> Any:
         """Runs a step, or returns its recorded value.
 
@@ -190,7 +192,7 @@ class Steps:
         if entry.is_failure:
             raise self._failure_of(entry, cause) from cause
         complaint = f'the value of step "{call.name}" does not fit the return annotation of its function'
-        value = self._decoded(call, entry, kind, complaint)
+        value = self._decoded(call, entry, kind, complaint, trial)
         return with_sorted_sets(value) if kind is not Any and entry.is_workflow else value
 
     async def fail_try(self, name: str, error: Exception, fingerprint: str, is_permanent: bool) -> NoReturn:
@@ -632,12 +634,12 @@ class Steps:
         self._origins.add(error, Origin(tag, name, is_recorded, self.path.calls))
         return error
 
-    def _decoded(self, call: Call, entry: Any, kind: Any, complaint: str) -> Any:
+    def _decoded(self, call: Call, entry: Any, kind: Any, complaint: str, trial: Trial | None = None) -> Any:
         payload = entry.value
         with self._lock:
             self.continuing.received(call.kind, call.name, len(payload))
         try:
-            return decode_value(payload, entry.content_type, kind)
+            return trial.result() if trial and trial.is_of(entry) else decode_value(payload, entry.content_type, kind)
         except InvalidPayload as error:
             raise self._misfit(call.kind, call.name, f"{complaint}: {error}") from None
 

@@ -11,20 +11,9 @@ from google.protobuf.message import Message as ProtobufMessage
 
 from .._errors import DanubeError, InvalidPayload
 from .._message import decode as decode_unlabelled
-from .changes import SENDER, first_change, parts_of, warn_of_change
-from .class_labels import (
-    CLASS_LABEL,
-    WrittenClasses,
-    drop_copied_label,
-    has_lookalike,
-    label_of,
-    read_label,
-    sent_classes,
-    written_classes,
-)
+from .class_labels import CLASS_LABEL, drop_copied_label, has_lookalike, label_of, read_label, sent_classes, written_classes
 from .conversion import convert, restored_classes, to_json
 from .json import loads
-from .records import may_arrive_changed
 from .schema import Schema
 from .unions import reads_step_log
 
@@ -41,9 +30,6 @@ TOO_LARGE = "text/plain; charset=utf-8; error=too-large"
 REFUSALS = {UNENCODABLE: "TypeError", TOO_LARGE: "ResultTooLarge"}
 # The type of the stored result of a request whose handler failed. It is `{"error": {"type", "message", "traceback"}}`.
 REQUEST_FAILED = "application/json; error=request-failed"
-
-_TRIED_CLASSES_MAX = 1_024
-_tried_classes: set[type] = set()
 
 # The payload of the running task, and its content type, which it keeps if the handler forwards or returns it.
 received: ContextVar[tuple[bytes | None, str]] = ContextVar("received", default=(None, ""))
@@ -79,31 +65,9 @@ def encode_with_classes(value: Any, attributes: dict[str, str]) -> tuple[bytes, 
         payload = encode_labelled(value, attributes)
     finally:
         written_classes.reset(token)
-    if classes:
-        _try_decoding(value, classes)
     if classes and any(map(has_lookalike, classes)) and (label := label_of(value, payload, attributes)):
         return payload, {CLASS_LABEL: label, **attributes}
     return payload, attributes
-
-
-def encode_checked(value: Any) -> tuple[bytes, str]:
-    """Does what `encode` does, and warns of a dataclass or model that would change if its reader declared its class."""
-    with WrittenClasses() as classes:
-        encoded = encode(value)
-    if classes:
-        _try_decoding(value, classes)
-    return encoded
-
-
-def _try_decoding(value: Any, classes: set[type]) -> None:
-    """Decodes one instance of each class on trial, once in a process, since that runs its constructor or validators."""
-    for kind in classes - _tried_classes:
-        if may_arrive_changed(kind) and len(_tried_classes) < _TRIED_CLASSES_MAX:
-            _tried_classes.add(kind)
-            with suppress(Exception):
-                record = next(part for part in parts_of(value) if type(part) is kind)
-                if change := first_change(record, decode(*encode(record), kind)):
-                    warn_of_change(SENDER, change)
 
 
 def drop_stale_label(value: Any, attributes: dict[str, str], own_type: str) -> None:

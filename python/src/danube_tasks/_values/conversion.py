@@ -1,11 +1,9 @@
 """Converts application values to JSON, and decoded data back to annotated types. It never imports Pydantic."""
 
 import base64
-import copy
 import dataclasses
 import json
 from collections import Counter, OrderedDict, abc, defaultdict, deque
-from contextlib import suppress
 from contextvars import ContextVar
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -24,8 +22,9 @@ from .class_labels import sent_classes, written_classes
 from .floats import with_non_finite
 from .hints import choices_of, entry_types, field_types, is_record, is_typed_dict, item_types, required_keys, unwrap
 from .json import check_keys, distinct, writer
+from .recorded_sets import in_recorded_order, sort_dumped_sets, sorts_sets
 from .records import has_own_constructor, has_set_field
-from .sorted_sets import in_order, with_sorted_sets
+from .snapshots import Snapshot
 from .unions import by_fit, class_of, is_record_class, reads_step_log, warn_if_ambiguous
 
 # What Pydantic writes in place of a secret.
@@ -50,10 +49,6 @@ def simplify(value: Any) -> Any:
         raise TypeError(f"the class {value.__name__} cannot be sent; pass an instance")
     if (written := written_classes.get()) is not None:
         written.add(type(value))
-    if hasattr(value, "__pydantic_serializer__") and has_set_field(value.__class__):
-        # A model with a private attribute that cannot be copied is written in the order that it has.
-        with suppress(Exception):
-            value = with_sorted_sets(copy.deepcopy(value))
     if hasattr(value, "model_dump"):
         return _dump(value, value.model_dump, **({} if _reads_names(value.__class__) else {"by_alias": True}))
     if hasattr(value, "__pydantic_serializer__"):
@@ -70,9 +65,8 @@ def simplify(value: Any) -> Any:
         return value.value
     if isinstance(value, bytes | bytearray):
         return base64.b64encode(value).decode()
-    if isinstance(value, set | frozenset):
-        # A workflow iterates a decoded set in this order. A reader that gets the list, as in TypeScript, then has the same.
-        return list(in_order(value))
+    if type(value) in (set, frozenset) and sorts_sets.get():
+        return in_recorded_order(value)
     if isinstance(value, abc.Set | deque):
         return list(value)
     if isinstance(value, abc.Mapping):
@@ -89,7 +83,11 @@ def _dump(model: Any, dump: abc.Callable[..., Any], **options: bool) -> Any:
     leaves = list(_leaves(dumped))
     if _MASK in leaves and any(hasattr(leaf, "get_secret_value") for leaf in _leaves(dump())):
         raise TypeError("a model's secret would arrive as asterisks; exclude the field, or reveal it with a `field_serializer`")
-    return with_non_finite(dumped, model, {"mode": "json", "round_trip": True, **options}) if None in leaves else dumped
+    if None in leaves:
+        dumped = with_non_finite(dumped, model, {"mode": "json", "round_trip": True, **options})
+    if sorts_sets.get() and has_set_field(model.__class__):
+        sort_dumped_sets(model, dumped)
+    return dumped
 
 
 def _leaves(value: Any) -> abc.Iterator[Any]:
@@ -290,12 +288,13 @@ def _record(value: dict[str, Any], hint: Any, path: str) -> Any:
 
 
 def _with_fields(kind: Any, fields: dict[str, Any], restored: set[type]) -> Any:
-    """Builds a dataclass, and undoes the changes that its constructor makes to the JSON form of `fields`."""
-    originals = copy.deepcopy(fields)
+    """Builds a dataclass, and undoes the changes that its constructor makes to the data of `fields`. Conversions stay."""
+    originals = {name: Snapshot(item) for name, item in fields.items()}
     record = kind(**fields)
-    for name, original in originals.items():
-        if to_json(getattr(record, name)) != to_json(original):
-            object.__setattr__(record, name, original)
+    for name in (field.name for field in dataclasses.fields(kind)):
+        if (original := originals.get(name)) and original.is_changed_in(Snapshot(getattr(record, name, original.value))):
+            original.restore()
+            object.__setattr__(record, name, original.value)
             restored.add(kind)
     return record
 

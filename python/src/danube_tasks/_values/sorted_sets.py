@@ -16,7 +16,7 @@ _OPERATIONS = (
 
 class SortedSet(set[Any]):
     def __iter__(self) -> Iterator[Any]:
-        return in_order(super().__iter__())
+        return _in_order(super().__iter__())
 
     def __repr__(self) -> str:
         return f"{{{', '.join(map(repr, self))}}}" if self else "set()"
@@ -24,14 +24,14 @@ class SortedSet(set[Any]):
     def pop(self) -> Any:
         if not self:
             raise KeyError("pop from an empty set")
-        first = min(super().__iter__(), key=_key)
+        first = min(super().__iter__(), key=sort_key)
         self.remove(first)
         return first
 
 
 class SortedFrozenSet(frozenset[Any]):
     def __iter__(self) -> Iterator[Any]:
-        return in_order(super().__iter__())
+        return _in_order(super().__iter__())
 
     def __repr__(self) -> str:
         return f"frozenset({SortedSet(self) or ''})"
@@ -78,11 +78,11 @@ def with_sorted_sets(value: Any, seen: set[int] | None = None) -> Any:
     return value
 
 
-def in_order(items: Iterable[Any]) -> Iterator[Any]:
-    return iter(sorted(items, key=_key))
+def _in_order(items: Iterable[Any]) -> Iterator[Any]:
+    return iter(sorted(items, key=sort_key))
 
 
-def _key(item: Any) -> tuple[str, Any]:
+def sort_key(item: Any) -> tuple[str, Any]:
     """Returns a sort key for a set's member of any type. Unfinished tasks depend on this order, so it must not change."""
     if isinstance(item, int | float | Decimal) and item == item:
         return "number", item
@@ -93,7 +93,7 @@ def _key(item: Any) -> tuple[str, Any]:
     if isinstance(item, date | time):
         return "time", item.isoformat()
     if isinstance(item, tuple | frozenset):
-        return "tuple", [_key(member) for member in item]
+        return "tuple", [sort_key(member) for member in item]
     if dataclasses.is_dataclass(item):
-        return "tuple", [_key(getattr(item, field.name, None)) for field in dataclasses.fields(item)]
+        return "tuple", [sort_key(getattr(item, field.name, None)) for field in dataclasses.fields(item)]
     return "value", repr(item)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from .._errors import PermanentError
 from .._queue import check_arrival
 from .._retry import Retry
-from .._values.codec import REQUEST_FAILED, TOO_LARGE, UNENCODABLE, encode, encode_checked
+from .._values.codec import REQUEST_FAILED, TOO_LARGE, UNENCODABLE, encode
 from .._values.sizes import VALUE_LEN_MAX
 
 _PERMANENT = "_danube_is_permanent"
@@ -93,7 +93,7 @@ def of_return(value: Any, is_request: bool, store_result: bool, kind: Any = Any,
     if not is_stored and not is_request:
         return Success(b"", "", is_stored=False)
     try:
-        payload, content_type = encode_checked(value)
+        payload, content_type = encode(value)
         check_arrival(value, kind, {}, "result")
     except Exception as error:
         if is_request:
