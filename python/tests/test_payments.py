@@ -211,17 +211,36 @@ class Patches(Deploying):
         self.assertEqual(self.paid, [12])
 
     async def test_nor_does_a_condition_that_is_removed_too_early(self):
-        for is_of_earlier_release in (False, True):
-            self.begin()
-            before, patched, after = self.versions()
-            await self.deploy(other, before)
-            await self.deploy(other, patched)
-            if is_of_earlier_release:
-                self.ctx._store.entries[-1].fingerprint = ""
-            self.ctx.signal("go")
-            self.assertEqual(await self.deploy(other, after), OTHER_FUNCTION)
-            self.assertIsNone(await self.deploy(other, before))
-            self.assertEqual(self.paid, [12])
+        before, patched, after = self.versions()
+        await self.deploy(other, before)
+        await self.deploy(other, patched)
+        self.ctx.signal("go")
+        self.assertEqual(await self.deploy(other, after), OTHER_FUNCTION)
+        self.assertIsNone(await self.deploy(other, before))
+        self.assertEqual(self.paid, [12])
+
+    async def wait_with_answer_without_place(self, call):
+        """Begins a task whose log has a false answer as release 0.3.0 writes it."""
+        self.begin()
+        await self.deploy(call, other, "go")
+        await self.deploy(call, lambda ctx: ctx.patched("cents"), other, "go")
+        self.ctx._store.entries[-1].fingerprint = ""
+        self.ctx.signal("go")
+
+    async def test_an_answer_without_a_place_holds_only_a_strict_step(self):
+        def quoting(function, is_strict=False):
+            return lambda ctx: ctx.step("quote", step(strict=is_strict)(function), 12)
+
+        await self.wait_with_answer_without_place(quoting(quote, True))
+        self.assertEqual(await self.deploy(quoting(note, True), other, "go"), OTHER_FUNCTION)
+        for calls, warning in (
+            ((quoting(note), other, "go"), "no longer asks for the patch `cents`"),
+            ((other, "go", self.plain(5)), "has skipped its recorded `quote`"),
+        ):
+            await self.wait_with_answer_without_place(quoting(quote))
+            with self.assertLogs("danube_tasks") as logs:
+                self.assertIsNone(await self.deploy(*calls))
+            self.assertIn(warning, logs.output[0])
 
     async def test_another_step_may_change_its_function_after_a_rollback(self):
         before, patched, _ = self.versions()

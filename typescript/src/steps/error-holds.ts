@@ -7,9 +7,9 @@ import { Held, isPermanent, StepRefused } from "../errors.js";
 import { encode, shortened } from "../values/codec.js";
 import { failureOf } from "../workers/outcome.js";
 import type { StepRun } from "./branches.js";
+import { ERROR_MARKER_NAME } from "./renames.js";
 import type { StepLog } from "./replay.js";
 
-const MARKER_NAME = "held on error";
 /** The most characters in the reason of a hold. The broker refuses more than 1,024 bytes. */
 const REASON_LEN = 250;
 
@@ -57,7 +57,7 @@ export function holdFor(thrown: unknown, isFinal: boolean, run: StepRun): HeldOn
 export async function markHold({ log, owner, writer }: StepRun): Promise<void> {
   if (lastMarker(log)?.attempt === owner.attempt) return;
   try {
-    await writer.record({ tag: "again", name: MARKER_NAME, value: encode({}), is_workflow: true });
+    await writer.record({ tag: "again", name: ERROR_MARKER_NAME, value: encode({}), is_workflow: true });
   } catch (error) {
     // A task with a full log is held too.
     if (!(error instanceof StepRefused)) throw error;
@@ -66,6 +66,6 @@ export async function markHold({ log, owner, writer }: StepRun): Promise<void> {
 
 /** Returns the marker if it is the handler's last entry. */
 function lastMarker(log: StepLog) {
-  const marker = log.find("again", MARKER_NAME);
+  const marker = log.find("again", ERROR_MARKER_NAME);
   return marker?.index === log.nextIndex - 1 ? marker : undefined;
 }

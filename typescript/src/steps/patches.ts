@@ -21,6 +21,8 @@ export interface Unasked {
   patch: string;
   /** Whether no other step lies between the patch and the step in question. */
   isDirect: boolean;
+  /** Whether the log shows where the patch was. If not, `isDirect` is a guess. */
+  isPlaced: boolean;
 }
 
 /** Returns the fingerprint of a false answer. `step` is the first step that the task has recorded beyond it, if any. */
@@ -34,7 +36,7 @@ export class Patches {
   readonly #withoutNextStep: Answer[] = [];
 
   get hasUnaskedFalse(): boolean {
-    return [...this.#unasked.values()].some(({ isTrue }) => !isTrue);
+    return [...this.#unasked.values()].some((answer) => isPlaced(answer) && !answer.isTrue);
   }
 
   add(name: string, answer: Answer): void {
@@ -61,12 +63,22 @@ export class Patches {
   unaskedBefore(step: string, firstIndex: number): Unasked[] {
     return [...this.#unasked]
       .filter(([, { index, isTrue }]) => index < firstIndex || !isTrue)
-      .map(([patch, answer]) => ({ patch, isDirect: directlyPrecedes(answer, step, firstIndex) }));
+      .map(([patch, answer]) => ({
+        patch,
+        isDirect: directlyPrecedes(answer, step, firstIndex),
+        isPlaced: isPlaced(answer),
+      }));
   }
 }
 
-function directlyPrecedes({ index, isTrue, place, nextStep }: Answer, step: string, firstIndex: number): boolean {
+/** Returns whether the log shows where the patch was. A false answer of release 0.3.0 does not. */
+function isPlaced({ isTrue, place }: Answer): boolean {
+  return isTrue || !!place;
+}
+
+function directlyPrecedes(answer: Answer, step: string, firstIndex: number): boolean {
+  const { index, place, nextStep } = answer;
   if (place && place !== PLACE_PREFIX) return place === placeBefore(step);
-  // A false answer of release 0.3.0 has no place, so it may belong before any earlier step.
-  return step === nextStep || (!isTrue && !place && firstIndex < index);
+  // An answer without a place may belong before any earlier step.
+  return step === nextStep || (!isPlaced(answer) && firstIndex < index);
 }

@@ -156,7 +156,7 @@ export class Path {
     if (entry.is_failure) this.#firstFailure = Math.min(this.#firstFailure, entry.index);
     const kind = KINDS_BY_TAG.get(tag);
     if (!kind) return;
-    if (entry.position) this.renames.lastAttempt = entry.attempt ?? 0;
+    if (entry.position) this.renames.noteProgress(entry.attempt ?? 0);
     const isMarker = isAgain && start !== "ofWorker";
     const { index, fingerprint = "" } = entry;
     const key = keyOf({ kind, name });
@@ -245,8 +245,8 @@ export class Path {
     if (!recorded || !old || old === call.fingerprint) return;
     const hasOtherFunction = hasOtherTarget(old, call.fingerprint);
     const isGuarded = isStrict(recorded) || (step.isStrict && recorded.hasResult);
-    for (const { patch, isDirect } of this.patches.unaskedBefore(recorded.name, recorded.firstIndex)) {
-      if (hasOtherFunction && (isGuarded || (isDirect && step.hasNamedFunction)))
+    for (const { patch, isDirect, isPlaced } of this.patches.unaskedBefore(recorded.name, recorded.firstIndex)) {
+      if (hasOtherFunction && (isGuarded || (isDirect && isPlaced && step.hasNamedFunction)))
         this.#replacedAfterPatch.push({ patch, step: recorded });
       else if (hasOtherFunction || (isDirect && !step.hasNamedFunction))
         this.#editedAfterPatch.set(`${quoted(recorded)} ${patch}`, { patch, step: recorded });
@@ -274,7 +274,8 @@ export class Path {
     // After a call with a marker, the mark is earlier than the entry from which the handler has continued.
     const previous = [...this.#recorded.values()].find(({ lastIndex }) => lastIndex === patch.mark);
     const reached = previous?.newestIndex ?? patch.mark;
-    return this.renames.wasOtherCodeInterrupted(reached, this.frontier.loaded, this.#reachedBefore.has(patch));
+    const results = [...this.#recorded.values()].filter((old) => old.hasResult).map((old) => unnumbered(old.name));
+    return this.renames.wasOtherCodeInterrupted(reached, this.frontier.loaded, this.#reachedBefore.has(patch), results);
   }
 
   /** Returns the fingerprint for a false answer of `patched` at `mark`. */

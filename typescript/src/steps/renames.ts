@@ -5,6 +5,7 @@
 // to have done so, or if replaying its entries leads straight to an unrecorded step.
 
 export const ENTRY_NAME = "step names";
+export const ERROR_MARKER_NAME = "held on error";
 /** The placeholder for a part of a step name that is computed at run time. */
 export const COMPUTED = "{}";
 /**
@@ -46,7 +47,9 @@ type IsRecorded = (name: string) => boolean;
 export class Renames {
   running: () => Code = () => ({ names: [], attempt: 1 });
   /** The attempt that has written the last entry of a call, or the last list. */
-  lastAttempt = 0;
+  #lastAttempt = 0;
+  /** The entry that records an error of the handler, unless a call or a list has followed it. */
+  #error: { isFinal: boolean; attempt: number } | undefined;
   readonly #interruptions: Interruption[] = [];
   readonly #versions: Version[] = [];
   #latest: Version | undefined;
@@ -61,25 +64,40 @@ export class Renames {
   /** Adds a list of step names from the log. Call it once for each list, in the order of the log. */
   add(version: Version, followsInterruption: boolean): void {
     this.#interrupted = this.#interruptedBefore(version.attempt, followsInterruption);
-    if (this.#latest && (followsInterruption || this.#hasEndedBefore(version.attempt)))
+    if (this.#latest && this.#mayHaveEndedInStep(version.attempt, followsInterruption))
       this.#interruptions.push({ version: this.#latest, entries: version.index });
-    this.lastAttempt = version.attempt;
+    this.noteProgress(version.attempt);
     this.#latest = version;
     this.#versions.push(version);
     if (!this.#isRunning(version)) this.#outdated.push(version);
   }
 
+  /** Notes that an attempt has written an entry of a call, or a list. */
+  noteProgress(attempt: number): void {
+    this.#lastAttempt = attempt;
+    this.#error = undefined;
+  }
+
+  /** Reads any log entry, to find those that record an error of the handler. */
+  noteIfError(tag: string, name: string, attempt: number): void {
+    const isFinal = tag === "failed" && name === "handler";
+    if (isFinal || (tag === "again" && name === ERROR_MARKER_NAME)) this.#error = { isFinal, attempt };
+  }
+
   /**
-   * Returns whether a delivery of code with other step names may have ended just after the log index `reached`. Earlier
-   * deliveries have written `loaded` entries.
+   * Returns whether a delivery of code with other step names may have ended in a step just after the log index
+   * `reached`. Earlier deliveries have written `loaded` entries. `results` has the name of each step with a result.
    */
-  wasOtherCodeInterrupted(reached: number, loaded: number, wasReachedBefore: boolean): boolean {
+  wasOtherCodeInterrupted(reached: number, loaded: number, wasReachedBefore: boolean, results: string[]): boolean {
     const { names, attempt } = this.running();
     const interruptions = [...this.#interruptions];
-    if (this.#latest && (wasReachedBefore || this.#hasEndedBefore(attempt)))
+    if (this.#latest && this.#mayHaveEndedInStep(attempt, wasReachedBefore))
       interruptions.push({ version: this.#latest, entries: loaded });
     return (
-      names.length > 0 && interruptions.some(({ version, entries }) => reached < entries && !this.#isRunning(version))
+      names.length > 0 &&
+      interruptions.some(
+        ({ version, entries }) => reached < entries && !this.#isRunning(version) && hasOpenStep(version, results),
+      )
     );
   }
 
@@ -125,9 +143,16 @@ export class Renames {
     for (const version of this.#outdated) yield* this.#since([version], name, isRecorded);
   }
 
+  /** Returns whether the delivery before one of this attempt has ended, and not with a recorded error of the handler. */
+  #mayHaveEndedInStep(attempt: number, wasReachedBefore: boolean): boolean {
+    // A hold uses no attempt, so a later attempt shows that a recheck has crashed. A retry's copy has the attempt 0.
+    if (this.#error && (this.#error.isFinal || Math.max(this.#error.attempt, 1) === attempt)) return false;
+    return wasReachedBefore || this.#hasEndedBefore(attempt);
+  }
+
   /** Returns whether an attempt has ended, or an operator has retried the task, since the last entry. */
   #hasEndedBefore(attempt: number): boolean {
-    return this.lastAttempt !== attempt || this.#latest?.attempt === 0;
+    return this.#lastAttempt !== attempt || this.#latest?.attempt === 0;
   }
 
   #isRunning(version: Version | undefined): boolean {
@@ -165,6 +190,11 @@ export class Renames {
       ? [...this.#interrupted, latest]
       : this.#interrupted;
   }
+}
+
+/** Returns whether a version of the code has a step that may still lack its result. */
+function hasOpenStep({ names }: Version, results: string[]): boolean {
+  return names.some((name) => name.includes(COMPUTED) || count(results, name) < count(names, name));
 }
 
 function count(names: readonly string[], name: string): number {

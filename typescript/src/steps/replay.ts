@@ -330,6 +330,7 @@ export class StepLog {
     if (entry.index < (previous?.index ?? 0)) return;
     this.#recorded.set(keyOf(tag, name), entry);
     if (entry.index >= this.nextIndex) {
+      this.path.renames.noteIfError(tag, name, entry.attempt ?? 0);
       if (tag === "again" && name === SKIP_ENTRY_NAME) this.skips.add(fieldsOf(entry));
       else if (tag === "again") this.#addAgain(name, entry);
       else if (tag === "race") this.#addRace(entry);

@@ -16,9 +16,9 @@ from .._workers.outcome import Failure, HeldOnError, StepWait, of_exception, per
 from .branches import Branches, running_task
 from .entries import json_step
 from .log import StepLog
+from .renames import ERROR_MARKER_NAME
 from .store import StepStore
 
-_MARKER_NAME = "held on error"
 # The most characters in the reason of a hold. The broker refuses more than 1,024 bytes.
 _REASON_LEN = 250
 _MISFIT = "_danube_is_misfit"
@@ -65,7 +65,7 @@ class ErrorHolds:
         if marker is None or marker.attempt != self._attempt:
             # A task with a full log is held too.
             with suppress(DanubeError):
-                await self._log.record(json_step("again", _MARKER_NAME, {}))
+                await self._log.record(json_step("again", ERROR_MARKER_NAME, {}))
         reason = " ".join(f"{action}: {failure.message or 'no message'}".split())
         held = HeldOnError(reason[:_REASON_LEN], 0, b"", wait=StepWait(self._replay.seen, 0))
         with self._log.lock:
@@ -88,7 +88,7 @@ class ErrorHolds:
 
     def _last_marker(self) -> Any:
         """Returns the marker if it is the handler's last entry, and else None."""
-        marker = self._replay.find("again", _MARKER_NAME)
+        marker = self._replay.find("again", ERROR_MARKER_NAME)
         return marker if marker and marker.index == self._replay.next_index - 1 else None
 
 

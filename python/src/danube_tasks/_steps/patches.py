@@ -26,17 +26,24 @@ class _Answer:
     next_step: str | None = None
     """The first step that begins after the answer's entry."""
 
+    @property
+    def is_placed(self) -> bool:
+        """Whether the log shows where the patch was. A false answer of release 0.3.0 does not."""
+        return self.is_true or bool(self.place)
+
     def directly_precedes(self, step: str, first: int) -> bool:
         if self.place not in ("", _PLACE_PREFIX):
             return self.place == place_before(step)
-        # A false answer of release 0.3.0 has no place, so it may belong before any earlier step.
-        return step == self.next_step or (not self.is_true and not self.place and first < self.index)
+        # An answer without a place may belong before any earlier step.
+        return step == self.next_step or (not self.is_placed and first < self.index)
 
 
 class Unasked(NamedTuple):
     patch: str
     is_direct: bool
     """Whether no other step lies between the patch and the step in question."""
+    is_placed: bool
+    """Whether the log shows where the patch was. If not, `is_direct` is a guess."""
 
 
 class Patches:
@@ -65,9 +72,9 @@ class Patches:
 
     @property
     def has_unasked_false(self) -> bool:
-        return any(not answer.is_true for answer in self._unasked.values())
+        return any(answer.is_placed and not answer.is_true for answer in self._unasked.values())
 
     def unasked_before(self, step: str, first: int) -> list[Unasked]:
         """Returns the unasked patches that may have guarded `step`, which begins at the log index `first`."""
         earlier = ((name, answer) for name, answer in self._unasked.items() if answer.index < first or not answer.is_true)
-        return [Unasked(name, answer.directly_precedes(step, first)) for name, answer in earlier]
+        return [Unasked(name, answer.directly_precedes(step, first), answer.is_placed) for name, answer in earlier]

@@ -180,7 +180,7 @@ class Path:
         if (kind := _kind_of(entry)) is None:
             return
         if entry.position:
-            self.renames.last_attempt = entry.attempt
+            self.renames.note_progress(entry.attempt)
         key = (kind, entry.name)
         if key not in self._recorded:
             self._recorded[key] = Recorded(kind, entry.name, entry.index, entry.index, entry.is_inserted)
@@ -247,8 +247,8 @@ class Path:
             return
         has_other_function = has_other_target(old, call.stored_fingerprint)
         is_guarded = recorded.is_strict or (is_strict and recorded.has_result)
-        for patch, is_direct in self.patches.unasked_before(recorded.name, recorded.first):
-            if has_other_function and (is_guarded or (is_direct and has_named_function())):
+        for patch, is_direct, is_placed in self.patches.unasked_before(recorded.name, recorded.first):
+            if has_other_function and (is_guarded or (is_direct and is_placed and has_named_function())):
                 self._replaced_after_patch.append(_ChangedAfterPatch(patch, recorded))
             elif has_other_function or (is_direct and not has_named_function()):
                 self._edited_after_patch[patch, self._shown(recorded)] = None
@@ -274,7 +274,8 @@ class Path:
         """Returns whether a delivery of code with other step names may have ended in a step that begins at `mark`."""
         # After a call with a marker, the mark is earlier than the entry from which the handler has continued.
         reached = max((old.newest for old in self._recorded.values() if old.last == mark), default=mark)
-        return self.renames.was_other_code_interrupted(reached, self.frontier.loaded, was_reached_before)
+        results = Counter(unnumbered(old.name) for old in self._recorded.values() if old.has_result)
+        return self.renames.was_other_code_interrupted(reached, self.frontier.loaded, was_reached_before, results)
 
     def place_of_patch(self, mark: int) -> str:
         """Returns the fingerprint for a false answer of `patched` at `mark`."""

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from .source_names import COMPUTED
 
 ENTRY_NAME = "step names"
+ERROR_MARKER_NAME = "held on error"
 # The Python and TypeScript packages find different step names in the same workflow, so each reads only its own lists.
 _LANGUAGE = "python"
 # The most former step names to list in the message about a possible rename. More would not fit.
@@ -52,9 +53,11 @@ class Renames:
         self.names: tuple[str, ...] = ()
         """The step names in the running code, once for each call site."""
         self.attempt = 1
-        self.last_attempt = 0
-        """The attempt that has written the last entry of a call, or the last list."""
+        # The attempt that has written the last entry of a call, or the last list.
+        self._last_attempt = 0
         self._interruptions: list[_Interruption] = []
+        # The entry that records an error of the handler, unless a call or a list has followed it.
+        self._error: Any = None
         self._versions: list[_Version] = []
         self._latest: _Version | None = None
         self._interrupted: list[_Version] = []
@@ -64,6 +67,8 @@ class Renames:
 
     def add(self, entry: Any) -> bool:
         """Reads the next log entry that the handler has written. Returns whether it is a list of step names."""
+        if (entry.tag, entry.name) in (("again", ERROR_MARKER_NAME), ("failed", "handler")):
+            self._error = entry
         if entry.tag != "again" or entry.name != ENTRY_NAME:
             return False
         with suppress(ValueError, KeyError, TypeError):
@@ -73,15 +78,20 @@ class Renames:
                 attempt = entry.attempt if entry.position else self.attempt
                 follows_interruption = value.get("follows_interruption") is True
                 self._interrupted = self._interrupted_before(attempt, follows_interruption)
-                if self._latest and (follows_interruption or self._has_ended_before(attempt)):
+                if self._latest and self._may_have_ended_in_step(attempt, follows_interruption):
                     self._interruptions.append(_Interruption(self._latest.names, entry.index))
-                self.last_attempt = attempt
+                self.note_progress(attempt)
                 self._latest = _Version(names, entry.index, attempt)
                 self._versions.append(self._latest)
                 if entry.position and names - Counter(self.names):
                     self._outdated.append(self._latest)
             return True
         return False
+
+    def note_progress(self, attempt: int) -> None:
+        """Notes that an attempt has written an entry of a call, or a list."""
+        self._last_attempt = attempt
+        self._error = None
 
     def needs_entry(self) -> bool:
         """Returns whether the running code's step names have yet to be listed in the step log.
@@ -97,16 +107,18 @@ class Renames:
     def entry_value(self, follows_interruption: bool) -> dict[str, Any]:
         return {"names": self.names, "language": _LANGUAGE, "follows_interruption": follows_interruption}
 
-    def was_other_code_interrupted(self, reached: int, loaded: int, was_reached_before: bool) -> bool:
-        """Returns whether a delivery of code with other step names may have ended just after the log index `reached`.
+    def was_other_code_interrupted(self, reached: int, loaded: int, was_reached_before: bool, results: Counter[str]) -> bool:
+        """Returns whether a delivery of code with other step names may have ended in a step just after the log index `reached`.
 
-        Earlier deliveries have written `loaded` entries.
+        Earlier deliveries have written `loaded` entries. `results` counts the recorded results of each step name.
         """
         interruptions = list(self._interruptions)
-        if self._latest and (was_reached_before or self._has_ended_before(self.attempt)):
+        if self._latest and self._may_have_ended_in_step(self.attempt, was_reached_before):
             interruptions.append(_Interruption(self._latest.names, loaded))
         own = Counter(self.names)
-        return bool(own) and any(reached < entries and names != own for names, entries in interruptions)
+        return bool(own) and any(
+            reached < entries and names != own and _has_open_step(names, results) for names, entries in interruptions
+        )
 
     def has_lost_place(self, name: str) -> bool:
         """Returns whether an earlier version had this step name in more places than the running code has."""
@@ -121,9 +133,16 @@ class Renames:
         written = [pattern for pattern in old.names if pattern == name or (pattern != COMPUTED and _fits(name, pattern))]
         return bool(written) and all(new.names[pattern] >= old.names[pattern] for pattern in written)
 
+    def _may_have_ended_in_step(self, attempt: int, was_reached_before: bool) -> bool:
+        """Returns whether the delivery before one of this attempt has ended, and not with a recorded error of the handler."""
+        # A hold uses no attempt, so a later attempt shows that a recheck has crashed. A retry's copy has the attempt 0.
+        if self._error is not None and (self._error.tag == "failed" or max(self._error.attempt, 1) == attempt):
+            return False
+        return was_reached_before or self._has_ended_before(attempt)
+
     def _has_ended_before(self, attempt: int) -> bool:
         """Returns whether an attempt has ended, or an operator has retried the task, since the last entry."""
-        return self.last_attempt != attempt or (self._latest is not None and not self._latest.attempt)
+        return self._last_attempt != attempt or (self._latest is not None and not self._latest.attempt)
 
     @property
     def are_possible(self) -> bool:
@@ -159,6 +178,11 @@ class Renames:
         if self._latest and (follows_interruption or self._latest.attempt != attempt or not attempt):
             return [*self._interrupted, self._latest]
         return self._interrupted
+
+
+def _has_open_step(names: Counter[str], results: Counter[str]) -> bool:
+    """Returns whether a version of the code has a step that may still lack its result."""
+    return any(COMPUTED in name or results[name] < places for name, places in names.items())
 
 
 def _fits(name: str, pattern: str) -> bool:
