@@ -285,6 +285,21 @@ impl CatalogClient {
         ))
     }
 
+    /// Checks that workflows may withdraw deferred tasks.
+    ///
+    /// # Errors
+    /// `Unsupported` until the cluster's upgrade is finalized.
+    pub fn check_withdrawals(&self) -> Result<(), Fault> {
+        if self.view().accepts_level(danube_catalog::WITHDRAWAL_LEVEL) {
+            return Ok(());
+        }
+        Err(Fault::new(
+            FaultKind::Unsupported,
+            "deferred tasks can be withdrawn only once the cluster's upgrade is complete: danube \
+             ctl cluster finalize-upgrade",
+        ))
+    }
+
     /// Catches up with the catalog leader if the topic is not in the local replica, since another
     /// broker may have just created it. The wait is short, because without a quorum no topic can
     /// have been created.

@@ -11,6 +11,7 @@ pub mod history_search;
 pub mod in_doubt;
 mod lost_tails;
 pub mod open_children;
+mod question_log;
 mod queue_ends;
 pub mod reconcile;
 mod results_mark;

@@ -17,7 +17,8 @@ const UNTAKEN_NAMES_MAX: usize = 20;
 #[derive(Default)]
 pub(crate) struct LogSummary {
     pub(crate) signals: SignalLedger,
-    /// The step log positions of the entries that defer tasks or declare the task's successor.
+    /// The step log positions of the entries that defer or withdraw tasks, or declare the task's
+    /// successor.
     pub(crate) for_successor: BTreeSet<u32>,
     pub(crate) bytes: usize,
 }
@@ -26,7 +27,7 @@ impl LogSummary {
     pub(crate) fn add(&mut self, position: u32, step: StoredStep) {
         self.bytes += step.encoded_len();
         let entry = &step.entry;
-        if step.defers() || step.is_successor {
+        if step.defers() || step.is_successor || !entry.withdraws.is_empty() {
             self.for_successor.insert(position);
         }
         match (entry.kind.as_str(), entry.tag.as_str()) {
@@ -71,11 +72,13 @@ impl NextTask {
         let StoredStep { mut messages, detached, .. } = others.remove(successor);
         // Keep only the last of identical deferred tasks, so that they do not pile up if every task
         // of a session defers the same one.
-        let by_digest: BTreeMap<KeyHash, StoredStep> = detached
-            .into_iter()
-            .chain(others)
-            .filter_map(|step| Some((step.deferral()?.digest, step)))
-            .collect();
+        let mut by_digest: BTreeMap<KeyHash, StoredStep> = BTreeMap::new();
+        for step in detached.into_iter().chain(others) {
+            step.withdrawn().for_each(|digest| drop(by_digest.remove(&digest)));
+            if let Some(terms) = step.deferral() {
+                by_digest.insert(terms.digest, step);
+            }
+        }
         let deferrals = (0..).zip(by_digest.into_values());
         let log = deferrals.map(|(index, step)| step.inherited_at(index)).chain(signals).collect();
         Some(NextTask { message: Message::decode(messages.pop()?).ok()?, log })

@@ -15,6 +15,7 @@ impl From<Depth> for task::Depth {
             retrying: depth.retrying,
             self_resuming: depth.self_resuming,
             held: depth.held,
+            needs_answer: 0,
             unattended: depth.unattended,
             oldest_ready_ms: depth.oldest_ready_ms,
             is_estimate: depth.is_estimate,

@@ -49,6 +49,7 @@ pub mod tag {
     pub const UNWAIT: &str = "unwait";
     pub const CONTINUE: &str = "continue";
     pub const ORIGIN: &str = "origin";
+    pub const WITHDRAW: &str = "withdraw";
 
     /// Returns the effective tag of a step log entry. Tags are free text, so an entry counts as an
     /// ordinary step if its tag is meant for workflows or the broker but a plain worker wrote it.
@@ -112,6 +113,9 @@ pub struct StoredStep {
     /// have consumed, oldest first.
     #[prost(fixed64, repeated, tag = "14")]
     pub recent_signals: Vec<u64>,
+    /// The digests of the deferrals that are named in the entry's `withdraws`.
+    #[prost(bytes = "vec", repeated, tag = "15")]
+    pub withdrawn_digests: Vec<Vec<u8>>,
 }
 
 /// The period in which a retried parent task waits for an operator to retry its dead-lettered
@@ -151,6 +155,11 @@ impl StoredStep {
         let messages = self.messages.iter().cloned().flat_map(stream::Message::decode);
         let fields = names.into_iter().chain(messages.map(|message| message.payload));
         Some(DeferralTerms { on, count: self.entry.count, digest: KeyHash(hash_fields(fields)) })
+    }
+
+    /// Returns the digests of the earlier deferrals that the entry withdraws.
+    pub fn withdrawn(&self) -> impl Iterator<Item = KeyHash> {
+        self.withdrawn_digests.iter().filter_map(|bytes| Some(KeyHash(bytes[..].try_into().ok()?)))
     }
 
     pub fn retry_wait(&self) -> Option<RetryWait> {

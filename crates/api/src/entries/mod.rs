@@ -44,6 +44,15 @@ impl Entry {
         }
     }
 
+    /// Refuses an entry that some broker of the cluster could handle wrongly.
+    fn check_level(&self, catalog: &CatalogClient) -> Result<(), Fault> {
+        match self {
+            Entry::Step(step) if !step.withdraws.is_empty() => catalog.check_withdrawals(),
+            _ if self.needs_workflows() => catalog.check_workflows(),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns whether this entry alone exceeds the worker's memory limit, `share`. Always false
     /// for the kinds of entry that existed in release 0.2.0, which must still get the documented
     /// `Busy` refusal.
@@ -119,9 +128,7 @@ impl EntryAdmission<'_> {
                 dispositions.push(refused);
                 continue;
             }
-            if entry.needs_workflows()
-                && let Err(fault) = self.catalog.check_workflows()
-            {
+            if let Err(fault) = entry.check_level(self.catalog) {
                 dispositions.push(refusal(fault));
                 continue;
             }

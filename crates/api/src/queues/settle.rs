@@ -51,6 +51,11 @@ pub(super) async fn call(
     {
         return Box::pin(refusing(this, context, settlements, uses_workflows, fault.message)).await;
     }
+    if settlements.iter().any(|settlement| withdraws(&settlement.action))
+        && let Err(fault) = this.deps.catalog.check_withdrawals()
+    {
+        return Box::pin(refusing(this, context, settlements, withdraws, fault.message)).await;
+    }
     at_owners(this, context, settlements).await
 }
 
@@ -58,9 +63,13 @@ fn uses_log(action: &Action) -> bool {
     matches!(action, Action::Record(_) | Action::Emit(_) | Action::Park(Park { wait: Some(_), .. }))
 }
 
+fn withdraws(action: &Action) -> bool {
+    matches!(action, Action::Record(step) if !step.withdraws.is_empty())
+}
+
 fn uses_workflows(action: &Action) -> bool {
     match action {
-        Action::Record(step) => needs_workflows(step),
+        Action::Record(step) => needs_workflows(step) || withdraws(action),
         Action::Emit(output) => output.is_workflow,
         Action::Ack(Ack { result: Some(result), .. }) => result.allow_large,
         Action::Park(park) => park.is_hold,

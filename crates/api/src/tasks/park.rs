@@ -8,6 +8,7 @@ use danube_broker_access::guard::Caller;
 use danube_broker_topics::topic::{self, ClientDisposition, ClientSettlement};
 use danube_catalog::time_limits::check_duration;
 use danube_core::Fault;
+use danube_core::delivery::task_log::WaitId;
 use danube_core::task::TaskId;
 use danube_wire::proto::queue::Park;
 use danube_wire::proto::task as proto;
@@ -31,7 +32,7 @@ pub(super) async fn park(
     let disposition = topic::park(options, &caller.principal());
     let why_not = "is finished, or has no subscription yet";
     let id = chain::resolve(deps, &caller, &task).await?;
-    let changed = apply_disposition(deps, &id, &subscription, disposition, why_not).await?;
+    let changed = apply_disposition(deps, &id, &subscription, disposition, None, why_not).await?;
     Ok(proto::Changed { yes_or_no, ..changed })
 }
 
@@ -40,10 +41,11 @@ pub(super) async fn resume(
     caller: Caller,
     request: proto::ResumeTaskRequest,
 ) -> Result<proto::Changed, Fault> {
+    let wait = WaitId::parse(&request.wait_id)?;
     let by = caller.principal().into();
     let disposition = ClientDisposition::Resume { answer: request.answer.into(), by };
     let id = chain::resolve(deps, &caller, &request.task).await?;
-    apply_disposition(deps, &id, &request.subscription, disposition, "is not parked").await
+    apply_disposition(deps, &id, &request.subscription, disposition, wait, "is not parked").await
 }
 
 pub(super) async fn unblock(
@@ -66,7 +68,7 @@ pub(super) async fn unblock(
         deps.topics.cut_blocked_steps(&topic, id.offset, only.as_ref(), &options, &budget).await?;
     let disposition = ClientDisposition::Unblock { by: caller.principal().into() };
     let changed =
-        apply_disposition(deps, &id, &subscription, disposition, "is not blocked").await?;
+        apply_disposition(deps, &id, &subscription, disposition, None, "is not blocked").await?;
     Ok(proto::Changed { plan, ..changed })
 }
 
@@ -75,6 +77,7 @@ async fn apply_disposition(
     id: &TaskId,
     subscription: &str,
     disposition: ClientDisposition,
+    wait: Option<WaitId>,
     why_not: &str,
 ) -> Result<proto::Changed, Fault> {
     let only = parse_subscription(subscription)?;
@@ -83,7 +86,7 @@ async fn apply_disposition(
         .topics
         .get(&id.topic)
         .await?
-        .change_task(only, ClientSettlement::of(id.offset, disposition))
+        .change_task(only, ClientSettlement::of(id.offset, disposition), wait)
         .await?;
     if changed.is_empty() {
         return Err(Fault::precondition(format!(

@@ -4,7 +4,7 @@ use danube_broker_topics::task_events;
 use danube_broker_topics::topic::InspectedTask;
 use danube_catalog::{Catalog, Tombstone};
 use danube_core::delivery::records::{EndReason, Hold, ParkState};
-use danube_core::delivery::task_log::{Awaited, SignalNames};
+use danube_core::delivery::task_log::{Awaited, Question, SignalNames, WaitId};
 use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
 use danube_core::task::{KEY_LEN_MAX, TaskId, TaskState, attribute, lineage};
 use danube_core::{Offset, TopicName, WallMs};
@@ -96,6 +96,10 @@ pub(super) fn with_state(
         (TaskPhase::Parked(park), Some(log)) => log.awaited(park),
         _ => None,
     };
+    let wait_id = match &phase {
+        TaskPhase::Parked(park) if saved.hold.is_none() => WaitId::of(park).to_string(),
+        _ => String::new(),
+    };
     let heads = log.map(|log| log.heads()).unwrap_or_default();
     let id = TaskId { topic: topic.clone(), offset: inspected.offset }.to_string();
     let published = WallMs(message.published);
@@ -172,19 +176,22 @@ pub(super) fn with_state(
             .filter(|_| state == TaskState::Parked)
             .map_or("", Awaited::as_str)
             .to_owned(),
+        wait_id: if state == TaskState::Parked { wait_id } else { String::new() },
         held_since: saved.hold.filter(|_| !state.has_ended()).map_or(0, |hold| hold.since.0),
         first_task: id_in(topic, first_task(&message)),
         ..message
     })
 }
 
-/// Fills in the names of the signals that a task waits for, which are parsed from its `detail`.
+/// Fills in the signals that a task waits for and its questions, from its `detail`.
 pub(super) fn with_signals(task: proto::Task) -> proto::Task {
     if task.awaits != Awaited::Signal.as_str() {
         return task;
     }
-    let SignalNames { names, is_complete } = SignalNames::parse(&task.detail);
-    proto::Task { signals: names, has_unnamed_signals: !is_complete, ..task }
+    let SignalNames { names, is_complete, questions } = SignalNames::parse(&task.detail);
+    let to_proto = |Question { signal, text }| proto::Question { signal, text };
+    let questions = questions.into_iter().map(to_proto).collect();
+    proto::Task { questions, signals: names, has_unnamed_signals: !is_complete, ..task }
 }
 
 /// Shows a task that is on hold after a code change as parked, even while it runs again to check

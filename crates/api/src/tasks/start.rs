@@ -10,7 +10,7 @@ use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::Resource;
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::sessions::{SessionPermit, Signal, Start, Starter};
+use danube_broker_topics::topic::sessions::{SessionPermit, Signal, SignalOutcome, Start, Starter};
 use danube_broker_topics::topic::{Candidate, TopicHandle};
 use danube_core::delivery::task_log::ENTRY_NAME_LEN_MAX;
 use danube_core::session::{Ask, Decision};
@@ -52,6 +52,9 @@ fn check(request: &StartTaskRequest, queue: &TopicName) -> Result<Message, Fault
     }
     if request.signal.as_ref().is_some_and(|one| one.task.len() + one.subscription.len() > 0) {
         return Err(Fault::invalid("a signal with start takes no `task` and no `subscription`"));
+    }
+    if request.signal.as_ref().is_some_and(|one| !one.wait_id.is_empty()) {
+        return Err(Fault::invalid("a signal with start takes no `wait_id`"));
     }
     if message.attributes.contains_key(DEDUP_KEY) {
         return Err(Fault::invalid(
@@ -169,7 +172,8 @@ impl Starting<'_> {
                 Some(last) if last == task => tokio::time::sleep(ENDING_POLL_INTERVAL).await,
                 Some(_) => {}
             }
-            if (Sending { deps, caller, queue, only: None, signal }).send(task).await? {
+            let sending = Sending { deps, caller, queue, only: None, signal, wait: None };
+            if sending.send(task).await? == SignalOutcome::Stored {
                 return Ok(StartTaskResponse { task: self.id(task).to_string(), is_new: false });
             }
         }

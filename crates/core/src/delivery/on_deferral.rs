@@ -44,6 +44,28 @@ impl DeliveryEngine {
         }
     }
 
+    /// Returns the armed deferrals that committing `draft` would withdraw.
+    pub fn deferrals_withdrawn_by(&self, draft: &LogDraft) -> Vec<DeferralId> {
+        if draft.withdrawn().is_empty() {
+            return Vec::new();
+        }
+        let armed = self.deferrals().armed_in(draft.task(), draft.task().next());
+        let withdrawn = armed.filter(|(_, one)| draft.withdrawn().contains(&one.terms.digest));
+        withdrawn.map(|(id, _)| id).collect()
+    }
+
+    /// Drops the deferred tasks that `draft` withdraws. Call it before the draft's own deferrals
+    /// are armed, because one of them may be identical.
+    pub(super) fn drop_withdrawn_deferrals(
+        &mut self,
+        draft: &LogDraft,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        for id in self.deferrals_withdrawn_by(draft) {
+            self.record_deferral(id, None, out);
+        }
+    }
+
     /// Drops the deferred tasks that are left from before a seek or a retry, if the step log
     /// entries just committed in `draft` defer the same tasks again.
     pub(super) fn drop_replaced_deferrals(

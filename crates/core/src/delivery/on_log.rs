@@ -92,6 +92,7 @@ impl DeliveryEngine {
         let Some(steps) = draft.commit(self.task_log(task).as_ref()) else {
             return EventOutcome::Unchanged;
         };
+        self.drop_withdrawn_deferrals(draft, out);
         steps.into_iter().for_each(|step| self.record(step.into(), out));
         self.drop_replaced_deferrals(draft, out);
         if has_failed && let Some(id) = self.slots.find(task) {

@@ -1,10 +1,10 @@
 //! Finds the signals that a finished task has not *taken* (consumed by one of its waits), and
 //! decides where they go.
 //!
-//! Invariant: each signal, except a duplicate, is consumed by its task, passed on to the session's
-//! next task or reported as unconsumed.
+//! Invariant: each signal, except a duplicate or the answer to a question, is consumed by its task,
+//! passed on to the session's next task or reported as unconsumed.
 
-use crate::delivery::task_log::HandoverKind;
+use crate::delivery::task_log::{HandoverKind, is_answer};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of consumed signals whose ids a task passes on to the session's next task, for
@@ -84,7 +84,9 @@ impl SignalLedger {
     pub fn fates(&self, kind: HandoverKind) -> SignalFates<'_> {
         let taken: BTreeSet<usize> = self.waits.iter().map(|(_, index)| *index).collect();
         let left = self.signals.iter().enumerate().filter(|(index, _)| !taken.contains(index));
-        let (passed_on, untaken) = left.map(|(_, signal)| signal).partition(|signal| match kind {
+        // No other task can ask the question that an answer belongs to.
+        let left = left.map(|(_, signal)| signal).filter(|signal| !is_answer(&signal.name));
+        let (passed_on, untaken) = left.partition(|signal| match kind {
             HandoverKind::Continued => true,
             HandoverKind::Succeeded => signal.can_start,
             HandoverKind::Unacked => false,
@@ -109,6 +111,8 @@ mod tests {
             let can_start = id != 9;
             ledger.add(SentSignal { position, name: "m".to_owned(), id: Some(id), can_start });
         }
+        let answer = "x-danube-ask-1".to_owned();
+        ledger.add(SentSignal { position: 6, name: answer, id: None, can_start: false });
         ledger.take("first", "m", 1);
         ledger.take("loser", "m", 2);
         ledger.take("mistaken", "m", 0);

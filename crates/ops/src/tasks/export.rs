@@ -79,6 +79,8 @@ struct ExportedEntry {
     topic: String,
     count: u32,
     on: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    withdraws: Vec<String>,
     children: Vec<String>,
     child: u32,
     task: String,
@@ -193,6 +195,7 @@ impl From<wire::StepEntry> for ExportedEntry {
             id: entry.id,
             topic: entry.topic,
             count: entry.count,
+            withdraws: entry.withdraws,
             on: entry.on,
             children: entry.children,
             child: entry.child,

@@ -33,6 +33,7 @@ impl Operation for Resume {
     async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
         let task = self.task.id(session, Self::SPEC.access).await?.to_string();
         let request = ResumeTaskRequest {
+            wait_id: String::new(),
             task: task.clone(),
             subscription: self.subscription.unwrap_or_default(),
             answer: self.answer.unwrap_or_default().into(),

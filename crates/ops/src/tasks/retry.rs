@@ -72,6 +72,7 @@ impl Operation for Retry {
         }
         let found = find_one_with_gaps(session, &id).await?;
         let request = RetryTaskRequest {
+            take_name: false,
             task: id.to_string(),
             subscription: self.subscription,
             from_start: self.steps.from_start,

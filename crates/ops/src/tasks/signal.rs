@@ -64,6 +64,7 @@ impl Operation for Signal {
         let id = self.id.or_else(|| matches!(task, TaskRef::Name(_)).then(random_id));
         let value = self.value.as_deref().map(encode).transpose()?;
         let signal = SignalTaskRequest {
+            wait_id: String::new(),
             task: String::new(),
             subscription: self.subscription.unwrap_or_default(),
             name: self.name.clone(),

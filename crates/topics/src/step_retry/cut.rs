@@ -1,7 +1,9 @@
 //! Decides which step log entries a retry drops, so that their calls run again, or why the retry is
 //! refused.
 
-use super::entries::{Call, Cause, calls, fan_out, has_own_index, is_workflow, runs_on_failure};
+use super::entries::{
+    Call, Cause, calls, fan_out, has_own_index, is_workflow, runs_on_failure, withdrawn_indexes,
+};
 use danube_core::Fault;
 use danube_core::text::shell_word;
 use danube_wire::proto::task::StepEntry;
@@ -36,6 +38,8 @@ pub(crate) struct Cut {
     pub(super) from_start: bool,
     pub(super) is_repeat: bool,
     pub(super) is_in_session: bool,
+    /// The indexes of the entries whose deferred tasks the failed task has withdrawn.
+    withdrawn: BTreeSet<u32>,
     ending: Ending,
 }
 
@@ -91,6 +95,7 @@ impl Cut {
             from_start: options.from_start,
             is_repeat: options.is_repeat,
             is_in_session: false,
+            withdrawn: withdrawn_indexes(log),
             ending,
         };
         for name in &options.new_keys {
@@ -119,6 +124,7 @@ impl Cut {
             from_start: true,
             is_repeat: options.is_repeat,
             is_in_session: false,
+            withdrawn: BTreeSet::new(),
             ending: Ending::DeadLettered,
         })
     }
@@ -162,7 +168,11 @@ impl Cut {
     /// Returns whether the tasks that this step log entry defers were published when their parent
     /// was dead-lettered.
     pub(super) fn has_run(&self, entry: &StepEntry) -> bool {
-        self.ending == Ending::DeadLettered && runs_on_failure(entry)
+        self.ending == Ending::DeadLettered && runs_on_failure(entry) && !self.is_withdrawn(entry)
+    }
+
+    pub(super) fn is_withdrawn(&self, entry: &StepEntry) -> bool {
+        self.withdrawn.contains(&entry.index)
     }
 }
 
@@ -216,7 +226,9 @@ fn check_no_deferred_task_ran(
     ending: Ending,
     failure: Option<Call<'_>>,
 ) -> Result<(), Fault> {
-    let deferred = calls(log).filter(|(_, entry)| runs_on_failure(entry));
+    let withdrawn = withdrawn_indexes(log);
+    let deferred =
+        calls(log).filter(|(_, entry)| runs_on_failure(entry) && !withdrawn.contains(&entry.index));
     let names: Vec<String> = deferred.map(|(call, _)| call.name.to_owned()).collect();
     if ending == Ending::Blocked || names.is_empty() {
         return Ok(());

@@ -3,6 +3,7 @@
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{StoredStep, kind, tag};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// The tag of the step log entry that records when a workflow's `should_continue` first returned
 /// true.
@@ -33,7 +34,9 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn has_key(self) -> bool {
-        ![tag::WAIT, tag::SLEEP, tag::JOIN, tag::DEFER, tag::RACE].contains(&self.tag)
+        const WITHOUT_KEY: [&str; 6] =
+            [tag::WAIT, tag::SLEEP, tag::JOIN, tag::DEFER, tag::RACE, tag::WITHDRAW];
+        !WITHOUT_KEY.contains(&self.tag)
     }
 
     /// Returns the name under which an operator sees this step, wait or other operation. A join is
@@ -72,6 +75,19 @@ pub(crate) fn is_workflow(log: &[StoredStep]) -> bool {
 /// Returns whether the entry defers a task that is published when its parent is dead-lettered.
 pub(super) fn runs_on_failure(entry: &StepEntry) -> bool {
     entry.on.iter().any(|end| end == "failed")
+}
+
+/// Returns the indexes of the entries whose deferred tasks a later entry has withdrawn.
+pub(super) fn withdrawn_indexes(log: &[StoredStep]) -> BTreeSet<u32> {
+    let mut digests = BTreeSet::new();
+    let mut indexes = BTreeSet::new();
+    for step in log.iter().rev() {
+        digests.extend(step.withdrawn());
+        if !digests.is_empty() && step.deferral().is_some_and(|one| digests.contains(&one.digest)) {
+            indexes.insert(step.entry.index);
+        }
+    }
+    indexes
 }
 
 /// The recorded failure that has ended a workflow.

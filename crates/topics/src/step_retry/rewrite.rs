@@ -96,8 +96,8 @@ impl Cut {
         for step in log.iter().filter(|step| has_own_index(&step.entry)) {
             let old = &step.entry;
             let is_cut = self.drops(old) || tag::is_from_retry(old);
-            let is_owed =
-                (is_cut && step.defers() && !self.has_run(old)) || self.is_inherited(step, log);
+            let is_armed = step.defers() && !self.has_run(old) && !self.is_withdrawn(old);
+            let is_owed = (is_cut && is_armed) || self.is_inherited(step, log);
             let marker = markers.remove(&old.index);
             if marker.is_none() && !is_owed {
                 continue;

@@ -7,7 +7,7 @@
 use super::cut::Cut;
 use super::entries::{calls, has_own_index, is_workflow};
 use crate::session_log::LogSummary;
-use danube_core::delivery::task_log::HandoverKind;
+use danube_core::delivery::task_log::{HandoverKind, is_answer};
 use danube_wire::task_log::{StoredStep, kind, tag};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,7 +122,14 @@ pub(super) fn forgotten_from_start(log: &[StoredStep], cut: &Cut) -> Vec<bool> {
 }
 
 /// Returns the names of the signals that the failed task had and its retry lacks.
+/// Answers are left out, because a question that is asked again has a new signal.
 pub(super) fn missing_names(log: &[StoredStep], cut: &Cut) -> Vec<String> {
+    let mut names = dropped_names(log, cut);
+    names.retain(|name| !is_answer(name));
+    names
+}
+
+fn dropped_names(log: &[StoredStep], cut: &Cut) -> Vec<String> {
     if !cut.from_start {
         return UsedSignals::of(log, cut).0.into_keys().collect();
     }

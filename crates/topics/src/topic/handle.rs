@@ -16,6 +16,7 @@ use super::message::{AccessMode, OpenedProducer, OpenedStream, Reply, Subscribe,
 use super::settlement::{self, ClientSettlement, SettleCallback, SettlementOutcome};
 use super::stream::{ActorSignals, ConsumerProtocol};
 use super::task_logs::waits_for_outcomes;
+use super::withdrawals::any_withdraws;
 use crate::{Few, in_doubt};
 use danube_broker_access::token_ref::TokenRef;
 use danube_broker_node::CALL_TIMEOUT;
@@ -480,6 +481,12 @@ impl TopicHandle {
         if waits_for_outcomes(&mut settlements)
             && let Err(fault) =
                 Box::pin(self.count_seen_outcomes(&subscription, &mut settlements)).await
+        {
+            done(Err(fault));
+            return Ok(());
+        }
+        if any_withdraws(&settlements)
+            && let Err(fault) = self.add_withdrawn(&subscription, &mut settlements).await
         {
             done(Err(fault));
             return Ok(());

@@ -6,9 +6,8 @@ use super::TopicHandle;
 use super::sessions::SessionPermit;
 use super::settlement::{ClientDisposition, ClientSettlement};
 use crate::scan;
-use crate::task_logs::LogReader;
 use danube_broker_access::shares::{Holder, ReadBudget};
-use danube_core::delivery::task_log::{LogHead, LogKind};
+use danube_core::delivery::task_log::TaskLog;
 use danube_core::{Fault, Offset, SubscriptionName};
 use danube_store::ReadLimit;
 use danube_wire::record::Record;
@@ -45,8 +44,10 @@ impl TopicHandle {
                 // If the task's message is gone, the task has ended, and the actor will refuse its
                 // entries.
                 let Some(mut parent) = self.read_parent(task).await? else { continue };
-                if let Some(head) = self.rewritten_head(subscription, task) {
-                    self.read_salts(head, &mut parent).await?;
+                // Only a rewritten log can contain a retry's salts for idempotency keys.
+                let log = self.journaled_log(subscription, task).filter(|log| log.is_rewritten);
+                if let Some(head) = log.and_then(|log| log.heads().steps) {
+                    self.visit_step_log(head, |step| parent.note(&step.entry)).await?;
                 }
                 for step in steps {
                     step.inherited = Some(parent.pass_on(step));
@@ -94,30 +95,17 @@ impl TopicHandle {
         Ok(found.and_then(|(_, stored)| Record::parse(stored).ok()))
     }
 
-    /// Returns the position of the newest record of the task's step log, if that log was rewritten.
-    /// Only then can it contain a retry's salts for idempotency keys.
-    fn rewritten_head(&self, subscription: &SubscriptionName, task: Offset) -> Option<LogHead> {
+    /// Returns the journaled state of the logs of an unfinished task.
+    pub(super) fn journaled_log(
+        &self,
+        subscription: &SubscriptionName,
+        task: Offset,
+    ) -> Option<TaskLog> {
         let view = self.0.deps.catalog.view();
         let record = view.topic(&self.0.topic.name)?.subscriptions.get(subscription)?;
-        self.0.log.as_ref()?.read_subscription(record.id, record.start, |progress| {
-            progress.tasks().logs.get(task).filter(|log| log.is_rewritten)?.heads().steps
-        })
-    }
-
-    async fn read_salts(&self, head: LogHead, parent: &mut Parent) -> Result<(), Fault> {
-        let topic = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
-        let Some(log) = &topic.0.log else { return Ok(()) };
-        let budget = self.namespace_budget();
-        let mut reader = LogReader::new(log, Some(&budget));
-        let mut after = 0;
-        while after < head.len {
-            let page = reader.page::<StoredStep>(head, after).await?;
-            let Some(last) = page.entries.last().filter(|_| !page.has_gap) else {
-                return Err(Fault::retry("the task's step log cannot be read; try again"));
-            };
-            after = last.position;
-            page.entries.iter().for_each(|paged| parent.note(&paged.entry.entry));
-        }
-        Ok(())
+        self.0
+            .log
+            .as_ref()?
+            .read_subscription(record.id, record.start, |progress| progress.tasks().logs.get(task))
     }
 }

@@ -31,6 +31,7 @@ pub fn record(step: Step, by: &str) -> ClientDisposition {
         is_workflow,
         is_inserted,
         allow_large,
+        withdraws,
     } = step;
     let kind = kind::STEP.to_owned();
     let mut stored = StoredStep::of(StepEntry {
@@ -45,6 +46,7 @@ pub fn record(step: Step, by: &str) -> ClientDisposition {
         fingerprint,
         is_workflow,
         is_inserted,
+        withdraws,
         ..StepEntry::default()
     });
     if let Some(spawn) = spawn {
@@ -156,6 +158,12 @@ fn check(step: &StoredStep, allow_large: bool) -> Result<(), LogRefusal> {
     check_len("its content type", &entry.content_type, ENTRY_NAME_LEN_MAX)?;
     check_len("its tag", &entry.tag, ENTRY_TAG_LEN_MAX)?;
     check_len("its fingerprint", &entry.fingerprint, FINGERPRINT_LEN_MAX)?;
+    for name in &entry.withdraws {
+        check_len("a name that it withdraws", name, ENTRY_NAME_LEN_MAX)?;
+    }
+    if !entry.withdraws.is_empty() && (entry.kind == kind::SPAWN || !messages.is_empty()) {
+        return invalid("it has both `spawn` and `withdraws`".to_owned());
+    }
     if entry.kind == kind::SPAWN || !entry.on.is_empty() {
         if !entry.value.is_empty() {
             return invalid("it has both a value and children".to_owned());
@@ -165,7 +173,9 @@ fn check(step: &StoredStep, allow_large: bool) -> Result<(), LogRefusal> {
             return invalid(format!("it has {count} children; give 1 to {SPAWN_CHILDREN_MAX}"));
         }
     }
-    let bytes = entry.value.len() + messages.iter().map(|message| message.len()).sum::<usize>();
+    let bytes = entry.value.len()
+        + messages.iter().map(|message| message.len()).sum::<usize>()
+        + entry.withdraws.iter().map(String::len).sum::<usize>();
     let is_value = messages.is_empty();
     let is_large = step.is_successor || (is_value && allow_large);
     let bytes_max = if is_large { LARGE_VALUE_LEN_MAX } else { ENTRY_BYTES_MAX };

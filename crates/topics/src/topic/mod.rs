@@ -45,6 +45,7 @@ mod survey;
 mod task_logs;
 mod tasks;
 mod unread_expiry;
+mod withdrawals;
 mod workers;
 
 pub(crate) use completion_tasks::CompletionTasks;

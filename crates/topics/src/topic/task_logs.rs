@@ -15,10 +15,10 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::delivery::task_log::{
     DeferralId, EntryRole, LogHead, LogKind, LogRewrite, LogVersion, OutputCopy, PendingSpawn,
-    RecordLinks, SpawnId, StepWait,
+    RecordLinks, SpawnId, StepWait, WaitId,
 };
 use danube_core::intent::Persistence;
-use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
+use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId, WallMs};
 use danube_store::{PendingAppends, WritePurpose};
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{LogRecord, StoredStep, kind, tag};
@@ -39,6 +39,7 @@ pub(crate) enum OutsideEntries {
         subscription: Option<SubscriptionName>,
         task: Offset,
         signal: Box<StoredStep>,
+        guard: SignalGuard,
     },
     /// An operator's acceptance of a code change that has put the task on hold. It is appended only
     /// if the task is still on hold for the reason given in `signal`.
@@ -57,6 +58,19 @@ pub(crate) enum OutsideEntries {
         task: Offset,
         known: LogVersion,
         entries: Vec<StepEntry>,
+    },
+}
+
+/// What must still be true of a task when its actor appends a signal.
+#[derive(Clone, Copy)]
+pub(crate) enum SignalGuard {
+    None,
+    /// The task is in this wait, and waits for the signal.
+    Wait(WaitId),
+    /// The log has as many signals as when its question was found open, and that has not timed out.
+    OpenQuestion {
+        signals: u32,
+        until: Option<WallMs>,
     },
 }
 
@@ -229,6 +243,28 @@ impl TopicHandle {
         self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Logs(make(reply))))).await
     }
 
+    /// Visits the entries of the step log of an unfinished task, which ends at `head`.
+    pub(super) async fn visit_step_log(
+        &self,
+        head: LogHead,
+        mut visit: impl FnMut(&StoredStep),
+    ) -> Result<(), Fault> {
+        let topic = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
+        let Some(log) = &topic.0.log else { return Ok(()) };
+        let budget = self.namespace_budget();
+        let mut reader = LogReader::new(log, Some(&budget));
+        let mut after = 0;
+        while after < head.len {
+            let page = reader.page::<StoredStep>(head, after).await?;
+            let Some(last) = page.entries.last().filter(|_| !page.has_gap) else {
+                return Err(Fault::retry("the task's step log cannot be read; try again"));
+            };
+            after = last.position;
+            page.entries.iter().for_each(|paged| visit(&paged.entry));
+        }
+        Ok(())
+    }
+
     /// Replaces a task's step log with these entries. Returns false, and changes nothing, if the
     /// task has ended or its log does not end at `expected`.
     pub async fn replace_steps(
@@ -264,6 +300,7 @@ impl TopicHandle {
                 let mut record = LogRecord::new(task, Clock::wall(), links, Vec::new());
                 let mut roles = Vec::new();
                 let mut deferring = Vec::new();
+                let mut withdrawn = Vec::new();
                 let mut bytes = 0;
                 while let Some(mut step) = entries.next_if(|_| bytes < PAGE_BYTES_MAX as usize / 2)
                 {
@@ -274,11 +311,16 @@ impl TopicHandle {
                         let position = links.first + roles.len() as u32;
                         deferring.push((step.spawn_id(), terms, step.entry.clone(), position));
                     }
+                    for digest in step.withdrawn() {
+                        deferring.retain(|(_, terms, ..)| terms.digest != digest);
+                        withdrawn.push(digest);
+                    }
                     roles.push((step.role(), encoded.len() as u32));
                     record.entries.push(encoded);
                 }
                 let offset = self.write_copied_record(record).await?;
                 rewrite.add_record(offset, &roles);
+                withdrawn.into_iter().for_each(|digest| rewrite.withdraw_deferral(digest));
                 for (id, terms, entry, position) in deferring {
                     rewrite.add_deferral(
                         id,

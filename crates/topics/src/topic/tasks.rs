@@ -9,6 +9,7 @@ use super::{FeatureMark, TopicHandle};
 use danube_broker_telemetry::Clock;
 use danube_catalog::EXPIRY_LEVEL;
 use danube_catalog::time_limits::check_task;
+use danube_core::delivery::task_log::WaitId;
 use danube_core::delivery::{ScannedTasks, TaskDeliveryStatus, TaskScan};
 use danube_core::task::{TaskOptions, TaskState, attribute};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName, WallMs};
@@ -35,6 +36,8 @@ pub(crate) enum TaskCall {
     /// journaled, with the subscriptions that it affected.
     Change {
         subscription: Option<SubscriptionName>,
+        /// The wait that the task must still be in.
+        wait: Option<WaitId>,
         settlement: ClientSettlement,
         reply: Reply<Vec<SubscriptionName>>,
     },
@@ -217,9 +220,11 @@ impl TopicHandle {
         &self,
         subscription: Option<SubscriptionName>,
         settlement: ClientSettlement,
+        wait: Option<WaitId>,
     ) -> Result<Vec<SubscriptionName>, Fault> {
         self.call(|reply| {
-            TopicMessage::Tasks(Box::new(TaskCall::Change { subscription, settlement, reply }))
+            let change = TaskCall::Change { subscription, settlement, wait, reply };
+            TopicMessage::Tasks(Box::new(change))
         })
         .await
     }

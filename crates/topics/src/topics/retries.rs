@@ -110,7 +110,7 @@ impl Topics {
                     by: by.into(),
                 };
                 let mark = ClientSettlement::of(task.id.offset, mark);
-                if let Err(fault) = topic.change_task(Some(task.subscription), mark).await {
+                if let Err(fault) = topic.change_task(Some(task.subscription), mark, None).await {
                     tracing::warn!(
                         task = %task.id, %fault,
                         "cannot record a retry; the task may stay listed as failed"

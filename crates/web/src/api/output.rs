@@ -59,6 +59,7 @@ impl Cursor for After {
     /// received the final event, `end`.
     async fn read(&self, call: &Call, wait_ms: u64) -> Result<Events<After>, Fault> {
         let request = proto::ReadOutputRequest {
+            include_previous: false,
             task: call.name.clone(),
             subscription: call.query.text("subscription"),
             after: self.0.clone(),

@@ -265,7 +265,7 @@ pub(super) static ROUTES: &[Route] = &[
         query: &[],
         headers: &[],
         request: Content::Json(schema::<step_json::SignalRequest>),
-        response: Content::Json(schema::<setup::Empty>),
+        response: Content::Json(schema::<step_json::SignalResponse>),
         handler: |call| Box::pin(steps::signal(call)),
     },
     Route {

@@ -173,5 +173,6 @@ fn step(record: Record, position: usize) -> Result<Step, Fault> {
         fingerprint: record.fingerprint.unwrap_or_default(),
         is_workflow: record.is_workflow.unwrap_or(false),
         is_inserted: record.is_inserted.unwrap_or(false),
+        withdraws: record.withdraws.unwrap_or_default(),
     })
 }

@@ -1,9 +1,8 @@
 //! Handles the HTTP routes `:signal` and `:steps`, which append to a task's step log and read it.
 
 use super::call::Call;
-use super::json::steps::{SignalRequest, StepsResponse};
+use super::json::steps::{SignalRequest, SignalResponse, StepsResponse};
 use super::response::json_response;
-use super::setup::Empty;
 use axum::response::Response;
 use danube_core::Fault;
 use danube_wire::proto::task as proto;
@@ -14,8 +13,8 @@ pub(super) const NUMBER: RangeInclusive<u64> = 0..=u32::MAX as u64;
 pub(super) async fn signal(call: Call) -> Result<Response, Fault> {
     let signal: SignalRequest = call.body.json()?;
     let request = proto::SignalTaskRequest { task: call.name, ..signal.parse("value")? };
-    call.backend.tasks.signal_task(&call.credentials, request).await?;
-    Ok(json_response(&Empty {}))
+    let response = call.backend.tasks.signal_task(&call.credentials, request).await?;
+    Ok(json_response(&SignalResponse { is_dropped: response.is_dropped.then_some(true) }))
 }
 
 pub(super) async fn read(call: Call) -> Result<Response, Fault> {

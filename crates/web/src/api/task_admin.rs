@@ -61,6 +61,7 @@ pub(super) struct PauseResponse {
 pub(super) async fn retry(call: Call) -> Result<Response, Fault> {
     let body: RetryRequest = call.body.json()?;
     let request = proto::RetryTaskRequest {
+        take_name: false,
         task: call.name,
         subscription: body.subscription,
         from_start: body.from_start.unwrap_or(false),

@@ -101,6 +101,7 @@ fn partition_required(call: &Call, topic: &str) -> Option<Fault> {
 
 pub(super) async fn list(call: Call) -> Result<Response, Fault> {
     let request = proto::ListTasksRequest {
+        needs_answer: Default::default(),
         topic: call.query.text("topic"),
         task: call.query.text("task"),
         root: call.query.text("root"),
@@ -166,7 +167,7 @@ async fn cancel_tree(call: &Call, request: proto::CancelTasksRequest) -> Result<
 }
 
 pub(super) async fn resume(call: Call) -> Result<Response, Fault> {
-    let json::ResumeRequest { task, subscription, answer, approved } = call.body.json()?;
+    let json::ResumeRequest { task, subscription, answer, approved, wait_id } = call.body.json()?;
     let answer = match (answer, approved) {
         (Some(_), Some(_)) => return Err(Fault::invalid("give `answer` or `approved`, not both")),
         (None, Some(is_yes)) => danube_core::task::answer::encode(is_yes).to_vec(),
@@ -177,8 +178,12 @@ pub(super) async fn resume(call: Call) -> Result<Response, Fault> {
     if *target.topic() != topic && target.topic().base() != topic {
         return Err(Fault::invalid(format!("task `{task}` is not in topic `{topic}`")));
     }
-    let request =
-        proto::ResumeTaskRequest { task, subscription: subscription.unwrap_or_default(), answer };
+    let request = proto::ResumeTaskRequest {
+        task,
+        subscription: subscription.unwrap_or_default(),
+        answer,
+        wait_id: wait_id.unwrap_or_default(),
+    };
     let subscriptions =
         call.backend.tasks.resume_task(&call.credentials, request).await?.subscriptions;
     Ok(json_response(&json::ResumeResponse { subscriptions }))

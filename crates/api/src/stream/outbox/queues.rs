@@ -250,6 +250,7 @@ impl OutboxState {
             knows_steps: true,
             knows_workflows,
             knows_starts: true,
+            knows_withdrawn_deferrals: true,
             key_seed: key_seed.map(|seed| seed.to_vec()).unwrap_or_default(),
         };
         self.ready.joined.push(response);

@@ -53,7 +53,7 @@ pub(super) async fn read(
     request: ReadOutputRequest,
     origin: Origin,
 ) -> Result<ReadOutputResponse, Fault> {
-    let ReadOutputRequest { task, subscription, after, wait_ms } = request;
+    let ReadOutputRequest { include_previous: _, task, subscription, after, wait_ms } = request;
     if wait_ms > WAIT_MS_MAX {
         return Err(Fault::invalid(format!(
             "`wait_ms` is {wait_ms}; at most {WAIT_MS_MAX} is allowed"

@@ -5,7 +5,8 @@
 //! *detached* once it is no longer part of its parent's log.
 //!
 //! Invariant: no deferred task still waits for a parent that has finished. It is dropped only if
-//! its parent ends in a way that does not trigger it, or if an identical one replaces it.
+//! its parent withdraws it or ends in a way that does not trigger it, or if an identical one
+//! replaces it.
 
 use super::{PendingSpawn, SpawnId};
 use crate::chunk_map::ChunkMap;

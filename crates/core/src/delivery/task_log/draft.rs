@@ -13,6 +13,8 @@ use super::{
 use crate::delivery::AttemptId;
 use crate::delivery::records::TaskStep;
 use crate::ids::Offset;
+use crate::task::KeyHash;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Why entries are refused. Only `Busy` is worth another try.
@@ -85,6 +87,8 @@ pub struct LogDraft {
     added: [Addition; 2],
     spawns: Vec<NewSpawn>,
     deferrals: Vec<(NewSpawn, DeferralTerms)>,
+    /// The digests of the deferrals that the new entries withdraw.
+    withdrawn: BTreeSet<KeyHash>,
     confirmed: Option<SpawnId>,
     is_acceptance: bool,
     keeps_output: bool,
@@ -113,6 +117,7 @@ impl LogDraft {
             added: Default::default(),
             spawns: Vec::new(),
             deferrals: Vec::new(),
+            withdrawn: BTreeSet::new(),
             confirmed: None,
             is_acceptance: false,
             keeps_output: log.keeps_output,
@@ -148,6 +153,11 @@ impl LogDraft {
     pub fn deferrals(&self) -> impl Iterator<Item = (DeferralId, DeferralTerms)> {
         let id = |entry: &NewSpawn| DeferralId { task: self.task, entry: entry.id };
         self.deferrals.iter().map(move |(entry, terms)| (id(entry), *terms))
+    }
+
+    /// Returns the number of signals in the step log, including those of this append.
+    pub fn signals(&self) -> u32 {
+        self.counts.signals
     }
 
     pub(in crate::delivery) fn has_signal(&self) -> bool {
@@ -248,6 +258,16 @@ impl LogDraft {
     pub fn add_deferral(&mut self, id: SpawnId, terms: DeferralTerms) {
         let index = self.counts.recorded.saturating_sub(1);
         self.deferrals.push((NewSpawn { id, index, position: self.len(LogKind::Steps) }, terms));
+    }
+
+    /// Notes that the step which was added last withdraws the task's deferrals with this digest.
+    pub fn withdraw_deferral(&mut self, digest: KeyHash) {
+        self.deferrals.retain(|(_, terms)| terms.digest != digest);
+        self.withdrawn.insert(digest);
+    }
+
+    pub(in crate::delivery) fn withdrawn(&self) -> &BTreeSet<KeyHash> {
+        &self.withdrawn
     }
 
     /// Adds a record of output. Returns false for a repeat, which is not written again.

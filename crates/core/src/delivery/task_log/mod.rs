@@ -18,6 +18,7 @@ mod packed;
 mod rewrite;
 mod signal_names;
 mod summary;
+mod wait_id;
 
 pub use awaited::{Awaited, SIGNAL_REASON};
 pub use chain::{Chain, Link, LogHead, RecordLinks};
@@ -26,8 +27,9 @@ pub use draft::{LogDraft, LogRefusal, RefusalKind};
 pub use handover::{FirstLog, Handover, HandoverKind, Predecessor};
 pub use output_copy::OutputCopy;
 pub use rewrite::LogRewrite;
-pub use signal_names::SignalNames;
+pub use signal_names::{ANSWER_PREFIX, Question, SignalNames, is_answer};
 pub use summary::KeptLogs;
+pub use wait_id::WaitId;
 
 use super::records::{EndReason, TaskStep};
 use crate::chunk_map::ChunkMap;

@@ -126,6 +126,12 @@ impl LogRewrite {
         self.deferrals.insert(id, Deferral { terms, spawn });
     }
 
+    /// Registers a step log entry that withdraws the earlier deferrals with this digest.
+    pub fn withdraw_deferral(&mut self, digest: KeyHash) {
+        self.deferrals.retain(|_, deferral| deferral.terms.digest != digest);
+        self.detached.remove(&digest);
+    }
+
     pub fn deferral_ids(&self) -> impl Iterator<Item = DeferralId> {
         self.deferrals.keys().copied()
     }

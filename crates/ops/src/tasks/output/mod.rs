@@ -117,6 +117,7 @@ impl GetOutput {
         loop {
             let left = wait.saturating_sub(started.elapsed());
             let request = ReadOutputRequest {
+                include_previous: false,
                 task: task.clone(),
                 subscription: self.subscription.clone().unwrap_or_default(),
                 after: collector.last_event().to_owned(),

@@ -4,10 +4,31 @@
 use super::ReliableTopic;
 use crate::topic::{ClientDisposition, ClientSettlement};
 use danube_catalog::TASK_EVENTS_LEVEL;
+use danube_core::delivery::task_log::WaitId;
 use danube_core::task::answer;
-use danube_core::{Fault, SubscriptionName};
+use danube_core::{Fault, Offset, SubscriptionName};
 
 impl ReliableTopic {
+    /// Keeps those of the `subscriptions` in which `task` is still in `wait`.
+    ///
+    /// # Errors
+    /// `Precondition` if there is none.
+    pub(super) fn keep_in_wait(
+        &self,
+        subscriptions: &mut Vec<SubscriptionName>,
+        task: Offset,
+        wait: WaitId,
+    ) -> Result<(), Fault> {
+        subscriptions.retain(|name| {
+            let sub = self.subscriptions.get(name);
+            sub.is_some_and(|sub| sub.engine.named_park(task, wait).is_some())
+        });
+        if subscriptions.is_empty() {
+            return Err(WaitId::is_over(&format!("{}@{task}", self.topic.name)));
+        }
+        Ok(())
+    }
+
     /// Checks the answer or default answer for a parked task. A yes-or-no question takes only yes
     /// or no. A task takes no answer while it is on hold because its code has changed, or waits for
     /// a signal, its children or a time.

@@ -15,7 +15,7 @@ use crate::topic::FeatureMark;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Tombstones;
 use danube_core::delivery::records::{HOLD_BYTES, SavedTaskState};
-use danube_core::delivery::task_log::LOG_STATE_BYTES;
+use danube_core::delivery::task_log::{LOG_STATE_BYTES, WaitId};
 use danube_core::delivery::{MissingOffsets, TaskPhase};
 use danube_core::task::{CHECKPOINT_LEN_MAX, TaskId, TaskState};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, Tick};
@@ -137,8 +137,8 @@ impl ReliableTopic {
             TaskCall::Barrier { reply } => {
                 self.progress.waiting.push(JournalWaiter::CursorMoved(reply))
             }
-            TaskCall::Change { subscription, settlement, reply } => {
-                self.change_task(now, subscription, &settlement, reply)
+            TaskCall::Change { subscription, settlement, wait, reply } => {
+                self.change_task(now, subscription, &settlement, wait, reply)
             }
             TaskCall::Count { subscription, call } if self.has_subscription(&subscription) => {
                 self.with_subscription(now, &subscription, |sub, _| sub.count(now, call));
@@ -171,6 +171,7 @@ impl ReliableTopic {
         now: Tick,
         only: Option<SubscriptionName>,
         settlement: &ClientSettlement,
+        wait: Option<WaitId>,
         reply: Reply<Vec<SubscriptionName>>,
     ) {
         if settlement.uses_logs() {
@@ -181,6 +182,11 @@ impl ReliableTopic {
             || self.subscriptions.by_name().map(|sub| sub.name.clone()).collect(),
             |name| vec![name],
         );
+        if let Some(wait) = wait
+            && let Err(fault) = self.keep_in_wait(&mut names, settlement.first, wait)
+        {
+            return drop(reply.send(Err(fault)));
+        }
         if let Err(fault) = names
             .iter()
             .try_for_each(|name| self.check_saved(name, std::slice::from_ref(settlement)))

@@ -5,6 +5,7 @@
 //! Invariant: the name table is stored only in the queue's log. An entry is written under a
 //! [lock](claims) on its key, and only together with the task to which it points.
 
+mod answer;
 mod claims;
 mod mark;
 mod seeks;
@@ -13,6 +14,7 @@ mod start;
 mod successor;
 mod table;
 
+pub use answer::SignalOutcome;
 pub(super) use claims::SessionState;
 pub(crate) use mark::MarkLocks;
 pub use mark::SessionPermit;

@@ -2,11 +2,11 @@
 //! consumed the same signal.
 
 use crate::task_logs::LogReader;
-use crate::topic::task_logs::OutsideEntries;
+use crate::topic::task_logs::{OutsideEntries, SignalGuard};
 use crate::topic::{TopicHandle, log_entries};
 use danube_broker_telemetry::Clock;
 use danube_core::Fault;
-use danube_core::delivery::task_log::{ENTRY_BYTES_MAX, LogHead, LogKind};
+use danube_core::delivery::task_log::{ENTRY_BYTES_MAX, LogHead, LogKind, WaitId, is_answer};
 use danube_core::{Offset, SubscriptionName};
 use danube_wire::proto::stream;
 use danube_wire::proto::task::StepEntry;
@@ -29,8 +29,11 @@ impl Signal {
     /// consuming this signal.
     ///
     /// # Errors
-    /// `Invalid` if the message is too large.
+    /// `Invalid` if the message is too large, or the signal answers a question.
     pub fn with_start(mut self, message: &stream::Message) -> Result<Signal, Fault> {
+        if self.is_answer() {
+            return Err(Fault::invalid("the answer to a question cannot start a task"));
+        }
         let len = message.encoded_len();
         if len > ENTRY_BYTES_MAX {
             return Err(Fault::invalid(format!(
@@ -40,6 +43,11 @@ impl Signal {
         }
         self.0.start = Some(message.encode_to_vec().into());
         Ok(self)
+    }
+
+    /// Returns whether the signal's name is one that a workflow's question has.
+    pub fn is_answer(&self) -> bool {
+        is_answer(&self.0.entry.name)
     }
 
     /// Returns whether the signal repeats one of those with the `recent` ids.
@@ -66,18 +74,43 @@ impl TopicHandle {
         subscription: Option<SubscriptionName>,
         signal: Signal,
     ) -> Result<bool, Fault> {
+        self.append_signal(task, subscription, signal, SignalGuard::None).await
+    }
+
+    /// Signals a task only if it is still in `wait`, and that is a wait for this signal.
+    ///
+    /// # Errors
+    /// `Precondition` if it is not, and otherwise as for [`TopicHandle::try_signal`].
+    pub async fn signal_wait(
+        &self,
+        task: Offset,
+        subscription: Option<SubscriptionName>,
+        signal: Signal,
+        wait: WaitId,
+    ) -> Result<bool, Fault> {
+        self.append_signal(task, subscription, signal, SignalGuard::Wait(wait)).await
+    }
+
+    pub(super) async fn append_signal(
+        &self,
+        task: Offset,
+        subscription: Option<SubscriptionName>,
+        signal: Signal,
+        guard: SignalGuard,
+    ) -> Result<bool, Fault> {
         // Like a publish, a signal is refused above the disk's watermark. Its size is charged
         // later, when it is written.
         self.0.deps.storage.space().admit_publish(0)?;
         if !signal.0.entry.id.is_empty() && signal.is_among(&self.inherited_ids(task).await?) {
             return Ok(true);
         }
-        self.append_outside(OutsideEntries::Signal { subscription, task, signal: signal.0 }).await
+        let signal = signal.0;
+        self.append_outside(OutsideEntries::Signal { subscription, task, signal, guard }).await
     }
 
     /// Returns the hashed ids of the signals that an unfinished task's predecessors have consumed,
     /// from the `origin` entry of its step log.
-    async fn inherited_ids(&self, task: Offset) -> Result<Vec<u64>, Fault> {
+    pub(super) async fn inherited_ids(&self, task: Offset) -> Result<Vec<u64>, Fault> {
         let Some(queue) = &self.0.log else { return Ok(Vec::new()) };
         let mut first_record = None;
         queue.visit_subscriptions(|_, progress| {

@@ -78,6 +78,9 @@ pub(crate) struct Record {
     pub is_workflow: Option<bool>,
     /// The call comes before calls that were recorded earlier, as after an accepted change.
     pub is_inserted: Option<bool>,
+    /// The names of the task's earlier entries whose deferred tasks must no longer be published.
+    /// Excludes `spawn`.
+    pub withdraws: Option<Vec<String>>,
 }
 
 /// The children of a task. The worker needs `Produce` on their topic.

@@ -19,13 +19,23 @@ pub(crate) struct SignalRequest {
     pub id: Option<String>,
     /// The subscription in which to signal the task; by default all subscriptions.
     pub subscription: Option<String>,
+    /// The task's `wait_id` as the sender has seen it. The signal is refused if that wait is over,
+    /// or is for another signal.
+    pub wait_id: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SignalResponse {
+    /// Present if the signal answers a question that is not open, and so was not stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_dropped: Option<bool>,
 }
 
 impl SignalRequest {
     /// Converts the signal to an RPC request with an empty `task` field. `place` is the location of
     /// the signal's value in the request, for error messages.
     pub(crate) fn parse(self, place: &str) -> Result<proto::SignalTaskRequest, Fault> {
-        let SignalRequest { name, value, id, subscription } = self;
+        let SignalRequest { name, value, id, subscription, wait_id } = self;
         let value = value.map(|value| value.parse(place)).transpose()?.unwrap_or_default();
         Ok(proto::SignalTaskRequest {
             task: String::new(),
@@ -35,6 +45,7 @@ impl SignalRequest {
             content_type: value.content_type,
             allow_large: value.allow_large,
             id: id.unwrap_or_default(),
+            wait_id: wait_id.unwrap_or_default(),
         })
     }
 }
@@ -116,6 +127,9 @@ pub(crate) struct StepEntry {
     /// The ends of the task at which the tasks that this `step` defers are published.
     #[serde(skip_serializing_if = "Option::is_none")]
     on: Option<Vec<String>>,
+    /// The names of the earlier entries whose deferred tasks this `step` withdraws.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    withdraws: Option<Vec<String>>,
     /// The ids of the children in a `spawned`, in order. That of a refused child is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     children: Option<Vec<String>>,
@@ -162,6 +176,7 @@ impl From<proto::StepEntry> for StepEntry {
             topic: (is_spawn || defers).then_some(entry.topic),
             count: (is_spawn || defers).then_some(entry.count),
             on: defers.then_some(entry.on),
+            withdraws: Some(entry.withdraws).filter(|names| !names.is_empty()),
             children: is_spawned.then_some(entry.children),
             child: is_outcome.then_some(entry.child),
             task: (is_outcome || !entry.task.is_empty()).then_some(entry.task),

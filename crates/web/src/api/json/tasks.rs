@@ -93,6 +93,12 @@ pub(crate) struct Task {
     /// Whether it also waits for signals that its worker has not named.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_unnamed_signals: bool,
+    /// The open yes-or-no questions of a parked workflow.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    questions: Vec<Question>,
+    /// Identifies the present wait of a parked task, for `:resume` and `:signal`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wait_id: Option<String>,
     /// Since when the task is held, because its replay has left the recorded path.
     #[serde(skip_serializing_if = "Option::is_none")]
     held_since: Option<u64>,
@@ -152,12 +158,29 @@ impl From<proto::Task> for Task {
             awaits: Some(task.awaits).filter(|awaits| !awaits.is_empty()),
             signals: task.signals,
             has_unnamed_signals: task.has_unnamed_signals,
+            questions: task.questions.into_iter().map(Question::from).collect(),
+            wait_id: Some(task.wait_id).filter(|id| !id.is_empty()),
             held_since: Some(task.held_since).filter(|at| *at > 0),
             task_name: Some(task.task_name).filter(|name| !name.is_empty()),
             continued_as: Some(task.continued_as).filter(|id| !id.is_empty()),
             first_task: Some(task.first_task).filter(|id| !id.is_empty()),
             untaken_signals: task.untaken_signals,
         }
+    }
+}
+
+/// A question that a workflow has asked.
+#[derive(Serialize, JsonSchema)]
+struct Question {
+    /// The name of the signal that answers this question, and no other.
+    signal: String,
+    /// Ends with `…` if it was shortened. Empty if the task's other questions left no room for it.
+    text: String,
+}
+
+impl From<proto::Question> for Question {
+    fn from(proto::Question { signal, text }: proto::Question) -> Question {
+        Question { signal, text }
     }
 }
 
@@ -320,6 +343,8 @@ pub(crate) struct ResumeRequest {
     pub answer: Option<Base64>,
     /// The answer to a yes-or-no question, in place of `answer`.
     pub approved: Option<bool>,
+    /// The task's `wait_id` as the sender has seen it. The answer is refused if that wait is over.
+    pub wait_id: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -196,7 +196,10 @@ impl ReliableTopic {
         }
         let task = log.task();
         let confirmed = log.confirmed_spawn();
-        self.track_deferrals(subscription, log.deferrals().map(|(id, _)| id).collect());
+        let sub = self.subscriptions.get_by_id(subscription);
+        let mut changed = sub.map_or_else(Vec::new, |sub| sub.engine.deferrals_withdrawn_by(&log));
+        changed.extend(log.deferrals().map(|(id, _)| id));
+        self.track_deferrals(subscription, changed);
         let first_step = self.progress.steps.len();
         let outcome = self.with_id(now, subscription, |sub, turn| sub.commit_entries(turn, log));
         self.deps.spawn_board.post_spawns(self.topic.id, &self.progress.steps[first_step..]);

@@ -20,7 +20,7 @@ const NUMBERED_PER_TURN: usize = 1_024;
 /// they could be published before children that have already reserved lower sequence numbers.
 const DEFERRED_PRODUCER: u64 = 1 << 43;
 
-/// Newly registered deferred tasks, until their journal frame is known to be durable.
+/// Newly registered or withdrawn deferred tasks, until their journal frame is known to be durable.
 pub(super) struct UnconfirmedDeferrals {
     subscription: SubscriptionId,
     ids: Vec<DeferralId>,
@@ -52,8 +52,8 @@ impl ReliableTopic {
         }
     }
 
-    /// Tracks the deferred tasks that the actor's next journal frame may register, until that frame
-    /// is durable.
+    /// Tracks the deferred tasks that the actor's next journal frame may register or withdraw,
+    /// until that frame is durable.
     pub(super) fn track_deferrals(&mut self, subscription: SubscriptionId, ids: Vec<DeferralId>) {
         if ids.is_empty() {
             return;
@@ -68,7 +68,7 @@ impl ReliableTopic {
 
     /// Until deferred tasks are known to be durable, journals them again with each append to their
     /// parent's step log. Otherwise a failed write and a crash could leave a log entry whose tasks
-    /// are never published.
+    /// are never published, or a withdrawal whose tasks are.
     pub(in crate::topic::reliable) fn repeat_unconfirmed_deferrals(&mut self) {
         let Some(staging) = &mut self.logs else { return };
         if staging.unconfirmed_deferrals.is_empty() {
@@ -87,7 +87,8 @@ impl ReliableTopic {
             let subscription = new.subscription;
             let Some(sub) = self.subscriptions.get_by_id(subscription) else { return false };
             let deferrals = sub.engine.deferrals();
-            new.ids.retain(|id| deferrals.get(*id).is_some());
+            let logs = &sub.engine.progress().tasks().logs;
+            new.ids.retain(|id| deferrals.get(*id).is_some() || logs.contains(id.task));
             if new.ids.is_empty() || new.is_durable.load(Ordering::Acquire) {
                 return false;
             }

@@ -6,7 +6,7 @@ use super::{Batch, Planned, Request};
 use crate::topic::log_entries::of_step;
 use crate::topic::reliable::ReliableTopic;
 use crate::topic::reliable::history::SettleRequest;
-use crate::topic::task_logs::OutsideEntries;
+use crate::topic::task_logs::{OutsideEntries, SignalGuard};
 use crate::topic::{ClientDisposition, ClientSettlement};
 use bytes::Bytes;
 use danube_broker_telemetry::Clock;
@@ -64,6 +64,7 @@ impl Draft {
             if let Some(terms) = step.deferral() {
                 self.log.add_deferral(step.spawn_id(), terms);
             }
+            step.withdrawn().for_each(|digest| self.log.withdraw_deferral(digest));
             self.push(LogKind::Steps, encoded);
         }
         Ok(())
@@ -320,11 +321,11 @@ impl ReliableTopic {
             return Err(Fault::new(FaultKind::Unsupported, NOT_FINALIZED));
         }
         match entries {
-            OutsideEntries::Signal { subscription, task, mut signal } => {
+            OutsideEntries::Signal { subscription, task, mut signal, guard } => {
                 // The task may have been published since the actor last read the end of the log.
                 self.on_tail(now);
                 signal.entry.at = Clock::wall().0;
-                let drafts = self.plan_signal(subscription.as_ref(), task, &signal)?;
+                let drafts = self.plan_signal(subscription.as_ref(), task, &signal, guard)?;
                 let added_bytes = drafts.iter().map(|draft| draft.log.state_bytes()).sum();
                 self.check_state_room(batch, added_bytes)?;
                 Ok(drafts)
@@ -346,6 +347,7 @@ impl ReliableTopic {
         only: Option<&SubscriptionName>,
         task: Offset,
         signal: &StoredStep,
+        guard: SignalGuard,
     ) -> Result<Vec<Draft>, Fault> {
         let id = format!("{}@{task}", self.topic.name);
         if self.tail <= task {
@@ -368,6 +370,7 @@ impl ReliableTopic {
                 }));
             }
         }
+        self.apply_guard(guard, &signal.entry, &mut drafts)?;
         let (encoded, bytes) = encode(signal);
         if drafts.len().saturating_mul(encoded.len()) > SIGNAL_COPIES_BYTES_MAX {
             return Err(Fault::invalid(format!(
