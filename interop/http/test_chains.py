@@ -70,6 +70,69 @@ class Chains(OutputCase):
         start(self.api, self.topic, restart=True)
         self.assertEqual(list(self.follow(named(self.topic), after=by_name.ids[0])), expected[2:])
 
+    def with_previous(self, **query: str) -> Reader:
+        return self.follow(named(self.topic), include_previous="true", **query)
+
+    def say(self, text: str) -> None:
+        start(self.api, self.topic, signal={"name": "message", "id": text})
+
+    def end_with(self, lease: Any, output: str) -> None:
+        apply(self.api, emit=[chunks(lease, 0, output)], ack=[lease["receipt"]])
+
+    def test_a_reader_can_begin_with_the_predecessor_and_resume_anywhere(self) -> None:
+        *_, last = self.chain("a", "b")
+        self.end_with(last, "c")
+        self.assertEqual(list(self.follow(named(self.topic), include_previous="false")), [more("c"), DONE])
+        reader, expected = self.with_previous(), [more("b"), more("c"), DONE]
+        self.assertEqual(list(reader), expected)
+        for index, after in enumerate(reader.ids[:-1]):
+            self.assertEqual(list(self.with_previous(after=after)), expected[index + 1 :])
+        self.assert_error(self.api.get(f"/tasks{named(self.topic)}:output?include_previous=1"), 400, "`true` or `false`")
+
+    def test_a_task_whose_untaken_signal_has_started_the_next_is_its_predecessor(self) -> None:
+        start(self.api, self.topic)
+        first = take(self.api, self.topic)
+        self.say("late")
+        early = self.with_previous()
+        self.end_with(first, "a")
+        self.end_with(take(self.api, self.topic), "b")
+        for reader in (early, self.with_previous()):
+            self.assertEqual(list(reader), [more("a"), more("b"), DONE])
+
+    def test_a_new_session_has_no_predecessor_but_gets_the_readers_of_the_old(self) -> None:
+        self.say("one")
+        self.end_with(take(self.api, self.topic), "a")
+        old = self.with_previous()
+        self.assertEqual(list(old), [more("a"), DONE])
+        self.say("two")
+        self.end_with(continued(self.api, self.topic, take(self.api, self.topic), "b"), "c")
+        self.say("three")
+        self.end_with(take(self.api, self.topic), "d")
+        self.assertEqual(list(self.with_previous()), [more("d"), DONE])
+        self.assertEqual(list(self.with_previous(after=old.ids[0])), [*map(more, "bcd"), DONE])
+        self.assertEqual(list(self.follow(named(self.topic), after=old.ids[0])), [DONE])
+
+    def test_the_predecessor_of_a_retry_is_the_failed_task(self) -> None:
+        start(self.api, self.topic)
+        failing = take(self.api, self.topic)
+        apply(self.api, emit=[chunks(failing, 0, "a")])
+        fail(self.api, failing)
+        assert_becomes(lambda: self.api.task(failing["id"])["state"], "dead_lettered")
+        self.say("anyone?")
+        self.end_with(take(self.api, self.topic), "later")
+        self.api.call(f"/tasks{failing['id']}:retry", take_name=True)
+        self.end_with(take(self.api, self.topic), "b")
+        self.assertEqual(list(self.with_previous()), [more("a"), more("b"), DONE])
+
+    def test_the_expired_output_of_a_predecessor_is_a_gap(self) -> None:
+        _, last = self.chain("a")
+        apply(self.api, emit=[chunks(last, 0, "b", is_workflow=True)])
+        self.broker.ctl("topics", "configure", self.topic, "--queue", "keep_output=1s")
+        assert_becomes(lambda: next(self.with_previous()), GAP)
+        reader = self.with_previous()
+        self.assertEqual(next(reader), GAP)
+        self.assertEqual(next(event for event in reader if event != GAP), more("b"))
+
     def test_a_row_keeps_its_session_after_its_message_is_gone(self) -> None:
         first, middle, last = self.chain("", "")
         for _ in range(2):
@@ -197,8 +260,12 @@ class SecuredCluster(unittest.TestCase):
             self.assertEqual(self.read(holder, own["id"]), expected)
             self.assertEqual(self.read(holder, later["id"]), expected[1:])
             self.assertEqual(self.read(holder, named(self.topic)), expected[2:])
+            self.assertEqual(self.read(holder, named(self.topic), include_previous="true"), expected[1:])
+            self.assertEqual(self.read(holder, own["id"], include_previous="true"), expected)
             for task in (first, other):
                 self.assertEqual(self.read(holder, own["id"], after=task.split("@")[1] + "_"), [GAP, *expected])
+        start(api, self.topic, signal={"name": "message"})
+        self.assertEqual(self.read(holder, own["id"], include_previous="true"), expected)
 
     def read(self, api: Api, task: str, **query: str) -> list[Any]:
         with api.get(f"/tasks{task}:output", params=query, stream=True) as response:

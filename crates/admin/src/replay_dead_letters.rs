@@ -210,6 +210,11 @@ impl ReplayPlan {
                 "a replacement payload applies to a single dead letter; specify its offset",
             ));
         }
+        if request.take_name && request.offset.is_none() {
+            return Err(Fault::invalid(
+                "`take_name` applies to a single dead letter; specify its offset",
+            ));
+        }
         // A range of dead letters may be discarded too, because an SQS move task does that after
         // moving each batch.
         let is_range = request.from.is_some() && request.end.is_some();
@@ -224,6 +229,7 @@ impl ReplayPlan {
             from_step: request.from_step,
             new_keys: request.new_keys,
             is_repeat: false,
+            take_name: request.take_name,
         };
         retry.check()?;
         if retry.names_steps() {

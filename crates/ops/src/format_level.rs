@@ -6,8 +6,8 @@ use crate::session::Session;
 use danube_catalog::ORDER_LEVEL;
 use danube_wire::proto::control::WhoAmIRequest;
 
-/// Checks that the brokers know order, filters and replays to one subscription. `option` names
-/// what needs them.
+/// Checks that the brokers know order, filters, replays to one subscription and reads of a
+/// predecessor's output. `option` names what needs them.
 pub(crate) async fn require_order_level(session: &Session, option: &str) -> Result<(), OpError> {
     let context = format!("{option} cannot be used");
     let mut control = session.control().await?;

@@ -80,9 +80,9 @@ pub use session::consumer::{Ack, Extension, Message};
 pub use session::producer::{Receipt, Receipts};
 pub use task_error::TaskError;
 pub use tasks::{
-    Outcome, OutputEvent, ParentEnd, Park, Retried, Schedule, ScheduleInfo, Signal, Started, Step,
-    StepEntry, StepLog, Task, TaskAttempt, TaskEnd, TaskEvent, TaskFilter, TaskInfo, TaskName,
-    TaskPage, TaskResult, TaskRetry, TaskToken, Worker, WorkerBuilder,
+    Outcome, OutputEvent, ParentEnd, Park, Question, Retried, Schedule, ScheduleInfo, Signal,
+    Started, Step, StepEntry, StepLog, Task, TaskAttempt, TaskEnd, TaskEvent, TaskFilter, TaskInfo,
+    TaskName, TaskPage, TaskResult, TaskRetry, TaskToken, Worker, WorkerBuilder,
 };
 pub use typed::{TypedConsumer, TypedMessage, TypedProducer};
 

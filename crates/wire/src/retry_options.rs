@@ -7,6 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use danube_core::Fault;
 use danube_core::delivery::task_log::{ENTRY_NAME_LEN_MAX, ENTRY_TAG_LEN_MAX};
 use prost::Message;
+use std::collections::BTreeMap;
 
 /// Maximum number of steps to which one retry gives new idempotency keys.
 const NEW_KEYS_MAX: usize = 100;
@@ -25,6 +26,9 @@ pub struct RetryOptions {
     /// get different idempotency keys than in that earlier retry.
     #[prost(bool, tag = "4")]
     pub is_repeat: bool,
+    /// Whether the retry may take its name from a later, finished task.
+    #[prost(bool, tag = "5")]
+    pub take_name: bool,
 }
 
 impl RetryOptions {
@@ -62,6 +66,16 @@ impl RetryOptions {
         retry.attribute(RETRY_OPTIONS).and_then(RetryOptions::parse).unwrap_or_default()
     }
 
+    /// Clears `take_name` in the attributes of a retry that has failed, so that the option does not
+    /// apply to the next retry too.
+    pub fn forget_take_name(attributes: &mut BTreeMap<String, String>) {
+        if let Some(attribute) = attributes.get_mut(RETRY_OPTIONS)
+            && let Some(options) = RetryOptions::parse(attribute)
+        {
+            *attribute = RetryOptions { take_name: false, ..options }.to_attribute();
+        }
+    }
+
     fn parse(attribute: &str) -> Option<RetryOptions> {
         RetryOptions::decode(BASE64_STANDARD.decode(attribute).ok()?.as_slice()).ok()
     }
@@ -80,15 +94,19 @@ mod tests {
             from_step: Some("a".into()),
             new_keys,
             is_repeat: false,
+            take_name: false,
         };
         assert_eq!(options.to_attribute(), "CAESAWEaAWI=");
         assert!(options.check().is_err());
+        let taking = RetryOptions { take_name: true, ..RetryOptions::default() };
+        assert_eq!(taking.to_attribute(), "KAE=");
     }
 
     proptest! {
         #[test]
         fn options_round_trip(from_start: bool, from_step: Option<String>, new_keys: Vec<String>) {
-            let options = RetryOptions { from_start, from_step, new_keys, is_repeat: true };
+            let options =
+                RetryOptions { from_start, from_step, new_keys, is_repeat: true, take_name: true };
             prop_assert_eq!(RetryOptions::parse(&options.to_attribute()), Some(options));
         }
     }

@@ -43,6 +43,11 @@ pub fn chain_key(first: Offset) -> KeyHash {
     KeyHash(hash_fields(["chain", &first.to_string()]))
 }
 
+/// Returns the name table's key for the retry of the named task `failed`, which continues no other.
+pub fn retry_key(failed: Offset) -> KeyHash {
+    KeyHash(hash_fields(["retry", &failed.to_string()]))
+}
+
 fn short_hash(fields: [&str; 2]) -> u64 {
     (u128::from_be_bytes(hash_fields(fields)) >> 64) as u64
 }

@@ -124,6 +124,7 @@ async fn replay<C: RetryCalls>(
         from_step: request.from_step,
         new_keys: request.new_keys,
         only_failed_subscription: request.only_failed_subscription,
+        take_name: request.take_name,
         ..dead_letter
     };
     let mut response = calls.replay(request).await?;

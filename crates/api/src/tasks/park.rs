@@ -54,7 +54,7 @@ pub(super) async fn unblock(
     request: proto::UnblockTaskRequest,
 ) -> Result<proto::Changed, Fault> {
     let proto::UnblockTaskRequest { task, subscription, from_start, from_step, new_keys } = request;
-    let options = RetryOptions { from_start, from_step, new_keys, is_repeat: false };
+    let options = RetryOptions { from_start, from_step, new_keys, ..RetryOptions::default() };
     options.check()?;
     if options.names_steps() {
         deps.catalog.check_workflows()?;

@@ -200,6 +200,7 @@ impl Starting<'_> {
             by: Starter::Client(&self.caller.holder(), &self.permit),
             message: to_stored(self.message.clone(), now),
             replaces: found.latest,
+            retry_of: None,
             request: self.request,
             log,
         };

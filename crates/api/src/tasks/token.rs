@@ -45,7 +45,7 @@ pub(super) async fn issue(
     Ok(IssueTaskTokenResponse { token: issued.token, expires: issued.claims.expires_at.0 })
 }
 
-fn scope_of(caller: &Caller) -> Option<&TaskScope> {
+pub(super) fn scope_of(caller: &Caller) -> Option<&TaskScope> {
     caller.token()?.scope.as_deref()
 }
 

@@ -11,8 +11,8 @@ use crate::task::KeyHash;
 /// Maximum number of task names and chains of successor tasks that one partition tracks.
 pub const NAMES_MAX: usize = 2_000_000;
 
-/// An entry of a partition's table of task names: the latest task with a name, or the last task of
-/// a chain of successors.
+/// An entry of a partition's table of task names: the latest task with a name, the last task of a
+/// chain of successors, or the retry of a named task that continues no other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NameEntry {
     pub task: Offset,
@@ -64,9 +64,16 @@ pub struct NameHolder {
 /// The kind of request that wants to start a task under a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ask {
-    Submit { restart: bool },
+    Submit {
+        restart: bool,
+    },
     SignalWithStart,
-    Retry { failed: Offset },
+    Retry {
+        failed: Offset,
+    },
+    /// An operator's retry that may also replace a later task. It is for a failed task that has no
+    /// retry yet, because a second one would fork its chain.
+    TakeName,
 }
 
 /// The result of a request to start a task under a name.
@@ -83,13 +90,19 @@ pub enum Decision {
 }
 
 impl Ask {
+    /// Returns the request of a retry of the task `failed`. `continued_by` is the task that an
+    /// earlier retry has led to, if there is one.
+    pub fn retry(failed: Offset, take_name: bool, continued_by: Option<Offset>) -> Ask {
+        if take_name && continued_by.is_none() { Ask::TakeName } else { Ask::Retry { failed } }
+    }
+
     /// Decides whether a request starts a new task under a name. `request` is the hash of its id,
     /// and `holder` the task that has the name now.
     pub fn decide(self, request: Option<u64>, holder: Option<NameHolder>) -> Decision {
         let Some(holder) = holder else { return Decision::Start };
         let may_replace = match self {
             Ask::Submit { restart } => restart,
-            Ask::SignalWithStart => true,
+            Ask::SignalWithStart | Ask::TakeName => true,
             Ask::Retry { failed } => failed == holder.task,
         };
         if request.is_some() && request == holder.request {
@@ -116,11 +129,27 @@ mod tests {
             (Ask::SignalWithStart, Decision::Start),
             (Ask::Retry { failed: task }, Decision::Start),
             (Ask::Retry { failed: Offset(2) }, Decision::Held(task)),
+            (Ask::TakeName, Decision::Start),
         ] {
             assert_eq!(ask.decide(None, None), Decision::Start);
             assert_eq!(ask.decide(Some(2), holder(false)), Decision::Held(task));
             assert_eq!(ask.decide(Some(2), holder(true)), when_finished);
             assert_eq!(ask.decide(Some(1), holder(true)), Decision::Repeated(task));
+        }
+    }
+
+    #[test]
+    fn a_retry_takes_a_later_tasks_name_only_on_request_and_only_once() {
+        let task = Offset(9);
+        let later = Some(NameHolder { task, is_finished: true, request: None });
+        for (take_name, continued_by, decision) in [
+            (false, None, Decision::Held(task)),
+            (true, None, Decision::Start),
+            (true, Some(Offset(5)), Decision::Held(task)),
+            (true, Some(task), Decision::Held(task)),
+        ] {
+            let ask = Ask::retry(Offset(3), take_name, continued_by);
+            assert_eq!(ask.decide(None, later), decision);
         }
     }
 

@@ -5,6 +5,8 @@ mod admin;
 mod commands;
 mod reload;
 mod results;
+mod session_output;
+mod session_retries;
 mod sessions;
 pub mod steps;
 mod workers;

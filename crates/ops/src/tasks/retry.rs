@@ -31,6 +31,9 @@ pub struct Retry {
     /// Send the copy to no other subscription
     #[arg(long)]
     only_failed_subscription: bool,
+    /// Retry although a later, finished task has its name
+    #[arg(long)]
+    take_name: bool,
     #[command(flatten)]
     steps: RetryStepsArgs,
 }
@@ -72,7 +75,6 @@ impl Operation for Retry {
         }
         let found = find_one_with_gaps(session, &id).await?;
         let request = RetryTaskRequest {
-            take_name: false,
             task: id.to_string(),
             subscription: self.subscription,
             from_start: self.steps.from_start,
@@ -80,6 +82,7 @@ impl Operation for Retry {
             new_keys: self.steps.new_key,
             again: self.again,
             only_failed_subscription: self.only_failed_subscription,
+            take_name: self.take_name,
         };
         let calls = SessionRpcs { session, failure: format!("task `{id}` cannot be retried") };
         let retried = task_retry::retry(&calls, &id, found, request).await?;

@@ -48,6 +48,12 @@ impl TaskRetry {
         self.0.only_failed_subscription = true;
         self
     }
+
+    /// Retries a named task although a later, finished task has its name.
+    pub fn take_name(mut self) -> TaskRetry {
+        self.0.take_name = true;
+        self
+    }
 }
 
 /// Describes the retry of a failed task. Each list of step names is limited to the first 50.

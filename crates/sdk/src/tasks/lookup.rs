@@ -26,6 +26,10 @@ pub struct TaskInfo {
     pub signals: Vec<String>,
     /// Whether the task waits for more signals than `signals` names.
     pub has_unnamed_signals: bool,
+    /// The open questions of a parked workflow.
+    pub questions: Vec<Question>,
+    /// Identifies the present wait of a parked task, for [`Client::resume_wait`].
+    pub wait_id: Option<String>,
     /// Unfinished: `running`, `parked`, `blocked`, `retrying`, `waiting` or `delayed`. Finished:
     /// `dead_lettered`, `dropped`, `discarded`, `cancelled`, `duplicate` or `done`.
     pub state: String,
@@ -61,6 +65,16 @@ pub struct TaskInfo {
     /// For a finished task, how many signals of each name it has neither consumed nor passed on to
     /// a successor.
     pub untaken_signals: BTreeMap<String, u32>,
+}
+
+/// A yes-or-no question that a workflow has asked with `ctx.ask`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Question {
+    /// The name of the [signal](Client::signal) that answers it, with `true` or `false` as JSON.
+    pub signal: String,
+    /// The question, which may be shortened.
+    pub text: String,
 }
 
 /// A delivery of a task that has ended.
@@ -119,12 +133,16 @@ impl TaskInfo {
         let duplicate_of = Some(task.duplicate_of).filter(|id| !id.is_empty());
         let with_original = |error: TaskError| error.with_duplicate_of(duplicate_of.as_deref());
         let names_none = task.awaits == Awaited::Signal.as_str() && task.signals.is_empty();
+        let questions = task.questions.into_iter();
+        let questions = questions.map(|asked| Question { signal: asked.signal, text: asked.text });
         TaskInfo {
             id: task.id,
             subscription: task.subscription,
             key: Some(task.key).filter(|key| !key.is_empty()),
             signals: task.signals,
             has_unnamed_signals: task.has_unnamed_signals || names_none,
+            questions: questions.collect(),
+            wait_id: Some(task.wait_id).filter(|id| !id.is_empty()),
             state: task.state,
             detail: task.detail,
             progress: task.status,

@@ -21,7 +21,7 @@ mod worker;
 
 pub use admin::{Retried, ScheduleInfo, TaskRetry};
 pub use listing::{TaskFilter, TaskPage};
-pub use lookup::{TaskAttempt, TaskEvent, TaskInfo};
+pub use lookup::{Question, TaskAttempt, TaskEvent, TaskInfo};
 pub use named::{Started, TaskName};
 pub use output::{OutputEvent, TaskToken};
 pub use result::TaskResult;
@@ -158,11 +158,31 @@ impl Client {
     /// Resumes a parked (suspended) task, given by an id such as `/default/jobs@17`. The worker
     /// receives `answer` when it runs the task again.
     pub async fn resume(&self, task: &str, answer: impl Into<Vec<u8>>) -> Result<(), Error> {
+        self.send_answer(task, "", answer.into()).await
+    }
+
+    /// Like [`resume`](Self::resume), but fails once the wait with this [`TaskInfo::wait_id`] is
+    /// over. A repeated or late answer thus cannot reach a later wait.
+    pub async fn resume_wait(
+        &self,
+        task: &str,
+        wait_id: &str,
+        answer: impl Into<Vec<u8>>,
+    ) -> Result<(), Error> {
+        if wait_id.is_empty() {
+            let subject = format!("answer for task `{task}`");
+            return Err(Error::refused(FaultKind::Invalid, &subject, "its `wait_id` is empty"));
+        }
+        self.send_answer(task, wait_id, answer.into()).await
+    }
+
+    async fn send_answer(&self, task: &str, wait_id: &str, answer: Vec<u8>) -> Result<(), Error> {
         let task = &*qualified(task);
         let topic = task.split('@').next().unwrap_or_default();
         let request = proto::ResumeTaskRequest {
             task: task.into(),
-            answer: answer.into(),
+            answer,
+            wait_id: wait_id.into(),
             ..Default::default()
         };
         self.call_with_retry(topic, request, |mut tasks, request| async move {
@@ -175,6 +195,16 @@ impl Client {
     /// Answers the [yes-or-no question](Park::yes_or_no) of a parked task.
     pub async fn answer(&self, task: &str, approved: bool) -> Result<(), Error> {
         self.resume(task, danube_core::task::answer::encode(approved)).await
+    }
+
+    /// Like [`answer`](Self::answer), for one wait, as in [`resume_wait`](Self::resume_wait).
+    pub async fn answer_wait(
+        &self,
+        task: &str,
+        wait_id: &str,
+        approved: bool,
+    ) -> Result<(), Error> {
+        self.resume_wait(task, wait_id, danube_core::task::answer::encode(approved)).await
     }
 
     /// Creates or replaces the schedule `name`, which makes the broker publish `message` to `topic`

@@ -4,7 +4,8 @@ use super::named::parse_task;
 use super::proto;
 use crate::message::millis;
 use crate::session::consumer::Waiting;
-use crate::{Client, Error};
+use crate::{Client, Error, FaultKind};
+use danube_core::task::TaskRef;
 use std::fmt::{self, Display};
 use std::time::Duration;
 
@@ -65,12 +66,58 @@ impl Client {
         task: impl Display,
         after: Option<&str>,
     ) -> Result<Vec<OutputEvent>, Error> {
+        self.read_output(parse_task(&task.to_string())?, after, false).await
+    }
+
+    /// Like [`output`](Self::output), but begins with the task's predecessor, and goes on through
+    /// the later tasks of a name. A reader of a session thus gets the reply after which its task
+    /// has continued.
+    ///
+    /// # Errors
+    /// Also fails if the broker is older than 0.4.0.
+    pub async fn output_with_previous(
+        &self,
+        task: impl Display,
+        after: Option<&str>,
+    ) -> Result<Vec<OutputEvent>, Error> {
         let id = parse_task(&task.to_string())?;
+        if after.is_none() {
+            self.check_includes_previous(&id).await?;
+        }
+        self.read_output(id, after, true).await
+    }
+
+    /// Fails if the broker would ignore `include_previous`. Other errors are left to the read.
+    async fn check_includes_previous(&self, id: &TaskRef) -> Result<(), Error> {
+        let request = proto::ResolveTaskRequest {
+            task: id.to_string(),
+            with_first_task: true,
+            ..Default::default()
+        };
+        let found =
+            self.call_with_retry(id.topic().as_str(), request, |mut tasks, request| async move {
+                tasks.resolve_task(request).await
+            });
+        if found.await.is_ok_and(|found| found.first_task.is_empty()) {
+            let reason = "the broker cannot begin with a task's predecessor; upgrade it";
+            let subject = format!("output of `{id}`");
+            return Err(Error::refused(FaultKind::Unsupported, &subject, reason));
+        }
+        Ok(())
+    }
+
+    async fn read_output(
+        &self,
+        id: TaskRef,
+        after: Option<&str>,
+        include_previous: bool,
+    ) -> Result<Vec<OutputEvent>, Error> {
         let options = &self.cluster.options;
         let mut request = proto::ReadOutputRequest {
             task: id.to_string(),
             after: after.unwrap_or_default().to_owned(),
             wait_ms: millis((options.call_timeout / 2).min(LONGEST_POLL)).max(1),
+            include_previous,
             ..Default::default()
         };
         let _waiting = Waiting::begin();

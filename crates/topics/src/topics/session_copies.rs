@@ -22,14 +22,14 @@ pub(super) enum Placement {
     /// The original's session is in another partition, so the copy is published as a plain task,
     /// without a name or a predecessor.
     Outside,
-    /// The copy continues its session after this finished task.
-    After(Option<NameHolder>),
+    /// The copy of the task `copied` continues its session after the finished task `previous`.
+    After { copied: Offset, previous: Option<NameHolder> },
     /// An earlier attempt has already stored the copy at this offset.
     Stored(Offset),
 }
 
 /// Why a task is copied.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CopyKind {
     Retry,
     Recovery,
@@ -37,6 +37,18 @@ pub(super) enum CopyKind {
 
 fn name_of(copy: &Record) -> Option<TaskName> {
     TaskName::parse(copy.attribute(TASK_NAME)?).ok()
+}
+
+fn first_task_of(copy: &Record) -> Option<Offset> {
+    copy.attribute(FIRST_TASK)?.parse().ok().map(Offset)
+}
+
+/// Returns the task that an earlier retry of `failed` has led to. `copy` is another retry of it.
+fn continued_by(queue: &TopicHandle, copy: &Record, failed: Offset) -> Option<Offset> {
+    match first_task_of(copy) {
+        Some(first) => queue.last_link(first).filter(|last| failed < *last),
+        None => queue.retry_of_first(failed),
+    }
 }
 
 fn changed_hands() -> Fault {
@@ -47,7 +59,7 @@ fn changed_hands() -> Fault {
 /// returns the latest in its chain of successors.
 async fn holder(queue: &TopicHandle, copy: &Record) -> Result<Option<NameHolder>, Fault> {
     let name = name_of(copy);
-    let first = copy.attribute(FIRST_TASK).and_then(|text| text.parse().ok()).map(Offset);
+    let first = first_task_of(copy);
     let latest = || match &name {
         Some(name) => queue.name_entry(name).map(|entry| (entry.task, entry.request)),
         None => first.map(|first| (queue.last_link(first).unwrap_or(first), None)),
@@ -70,16 +82,40 @@ async fn holder(queue: &TopicHandle, copy: &Record) -> Result<Option<NameHolder>
     Ok((!is_free).then_some(NameHolder { task, is_finished, request }))
 }
 
-fn refusal(queue: &TopicHandle, copy: &Record, holder: NameHolder) -> Fault {
-    let id = format!("{}@{}", queue.identity().name, holder.task);
+/// Explains why `holder` prevents the `copy` of the task `copied`, and what an operator can do.
+fn refusal(
+    queue: &TopicHandle,
+    copy: &Record,
+    kind: CopyKind,
+    copied: Offset,
+    holder: NameHolder,
+) -> Fault {
+    let id = |task| format!("{}@{task}", queue.identity().name);
     let state = if holder.is_finished { "later" } else { "unfinished" };
-    let why = match name_of(copy) {
-        Some(name) => format!("the {state} task `{id}` has its name {:?}", name.as_str()),
-        None => format!("the {state} task `{id}` continues its chain"),
+    let holder_id = id(holder.task);
+    let Some(name) = name_of(copy) else {
+        return Fault::precondition(format!(
+            "the {state} task `{holder_id}` continues its chain; discard it, or retry it once that \
+             task has been finished for keep_finished"
+        ));
     };
-    Fault::precondition(format!(
-        "{why}; discard it, or retry it once that task has been finished for keep_finished"
-    ))
+    let why = format!("the {state} task `{holder_id}` has its name {:?}", name.as_str());
+    if kind == CopyKind::Recovery {
+        return Fault::precondition(why);
+    }
+    let retry = format!("danube ctl tasks retry {} --take-name", id(copied));
+    Fault::precondition(match continued_by(queue, copy, copied) {
+        Some(next) => format!(
+            "{why}, and an earlier retry has continued it as `{}`; if that task has failed, retry \
+             it instead",
+            id(next)
+        ),
+        None if holder.is_finished => format!("{why}; to take the name back, run `{retry}`"),
+        None => format!(
+            "{why}; wait for its end or cancel it with `danube ctl tasks cancel {holder_id}`, and \
+             then run `{retry}`"
+        ),
+    })
 }
 
 impl Topics {
@@ -112,21 +148,29 @@ impl Topics {
                 return Ok(Placement::Outside);
             };
             let Some(holder) = holder(queue, copy).await? else {
-                return Ok(Placement::After(None));
+                return Ok(Placement::After { copied, previous: None });
             };
+            let options = RetryOptions::of(copy);
+            // A recovered task may be a retry, whose options have already had their effect.
+            let is_retry = kind == CopyKind::Retry;
+            // Read this after the holder. A concurrent retry is then either seen here, or changes
+            // the name's entry, so that the publish of this copy fails.
+            let continued_by = continued_by(queue, copy, copied).filter(|_| is_retry);
             // After a failover or a restore, the task name can still point to a task older than the
             // one being republished. The copy may replace that older task too.
-            let ask = Ask::Retry { failed: copied.min(holder.task) };
+            let failed = copied.min(holder.task);
+            let ask = Ask::retry(failed, is_retry && options.take_name, continued_by);
             if ask.decide(None, Some(holder)) == Decision::Start {
-                return Ok(Placement::After(Some(holder)));
+                return Ok(Placement::After { copied, previous: Some(holder) });
             }
-            let stored = queue.read_message(holder.task).await?;
+            let candidate = continued_by.unwrap_or(holder.task);
+            let stored = queue.read_message(candidate).await?;
             let is_same =
                 stored.is_some_and(|stored| self.copied_task(queue, &stored, kind) == Some(copied));
-            if is_same && !RetryOptions::of(copy).is_repeat {
-                return Ok(Placement::Stored(holder.task));
+            if is_same && !options.is_repeat {
+                return Ok(Placement::Stored(candidate));
             }
-            Err(refusal(queue, copy, holder))
+            Err(refusal(queue, copy, kind, copied, holder))
         })
     }
 
@@ -145,9 +189,11 @@ impl Topics {
         Box::pin(async move {
             let mut message = copy.to_message(&queue.identity().name, "", Offset(0), None);
             let mut session = None;
+            let mut retry_of = None;
             match self.place_copy(queue, copy, kind).await? {
                 Placement::Stored(task) => return queue.barrier().await.map(|()| task),
-                Placement::After(previous) => {
+                Placement::After { copied, previous } => {
+                    retry_of = (kind == CopyKind::Retry).then_some(copied);
                     session = self.admit_copy(queue, copy).await?.map(|permit| (previous, permit));
                 }
                 Placement::Outside => {}
@@ -162,6 +208,7 @@ impl Topics {
                 by: Starter::Client(payer, &permit),
                 message,
                 replaces: previous.map(|holder| holder.task),
+                retry_of,
                 request: previous.and_then(|holder| holder.request),
                 log: Vec::new(),
             };

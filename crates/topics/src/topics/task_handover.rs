@@ -14,7 +14,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::delivery::task_log::{Handover, HandoverKind, LogHead, Predecessor};
 use danube_core::session::SentSignal;
-use danube_core::task::{TaskId, TaskName};
+use danube_core::task::{TaskId, TaskName, TaskState};
 use danube_core::{Fault, FaultKind, Offset, TopicId};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::proto::task::HandoverRecord;
@@ -104,6 +104,18 @@ impl Topics {
         let logs = self.task_logs(queue, query, &queue.namespace_budget()).await?;
         let Some(head) = logs.heads.steps else { return Ok(Vec::new()) };
         Ok(self.summarize(queue, head).await?.unwrap_or_default().signals.recent_ids())
+    }
+
+    /// Returns whether a task has succeeded without taking a signal with start, which has then
+    /// started the next task of its name. Returns false once the task's log has expired.
+    pub async fn has_left_start(&self, queue: &TopicHandle, task: Offset) -> Result<bool, Fault> {
+        let subscription = queue.runner().map(|(name, _)| name);
+        let query = LogQuery { task, subscription, follow: None };
+        let logs = self.task_logs(queue, query, &queue.namespace_budget()).await?;
+        let has_succeeded = logs.last_event.is_some_and(|end| end.state() == TaskState::Done);
+        let Some(head) = logs.heads.steps.filter(|_| has_succeeded) else { return Ok(false) };
+        let summary = self.summarize(queue, head).await?.unwrap_or_default();
+        Ok(!summary.signals.fates(HandoverKind::Succeeded).passed_on.is_empty())
     }
 
     async fn summarize(
@@ -216,6 +228,7 @@ impl Job<'_> {
             by: Starter::Handover(self.of),
             message,
             replaces: entry.map(|entry| entry.task),
+            retry_of: None,
             request: entry.and_then(|entry| entry.request),
             log,
         };

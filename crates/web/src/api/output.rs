@@ -59,11 +59,11 @@ impl Cursor for After {
     /// received the final event, `end`.
     async fn read(&self, call: &Call, wait_ms: u64) -> Result<Events<After>, Fault> {
         let request = proto::ReadOutputRequest {
-            include_previous: false,
             task: call.name.clone(),
             subscription: call.query.text("subscription"),
             after: self.0.clone(),
             wait_ms,
+            include_previous: call.query.flag("include_previous")?,
         };
         let page = call.backend.tasks.read_output_for_stream(&call.credentials, request).await?;
         if page.has_ended {

@@ -344,6 +344,11 @@ pub(super) static ROUTES: &[Route] = &[
         query: &[
             text("after", "The id of the last event received; by default none."),
             text(
+                "include_previous",
+                "With `true`, begins with the task's predecessor, and goes on through the later \
+                 tasks of a name.",
+            ),
+            text(
                 "subscription",
                 "The subscription to ask; by default the oldest one that has the task.",
             ),
@@ -402,6 +407,10 @@ pub(super) static ROUTES: &[Route] = &[
             text("state", "Only the tasks in this state, or the `failed` ones."),
             text("signal", "Only the tasks that wait for the signal with this name."),
             text("needs_input", "With `true`, only the tasks that wait for an answer or a signal."),
+            text(
+                "needs_answer",
+                "With `true`, only those that wait for an answer, as to a question.",
+            ),
             text("cursor", "To list in pages: `start`, and then each page's `next_cursor`."),
             number("limit", tasks::LIMIT, "The most tasks to return; 100 by default."),
         ],

@@ -24,6 +24,8 @@ pub(super) struct RetryRequest {
     subscription: Option<String>,
     /// Deliver the copy of a dead letter to no other subscription.
     only_failed_subscription: Option<bool>,
+    /// Retry a named task although a later, finished task has its name.
+    take_name: Option<bool>,
 }
 
 /// What a retry does. Each list of steps has the first 50 names.
@@ -61,7 +63,6 @@ pub(super) struct PauseResponse {
 pub(super) async fn retry(call: Call) -> Result<Response, Fault> {
     let body: RetryRequest = call.body.json()?;
     let request = proto::RetryTaskRequest {
-        take_name: false,
         task: call.name,
         subscription: body.subscription,
         from_start: body.from_start.unwrap_or(false),
@@ -69,6 +70,7 @@ pub(super) async fn retry(call: Call) -> Result<Response, Fault> {
         new_keys: body.new_keys.unwrap_or_default(),
         again: body.again.unwrap_or(false),
         only_failed_subscription: body.only_failed_subscription.unwrap_or(false),
+        take_name: body.take_name.unwrap_or(false),
     };
     let retried = call.backend.task_admin.retry_task(&call.credentials, request).await?;
     let plan = retried.plan.unwrap_or_default();

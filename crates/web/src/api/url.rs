@@ -127,6 +127,15 @@ impl Query {
         self.get(name).unwrap_or_default().to_owned()
     }
 
+    /// Parses a query parameter that is `true`, `false` or absent.
+    pub(super) fn flag(&self, name: &str) -> Result<bool, Fault> {
+        match self.get(name) {
+            Some("true") => Ok(true),
+            Some("false") | None => Ok(false),
+            Some(_) => Err(Fault::invalid(format!("`{name}` must be `true` or `false`"))),
+        }
+    }
+
     /// Parses a query parameter as a number within `range`. If it is absent, returns 0, which means
     /// "unset" in an RPC.
     pub(super) fn number(&self, name: &str, range: RangeInclusive<u64>) -> Result<u64, Fault> {

@@ -59,6 +59,9 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
+    /// The position of a reader that has passed no event id.
+    pub(super) const START: Cursor = Cursor { link: None, event: EventId::Start };
+
     fn parse(text: &str) -> Option<Cursor> {
         let (link, event) = match text.split_once('_') {
             Some((link, event)) => (Some(Offset(link.parse().ok()?)), event),

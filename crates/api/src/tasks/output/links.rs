@@ -8,7 +8,7 @@ use danube_broker_telemetry::Clock;
 use danube_broker_topics::scan;
 use danube_broker_topics::task_logs::{LogQuery, TaskLogs};
 use danube_catalog::Companion;
-use danube_core::task::TaskId;
+use danube_core::task::{NamedTask, TaskId};
 use danube_core::{Fault, Offset};
 use danube_wire::proto::task::{OutputEvent, ReadOutputResponse, Task};
 use danube_wire::task_log::kind;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// When a reader has to skip expired output in a chain of successor tasks, it resumes at most this
 /// many tasks before the newest one.
-const LINKS_AFTER_GAP_MAX: usize = 256;
+pub(super) const LINKS_AFTER_GAP_MAX: usize = 256;
 /// How long after its deadline a call keeps skipping successors that have no output.
 const OVERTIME: Duration = Duration::from_secs(2);
 
@@ -25,13 +25,15 @@ const OVERTIME: Duration = Duration::from_secs(2);
 pub(super) struct ChainRead<'a> {
     pub(super) read: Read<'a>,
     pub(super) requested: TaskId,
-    /// Whether the request addresses the task by name. The name may stand for another task in the
-    /// next call.
-    pub(super) is_by_name: bool,
+    /// The name by which the request addresses the task. It may stand for another task in the next
+    /// call.
+    pub(super) name: Option<NamedTask>,
+    /// Whether a new reader begins with the requested task's predecessor.
+    pub(super) include_previous: bool,
 }
 
 /// The task of the chain with which a reader continues after the current one.
-enum NextLink {
+pub(super) enum NextLink {
     Adjacent(Offset),
     AfterGap(Offset),
 }
@@ -39,9 +41,14 @@ enum NextLink {
 impl ChainRead<'_> {
     pub(super) async fn run(mut self, after: Cursor) -> Result<ReadOutputResponse, Fault> {
         if let Some(link) = after.link.filter(|link| *link != self.requested.offset) {
-            if !Box::pin(self.can_resume_in(link)).await? {
+            if !Box::pin(self.can_read(link)).await? {
                 return self.gap().await;
             }
+            self.read.task.offset = link;
+        } else if self.include_previous
+            && after == Cursor::START
+            && let Some(link) = Box::pin(self.predecessor()).await?
+        {
             self.read.task.offset = link;
         }
         loop {
@@ -50,7 +57,11 @@ impl ChainRead<'_> {
                 Progress::TimedOut => break,
                 Progress::Ended { row, logs } => (row, logs),
             };
-            match Box::pin(self.next_link(&row, &logs)).await? {
+            let mut next = Box::pin(self.next_link(&row, &logs)).await?;
+            if next.is_none() && self.include_previous {
+                next = Box::pin(self.next_chain()).await?;
+            }
+            match next {
                 None => return Ok(end_of(*row)),
                 Some(NextLink::AfterGap(link)) => {
                     self.read.task.offset = link;
@@ -71,7 +82,8 @@ impl ChainRead<'_> {
     }
 
     fn cursor(&self, event: EventId) -> Cursor {
-        let names_link = self.is_by_name || self.read.task != self.requested;
+        let names_link =
+            self.name.is_some() || self.include_previous || self.read.task != self.requested;
         Cursor { link: names_link.then_some(self.read.task.offset), event }
     }
 
@@ -88,9 +100,8 @@ impl ChainRead<'_> {
         Ok(self.response(vec![events::lost()]))
     }
 
-    /// Returns whether the task `link`, taken from the reader's last event id, has survived any
-    /// failover and may be read by the caller.
-    async fn can_resume_in(&self, link: Offset) -> Result<bool, Fault> {
+    /// Returns whether the task `link` has survived any failover, and may be read by the caller.
+    pub(super) async fn can_read(&self, link: Offset) -> Result<bool, Fault> {
         let Read { deps, caller, .. } = &self.read;
         deps.topics.get(&self.requested.topic).await?;
         let log = chain::log_of(deps, &self.requested.topic)?;
@@ -138,29 +149,43 @@ impl ChainRead<'_> {
     /// Follows predecessors from the task `last` back towards the task being read, and returns the
     /// earliest one whose output is still retained.
     async fn earliest_kept(&self, last: Offset, keep_ms: u64) -> Result<Offset, Fault> {
-        let Read { deps, caller, task, subscription, .. } = &self.read;
-        let queue = deps.topics.get(&task.topic).await?;
         let mut earliest = last;
         let mut link = last;
         for _ in 0..=LINKS_AFTER_GAP_MAX {
-            let budget = deps.access.shares().read_budget(caller.holder());
-            let query = LogQuery { task: link, subscription: subscription.clone(), follow: None };
-            let logs = deps.topics.task_logs(&queue, query, &budget).await?;
+            let logs = self.logs_of(link).await?;
             if !is_kept(&logs, keep_ms) {
                 break;
             }
             earliest = link;
-            let Some(head) = logs.heads.steps else { break };
-            let page = deps.topics.read_steps(queue.identity().id, head, 0, &budget).await?;
-            // The first entry of a successor's log names its predecessor.
-            let origin = page.entries.first().map(|first| &first.entry.entry);
-            let origin = origin.filter(|entry| entry.kind == kind::SIGNAL);
-            match origin.and_then(|origin| offset_of(&origin.task)) {
-                Some(earlier) if task.offset < earlier && earlier < link => link = earlier,
+            match self.origin(&logs).await? {
+                Some(earlier) if self.read.task.offset < earlier && earlier < link => {
+                    link = earlier;
+                }
                 _ => break,
             }
         }
         Ok(earliest)
+    }
+
+    pub(super) async fn logs_of(&self, link: Offset) -> Result<TaskLogs, Fault> {
+        let Read { deps, caller, task, subscription, .. } = &self.read;
+        let queue = deps.topics.get(&task.topic).await?;
+        let budget = deps.access.shares().read_budget(caller.holder());
+        let query = LogQuery { task: link, subscription: subscription.clone(), follow: None };
+        deps.topics.task_logs(&queue, query, &budget).await
+    }
+
+    /// Returns the task that the first entry of a step log names: the predecessor of a successor,
+    /// or the former holder of a name.
+    pub(super) async fn origin(&self, logs: &TaskLogs) -> Result<Option<Offset>, Fault> {
+        let Read { deps, caller, task, .. } = &self.read;
+        let Some(head) = logs.heads.steps else { return Ok(None) };
+        let budget = deps.access.shares().read_budget(caller.holder());
+        let queue = deps.topics.id_of(&task.topic)?;
+        let page = deps.topics.read_steps(queue, head, 0, &budget).await?;
+        let origin = page.entries.first().map(|first| &first.entry.entry);
+        let origin = origin.filter(|entry| entry.kind == kind::SIGNAL);
+        Ok(origin.and_then(|origin| offset_of(&origin.task)))
     }
 }
 

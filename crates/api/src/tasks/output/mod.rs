@@ -5,6 +5,7 @@
 
 mod events;
 mod links;
+mod previous;
 
 use super::steps::parse_subscription;
 use super::{chain, deleted, results, token};
@@ -53,13 +54,13 @@ pub(super) async fn read(
     request: ReadOutputRequest,
     origin: Origin,
 ) -> Result<ReadOutputResponse, Fault> {
-    let ReadOutputRequest { include_previous: _, task, subscription, after, wait_ms } = request;
+    let ReadOutputRequest { task, subscription, after, wait_ms, include_previous } = request;
     if wait_ms > WAIT_MS_MAX {
         return Err(Fault::invalid(format!(
             "`wait_ms` is {wait_ms}; at most {WAIT_MS_MAX} is allowed"
         )));
     }
-    let is_by_name = chain::named(&task)?.is_some();
+    let name = chain::named(&task)?;
     let subscription = parse_subscription(&subscription)?;
     let after: Cursor = after.parse()?;
     if after.event == EventId::End {
@@ -77,7 +78,7 @@ pub(super) async fn read(
         deadline: Instant::now() + Duration::from_millis(wait_ms),
         changed: Arc::new(Notify::new()),
     };
-    let chain = ChainRead { read, requested: task.clone(), is_by_name };
+    let chain = ChainRead { read, requested: task.clone(), name, include_previous };
     match chain.run(after).await {
         Err(_) if deleted::is_expired(deps, &task).await => Ok(end_of(deleted::row(&task))),
         response => response,

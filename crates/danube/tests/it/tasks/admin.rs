@@ -7,7 +7,7 @@ use danube_sdk::{
 };
 use std::time::Duration;
 
-async fn wait_for_state(client: &Client, task: &str, state: &str) {
+pub(super) async fn wait_for_state(client: &Client, task: &str, state: &str) {
     within(state, async {
         while client.task(task).await.expect("known").state != state {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -72,4 +72,23 @@ async fn a_blocked_task_is_retried_in_a_paused_queue_with_a_schedule() {
     client.schedule(JOBS, "daily", daily, NewMessage::new("")).await.expect("stored");
     let schedules = client.schedules("jobs").await.expect("lists");
     assert!(matches!(&schedules[..], [only] if only.name == "daily" && only.next_ms.is_some()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_answer_for_one_wait_does_not_reach_the_next() {
+    let (_node, client) = start().await;
+    let mut scripted = ScriptedWorker::start(&client, JOBS).await;
+    let id = client.submit(JOBS, NewMessage::new("")).await.expect("stored").to_string();
+    let mut park = async |question: &str| {
+        scripted.end(Outcome::Park(Park::yes_or_no(question))).await;
+        wait_for_state(&client, &id, "parked").await;
+        client.task(&id).await.expect("known").wait_id.expect("it is parked")
+    };
+    let small = park("Refund 20 EUR?").await;
+    client.answer_wait(&id, &small, true).await.expect("it is the present wait");
+    let large = park("Refund 9000 EUR?").await;
+    client.answer_wait(&id, &small, true).await.expect_err("that wait is over");
+    client.answer_wait(&id, "", true).await.expect_err("it names no wait");
+    client.answer_wait(&id, &large, false).await.expect("it is the present wait");
+    assert_eq!(scripted.end(Outcome::Done).await.approved(), Some(false));
 }

@@ -11,6 +11,7 @@ use super::{TaskArg, log_error};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
+use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::one_line;
@@ -35,7 +36,7 @@ const CATCH_UP: Duration = Duration::from_secs(5);
 const BACKLOG_EVENTS: usize = 1_000;
 const BACKLOG_BYTES: usize = 256 << 10;
 
-/// Show the output that a task has emitted, without the parts that a later attempt has replaced
+/// Show a task's output, without the parts that a later attempt has replaced
 #[derive(Debug, clap::Args)]
 pub struct GetOutput {
     #[command(flatten)]
@@ -46,6 +47,9 @@ pub struct GetOutput {
     /// Show only what follows this event: the `last_event` of an earlier call
     #[arg(long, value_name = "EVENT")]
     after: Option<String>,
+    /// Begin with the task's predecessor
+    #[arg(long)]
+    include_previous: bool,
     /// Wait up to this long if there is nothing to show yet, such as 30s
     #[arg(long, value_name = "DURATION")]
     wait: Option<String>,
@@ -108,6 +112,9 @@ impl GetOutput {
     /// Reads the stored output, and waits up to `wait` if there is none.
     async fn read(&self, session: &Session, wait: Duration) -> Result<TaskOutput, OpError> {
         let task = self.task.parse()?.to_string();
+        if self.include_previous && self.after.is_none() {
+            require_order_level(session, "--include-previous").await?;
+        }
         let mut collector = Collector::new(task.clone(), self.after.clone().unwrap_or_default());
         let mut client = session.tasks().await?;
         let catch_up = if wait.is_zero() { CATCH_UP } else { Duration::ZERO };
@@ -117,11 +124,11 @@ impl GetOutput {
         loop {
             let left = wait.saturating_sub(started.elapsed());
             let request = ReadOutputRequest {
-                include_previous: false,
                 task: task.clone(),
                 subscription: self.subscription.clone().unwrap_or_default(),
                 after: collector.last_event().to_owned(),
                 wait_ms: if has_events { 0 } else { left.min(POLL).as_millis() as u64 },
+                include_previous: self.include_previous,
             };
             let response = match call(client.read_output(request)).await {
                 Ok(response) => response,

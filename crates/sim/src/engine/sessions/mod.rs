@@ -46,6 +46,8 @@ struct History {
     driver: Driver,
     rng: Rng,
     bug: Option<SessionBug>,
+    /// Whether retries may take a name from a later task, as they do in every other history.
+    takes_names: bool,
     model: Model,
     steps: StepsTopic,
     /// All published tasks, indexed by offset. The engine gets a task only when the simulated topic
@@ -74,6 +76,7 @@ pub fn run_sessions(
         driver: Driver::new(Mode::Logs, task_config(SubscriptionType::Shared, ""), seed, None),
         rng: Rng::new(seed),
         bug,
+        takes_names: seed.is_multiple_of(2),
         model: Model::default(),
         steps: StepsTopic::default(),
         tasks: Vec::new(),

@@ -61,7 +61,7 @@ impl History {
         let recent = (self.tasks.len() as u64).saturating_sub(1 + self.rng.below(3));
         let ask = match self.rng.below(12) {
             0 => Some(Ask::Submit { restart: self.rng.one_in(2) }),
-            1 => Some(Ask::Retry { failed: Offset(recent) }),
+            1 => Some(Ask::retry(Offset(recent), self.takes_names, None)),
             2..5 => None,
             _ => Some(Ask::SignalWithStart),
         };

@@ -29,6 +29,7 @@ use danube_wire::peer::{Copies, DeadLetterOrigin};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::idempotency::KeySeed;
 use danube_wire::record::{self, Record, header, retry};
+use danube_wire::retry_options::RetryOptions;
 use std::sync::Arc;
 
 /// The name under which the broker writes dead letters.
@@ -219,6 +220,7 @@ impl PendingDeadLetter {
         }
         let attributes = &mut message.attributes;
         attributes.remove(header::REPLAYED_ONLY_FOR);
+        RetryOptions::forget_take_name(attributes);
         if let Some((_, record)) = deps.catalog.view().topic_by_id(topic.id) {
             let seed = KeySeed::new(topic.original_id, record.created_at);
             seed.pass_on(self.offset, &self.body, attributes);

@@ -25,7 +25,7 @@ use danube_store::{
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::encode_trusted;
 use danube_wire::record::header::TASK_NAME;
-use danube_wire::session::{chain_key, first_task, name_key};
+use danube_wire::session::{chain_key, first_task, name_key, retry_key};
 use danube_wire::task_log::StoredStep;
 use futures::future::BoxFuture;
 use std::time::Duration;
@@ -55,6 +55,8 @@ pub struct Start<'a> {
     /// The finished task whose name the new task takes over, and which must still hold that name.
     /// The caller has [awaited its handover](TopicHandle::await_handover) or is carrying it out.
     pub replaces: Option<Offset>,
+    /// The failed task that the new task retries, if it does.
+    pub retry_of: Option<Offset>,
     /// The hashed id of the client request that started this task or its first predecessor, as in
     /// [`NameEntry`].
     pub request: Option<u64>,
@@ -85,12 +87,15 @@ impl TopicHandle {
         start: Start<'a>,
     ) -> BoxFuture<'a, Result<Option<Offset>, Fault>> {
         Box::pin(async move {
-            let Start { by, message, replaces, request, log: entries } = start;
+            let Start { by, message, replaces, retry_of, request, log: entries } = start;
             let topic = &self.0.topic;
             let log = self.session_log()?;
             let name = message.attributes.get(TASK_NAME).map(|name| name_key(name));
             let chain = first_task(&message.attributes).map(chain_key);
-            let keys: Vec<_> = name.into_iter().chain(chain).collect();
+            // The entry of its chain leads from a failed successor to its retry. Any other failed
+            // task needs an entry of its own for that.
+            let lineage = chain.or(retry_of.map(retry_key));
+            let keys: Vec<_> = name.into_iter().chain(lineage).collect();
             // Always create the steps topic, because the background sweep that frees the names of
             // finished tasks visits only queues that have one.
             let steps = self.0.deps.open_log_topic(topic.id, LogKind::Steps).await?;

@@ -10,7 +10,7 @@ use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, WalSyncMode};
 use danube_store::TopicLog;
 use danube_wire::record::Record;
 use danube_wire::record::header::{FIRST_TASK, TASK_NAME};
-use danube_wire::session::{chain_key, name_key};
+use danube_wire::session::{chain_key, name_key, retry_key};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -84,6 +84,12 @@ impl TopicHandle {
     /// See [`last_link`].
     pub fn last_link(&self, first: Offset) -> Option<Offset> {
         last_link(self.0.log.as_ref()?, first)
+    }
+
+    /// Returns the latest retry of `failed`, a named task that continues no other, as long as that
+    /// retry is unfinished or within `keep_finished`.
+    pub(crate) fn retry_of_first(&self, failed: Offset) -> Option<Offset> {
+        entry(self.0.log.as_ref()?, retry_key(failed)).map(|entry| entry.task)
     }
 
     /// Returns the subscription that runs the queue's sessions.
