@@ -4,6 +4,7 @@ import asyncio
 import json
 import pickle
 import unittest
+from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from danube_tasks import (
@@ -114,6 +115,103 @@ class Sessions(Case):
         last = await self.client.get(name)
         self.assertEqual((last.task_name, last.first_task, last.key, last.untaken_signals), (ODD, first, "acme", {}))
         self.assertTrue((await self.client.get(first)).continued_as)
+
+    async def read_until(self, session, reply, after=None):
+        """Returns the chunks up to `reply`, and the id of its event."""
+        chunks = []
+        async with (
+            asyncio.timeout(PATIENCE_S),
+            aclosing(self.client.output(session, after=after, include_previous=True)) as events,
+        ):
+            async for event in events:
+                chunks += event.data
+                if reply in event.data:
+                    return chunks, event.id
+        self.fail(f"the output has ended without {reply!r}")
+
+    async def test_a_reader_that_connects_after_each_turn_misses_no_reply(self):
+        await self.serve(chat)
+        session, after, tasks = chat.named("ann"), None, set()
+        for text in map(str, range(25)):
+            await self.client.signal(session, "message", text, start=Chat("ann"))
+            tasks.add((await self.until(session, "parked")).id)
+            await self.read_until(session, text)
+            chunks, after = await self.read_until(session, text, after)
+            self.assertEqual(chunks, [text])
+        self.assertGreater(len(tasks), 2)
+
+    async def test_a_blocking_reader_can_begin_with_the_predecessor(self):
+        @workflow("jobs")
+        async def count(ctx):
+            await ctx.emit(ctx.data)
+            if ctx.data < 3:
+                return await ctx.continue_with(ctx.data + 1)
+
+        await self.serve(count)
+        await soon(self.client.result(await self.client.submit(count, 1, task_name="ann")))
+
+        def read(**options):
+            with SyncClient(self.broker.url) as client:
+                return [chunk for event in client.output(count.named("ann"), **options) for chunk in event.data]
+
+        self.assertEqual(await soon(asyncio.to_thread(read)), [3])
+        self.assertEqual(await soon(asyncio.to_thread(read, include_previous=True)), [2, 3])
+
+    async def test_a_retry_can_take_its_name_back_and_answers_the_waiting_message(self):
+        is_broken = True
+
+        def answer(history):
+            if is_broken and history[-1] == "bad":
+                raise PermanentError("broken")
+            return history
+
+        @workflow("jobs")
+        async def fragile(ctx):
+            history = ctx.data
+            while text := await ctx.wait("message"):
+                history = await ctx.step("answer", answer, [*history, text])
+                if len(history) == 1:
+                    return await ctx.continue_with(history)
+            return history
+
+        client, session = self.client, fragile.named("ann")
+        for text in ("hello", "bad", "waiting"):
+            first = await client.signal(session, "message", text, start=[])
+        await self.serve(fragile)
+        failed = (await self.until(session, "dead_lettered")).id
+        is_broken = False
+        await client.signal(session, "message", "anyone?", start=[])
+        await self.until(session, "parked")
+        with self.assertRaisesRegex(Refused, "unfinished task .* cancel"):
+            await client.retry(failed, take_name=True)
+        await client.cancel(session)
+        await self.until(session, "cancelled")
+        with self.assertRaisesRegex(Refused, "--take-name"):
+            await client.retry(failed)
+        await client.retry(failed, take_name=True)
+        await client.signal(session, "message", "", start=[])
+        for task in (session, first):
+            self.assertEqual(await soon(client.result(task)), ["hello", "bad", "waiting"])
+
+    async def test_an_answer_that_names_its_wait_cannot_answer_the_next(self):
+        @worker("jobs")
+        def refund(ctx):
+            if ctx.checkpoint == 9000:
+                return ctx.answer
+            amount = 9000 if ctx.resumed else 20
+            ctx.park(f"Refund {amount} EUR?", checkpoint=amount, yes_or_no=True)
+
+        task = await self.client.submit(refund)
+        with self.assertRaisesRegex(ValueError, "not parked"):
+            await self.client.resume(task, True, wait_id=(await self.client.get(task)).wait_id)
+        await self.serve(refund)
+        small = await self.until(task, "parked")
+        await self.client.resume(task, True, wait_id=small.wait_id)
+        large = await self.until(task, "parked")
+        with self.assertRaises(Refused):
+            await self.client.resume(task, True, wait_id=small.wait_id)
+        await self.client.resume(task, False, wait_id=large.wait_id)
+        self.assertIs(await soon(self.client.result(task)), False)
 
     async def test_a_name_stands_for_an_id(self):
         @worker("jobs")

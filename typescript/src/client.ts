@@ -98,6 +98,11 @@ export type ResultOptions<R = unknown> = Optional<{
   signal: AbortSignal;
 }>;
 
+export type ResumeOptions = Optional<{
+  /** The `waitId` of a `TaskInfo`. The answer is refused once that wait is over, and so cannot reach a later one. */
+  waitId: string;
+}>;
+
 export type PublishOptions = Optional<{
   key: string;
   attributes: Attributes;
@@ -225,15 +230,22 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Resumes a parked task with an answer to its `ctx.park`. A second answer is refused. If the task has parked with
-   * `yesOrNo`, the answer must be a boolean.
+   * Resumes a parked task with an answer to its `ctx.park`. The first answer to a wait counts. If the task has parked
+   * with `yesOrNo`, the answer must be a boolean.
    */
-  async resume(task: string | TaskName, answer?: unknown): Promise<void> {
+  async resume(task: string | TaskName, answer?: unknown, options: ResumeOptions = {}): Promise<void> {
+    checkNames(options, ["waitId"]);
+    if ("waitId" in options && !options.waitId) {
+      throw new TypeError(
+        "`waitId` is empty: the task was not parked when it was read, or the broker is older than 0.4.0",
+      );
+    }
     const { transport } = this.#backend;
     const given = parseTask(task);
     const sent = transport.call(topicPath(topicOf(given), "resume"), {
       task: given.id,
       answer: toBase64(bounded(answer)),
+      wait_id: options.waitId,
     });
     await explained(transport, given.id, sent);
   }

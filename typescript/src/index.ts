@@ -3,7 +3,14 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 export { Client } from "./client.js";
-export type { ClientOptions, PublishOptions, ResultOptions, ScheduleOptions, StartOptions } from "./client.js";
+export type {
+  ClientOptions,
+  PublishOptions,
+  ResultOptions,
+  ResumeOptions,
+  ScheduleOptions,
+  StartOptions,
+} from "./client.js";
 export type { DataType } from "./values/codec.js";
 export { Context, type ParkOptions } from "./context.js";
 export { currentTask } from "./current.js";

@@ -67,6 +67,8 @@ export interface TaskInfo {
   yesOrNo?: boolean;
   /** Present if the task is parked because its replay has left its recorded path. `detail` has the reason. */
   heldSince?: Date;
+  /** Identifies the present wait of a parked task, for `Client.resume`. */
+  waitId?: string;
   /** The task's fairness key, or else its routing key. Absent if it has neither. */
   key?: string;
   /** The names of the signals that the task waits for. Absent if there are none. */
@@ -115,6 +117,7 @@ export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
     ...(events.length > 0 && { events }),
     ...(task.duplicate_of && { duplicateOf: task.duplicate_of }),
     ...(!!task.held_since && { heldSince: new Date(task.held_since) }),
+    ...(task.wait_id && { waitId: task.wait_id }),
     ...(task.yes_or_no && { yesOrNo: true }),
     ...(task.key && { key: task.key }),
     ...(task.signals && { signals: task.signals }),

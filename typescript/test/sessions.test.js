@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { test } from "node:test";
-import { named, PermanentError, Queue, worker, workflow } from "danube-tasks";
+import { named, PermanentError, Queue, Refused, worker, workflow } from "danube-tasks";
 import { CLI, connect, launch, range, sharedBroker, until, untilState } from "./support.js";
 
 const broker = await sharedBroker();
@@ -53,6 +53,80 @@ test("a name works wherever an id does", async (t) => {
   assert.ok((await client.outputUrl(order)).includes(`${newTask}:output`));
   await client.cancel(order);
   await assert.rejects(client.result(order), { state: "cancelled" });
+});
+
+test("a reader that connects after each turn misses no reply", async (t) => {
+  const client = connect(t, broker);
+  const chat = workflow("replies", async (ctx) => {
+    while (true) {
+      const text = await ctx.wait("message");
+      await ctx.step("answer", () => ctx.emit(text));
+      if (await ctx.shouldContinue()) return ctx.continueWith(null);
+    }
+  });
+  await client.working(chat);
+  const session = chat.named("ann");
+  const readUntil = async (reply, after) => {
+    const chunks = [];
+    for await (const event of client.output(session, { after, includePrevious: true })) {
+      chunks.push(...event.data);
+      if (event.data.includes(reply)) return { chunks, id: event.id };
+    }
+    assert.fail(`the output has ended without ${reply}`);
+  };
+  const tasks = new Set();
+  let after;
+  for (const text of range(25).map(String)) {
+    tasks.add(await client.signal(session, "message", text, { start: null }));
+    await untilState(client, session, "parked");
+    await readUntil(text);
+    const { chunks, id } = await readUntil(text, after);
+    assert.deepEqual(chunks, [text]);
+    after = id;
+  }
+  assert.ok(tasks.size > 2);
+});
+
+test("a retry can take its name back, and answers the waiting message", async (t) => {
+  const client = connect(t, broker);
+  let isBroken = true;
+  const fragile = workflow("fragile", async (ctx) => {
+    const texts = [await ctx.wait("message")];
+    if (isBroken) throw new PermanentError("broken");
+    return [...texts, await ctx.wait("message")];
+  });
+  const session = fragile.named("ann");
+  const failed = await client.signal(session, "message", "hello", { start: null });
+  await client.signal(session, "message", "waiting");
+  await client.working(fragile);
+  await untilState(client, failed, "dead_lettered");
+  isBroken = false;
+  await client.signal(session, "message", "anyone?", { start: null });
+  await assert.rejects(client.retry(failed, { takeName: true }), /unfinished task .* cancel/);
+  await client.cancel(session);
+  await untilState(client, session, "cancelled");
+  await assert.rejects(client.retry(failed), /--take-name/);
+  await client.retry(failed, { takeName: true });
+  for (const task of [session, failed]) assert.deepEqual(await client.result(task), ["hello", "waiting"]);
+});
+
+test("an answer that names its wait cannot answer the next", async (t) => {
+  const client = connect(t, broker);
+  const refunds = worker("two-refunds", (ctx) => {
+    if (ctx.checkpoint === 9000) return ctx.answer;
+    const amount = ctx.resumed ? 9000 : 20;
+    return ctx.park(`Refund ${amount} EUR?`, { checkpoint: amount, yesOrNo: true });
+  });
+  const task = await client.submit(refunds);
+  await assert.rejects(client.resume(task, true, { waitId: (await client.get(task)).waitId }), /not parked/);
+  await client.working(refunds);
+  const nextWait = () => until(async () => (await client.get(task)).waitId);
+  const small = await nextWait();
+  await client.resume(task, true, { waitId: small });
+  const large = await nextWait();
+  await assert.rejects(client.resume(task, true, { waitId: small }), Refused);
+  await client.resume(task, false, { waitId: large });
+  assert.equal(await client.result(task), false);
 });
 
 test("successors get the waiting signals, the key and the readers, also in a child process", async (t) => {

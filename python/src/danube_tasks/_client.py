@@ -257,9 +257,14 @@ class Client:
             root = await self._root(root, "Consume")
         return await Trees(self._call).cancel(root, topics, reason)
 
-    async def resume(self, task: TaskRef, answer: Any = None) -> None:
-        """Has a parked task go on. The first answer counts; a second one is refused. A yes-or-no question takes a `bool`."""
-        await self._by_name(task, self._call("ResumeTask", task=address_of(task), answer=encode(answer)[0]))
+    async def resume(self, task: TaskRef, answer: Any = None, *, wait_id: str | None = None) -> None:
+        """Has a parked task go on. The first answer to a wait counts. A yes-or-no question takes a `bool`.
+
+        With the `wait_id` of a `TaskInfo`, the answer is refused once that wait is over, and so cannot reach a later one.
+        """
+        if wait_id == "":
+            raise ValueError("`wait_id` is empty: the task was not parked when it was read, or the broker is older than 0.4.0")
+        await self._by_name(task, self._call("ResumeTask", task=address_of(task), answer=encode(answer)[0], wait_id=wait_id))
 
     @overload
     async def signal(
@@ -321,9 +326,16 @@ class Client:
             if len(entries) >= page.len or not page.entries:
                 return entries
 
-    async def output(self, task: TaskRef, *, after: str | None = None, subscription: str = "") -> AsyncIterator[OutputEvent]:
-        """Yields what a task emits, from its start or after the event with this id, up to the event `end`. It has no time limit."""
-        request = {"task": address_of(task), "subscription": subscription}
+    async def output(
+        self, task: TaskRef, *, after: str | None = None, subscription: str = "", include_previous: bool = False
+    ) -> AsyncIterator[OutputEvent]:
+        """Yields what a task emits, from its start or after the event with this id, up to the event `end`. It has no time limit.
+
+        With `include_previous`, it begins with the task's predecessor, and goes on through the later tasks of a name.
+        """
+        request = {"task": address_of(task), "subscription": subscription, "include_previous": include_previous}
+        if include_previous and await on_io(self._backend().names.ignores_include_previous(address_of(task))):
+            raise Refused("`include_previous` needs a newer broker; upgrade it")
 
         async def read(after: str | None, wait_ms: int) -> Any:
             reading = on_io(self._backend().cluster.call(TASKS + "ReadOutput", after=after, wait_ms=wait_ms, **request))
@@ -442,17 +454,19 @@ class Client:
         again: bool = False,
         subscription: str = "",
         only_failed_subscription: bool = False,
+        take_name: bool = False,
     ) -> Retried:
         """Runs a failed task again, by default from its failure. The steps in `new_keys` get new idempotency keys.
 
         Every subscription of the topic gets the copy of a dead letter, unless `only_failed_subscription` is true.
+        With `take_name`, a named task is retried although a later, finished task has its name.
 
         Raises `Refused` if it has not failed, or was retried before and `again` is false. After any other error, check the task.
         """
         if isinstance(new_keys, str):
             raise TypeError("`new_keys` takes a list of names")
         task = await self._id_of(task, "ReadPayload", self._timeout_s)
-        options = {"from_step": from_step, "from_start": from_start, "new_keys": new_keys, "again": again}
+        options = {"from_step": from_step, "from_start": from_start, "new_keys": new_keys, "again": again, "take_name": take_name}
         audience = {"subscription": subscription or None, "only_failed_subscription": only_failed_subscription}
         request = {"task": task_id(task), **audience, **options}
         return await self._within("RetryTask", on_io(retry_task(self._backend().cluster, self._timeout_s, request), self._timeout_s))

@@ -104,9 +104,11 @@ class SyncClient:
     pause_queue = blocking(Client.pause_queue)
     resume_queue = blocking(Client.resume_queue)
 
-    def output(self, task: TaskRef, *, after: str | None = None, subscription: str = "") -> Iterator[OutputEvent]:
+    def output(
+        self, task: TaskRef, *, after: str | None = None, subscription: str = "", include_previous: bool = False
+    ) -> Iterator[OutputEvent]:
         """Yields what a task emits, like `Client.output`."""
-        events = self._inner.output(task, after=after, subscription=subscription)
+        events = self._inner.output(task, after=after, subscription=subscription, include_previous=include_previous)
 
         async def next_event() -> OutputEvent | None:
             return await anext(events, None)

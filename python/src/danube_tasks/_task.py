@@ -108,6 +108,11 @@ class TaskInfo:
         return None
 
     @cached_property
+    def wait_id(self) -> str:
+        """Identifies the present wait of a parked task, for `client.resume`."""
+        return ""
+
+    @cached_property
     def yes_or_no(self) -> bool:
         """Whether the task is parked with a yes-or-no question."""
         return False
@@ -170,7 +175,7 @@ def info_of(task: Any) -> TaskInfo:
     has_unnamed_signals = task.has_unnamed_signals or (task.awaits == "signal" and not task.signals)
     vars(info).update(key=task.key, signals=tuple(task.signals), has_unnamed_signals=has_unnamed_signals)
     vars(info).update(task_name=task.task_name, continued_as=task.continued_as, first_task=task.first_task)
-    vars(info).update(untaken_signals=dict(task.untaken_signals))
+    vars(info).update(untaken_signals=dict(task.untaken_signals), wait_id=task.wait_id)
     return info
 
 

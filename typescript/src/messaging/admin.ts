@@ -18,6 +18,8 @@ export type RetryTaskOptions = Optional<{
   subscription: string;
   /** Delivers the copy of a dead letter to no other subscription. By default every subscription of the topic gets it. */
   onlyFailedSubscription: boolean;
+  /** Retries a named task although a later, finished task has its name. */
+  takeName: boolean;
 }>;
 
 /** What a retry does with a failed task. Each list of steps has the first 50 names. */
@@ -60,7 +62,15 @@ interface RetryResponse {
  * precedes it, to wait out any outage.
  */
 export async function retryTask(transport: Transport, task: string, options: RetryTaskOptions): Promise<Retried> {
-  checkNames(options, ["fromStep", "fromStart", "newKeys", "again", "subscription", "onlyFailedSubscription"]);
+  checkNames(options, [
+    "fromStep",
+    "fromStart",
+    "newKeys",
+    "again",
+    "subscription",
+    "onlyFailedSubscription",
+    "takeName",
+  ]);
   const { id } = await resolveTask(transport, task, "ReadPayload");
   if ((await listTasks(transport, { task: id })).is_truncated === undefined) {
     throw new Refused("the broker runs a version that lacks this call; upgrade it, or use `danube ctl`", "unsupported");
@@ -71,8 +81,9 @@ export async function retryTask(transport: Transport, task: string, options: Ret
     new_keys: options.newKeys,
     again: options.again,
     subscription: options.subscription || undefined,
-    // A broker of an earlier release refuses this field.
+    // A broker of an earlier release refuses these fields.
     only_failed_subscription: options.onlyFailedSubscription || undefined,
+    take_name: options.takeName || undefined,
   });
   let response: RetryResponse;
   try {

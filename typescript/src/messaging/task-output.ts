@@ -36,6 +36,8 @@ export type OutputOptions = Optional<{
   /** The id of the last event that the reader has. */
   after: string;
   subscription: string;
+  /** Begins with the task's predecessor, and goes on through the later tasks of a name. */
+  includePrevious: boolean;
   /** Ends the iteration. It does not cancel the task. */
   signal: AbortSignal;
 }>;
@@ -61,14 +63,16 @@ export async function* output<Chunk>(
   task: string,
   options: OutputOptions,
 ): AsyncGenerator<OutputEvent<Chunk>, void> {
-  checkNames(options, ["after", "subscription", "signal"]);
+  checkNames(options, ["after", "subscription", "includePrevious", "signal"]);
   const { signal, subscription } = options;
+  // A broker of an earlier release refuses this parameter.
+  const include_previous = options.includePrevious ? "true" : undefined;
   const isStopped = () => transport.closed.aborted || signal?.aborted;
   let { after } = options;
   for (let failures = 0; !isStopped();) {
     try {
       const open = (url: string) => transport.openStream(url, signal);
-      const route = { task, action: "output", query: { after, subscription } };
+      const route = { task, action: "output", query: { after, subscription, include_previous } };
       const opened = requestTask(transport, route, open, { signal, timeoutMs: Infinity });
       const stream = await explained(transport, task, opened);
       if (stream.response.status === 204) return;

@@ -207,6 +207,7 @@ export interface Task {
   events?: { kind: string; at: number; principal: string; detail: string; worker: string; started: number }[];
   yes_or_no?: boolean;
   held_since?: number;
+  wait_id?: string;
   key?: string;
   awaits?: string;
   signals?: string[];

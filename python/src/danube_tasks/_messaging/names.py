@@ -67,6 +67,13 @@ class Names:
                 return ""
             raise
 
+    async def ignores_include_previous(self, task: str) -> bool:
+        """Returns whether the task's broker is older than 0.4.0. A refusal is left to the read of the output to report."""
+        try:
+            return not (await self._cluster.call(_RESOLVE_TASK, task=task, with_first_task=True)).first_task
+        except Refused:
+            return False
+
     async def are_unknown(self, name: str) -> bool:
         """Returns whether the broker is too old to support task names."""
         try:
