@@ -76,7 +76,7 @@ export interface Worker<R = unknown, T = unknown>
   /** @internal */
   readonly policy: WorkflowPolicy | undefined;
   /** The options as they were given. */
-  readonly options: Readonly<WorkflowOptions>;
+  readonly options: Readonly<WorkerOptions> & Readonly<ErrorOptions>;
   /** Returns a reference to the task named `text` in this worker's queue. */
   named(text: string): TaskName<T, R>;
 }
