@@ -40,10 +40,12 @@ def flow(ctx):
     ctx.step("pay " + ctx.data, int)
     ctx.step("pay {who}".format(who=ctx.data), int)
     run(ctx, "wrapped")
+    ctx.ask("zoom", "Zoom?")
+    model.ask("a prompt", "its context")
 
 LATER = "later"
 """
-NAMES = ("audit", "later", "no", *3 * ["pay {}"], "ship", "wrapped", "yes", "{}")
+NAMES = ("audit", "later", "no", *3 * ["pay {}"], "ship", "wrapped", "yes", "zoom", "{}")
 
 
 def flow_with(preamble, body='ctx.step("own", int)'):

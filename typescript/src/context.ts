@@ -7,6 +7,7 @@ import { StoredMessage } from "./message.js";
 import { below, passedOn, sendChild, withTenant } from "./messaging/lineage.js";
 import { isRequest, type RequestOptions } from "./messaging/requests.js";
 import { type DataAnd, type Given, type Named, nameOf, Queue, resolve, type Target, type TaskId } from "./queue.js";
+import { ask, type AskOptions } from "./steps/asking.js";
 import { StepRun } from "./steps/branches.js";
 import { never } from "./steps/call.js";
 import { Steps } from "./steps/calls.js";
@@ -326,6 +327,18 @@ export class Context<T = unknown> extends StoredMessage<T> {
   ): Promise<Signal<V, Name>>;
   waitAny(names: readonly string[], options: WaitOptions = {}): Promise<unknown> {
     return this.#durable((steps) => steps.waits.wait(names, options, (signal) => signal));
+  }
+
+  /**
+   * Asks a person a yes-or-no question in a workflow, and waits without a worker. The answer can answer nothing else.
+   * After `timeout`, returns `default` or throws `WaitTimeout`. The task is held if a replay passes another text.
+   */
+  ask(name: string, text: string, options: AskOptions = {}): Promise<boolean> {
+    const steps = this.#ownSteps();
+    const question = { name, text, options };
+    return handled(
+      steps.races.trackSequence((next) => ask(steps, (call) => next(() => this.#durable(call)), question)),
+    );
   }
 
   /** Has the broker submit a child once, however often the handler runs. */

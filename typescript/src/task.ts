@@ -41,6 +41,13 @@ export interface TaskEvent {
   started: Date | undefined;
 }
 
+/** An open question of `ctx.ask`. Answer it with `client.signal(task, question.signal, true)`. */
+export interface Question {
+  signal: string;
+  /** A long text is shortened. It is empty if the texts of other questions have left no room. */
+  text: string;
+}
+
 /** The state of a task in one subscription. Only `Client.get` fills `result`, `history` and `events`. */
 export interface TaskInfo {
   id: string;
@@ -73,6 +80,8 @@ export interface TaskInfo {
   key?: string;
   /** The names of the signals that the task waits for. Absent if there are none. */
   signals?: string[];
+  /** The open questions of a parked task. Absent if there are none. */
+  questions?: Question[];
   /** Present if the task waits for more signals than `signals` lists. */
   hasUnnamedSignals?: boolean;
   /** The name under which the task was started, if any. */
@@ -121,6 +130,7 @@ export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
     ...(task.yes_or_no && { yesOrNo: true }),
     ...(task.key && { key: task.key }),
     ...(task.signals && { signals: task.signals }),
+    ...(!!task.questions?.length && { questions: task.questions.map(({ signal, text = "" }) => ({ signal, text })) }),
     ...((task.has_unnamed_signals ?? (task.awaits === "signal" && !task.signals)) && { hasUnnamedSignals: true }),
     ...(task.task_name && { taskName: task.task_name }),
     ...(task.continued_as && { continuedAs: task.continued_as }),

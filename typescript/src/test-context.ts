@@ -7,8 +7,11 @@ import { asError, LeaseLost, NoResponder } from "./errors.js";
 import type { RequestOptions } from "./messaging/requests.js";
 import { type SignalOptions, type StepEntry, stepEntryOf } from "./messaging/task-steps.js";
 import { type DataAnd, type Named, nameOf, resolve, type Target, type TaskId, type TaskName } from "./queue.js";
+import { isAnswer } from "./steps/questions.js";
 import { Simulation, successorAttributes, type TestTask } from "./steps/simulation.js";
 import type { Submitted } from "./steps/store.js";
+import { Answers } from "./steps/test-answers.js";
+import { checkName } from "./steps/tracker.js";
 import type { LogEntry, NewMessage, NewStep } from "./transport/wire.js";
 import { bounded, checkpointOf } from "./values/checkpoint.js";
 import {
@@ -101,6 +104,9 @@ export class TestContext<T = unknown> extends Context<T> {
   /** The signals sent to this task's predecessors before `continueWith`, kept so that duplicates are ignored. */
   #earlierSignals: LogEntry[] = [];
   #successor: TestContext<T> | undefined;
+  readonly #answers = new Answers((name, { value, at }) =>
+    this.#addSignal({ kind: "signal", name, value, is_failure: false }, Math.max(at, this.#simulation.now)),
+  );
 
   constructor(data?: T, options: TestContextOptions = {}) {
     checkNames(options, [
@@ -160,6 +166,7 @@ export class TestContext<T = unknown> extends Context<T> {
     this.#simulation = simulation;
     this.#task = task;
     this.#options = options;
+    task.log.onQuestion = (question) => this.#answers.match(question);
     for (const [name, value] of Object.entries(signals)) this.sendSignal(name, value);
     if (options.cancelled) this.abort(new LeaseLost(`task ${id} was cancelled`));
   }
@@ -203,6 +210,14 @@ export class TestContext<T = unknown> extends Context<T> {
     const content = encodeSignal(value, options.allowLarge);
     const entry = { kind: "signal", name, value: content, id: options.id ?? "", is_failure: false };
     this.#addSignal(entry, this.#simulation.now + millis(options.after ?? 0));
+  }
+
+  /** Answers one question of `ctx.ask(name)`: the open one, or else the next. It arrives no sooner than `after` from now. */
+  answerQuestion(name: string, value: unknown, options: Optional<{ after: Duration }> = {}): void {
+    checkName(name);
+    checkNames(options, ["after"]);
+    const at = this.#simulation.now + millis(options.after ?? 0);
+    this.#answers.add({ name, value: encodeSignal(value, false), at }, this.#task.log.entries);
   }
 
   /** Accepts a workflow code change, as an operator would. `reason` comes from the `Held` error that `run` threw. */
@@ -269,7 +284,8 @@ export class TestContext<T = unknown> extends Context<T> {
     next.#task.deferred.push(...deferred);
     next.#earlierSignals = this.#earlierSignals.concat(log.entries.filter(({ id }) => id));
     for (const entry of log.untakenSignals(withAck)) next.#task.log.add(entry);
-    for (const [entry, at] of this.#laterSignals) next.#addSignal(entry, at);
+    for (const [entry, at] of this.#laterSignals) if (!isAnswer(entry.name)) next.#addSignal(entry, at);
+    next.#answers.waiting.push(...this.#answers.waiting);
     return next;
   }
 

@@ -22,11 +22,13 @@ export const flow = workflow("orders", async (ctx) => {
   await ctx.step(\`pay \${ctx.data}\`, Number);
   await ctx.step("pay " + ctx.data, Number);
   await run(ctx, "wrapped");
+  await ctx.ask("zoom", "Zoom?");
+  await model.ask("a prompt", "its context");
 });
 const LATER = "later";
 `;
 
-const NAMES = ["audit", "later", "no", "pay {}", "pay {}", "ship", "wrapped", "yes", "{}"];
+const NAMES = ["audit", "later", "no", "pay {}", "pay {}", "ship", "wrapped", "yes", "zoom", "{}"];
 
 function directoryWith(t, files) {
   const home = mkdtempSync(resolve("step-names-"));

@@ -31,7 +31,7 @@ from ._step_errors import ChildFailed, OutputTooLarge, StepFailed, StepRefused, 
 from ._step_types import Child, OutputEvent, ParentEnd, Signal, StepEntry, Winner
 from ._subscription import Message, SubscribeOptions, Subscription
 from ._sync import SyncClient, SyncMessage, SyncSubscription
-from ._task import Attempt, TaskError, TaskEvent, TaskInfo, TaskPage
+from ._task import Attempt, Question, TaskError, TaskEvent, TaskInfo, TaskPage
 from ._task_id import TaskId
 from ._task_name import SubmitOptions, TaskName
 from ._worker import Worker, worker, workflow
@@ -53,6 +53,7 @@ __all__ = [
     "OutputTooLarge",
     "ParentEnd",
     "PermanentError",
+    "Question",
     "Queue",
     "Refused",
     "RequestFailed",

@@ -302,7 +302,9 @@ class Client:
             return await self._signal_with_start(task, request, start, options)
         if options:
             raise TypeError(f"`signal` takes no `{next(iter(options))}`; the options of a submit need `start`")
-        await self._by_name(task, _needing_steps(self._call("SignalTask", task=address_of(task), **request)))
+        response = await self._by_name(task, _needing_steps(self._call("SignalTask", task=address_of(task), **request)))
+        if response.is_dropped:
+            log.warning("task %s has dropped the answer %r: its question is unknown, answered or timed out", task, name)
 
     async def _signal_with_start(self, task: TaskRef, signal: dict[str, Any], data: Any, options: Options) -> Any:
         if (name := as_name(task)) is None:

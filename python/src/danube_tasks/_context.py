@@ -37,6 +37,7 @@ from ._messaging.signatures import (
 from ._queue import Data, Target, check_arrival, expected_from, name_of, resolve
 from ._step_errors import ChildFailed, StepRefused
 from ._step_types import Child, ParentEnd, Returned, Signal, Winner
+from ._steps.asking import Asking
 from ._steps.calls import NO_DEFAULT, Steps
 from ._steps.children import checked_endings, child_message
 from ._steps.continuing import CONTINUE
@@ -400,6 +401,22 @@ class Context(MessageFields, Generic[T]):
         signal = await self._wait(list(dict.fromkeys(names)), timeout, default, value_type)
         return default if signal is None else signal
 
+    async def ask(
+        self,
+        name: str,
+        text: str,
+        *,
+        notify: Callable[[str], object] | None = None,
+        timeout: Duration | None = None,
+        default: bool = NO_DEFAULT,
+    ) -> bool:
+        """Asks a person a yes-or-no question in a workflow, and waits without a worker. The answer can answer nothing else.
+
+        `notify` runs as a step, and gets the name of the signal to answer with. After `timeout` it returns `default`, or raises
+        `WaitTimeout` if there is none. The task is held if a replay passes another text."""
+        timeout_ms = None if timeout is None else millis(timeout)
+        return await Asking(self.id, self._durable(), self._policy, name).ask(text, notify, timeout_ms, default)
+
     @overload
     async def spawn(self, name: str, topic: str, data: Any = None, **options: Unpack[Options]) -> Child[Any]: ...
     @overload
@@ -636,6 +653,7 @@ class SyncContext(Generic[T]):
     sleep = blocking(Context.sleep)
     wait: Wait = blocking_overloaded(Context.wait)
     wait_any: WaitAny = blocking_overloaded(Context.wait_any)
+    ask = blocking(Context.ask)
     spawn: Spawn = blocking_overloaded(Context.spawn)
     spawn_many: SpawnMany = blocking_overloaded(Context.spawn_many)
     join: Join = blocking_overloaded(Context.join)

@@ -56,6 +56,15 @@ class TaskEvent:
 
 
 @dataclass(frozen=True)
+class Question:
+    """An open question of `ctx.ask`. Answer it with `client.signal(task, question.signal, True)`."""
+
+    signal: str
+    text: str
+    """A long text is shortened. It is empty if the texts of other questions have left no room."""
+
+
+@dataclass(frozen=True)
 class TaskInfo:
     """How a task stands with one subscription, as `danube ctl tasks get` shows it."""
 
@@ -128,6 +137,11 @@ class TaskInfo:
         return ()
 
     @cached_property
+    def questions(self) -> tuple[Question, ...]:
+        """The open questions of a parked task."""
+        return ()
+
+    @cached_property
     def has_unnamed_signals(self) -> bool:
         """Whether the task waits for more signals than `signals` names."""
         return False
@@ -175,6 +189,7 @@ def info_of(task: Any) -> TaskInfo:
     has_unnamed_signals = task.has_unnamed_signals or (task.awaits == "signal" and not task.signals)
     vars(info).update(key=task.key, signals=tuple(task.signals), has_unnamed_signals=has_unnamed_signals)
     vars(info).update(task_name=task.task_name, continued_as=task.continued_as, first_task=task.first_task)
+    vars(info).update(questions=tuple(Question(question.signal, question.text) for question in task.questions))
     vars(info).update(untaken_signals=dict(task.untaken_signals), wait_id=task.wait_id)
     return info
 

@@ -20,7 +20,9 @@ from ._queue import name_of, resolve
 from ._step_errors import StepRefused
 from ._step_types import StepEntry, entry_of
 from ._steps.branches import current_branch
+from ._steps.entries import check_name
 from ._steps.store import StepStore
+from ._steps.test_answers import Answer
 from ._steps.test_store import MemoryStore, Spawned
 from ._task_id import expected_of, expecting
 from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions, check_task_name, split_options
@@ -159,6 +161,14 @@ class TestContext(Context[Any]):
         check_signal(payload, allow_large)
         entry = EntryMessage(kind="signal", name=name, value=payload, content_type=content_type, id=id)
         self._store.arrive(entry, self._store.now + millis(after))
+
+    def answer_question(self, name: str, value: Any, *, after: Duration = 0) -> None:
+        """Answers one question of `ctx.ask(name)`: the open one, or else the next. It arrives no sooner than `after` from now."""
+        check_name(name)
+        payload, content_type = encode(value)
+        check_signal(payload, allow_large=False)
+        entry = EntryMessage(kind="signal", value=payload, content_type=content_type)
+        self._store.answer(Answer(name, entry, self._store.now + millis(after)))
 
     def accept(self, reason: str) -> None:
         """Accepts a workflow code change, as an operator would. `reason` comes from the `Held` error that `run` raised."""

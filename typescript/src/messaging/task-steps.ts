@@ -104,8 +104,13 @@ export async function sendSignal(
 ): Promise<void> {
   checkNames(options, ["id", "subscription", "allowLarge", "start"]);
   const body = { ...signalOf(name, value, options), subscription: options.subscription };
-  const sent = requestTask(transport, { task, action: "signal" }, (url) => transport.call(url, body));
-  await explained(transport, task, sent);
+  const sent = requestTask(transport, { task, action: "signal" }, (url) =>
+    transport.call<{ is_dropped?: boolean } | undefined>(url, body),
+  );
+  if ((await explained(transport, task, sent))?.is_dropped)
+    transport.logger.warn(
+      `task ${task} has dropped the answer ${JSON.stringify(name)}: its question is unknown, answered or timed out`,
+    );
 }
 
 export function signalOf(name: string, value: unknown, options: SignalOptions): NewSignal {

@@ -51,7 +51,10 @@ export class Steps {
   /** Returns the idempotency key of a step. An operator's retry may have changed it by recording a salt. */
   keyOf(taskKey: string, step: string): string {
     const { salt } = fieldsOf(this.run.log.find("key", step) ?? {});
-    return sha256(`${taskKey}:${step}${typeof salt === "string" ? `\n${salt}` : ""}`).slice(0, 32);
+    const salted = typeof salt === "string" ? `${step}\n${salt}` : step;
+    // A question that is asked again has another signal, which a provider must not drop as a repeat.
+    const question = this.run.log.path.questions.of({ kind: "step", name: step });
+    return sha256(`${taskKey}:${question ? `${salted}\n${question.signal}` : salted}`).slice(0, 32);
   }
 
   patched(id: string): Promise<boolean> {

@@ -2,7 +2,9 @@
 // step log is too weak to put the task on hold.
 
 import type { StepRun } from "./branches.js";
+import { hasTarget } from "./fingerprint.js";
 import { hasEffect, type PathCall, quoted, SUBMIT_WITH_ACK } from "./path.js";
+import { TARGET } from "./questions.js";
 
 export class Doubts {
   #hasRunStep = false;
@@ -81,8 +83,10 @@ export class Doubts {
 
   #lostAttempt(call: PathCall): string | undefined {
     if (this.#hasRunStep || call.kind !== "step") return undefined;
-    this.#hasRunStep = true;
     const { log, host, owner } = this.run;
+    // To record a question has no effect, and the key of `notify` derives from that record.
+    if (hasTarget(call.fingerprint, TARGET) || log.path.questions.of(call)) return undefined;
+    this.#hasRunStep = true;
     // A unit test may restart the handler after each step. Do not mistake that for an interrupted delivery.
     const isInterrupted = !host.simulation && log.path.followsInterruption(call);
     if (log.path.hasEntries(call) || !(isInterrupted || log.mayHaveLostStep(owner.attempt))) return undefined;

@@ -27,12 +27,12 @@ export interface Signature {
 }
 
 /** Returns the name of a function, or else its source. A bound anonymous function has neither. */
-export function targetOf(fn: () => unknown): string {
+export function targetOf(fn: (...args: never[]) => unknown): string {
   return fn.name ? fn.name.replace(/^(bound )+/, "") : Function.prototype.toString.call(fn);
 }
 
 /** Returns whether a function's target is its name, which an edit of its code does not change. */
-export function hasName(fn: () => unknown): boolean {
+export function hasName(fn: (...args: never[]) => unknown): boolean {
   return /^(?!(bound )*$)/.test(fn.name);
 }
 
@@ -70,6 +70,10 @@ export function signatureOf(fingerprint: string): Signature {
 /** Returns whether two fingerprints both name a function or a queue, and not the same. */
 export function hasOtherTarget(a: string, b: string): boolean {
   return !!targetIn(a) && !!targetIn(b) && targetIn(a) !== targetIn(b);
+}
+
+export function hasTarget(fingerprint: string, target: string): boolean {
+  return targetIn(fingerprint) === hashOfTarget(target);
 }
 
 export function areDifferent(a: Signature, b: Signature): boolean {

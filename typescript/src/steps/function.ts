@@ -70,7 +70,13 @@ export class StepFunctions {
 
   constructor(private readonly calls: CallTracker) {}
 
-  step<R>(name: string, fn: StepFunction, options: StepOptions<R> | OptionsWithArgs<R>): Promise<R> {
+  /** `identity` is the function that the fingerprint names, if `fn` only wraps it. */
+  step<R>(
+    name: string,
+    fn: StepFunction,
+    options: StepOptions<R> | OptionsWithArgs<R>,
+    identity: (...args: never[]) => unknown = fn,
+  ): Promise<R> {
     checkNames(options, OPTION_NAMES);
     if (typeof fn !== "function") throw new TypeError("a step takes a function: write ctx.step(name, () => ...)");
     checkTryOptions(options);
@@ -83,9 +89,9 @@ export class StepFunctions {
     if (typeof isStrict !== "boolean") throw new TypeError("`strict` is true or false");
     if (isStrict && !owner.workflow())
       throw new StepRefused(name, "Invalid", "a strict step needs a workflow; use workflow() instead of worker()");
-    return calls.named("step", name, fingerprintOf(args, targetOf(fn)), async (call) => {
+    return calls.named("step", name, fingerprintOf(args, targetOf(identity)), async (call) => {
       if (call.name !== name && !hashIn(call.fingerprint) && !args.every(isContext)) this.#warnOfOpaqueArguments(name);
-      if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(fn) });
+      if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(identity) });
       const found = log.find("step", call.name);
       const { entry, cause, result }: Omit<Ending, "entry"> & { entry: Stored } = found
         ? { entry: found }

@@ -16,12 +16,15 @@ import {
 } from "./fingerprint.js";
 import { Frontier } from "./frontier.js";
 import { Patches, placeBefore } from "./patches.js";
+import { Questions, SIGNAL_PATTERN } from "./questions.js";
 import { addEntry, contradicts, isStrict, type RecordedCall } from "./recorded.js";
 import { type Rename, Renames } from "./renames.js";
 import type { Start } from "./strict.js";
 
 /** When a step's arguments have changed, they are compared with at most this many recorded steps of its name. */
 const COMPARED_MAX = 200;
+/** What tells the uses of a name apart: a number, or for the wait of a question its signal. */
+const USE_NUMBER = new RegExp(String.raw`(#\d+|/${SIGNAL_PATTERN})$`);
 const UNFIT_STATE = "would fail with InvalidPayload, because the data from its previous task no longer fits its type";
 /** Maps the tags of log entries to the kinds of calls that a replay must reach. */
 const KINDS_BY_TAG = new Map([
@@ -88,6 +91,7 @@ export class Path {
   readonly renames = new Renames();
   readonly frontier = new Frontier();
   readonly patches = new Patches();
+  readonly questions = new Questions();
   /**
    * The unrecorded calls that were preceded only by replayed results. An earlier delivery must also have got as far as
    * these calls, and then been interrupted.
@@ -213,6 +217,13 @@ export class Path {
   ask(call: PathCall): void {
     this.#asked.add(keyOf(call));
     const recorded = this.#recorded.get(keyOf(call));
+    const question = this.questions.link(call);
+    if (question && !recorded) {
+      // The new parts of a question that was accepted, or is asked again after a retry, have no place in the recorded
+      // order.
+      const key = keyOf({ kind: "step", name: question.step });
+      if (this.#inserted.has(key) || this.#recorded.get(key)?.hasMarker) this.#inserted.add(keyOf(call));
+    }
     if (recorded) {
       this.#unused.delete(recorded);
       if (hashIn(call.fingerprint) && recorded.fingerprint && argumentsOf(call) !== argumentsOf(recorded))
@@ -396,7 +407,7 @@ export class Path {
   }
 
   unprovenRename(call: PathCall): Rename | undefined {
-    if (!this.renames.arePossible || call.kind !== "step" || this.hasEntries(call)) return undefined;
+    if (!this.renames.arePossible || !this.#hasWrittenName(call) || this.hasEntries(call)) return undefined;
     return this.#firstUnaccepted(this.renames.unproven(unnumbered(call.name), (old) => this.#hasStep(old)));
   }
 
@@ -449,7 +460,7 @@ export class Path {
       const reason = `would replay ${quoted(step)} with another function, and no longer asks for the patch \`${patch}\``;
       if (this.patches.isUnasked(patch) && !this.#isAccepted(reason, step)) return reason;
     }
-    for (const [reason, newestIndex] of this.#changedStrict) {
+    for (const [reason, newestIndex] of [...this.#changedStrict, ...this.questions.changes]) {
       if (newestIndex >= (this.#accepted.get(reason) ?? 0)) return reason;
     }
     return undefined;
@@ -461,7 +472,7 @@ export class Path {
   }
 
   #renameOf(call: PathCall): Divergence | undefined {
-    const wouldRun = call.kind === "step" && call.cancelledAt === undefined && !this.hasEntries(call);
+    const wouldRun = this.#hasWrittenName(call) && call.cancelledAt === undefined && !this.hasEntries(call);
     if (!wouldRun || !this.renames.arePossible) return undefined;
     return this.#renameTo(unnumbered(call.name), this.followsInterruption(call) && !this.#skippedBy(call));
   }
@@ -473,6 +484,11 @@ export class Path {
 
   #firstUnaccepted(renames: Iterable<Rename>): Rename | undefined {
     return [...renames].find(({ reason, listedAt }) => listedAt >= (this.#accepted.get(reason) ?? 0));
+  }
+
+  /** Returns whether the call is a step whose name comes from the application. */
+  #hasWrittenName(call: PathCall): boolean {
+    return call.kind === "step" && !this.questions.of(call);
   }
 
   #hasStep(name: string): boolean {
@@ -493,6 +509,7 @@ export class Path {
     const begun = this.#recorded.get(keyOf(call));
     if (begun) return begun.hasMarker ? undefined : this.firstUnused(begun.lastIndex);
     if (!this.#unused.size && !this.#doubtful.size) return undefined;
+    if (this.questions.of(call) && this.isInserted(call)) return undefined;
     let accepted: RecordedCall | undefined;
     for (const skipped of this.#obstaclesTo(call)) {
       if (!this.#mayReplace(call, skipped)) return skipped;
@@ -654,7 +671,7 @@ export function quoted({ name }: { name: string }): string {
 }
 
 export function unnumbered(name: string): string {
-  return name.replace(/#\d+$/, "");
+  return name.replace(USE_NUMBER, "");
 }
 
 function keyOf({ kind, name }: { kind: string; name: string }): string {

@@ -40,10 +40,19 @@ interface Ending {
   error?: unknown;
 }
 
+/** The durable calls that one method of the context makes, one after the other. */
+class Sequence {
+  readonly calls: Call[] = [];
+  /** The contestant to which a race has assigned the method's promise. */
+  branch: Branch | undefined;
+}
+
+type Source = Call | Contest | Sequence | undefined;
+
 /** @internal */
 export class Races {
   /** The call or race behind each promise that the context has returned. Undefined if the call was refused at once. */
-  readonly #sources = new WeakMap<object, Call | Contest | undefined>();
+  readonly #sources = new WeakMap<object, Source>();
   readonly #names = new StepNames();
 
   constructor(private readonly calls: CallTracker) {}
@@ -53,6 +62,28 @@ export class Races {
     const previous = this.calls.latest;
     const promise = begin();
     this.#sources.set(promise, this.calls.latest === previous ? undefined : this.calls.latest);
+    return promise;
+  }
+
+  /**
+   * Like `track`, for a method that makes several calls. `work` passes each to `next`, which adds it to the race in
+   * which the method's promise has been entered, if any.
+   */
+  trackSequence<T>(work: (next: <R>(begin: () => Promise<R>) => Promise<R>) => Promise<T>): Promise<T> {
+    const sequence = new Sequence();
+    const promise = work((begin) => {
+      const { branch, calls } = sequence;
+      if (branch?.hasLost) throw lostRace(calls[0]?.name ?? "");
+      const previous = this.calls.latest;
+      const begun = begin();
+      const { latest } = this.calls;
+      if (latest && latest !== previous) {
+        calls.push(latest);
+        if (branch) this.#adopt(branch, latest);
+      }
+      return begun;
+    });
+    this.#sources.set(promise, sequence);
     return promise;
   }
 
@@ -104,8 +135,13 @@ export class Races {
   }
 
   /** Assigns a call or a nested race that has already begun to a contestant of this race. */
-  #adopt(branch: Branch, source: Call | Contest | undefined): void {
+  #adopt(branch: Branch, source: Source): void {
     if (!source) return;
+    if (source instanceof Sequence) {
+      source.branch = branch;
+      for (const call of source.calls) this.#adopt(branch, call);
+      return;
+    }
     const open: ReadonlySet<RacingCall> = this.calls.open;
     const members = source instanceof Contest ? source.branches.flatMap(({ calls }) => [...calls.values()]) : [source];
     for (const call of members) register(call, "removed");
@@ -113,8 +149,7 @@ export class Races {
     for (const call of members) register(call, open.has(call) ? "open" : "ended");
     branch.onLoss(() => {
       if (source instanceof Contest) source.end();
-      else
-        this.calls.cancel(source, new StepRefused(source.name, "Invalid", "it has lost a race; make the call again"));
+      else this.calls.cancel(source, lostRace(source.name));
     });
   }
 
@@ -205,4 +240,8 @@ export class Races {
     await run.writer.record(calls.flagged({ tag: "race", name, value }));
     return run.log.endOf("race", name);
   }
+}
+
+function lostRace(name: string): StepRefused {
+  return new StepRefused(name, "Invalid", "it has lost a race; make the call again");
 }

@@ -4,7 +4,9 @@
 
 import type { Indexed, LogEntry, LogPage, NewStep, StepWait } from "../transport/wire.js";
 import { decode, JSON_TYPE, textOf } from "../values/codec.js";
+import { reasonOf } from "./park-reasons.js";
 import { Path } from "./path.js";
+import { isAnswer } from "./questions.js";
 import { RaceResults } from "./race-results.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { SKIP_ENTRY_NAME, SkippedSignals } from "./skipped-signals.js";
@@ -71,11 +73,6 @@ export function compareMoments(a: Moment, b: Moment): number {
 
 /** The longest timeout of one park, because the broker refuses a much longer one. The task parks again for the rest. */
 const PARK_MS_MAX = 365 * 86_400_000;
-/**
- * The most bytes that signal names may fill in the text that says why a task is parked. The broker keeps 1,024 bytes of
- * that text, which leaves room for a count of omitted names.
- */
-const REASON_LEN = 1_000;
 
 export class StepLog {
   readonly path = new Path();
@@ -237,9 +234,10 @@ export class StepLog {
     });
   }
 
-  /** Returns the signals that the handler has not received, in the order of the log. */
+  /** Returns the signals that the handler has not received, in the order of the log and without answers. */
   untakenSignals(): LogEntry[] {
     return [...this.#signals]
+      .filter(([name]) => !isAnswer(name))
       .flatMap(([name, all]) => all.filter((_, index) => !this.#isReceived(name, index + 1)))
       .sort((a, b) => a.position - b.position);
   }
@@ -275,7 +273,7 @@ export class StepLog {
   park(needs: readonly Need[]): { reason: string; timeoutMs: number; wait: StepWait } {
     const deadline = least(needs.map((need) => need.deadline));
     return {
-      reason: reasonOf(needs),
+      reason: reasonOf(needs, this.path.questions.bySignal),
       timeoutMs: deadline === undefined ? 0 : Math.min(PARK_MS_MAX, Math.max(1, deadline - this.#now)),
       wait: { seen: this.seen, outcomes: least(needs.map(({ children }) => children)) ?? 0 },
     };
@@ -336,6 +334,7 @@ export class StepLog {
       else if (tag === "race") this.#addRace(entry);
       else if (tag === "patch") this.#addPatch(name, entry);
       else this.path.add(tag, name, entry, false);
+      if (tag === "step") this.path.questions.add({ tag, name, index: entry.index, value: entry.value });
       if (tag !== "defer") this.#children += entry.count ?? 0;
       this.usage.addRecorded(tag === "spawn" ? (entry.count ?? 0) : 0, entry.value);
       this.nextIndex = entry.index + 1;
@@ -444,34 +443,6 @@ export function fieldsOf({ value }: Pick<Recorded, "value">): Record<string, unk
     // The value is not JSON: a worker on the HTTP API may use the entry's tag in its own way.
     return {};
   }
-}
-
-/** Returns the reason for a park. The console offers a form for the signals whose names it finds in this text. */
-function reasonOf(needs: readonly Need[]): string {
-  const signals = new Set(needs.flatMap((need) => need.signals ?? []));
-  if (signals.size) return signalsReason(signals);
-  const { step, children, isBackoff } = needs.find((need) => need.children) ?? needs[0] ?? {};
-  if (isBackoff) return `retrying step ${JSON.stringify(step)}`;
-  if (!children) return `sleeping in ${JSON.stringify(step)}`;
-  return `waiting for ${children} ${children === 1 ? "child" : "children"} of ${JSON.stringify(step)}`;
-}
-
-/**
- * Lists the awaited signals for a park's reason. The broker parses the names as JSON, so those that do not fit are left
- * out whole, and counted.
- */
-function signalsReason(names: Iterable<string>): string {
-  let text = "waiting for signal ";
-  let separator = "";
-  let omitted = 0;
-  for (const name of names) {
-    const longer = text + separator + JSON.stringify(name);
-    if (new TextEncoder().encode(longer).length <= REASON_LEN) {
-      text = longer;
-      separator = " or ";
-    } else omitted++;
-  }
-  return omitted ? `${text}${separator}${omitted} more` : text;
 }
 
 function least(numbers: (number | undefined)[]): number | undefined {

@@ -20,10 +20,12 @@ const CALLEE_LEN_MAX = 100;
 
 // The repetitions in these patterns are bounded, because a bundle may have megabytes in one string.
 const LITERAL = /"(?:[^"\\\n]|\\.){0,999}"|'(?:[^'\\\n]|\\.){0,999}'|`[^`\n]{0,999}`/.source;
-const STEP = /\.step(?:<[^()]{0,999}>)?\(\s*/.source;
-/** A call of `step` with the beginning of its first argument. */
+/** Other objects have a method `ask` too, whose first argument may be a prompt. */
+const METHOD = /(?:\.step|\b(?:ctx\d*|context|currentTask\(\)[!?]?)\.ask)/.source;
+const STEP = METHOD + /(?:<[^()]{0,999}>)?\(\s*/.source;
+/** A call of `step` or `ask` with the beginning of its first argument. */
 const CALL = new RegExp(String.raw`${STEP}(${LITERAL}|[\w$.]+)\s*(,?)`, "g");
-const CHOICE = new RegExp(String.raw`\.step\([^,?;]{1,999}\?\s*(${LITERAL})\s*:\s*(${LITERAL})\s*,`, "g");
+const CHOICE = new RegExp(String.raw`${METHOD}\([^,?;]{1,999}\?\s*(${LITERAL})\s*:\s*(${LITERAL})\s*,`, "g");
 /**
  * Matches what follows a first argument `ctx`: a string literal in a call, or a parameter in a function's definition.
  */

@@ -4,6 +4,7 @@ import type { Parked } from "../errors.js";
 import type { Entries, Indexed, LogEntry, LogPage, NewStep, Refusal } from "../transport/wire.js";
 import { bytesOf, exceeds } from "../values/codec.js";
 import { valueLenMax } from "../values/sizes.js";
+import { questionIn, type RecordedQuestion } from "./questions.js";
 import { StepLog } from "./replay.js";
 import { ENTRIES_MAX, LOG_LEN_MAX } from "./usage.js";
 
@@ -17,6 +18,7 @@ export class SimulatedTask {
   retryBase = 0;
   /** The simulated time at which the task can run again, or `Infinity` while it waits without a timeout. */
   readyAt = 0;
+  onQuestion: ((question: RecordedQuestion) => void) | undefined;
   /** The number of log entries that are reserved for the confirmations of spawns and the outcomes of children. */
   #reserved = 0;
   #valuesLen = 0;
@@ -58,6 +60,8 @@ export class SimulatedTask {
       this.add({ ...step, kind: isSpawn ? "spawn" : "step", is_failure, attempt, ...children });
       this.#reserved += isSpawn ? 1 + spawn.messages.length : 0;
       this.recorded++;
+      const question = questionIn(step);
+      if (question) this.onQuestion?.(question);
       // Each new entry resets the task's retry count, except `failed`, after which the task fails permanently.
       if (step.tag !== "failed") this.retryBase = attempt - 1;
     }

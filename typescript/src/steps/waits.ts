@@ -6,6 +6,7 @@ import { bytesOf, convert, type DataType, decodeEntry, encode } from "../values/
 import { type Duration, millis } from "../values/duration.js";
 import { checkNames, type Optional } from "../values/options.js";
 import { type Call, throwIfCancelled } from "./call.js";
+import { isAnswer } from "./questions.js";
 import { fieldsOf, type WaitEnd } from "./replay.js";
 import { type CallTracker, checkName } from "./tracker.js";
 
@@ -34,11 +35,15 @@ export class Waits {
     });
   }
 
-  /** Waits for one of the signals `names`, and returns `pick(signal)`. On a timeout, returns the default if given. */
+  /**
+   * Waits for one of the signals `names`, and returns `pick(signal)`. On a timeout, returns the default if given. The
+   * wait is named after its signals, unless it has a `name`.
+   */
   wait<V>(
     names: readonly string[],
     options: WaitOptions<V> & { default?: unknown },
     pick: (signal: Signal<V>) => unknown,
+    name?: string,
   ): Promise<unknown> {
     checkNames(options, ["timeout", "default", "valueType"]);
     if (typeof names === "string" || !names.length) throw new TypeError("`waitAny` takes an array of signal names");
@@ -47,7 +52,7 @@ export class Waits {
     const ms = options.timeout === undefined ? undefined : millis(options.timeout);
     const { calls } = this;
     const { log } = calls.run;
-    return calls.named("wait", [...signals].sort(byCodePoints).join("|"), "", async (call) => {
+    return calls.named("wait", name ?? [...signals].sort(byCodePoints).join("|"), "", async (call) => {
       const found = log.find("wait", call.name);
       let end = found && (fieldsOf(found) as WaitEnd);
       // `ctx.race` picks its winner by when a wait's signal arrived or its timeout expired. A wait that older code
@@ -60,7 +65,9 @@ export class Waits {
         if ("default" in options) return options.default;
         throw calls.noteFailure(new WaitTimeout(call.name), "wait", call.name);
       }
-      const value = calls.typed("wait", call.name, log.signal(end.signal, end.number)?.value, options.valueType);
+      const signal = log.signal(end.signal, end.number);
+      const isUnreadable = signal && isAnswer(signal.name) && this.#misfitOf(signal, undefined) !== undefined;
+      const value = calls.typed("wait", call.name, isUnreadable ? undefined : signal?.value, options.valueType);
       return pick({ name: end.signal, value });
     });
   }
@@ -80,7 +87,8 @@ export class Waits {
       const end = await this.#awaitAnyValue(call, signals, ms);
       if (!("signal" in end)) return end;
       const signal = this.calls.run.log.signal(end.signal, end.number);
-      if (!signal) return end;
+      // A question gets only one answer, so it takes any.
+      if (!signal || isAnswer(signal.name)) return end;
       const misfit = this.#misfitOf(signal, type);
       if (misfit !== undefined) await this.#skip(signal, end.number, misfit);
       else if (!this.#isReplaced(signal, end.number, type)) return end;

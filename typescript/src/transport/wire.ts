@@ -211,6 +211,7 @@ export interface Task {
   key?: string;
   awaits?: string;
   signals?: string[];
+  questions?: { signal: string; text?: string }[];
   has_unnamed_signals?: boolean;
   duplicate_of?: string;
   task_name?: string;

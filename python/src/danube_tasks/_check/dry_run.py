@@ -1,14 +1,12 @@
 """Replays one task as its next delivery would, up to the first step that would run, and returns the problems found."""
 
-import re
-
 from .._current import CurrentTask
 from .._errors import InvalidPayload
 from .._middleware import Chain, handler_middleware
 from .._step_errors import ChildFailed, StepFailed, WaitTimeout
 from .._steps.branches import current_branch
 from .._steps.error_holds import can_be_fixed
-from .._steps.path import KINDS_WITH_EFFECTS
+from .._steps.path import KINDS_WITH_EFFECTS, unnumbered
 from .._steps.replay import Replay
 from .._transport.io import block, in_thread
 from .._worker import Worker
@@ -50,7 +48,7 @@ class _Observer:
     def misfit(self, tag: str, name: str, message: str) -> None:
         # An ill-typed signal is only a warning if the task is still parked, which shows that the deployed code skips it too.
         kind = Kind.WARNING if tag == "signal" and self._is_parked else Kind.MISFIT
-        self.misfits.append(Finding(kind, f"{_SUBJECTS[tag]} `{_unnumbered(name)}` does not fit its type", message))
+        self.misfits.append(Finding(kind, f"{_SUBJECTS[tag]} `{unnumbered(name)}` does not fit its type", message))
 
 
 class _DryRun:
@@ -140,13 +138,13 @@ class _DryRun:
         awaited = self._dropped_by_retry()
         for call_kind, name in unreached:
             kind = Kind.SKIPS if self._deploy.fails_on_skipped and name not in awaited else Kind.WARNING
-            reason = f"does not reach its recorded `{_unnumbered(log.path.describe(name))}`"
+            reason = f"does not reach its recorded `{unnumbered(log.path.describe(name))}`"
             warnings.append(Finding(kind, reason, _HOLDS_LATER if is_workflow and call_kind in KINDS_WITH_EFFECTS else ""))
         warnings += self._stranded_deferrals()
         # Changed step arguments may be harmless, as with an edited LLM prompt. But if they come from a reordered loop, the task
         # is put on hold once the loop reaches an item that it has already processed.
         for name in log.path.changed_arguments:
-            reason = f"calls `{_unnumbered(log.path.describe(name))}` with other arguments than it has recorded"
+            reason = f"calls `{unnumbered(log.path.describe(name))}` with other arguments than it has recorded"
             warnings.append(Finding(Kind.WARNING, reason))
         warnings += [Finding(Kind.WARNING, reason) for reason in log.path.patch_doubts()]
         # A step that may have been renamed is only a warning: the replay has stopped before it, and the task may never reach it.
@@ -165,7 +163,7 @@ class _DryRun:
         warnings = []
         for entry in self._task.entries:
             if entry.on and entry.topic not in self._ctx.deferral_queues and not self._deploy.serves(entry.topic):
-                reason = f"has deferred `{_unnumbered(entry.name)}` to {entry.topic}, which the checked code does not use"
+                reason = f"has deferred `{unnumbered(entry.name)}` to {entry.topic}, which the checked code does not use"
                 warnings.append(Finding(Kind.WARNING, reason, _OLD_QUEUE))
         return warnings
 
@@ -186,7 +184,7 @@ def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:
     obstacle = log.path.lasting_obstacle() if marks or log.needs else None
     for unused in (*map(log.path.next_unused, marks), obstacle):
         if unused:
-            return f"would continue, but has not reached its recorded `{_unnumbered(log.path.describe(unused.name))}`"
+            return f"would continue, but has not reached its recorded `{unnumbered(log.path.describe(unused.name))}`"
     return None
 
 
@@ -194,7 +192,3 @@ def _is_recorded(error: BaseException | None) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_recorded, error.exceptions))
     return isinstance(error, _RECORDED_ERRORS)
-
-
-def _unnumbered(name: str) -> str:
-    return re.sub(r"#\d+$", "", name)

@@ -15,7 +15,7 @@ from .._task_id import Expected
 from .._task_name import NO_SESSIONS
 from .._transport.io import is_blocking, log, on_io
 from .._values.sorted_sets import with_sorted_sets
-from .._wire import Settle, Step
+from .._wire import Settle, Step, StepEntry
 from .._workers.outcome import Failure, Held, Parked, of_exception
 from .._workers.support import NO_WORKFLOWS
 from .branches import Branches, OpenCall
@@ -34,13 +34,14 @@ from .origins import Origin, Origins
 from .output_buffer import encode_chunk
 from .path import WITH_ACK, Call, has_written_name
 from .policy import StepPolicy
+from .questions import is_answer
 from .race import Races
 from .replay import Need, SignalKey
 from .store import StepStore
 from .strict import INTERRUPTED, INTERRUPTED_MESSAGE, START_VALUE
 from .tries import Tries
 from .values import Trial
-from .waits import Waits, timeout_of
+from .waits import Waits, misfit_of, timeout_of
 
 WITH_ACK_LEN_MAX = 2 << 20
 NO_DEFAULT: Any = type("NoDefault", (), {"__repr__": lambda self: "<no default>"})()
@@ -99,6 +100,10 @@ class Steps:
     @property
     def has_try_ended(self) -> bool:
         return self._tries.has_ended
+
+    @property
+    def is_dry_run(self) -> bool:
+        return self._store.dry_run is not None
 
     def mark(self) -> int:
         """Returns the calling branch's position in the step log, so that another asyncio task can run a step from there."""
@@ -236,12 +241,17 @@ class Steps:
             await self._branches.until(lambda: self._replay.need_of_sleep(call.name))
             await self._races.take_turn(call, await self._branches.end_of_sleep(call.name))
 
-    async def wait(self, signals: Sequence[str], timeout_ms: int | None, kind: Any, may_time_out: bool) -> Signal | None:
-        """Waits for any of the signals. After a timeout, returns None if `may_time_out`, and else raises `WaitTimeout`."""
+    async def wait(
+        self, signals: Sequence[str], timeout_ms: int | None, kind: Any, may_time_out: bool, unique_name: str = ""
+    ) -> Signal | None:
+        """Waits for any of the signals. After a timeout, returns None if `may_time_out`, and else raises `WaitTimeout`.
+
+        The wait is named after its signals, unless it has a `unique_name`, which no other branch can use.
+        """
         for signal in signals:
             check_name(signal)
-        name = "|".join(sorted(signals))
-        async with self._open("wait", name):
+        name = unique_name or "|".join(sorted(signals))
+        async with self._open("wait", name, is_exclusive=not unique_name):
             call = await self._ask("wait", name)
             found = self._replay.find("wait", call.name)
             ended = json.loads(found.value) if found else {}
@@ -268,6 +278,8 @@ class Steps:
                 raise
         if "signal" in ended:
             entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
+            if is_answer(entry.name) and misfit_of(entry, Any):
+                entry = StepEntry(name=entry.name)
             value = self._decoded(call, entry, kind, f'the signal for "{call.name}" does not fit its type')
             return Signal(entry.name, value if kind is Any else self.ordered(value))
         if may_time_out:

@@ -1,12 +1,19 @@
 """Warns before a side effect if a workflow's code may have changed, but the evidence is too weak to put its task on hold."""
 
+from .fingerprint import has_target
 from .late import LateBranches
 from .path import KINDS_WITH_EFFECTS, WITH_ACK, Call, unnumbered
+from .questions import TARGET
 from .replay import Replay
 
 
 def _skip_of(name: str) -> str:
     return f"and has skipped its recorded `{name}`; if that is the same call, it runs twice"
+
+
+def _is_of_question(call: Call) -> bool:
+    """Returns whether a step records a question, which has no effect, or runs `notify`, whose key derives from that record."""
+    return call.is_part_of_question or has_target(call.stored_fingerprint, TARGET)
 
 
 class Doubts:
@@ -72,7 +79,7 @@ class Doubts:
         return f"and no longer has {rename.old}; if a delivery was interrupted in that step, it runs again with another key"
 
     def _lost_attempt(self, call: Call) -> str | None:
-        if self._has_run_step or call.kind != "step":
+        if self._has_run_step or call.kind != "step" or _is_of_question(call):
             return None
         self._has_run_step = True
         # Warn of an interrupted delivery only with a real broker, because tests interrupt the handler after every step.

@@ -81,6 +81,10 @@ def has_other_target(one: str, other: str) -> bool:
     return bool(first and second) and first != second
 
 
+def has_target(fingerprint: str, target: str) -> bool:
+    return _without_arguments(target) in fingerprint
+
+
 def _target_in(fingerprint: str) -> str:
     return fingerprint.partition("@")[2].partition(":")[0]
 

@@ -24,6 +24,7 @@ from .exchanges import Exchanges
 from .fingerprint import Signature, has_other_target, hash_in, is_alike, is_of_agent, is_reordered, signature_of
 from .frontier import Frontier
 from .patches import Patches, place_before
+from .questions import SIGNAL_PATTERN, Questions
 from .recorded import Recorded
 from .renames import Rename, Renames
 from .strict import Start
@@ -48,7 +49,8 @@ _REPLACEABLE = {
 }
 # When a step's arguments have changed, they are compared with at most this many recorded steps of the same name.
 _COMPARED_MAX = 200
-_USE_NUMBER = re.compile(r"#\d+$")
+# What tells the uses of a name apart: a number, or for the wait of a question its signal.
+_USE_NUMBER = re.compile(rf"(#\d+|/{SIGNAL_PATTERN})$")
 _UNFIT_STATE = "would fail with InvalidPayload, because the data from its previous task no longer fits its type"
 
 
@@ -81,6 +83,7 @@ class Call:
     """The full argument fingerprint to store in the step log. `fingerprint` is only the hash used to match recorded calls."""
     was_reached_before: bool = False
     """Whether every result before this call was replayed, which means that an earlier delivery also got as far as this call."""
+    is_part_of_question: bool = False
 
     @property
     def follows_interruption(self) -> bool:
@@ -88,8 +91,8 @@ class Call:
 
 
 def has_written_name(call: Call) -> bool:
-    """Returns whether the call is a step whose name comes from the application, and not from the agent adapter."""
-    return call.kind == "step" and not is_of_agent(call.stored_fingerprint)
+    """Returns whether the call is a step whose name comes from the application, and not from a library."""
+    return call.kind == "step" and not (call.is_part_of_question or is_of_agent(call.stored_fingerprint))
 
 
 class _ChangedAfterPatch(NamedTuple):
@@ -135,6 +138,7 @@ class Path:
         self.renames = Renames()
         self.frontier = Frontier()
         self.patches = Patches()
+        self.questions = Questions()
         self._first_failure = math.inf
         self._recorded: dict[tuple[str, str], Recorded] = {}
         self._asked: dict[tuple[str, str], Call] = {}
@@ -177,6 +181,7 @@ class Path:
             self._first_failure = min(self._first_failure, entry.index)
         if entry.tag == "patch":
             self.patches.add(entry)
+        self.questions.add(entry)
         if (kind := _kind_of(entry)) is None:
             return
         if entry.position:
@@ -215,6 +220,11 @@ class Path:
         fingerprint = self._recorded_hash(kind, name, stored_fingerprint)
         call = self._asked[kind, name] = Call(kind, name, mark, fingerprint, stored_fingerprint=stored_fingerprint)
         call.was_reached_before = self.frontier.was_reached_before
+        if question := self.questions.link(kind, name):
+            call.is_part_of_question = True
+            # The new parts of a question that was accepted, or is asked again after a retry, have no place in the recorded order.
+            asked = self._recorded["step", question.step]
+            call.is_inserted = (asked.is_inserted or asked.has_marker) and not self.has_entries(call)
         if is_of_agent(stored_fingerprint):
             self._known_runs.add(stored_fingerprint)
         if recorded := self._recorded.get((kind, name)):
@@ -397,7 +407,7 @@ class Path:
             reason = f"would replay `{self._shown(step)}` with another function, and no longer asks for the patch `{patch}`"
             if self.patches.is_unasked(patch) and step.first >= self._accepted.get(reason, 0):
                 return reason
-        for reason, newest in self._changed_strict.items():
+        for reason, newest in (*self._changed_strict.items(), *self.questions.changes.items()):
             if newest >= self._accepted.get(reason, 0):
                 return reason
         return None
@@ -492,7 +502,7 @@ class Path:
             # entry.
             begun = self._recorded[call.kind, call.name]
             return None if begun.has_marker else self.next_unused(begun.last)
-        if not (self._unused or self._doubtful):
+        if not (self._unused or self._doubtful) or (call.is_part_of_question and call.is_inserted):
             return None
         accepted = None
         for skipped in self._obstacles_to(call):

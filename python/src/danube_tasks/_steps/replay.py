@@ -5,19 +5,20 @@ import math
 import sys
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from .._step_types import Child
 from .._workers.outcome import Parked, StepWait
+from .park_reasons import reason_of
 from .path import Path
+from .questions import is_answer
 from .race_results import RaceResults
 from .skipped_signals import SkippedSignals
 from .usage import LOG_ENTRIES, Usage
 
 CHILDREN_PER_ENTRY_MAX = 1_000
-_REASON_LEN = 1_000
 
 
 class Need(NamedTuple):
@@ -220,7 +221,10 @@ class Replay:
     def key_name(self, name: str) -> str:
         """Returns the text from which a step's idempotency key derives. An operator's retry may have added a salt."""
         entry = self.find("key", name)
-        return f"{name}\n{json.loads(entry.value)['salt']}" if entry else name
+        salted = f"{name}\n{json.loads(entry.value)['salt']}" if entry else name
+        # A question that is asked again has another signal, which a provider must not drop as a repeat.
+        question = self.path.questions.notified_by(name)
+        return f"{salted}\n{question.signal}" if question else salted
 
     def end_of(self, tag: str, name: str) -> Moment:
         """Returns an entry's place in the order of the step log, or the start of the log if there is no such entry."""
@@ -298,9 +302,11 @@ class Replay:
         return [signal for number, signal in later if not self.skips.has(signal, number)]
 
     def signals_except(self, keys: set[SignalKey]) -> list[Any]:
-        """Returns the signals that are not in `keys`, in the order of their arrival and without duplicates."""
+        """Returns the signals that are not in `keys`, in the order of their arrival, without duplicates and answers."""
         others = []
         for name, signals in self._signals.items():
+            if is_answer(name):
+                continue
             others += [signal for number, signal in enumerate(signals, 1) if SignalKey(name, number) not in keys]
         return sorted(others, key=lambda signal: signal.position)
 
@@ -322,7 +328,7 @@ class Replay:
         self.needs = needs
         timeout_ms = min((need.wake_in_ms for need in needs if need.wake_in_ms), default=0)
         outcomes = min((need.children for need in needs if need.children), default=0)
-        return Parked(_reason(needs), timeout_ms, b"", wait=StepWait(self.seen, outcomes))
+        return Parked(reason_of(needs, self.path.questions.by_signal), timeout_ms, b"", wait=StepWait(self.seen, outcomes))
 
     def _spawn_of(self, entry: str) -> str:
         """Returns the name that the handler has given a spawn, without the suffix `/2` of a large fan-out's further entries."""
@@ -347,29 +353,3 @@ class Replay:
         while self._takers.get(key := SignalKey(name, self._skipped[name] + 1)):
             self._skipped[name] += 1
         return key if key.number <= len(self._signals.get(name, ())) else None
-
-
-def _reason(needs: Sequence[Need]) -> str:
-    if signals := dict.fromkeys(name for need in needs for name in need.signals):
-        return _listed("waiting for signal ", signals)
-    if joins := [need for need in needs if need.children]:
-        count = sum(need.children for need in joins if need.step == joins[0].step)
-        return _listed(f"waiting for {count} {'child' if count == 1 else 'children'} of ", [joins[0].step])
-    first = min(needs, key=lambda need: need.wake_in_ms)
-    return _listed("retrying step " if first.is_backoff else "sleeping in ", [first.step])
-
-
-def _listed(beginning: str, names: Iterable[str]) -> str:
-    """Appends quoted names to the text that says why a task is parked.
-
-    Names that do not fit are replaced by a count, and not truncated, because the broker parses them as JSON.
-    """
-    text, separator = beginning, ""
-    omitted = 0
-    for name in names:
-        longer = text + separator + json.dumps(name, ensure_ascii=False)
-        if len(longer.encode()) <= _REASON_LEN:
-            text, separator = longer, " or "
-        else:
-            omitted += 1
-    return f"{text}{separator}{omitted} more" if omitted else text

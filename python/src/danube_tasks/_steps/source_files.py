@@ -13,7 +13,9 @@ from typing import Any, NamedTuple
 
 from .source_parser import parse
 
-_MAY_HAVE_STEPS = re.compile(r"\.step\(")
+_MAY_HAVE_STEPS = re.compile(r"\.(step|ask)\(")
+# Other objects have a method `ask` too, whose first argument may be a prompt.
+_CONTEXT = re.compile(r"ctx\d*|context|current_task")
 _MAY_CALL_HELPER = re.compile(r"""\(\s*ctx\s*,\s*f?["']""")
 _INSTALLED = re.compile(r"(site|dist)-packages")
 _CACHED_MAX = 4_096
@@ -30,7 +32,7 @@ class Contents:
 
     def __init__(self, text: str, package: str) -> None:
         self.steps: list[ast.expr] = []
-        """The first argument of each `.step(...)`."""
+        """The first argument of each `.step(...)` and `ctx.ask(...)`."""
         self.helpers: set[str] = set()
         """The names of helper functions such as `helper(ctx, name)`, which use `name` as the name of a step."""
         self.calls: list[tuple[str, ast.expr]] = []
@@ -46,7 +48,7 @@ class Contents:
         match node:
             case ast.Name() | ast.Constant():
                 return
-            case ast.Call(ast.Attribute(attr="step"), [name, _, *_]):
+            case ast.Call(ast.Attribute(owner, method), [name, *_]) if _names_step(node, owner, method):
                 self.steps.append(name)
                 used = {part.id for part in ast.walk(name) if isinstance(part, ast.Name)}
                 self.helpers.update(helper for parameter, helper in helpers_by_parameter.items() if parameter in used)
@@ -69,6 +71,13 @@ class Contents:
                     self.imports += [(alias.asname or alias.name, f"{origin}.{alias.name}") for alias in aliases]
         for child in ast.iter_child_nodes(node):
             self._visit(child, prefix, helpers_by_parameter)
+
+
+def _names_step(call: ast.Call, owner: ast.expr, method: str) -> bool:
+    if method != "ask":
+        return method == "step" and len(call.args) > 1
+    context = owner.func if isinstance(owner, ast.Call) else owner
+    return _CONTEXT.fullmatch(dotted_name(context).rpartition(".")[2]) is not None
 
 
 class Source:

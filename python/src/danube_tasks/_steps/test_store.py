@@ -16,7 +16,9 @@ from .._values.versions import SchemaChoice
 from .._wire import ReadStepsResponse, StepEntry
 from .._workers.outcome import Parked, StepWait
 from .log import entry_for
+from .questions import is_answer, question_in
 from .store import DryRun
+from .test_answers import Answer, Answers
 from .usage import LOG_ENTRIES, LOG_LEN
 
 # How many ids of consumed signals a successor task inherits, to drop their duplicates.
@@ -50,6 +52,7 @@ class MemoryStore:
         self.unstarted: list[Spawned] = []
         self.deferred: list[Any] = []
         self.on_spawn: Callable[[Any], None] | None = None
+        self._answers = Answers()
         # The test's thread and the I/O thread both append.
         self._lock = threading.Lock()
         # Signals and child outcomes that are due at a later simulated time, as a heap by time and then insertion order.
@@ -80,13 +83,15 @@ class MemoryStore:
         self.began = earlier.began
         self.now = earlier.now
         self.deferred = list(earlier.deferred)
+        self._answers.waiting = [answer._replace(entry=copy.copy(answer.entry)) for answer in earlier._answers.waiting]
         for signal in signals:
-            self._add(copy.copy(signal))
+            if not is_answer(signal.name):
+                self._add(copy.copy(signal))
         received = [(entry.name, entry.id) for entry in earlier.entries if entry.kind == "signal" and entry.id]
         waiting = {(signal.name, signal.id) for signal in signals}
         self._taken_ids = [*earlier._taken_ids, *(key for key in received if key not in waiting)][-_TAKEN_IDS:]
         for at, _, entry in sorted(earlier._upcoming):
-            if entry.kind == "signal":
+            if entry.kind == "signal" and not is_answer(entry.name):
                 self.arrive(copy.copy(entry), at)
 
     async def append(self, settle: Any) -> Refusal | None:
@@ -125,6 +130,11 @@ class MemoryStore:
         else:
             heapq.heappush(self._upcoming, (at, next(self._order), entry))
 
+    def answer(self, answer: Answer) -> None:
+        """Sends an answer at its time, or once its question has been asked."""
+        if ready := self._answers.add(answer, self.entries):
+            self.arrive(ready.entry, ready.at)
+
     def resume(self, parked: Parked, wait: StepWait) -> bool:
         """Advances the simulated clock until the parked task can resume. Returns False if it never can."""
         deadline = self.now + parked.timeout_ms if parked.timeout_ms else None
@@ -145,6 +155,8 @@ class MemoryStore:
         entry = entry_for(step)
         entry.attempt, self.retry_base = self.attempt, self.attempt - 1
         self._add(entry)
+        if (question := question_in(entry)) and (answer := self._answers.match(question)):
+            self.arrive(answer.entry, answer.at)
         if step.tag == "spawn" and self.on_spawn:
             self.on_spawn(step.spawn)
         if step.spawn.on:

@@ -12,6 +12,7 @@ from .branches import Branches
 from .entries import failure_step, json_step
 from .log import StepLog
 from .path import Call
+from .questions import is_answer
 from .replay import Need, SignalKey
 from .store import StepStore
 
@@ -37,8 +38,11 @@ class Waits:
         return ended
 
     async def _takes(self, key: SignalKey, kind: Any) -> bool:
+        # A question gets only one answer, so it takes any.
+        if is_answer(key.name):
+            return True
         signal = self._replay.signal(key)
-        if error := _misfit_of(signal, kind):
+        if error := misfit_of(signal, kind):
             if self._store.dry_run:
                 self._store.dry_run.misfit("signal", key.name, str(error))
             log.warning('task %s skips a signal "%s" that does not fit its type: %s', self._task, key.name, error)
@@ -51,7 +55,7 @@ class Waits:
             return True
         with self._log.lock:
             later = self._replay.corrections_of(key)
-        if any(_misfit_of(correction, kind) is None for correction in later):
+        if any(misfit_of(correction, kind) is None for correction in later):
             log.warning('task %s skips a signal "%s" again, although it fits now: a later one replaces it', self._task, key.name)
             return False
         log.warning('task %s takes a signal "%s" that it has skipped before, since it fits its type now', self._task, key.name)
@@ -85,7 +89,7 @@ class Waits:
         await self._branches.restart_if_testing(step.name)
 
 
-def _misfit_of(signal: Any, kind: Any) -> InvalidPayload | None:
+def misfit_of(signal: Any, kind: Any) -> InvalidPayload | None:
     try:
         decode_value(signal.value, signal.content_type, kind)
     except InvalidPayload as error:
