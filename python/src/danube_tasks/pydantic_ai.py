@@ -43,6 +43,7 @@ from ._steps.agents.approvals import Request
 from ._steps.agents.arguments import without_generated
 from ._steps.agents.backend import StepBackend
 from ._steps.agents.runs import AgentSteps, Position, is_in_step
+from ._steps.agents.tool_questions import ToolQuestion
 from ._transport.io import log
 from ._values.duration import Duration, millis
 from ._workers.outcome import Parked
@@ -91,14 +92,14 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
     ) -> None:
         """With `stream`, `agent.run` also streams the model's text to the task's output.
 
-        With `approval_timeout`, a tool call that needs approval waits that long for a signal. The other options are those of
-        every durable engine of Pydantic AI."""
+        With `approval_timeout`, a tool call that needs approval asks a question like `ctx.ask`, and waits that long. The other
+        options are those of every durable engine of Pydantic AI."""
         if missing := [hook for hook in _PRIVATE_HOOKS if not hasattr(BaseDurabilityCapability, hook)]:
             advice = "upgrade danube-tasks, or install an earlier Pydantic AI"
             raise ImportError(f"this version of Pydantic AI lacks `{missing[0]}`, which DanubeDurability needs; {advice}")
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
         self._streams = stream
-        self._approval_timeout = None if approval_timeout is None else timedelta(milliseconds=millis(approval_timeout))
+        self._approval_timeout_ms = None if approval_timeout is None else millis(approval_timeout)
 
     @property
     def in_durable_context(self) -> bool:
@@ -189,7 +190,7 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
         self, ctx: RunContext[AgentDepsT], *, requests: DeferredToolRequests
     ) -> DeferredToolResults | None:
         steps = AgentSteps.here()
-        if not (steps and requests.approvals) or self._approval_timeout is None:
+        if not (steps and requests.approvals) or self._approval_timeout_ms is None:
             return None
         decisions = await asyncio.gather(*(self._approval(steps, ctx, requests, call) for call in requests.approvals))
         ids = [call.tool_call_id for call in requests.approvals]
@@ -198,19 +199,12 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
     async def _approval(
         self, steps: AgentSteps, ctx: RunContext[AgentDepsT], requests: DeferredToolRequests, call: ToolCallPart
     ) -> bool | ToolDenied:
-        # Each tool call waits for a signal with its own name, so that a duplicate approval cannot approve the next call.
-        signal = steps.take(steps.name(ctx.run_id, ctx.run_step, f"approve {call.tool_name}", call.tool_call_id))
+        name = steps.take(steps.name(ctx.run_id, ctx.run_step, f"approve {call.tool_name}", call.tool_call_id))
         arguments = requests.validated_args.get(call.tool_call_id) or call.args_as_dict()
-        question = {"signal": signal, "tool": call.tool_name, "args": arguments}
-        name = f"{signal}/ask"
-
-        async def ask() -> dict[str, Any]:
-            await _emit(question)
-            return question
-
-        asked = await steps.step(ctx.run_id, name, ask)
-        _note_request(steps, ctx, call, name, asked["args"], arguments)
-        answer = await steps.task.wait(signal, timeout=self._approval_timeout, default="No approval has arrived in time.")
+        question = ToolQuestion(steps, ctx.run_id, name)
+        shown = await question.ask(call, arguments, _emit)
+        _note_request(steps, ctx, call, question.announcement, shown, arguments)
+        answer = await question.await_answer(self._approval_timeout_ms, default="No approval has arrived in time.")
         return ToolDenied(answer) if isinstance(answer, str) and answer else answer is True
 
     def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT]:
@@ -244,7 +238,7 @@ class _ArgumentRecorder(AbstractCapability[Any]):
 
 
 def _note_request(steps: AgentSteps, ctx: RunContext[Any], call: ToolCallPart, question: str, shown: Any, current: Any) -> None:
-    request = Request(ctx.run_id, question, call, without_generated(ctx, call, shown, current), current)
+    request = Request(ctx.run_id, question, call, without_generated(ctx, call, shown, current), current, shown)
     with steps.approvals() as approvals:
         approvals.add(request)
 
@@ -256,7 +250,7 @@ class _SignalWaiter(ExternalEventWaiter):
         self._steps, self._run_id = steps, run_id
 
     async def wait(self, name: str, *, ask: Callable[[str], Awaitable[JsonValue]], timeout: timedelta | None) -> JsonValue:
-        signal = self._steps.take(self._steps.name(self._run_id, name))
+        signal = self._steps.take_token(self._run_id, name)
         answer: JsonValue = await self._steps.step(self._run_id, f"{signal}/ask", lambda: ask(signal))
         try:
             return await self._steps.task.wait(signal, timeout=timeout) if answer is None else answer

@@ -14,6 +14,7 @@ class Request:
     """A tool call that needs approval.
 
     `shown` has the arguments that were recorded for the approver in the step `question`, and `current` those of this delivery.
+    `recorded` is `shown` with its generated values, which are not compared.
     """
 
     run_id: str | None
@@ -21,6 +22,7 @@ class Request:
     call: ToolCallPart
     shown: Any
     current: Any
+    recorded: Any
     is_decided: bool = False
 
     @property
@@ -46,15 +48,17 @@ class Approvals:
         of_other_runs = [other for other in self._by_call.get(call_id, []) if other.run_id != request.run_id]
         self._by_call[call_id] = [*of_other_runs, request]
 
+    def find(self, run_id: str | None, call_id: str) -> Request | None:
+        return next((request for request in self._by_call.get(call_id, []) if request.run_id == run_id), None)
+
     def decide(self, run_id: str | None, call_id: str) -> Request | None:
         """Marks the approval request of a tool call as decided, when the call is made or denied, and returns it.
 
         The request may be from another agent run, since a run can carry out the calls with which an earlier one has ended.
         """
         requests = self._by_call.get(call_id, [])
-        own = (request for request in requests if request.run_id == run_id)
         undecided = (request for request in reversed(requests) if not request.is_decided)
-        if found := next(own, None) or next(undecided, None):
+        if found := self.find(run_id, call_id) or next(undecided, None):
             found.is_decided = True
         return found
 

@@ -13,7 +13,7 @@ from typing import Any
 from pydantic_ai.messages import UserPromptPart
 from pydantic_core import to_json
 
-# The longest generated step name, in bytes. Suffixes such as `#2`, `/ask` and `/args` still fit the limit on step names.
+# The longest generated step name, in bytes. Suffixes such as `#2`, `/question` and `/args` still fit the limit on step names.
 _NAME_LEN = 160
 # The longest agent run name, in bytes, that leaves space for the operation's name in a truncated step name.
 _RUN_LEN = 128
@@ -22,7 +22,7 @@ _STEP_NAME = re.compile(r"(?P<run>(?P<agent>.+?)(?::[0-9a-f]{12})?(?:#\d+)?)/(?:
 
 RESPONSE = re.compile(r"(?P<request>.+)/model(?:#\d+)?", re.DOTALL)
 TOOL_CALL = re.compile(
-    r"(?P<request>.+?)/(?P<action>tool|approve) (?P<tool>[^/]*)/?(?P<id>.*?)(?:/args)?(?:#\d+)?(?:/ask)?", re.DOTALL
+    r"(?P<request>.+?)/(?P<action>tool|approve) (?P<tool>[^/]*)/?(?P<id>.*?)(?:/args)?(?:#\d+)?(?:/ask|/question)?", re.DOTALL
 )
 
 ANY_PROMPT = "any"

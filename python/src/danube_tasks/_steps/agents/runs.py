@@ -19,6 +19,7 @@ from ..._context import Context
 from ..._current import current_task
 from ..._errors import LeaseLost, PermanentError
 from ..._step_errors import StepFailed
+from ..._task_name import FIRST_TASK_ATTRIBUTE
 from ..._transport.io import log
 from ..._workers.outcome import mark_permanent
 from ..branches import Branches, current_branch
@@ -186,6 +187,22 @@ class AgentSteps:
 
         with self._steps.log.lock:
             return self._steps.nodes.name("agent", name, "", take_free).name
+
+    @property
+    def is_in_session(self) -> bool:
+        """Whether the task has a name or a predecessor, so that it may have signals that were meant for another task."""
+        return self.task.task_name is not None or FIRST_TASK_ATTRIBUTE in self.task.attributes
+
+    def has_entries(self, step: str) -> bool:
+        return any(self._steps.log.replay.find(tag, step) for tag in ("step", "try", "again"))
+
+    def take_token(self, run_id: str | None, event: str) -> str:
+        """Returns the name of the signal for an external event. In a session, it differs from that of any other task."""
+        shared = self.name(run_id, event)
+        # Release 0.3.0 has handed out the shared name in sessions too.
+        if not self.is_in_session or self.has_entries(f"{shared}/ask"):
+            return self.take(shared)
+        return self.take(self.name(run_id, event, self._id_suffix))
 
     async def step(
         self,
