@@ -118,7 +118,7 @@ class Research(unittest.TestCase):
         self.inspect("approval")
 
         # The delivery that is to be killed gets a short lease, so that its successor need not wait.
-        self.worker.wait_until(lambda: "approval" in self.client.get(task).detail)
+        self.worker.wait_until(lambda: self.client.get(task).questions)
         self.set_lease(2_000)
         self.press("Approve")
         expect(self.part("report")).to_have_text(THREE_WORDS, timeout=WAIT_MS)
@@ -144,7 +144,8 @@ class Research(unittest.TestCase):
         self.press("Decline")
         self.expect_status("Finished, with no report to show")
         unclear = self.client.submit("research", SUBJECT)
-        self.client.signal(unclear, "approval", "no")
+        self.worker.wait_until(lambda: self.client.get(unclear).questions)
+        self.client.signal(unclear, self.client.get(unclear).questions[0].signal, "perhaps")
         self.assertEqual([self.client.result(task, timeout=TIMEOUT_S) for task in (declined, unclear)], [None, None])
         self.assertEqual(self.calls().count("report"), reports)
 

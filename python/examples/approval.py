@@ -1,9 +1,10 @@
-"""A LangGraph run as a task. Where the graph calls `interrupt` the task waits for a signal, and holds no worker until then.
+"""A LangGraph run as a task. Where the graph calls `interrupt` the task asks a person, and holds no worker until then.
 
 The graph runs from its start on each delivery, and its nodes get the recorded values of their steps. Needs `pip install langgraph`.
 """
 
 import asyncio
+from functools import partial
 from typing import TypedDict
 
 from langgraph.checkpoint.memory import InMemorySaver
@@ -28,7 +29,7 @@ def estimate(order: int) -> int:
 async def assess(state: Refund) -> Refund:
     # After the `interrupt`, LangGraph runs this node again. In a workflow, the step then returns the same amount.
     amount = await current_task().step("assess", estimate, state["order"])
-    answer = interrupt({"signal": "approval", "text": f"refund {amount} EUR for order {state['order']}?"})
+    answer = interrupt({"name": "approval", "text": f"refund {amount} EUR for order {state['order']}?"})
     return {"amount": amount, "approved": answer is True}
 
 
@@ -40,17 +41,20 @@ async def pay(state: Refund) -> Refund:
 GRAPH = StateGraph(Refund).add_sequence([assess, pay]).add_edge(START, "assess")
 
 
+def notify(text: str, signal: str) -> None:
+    print("a person is asked:", text)
+
+
 @workflow("refunds", concurrency=4)
 async def refund(ctx: Context) -> None:
     graph, config = GRAPH.compile(checkpointer=InMemorySaver()), {"configurable": {"thread_id": ctx.id}}
     state = await graph.ainvoke(ctx.data, config)
     while questions := state.get("__interrupt__"):
-        # Parallel nodes interrupt in any order, so each names a signal of its own.
+        # Parallel nodes interrupt in any order, so each names a question of its own.
         answers = {}
-        for question in sorted(questions, key=lambda question: question.value["signal"]):
-            signal = question.value["signal"]
-            await ctx.step(f"ask {signal}", print, "a person is asked:", question.value["text"])
-            answers[question.id] = await ctx.wait(signal, timeout="3d", default=False)
+        for question in sorted(questions, key=lambda question: question.value["name"]):
+            name, text = question.value["name"], question.value["text"]
+            answers[question.id] = await ctx.ask(name, text, notify=partial(notify, text), timeout="3d", default=False)
         state = await graph.ainvoke(Command(resume=answers), config)
 
 
@@ -64,10 +68,11 @@ async def main() -> None:
     async with local_broker() as broker, Client(broker.url) as client:
         task = await client.submit("refunds", {"order": 7})
         await work_until(client, task, "parked")
+        (question,) = (await client.get(task)).questions
         print("the worker is gone, and the broker crashes")
         await broker.kill()
         await broker.start()
-        await client.signal(task, "approval", True)
+        await client.signal(task, question.signal, True)
         await work_until(client, task, "done")
 
 

@@ -1,4 +1,7 @@
-"""An order with a payment and its compensation. The first order ships, the second is out of stock, the third is cancelled."""
+"""An order with a payment and its compensation.
+
+The first order ships. The second needs an approval, and is then out of stock. The third is cancelled.
+"""
 
 import asyncio
 from dataclasses import dataclass
@@ -53,6 +56,11 @@ def pack(order: Order) -> None:
         raise PermanentError("out of stock")
 
 
+def mail_manager(signal: str) -> None:
+    """A real mail would link to a page that answers with this signal. The console can answer too."""
+    print("the manager has mail")
+
+
 @worker("refunds", retries=20)
 async def refund(ctx: Context[Order]) -> None:
     print(f"order {ctx.data.number}: refunded {provider.void(ctx.data)} EUR")
@@ -61,12 +69,24 @@ async def refund(ctx: Context[Order]) -> None:
 # A bug in this handler holds the order until a deploy fixes it. Failing would refund an order that may have shipped.
 @workflow("orders", on_error="hold")
 async def fulfil(ctx: Context[Order]) -> str:
-    # This comes first, because a charge that fails or is interrupted may still have taken the money.
+    if ctx.data.euros > 500:
+        # The answer counts only for this question, however often or late it is sent.
+        question = f"Charge {ctx.data.euros} EUR for a {ctx.data.item}?"
+        if not await ctx.ask("large order", question, notify=mail_manager, timeout="3d", default=False):
+            return "declined"
+    # This precedes the charge, because one that fails or is interrupted may still have taken the money.
     await ctx.defer("refund", refund, ctx.data, on=("failed", "cancelled"))
     receipt = await ctx.step("charge", charge, ctx, ctx.data)
     await ctx.step("pack", pack, ctx.data)
     parcel = await ctx.wait("shipped", timeout="14d")
     return f"{receipt}, {parcel}"
+
+
+async def approve(client: Client, task: str) -> None:
+    while not (questions := (await client.get(task)).questions):
+        await asyncio.sleep(0.05)
+    print("the manager approves:", questions[0].text)
+    await client.signal(task, questions[0].signal, True)
 
 
 async def wait_for_refund(order: int) -> None:
@@ -81,6 +101,7 @@ async def main() -> None:
         print("order 1:", await client.result(task))
 
         task = await client.submit(fulfil, Order(2, "steamboat", 900))
+        await approve(client, task)
         try:
             await client.result(task)
         except TaskFailed:

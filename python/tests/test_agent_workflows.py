@@ -345,8 +345,8 @@ class LangGraph(unittest.TestCase):
                 "print": lambda *words, to=lines: to.append(words[-1]),
             }
             ctx = TestContext({"order": 7})
-            ctx.signal("approval", True, after="1d")
+            ctx.answer_question("approval", True, after="1d")
             with patch.dict(example["assess"].__globals__, fakes):
                 ctx.run_sync(example["refund"], replay=replay)
             self.assertEqual(lines, ["refund 100 EUR for order 7?", "paid 100 EUR"])
-            self.assertEqual(names(ctx), ["assess", "ask approval", "pay"])
+            self.assertEqual(names(ctx), ["assess", "approval", "approval/notify", "pay"])

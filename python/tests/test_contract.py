@@ -30,9 +30,10 @@ class Examples(unittest.TestCase):
 
     def test_order(self):
         shipped = ["order 1: charged 12 EUR", "order 1: receipt-1, parcel 77"]
+        approved = ["the manager has mail", "the manager approves: Charge 900 EUR for a steamboat?"]
         failed = ["order 2: charged 900 EUR", "order 2: refunded 900 EUR"]
         cancelled = ["order 3: charged 40 EUR", "order 3: refunded 40 EUR"]
-        self.assertEqual(self.lines("order.py"), [*shipped, *failed, *cancelled, "paid: {1: 12}"])
+        self.assertEqual(self.lines("order.py"), [*shipped, *approved, *failed, *cancelled, "paid: {1: 12}"])
 
     def test_tool(self):
         failed = "request /default/water_level@1 failed: KeyError: 'Atlantis'"

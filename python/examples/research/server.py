@@ -44,8 +44,12 @@ def follow(request: dict[str, Any]) -> dict[str, str]:
 
 
 def answer(request: dict[str, Any]) -> dict[str, str]:
-    # All answers have one id, so the first one counts.
-    client.signal(task_of(request), "approval", request["approved"] is True, id="answer")
+    task = task_of(request)
+    signal = str(request["signal"])
+    if not signal.startswith("x-danube-ask-"):
+        raise ValueError("the signal does not belong to a question")
+    # The signal names the question that the page has shown, and the broker keeps only its first answer.
+    client.signal(task, signal, request["approved"] is True)
     return {}
 
 
