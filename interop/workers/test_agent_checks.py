@@ -29,6 +29,8 @@ def healthy_round() -> Round:
         by_agent("got", "last", "answer", "b"),
         by_agent("got", "last", "patched: review 1", True),
         by_agent("got", "last", "patched: review 2", False),
+        by_agent("asked", "second", "refund 0", "signal a"),
+        by_agent("asked", "last", "refund 0", "signal a"),
         AFTER_AGENT,
         AFTER_SANDBOX,
         AFTER_SANDBOX,
@@ -38,8 +40,10 @@ def healthy_round() -> Round:
     for part, text in [("draft", "x"), ("draft", "a"), ("answer", "b"), ("main", "c")]:
         events += [Event("begin", part), Event("chunks", part, text)]
     events.append(Event("end", text="done"))
-    result = {"values": {"draft": "a", "answer": "b", "child 0": "answer", "hint": "go"}, "main": "c", "delivery": "last"}
+    values = {"draft": "a", "answer": "b", "child 0": "answer", "hint": "go", "refund 0": False}
+    result = {"values": values, "main": "c", "delivery": "last"}
     played = Round(0, 1, "agents@0", records, {"hint": "go"}, result, {"one": events, "other": list(events)})
+    played.answers = {"refund 0": False}
     return replace(played, sandbox="agents@1", sandbox_end="failed", records_before_end=3, is_renamed=True, was_held=True)
 
 
@@ -74,6 +78,9 @@ FAULTS: list[tuple[str, Callable[[Round], Round]]] = [
     ("stranded", lambda played: replace(played, result=None)),
     ("wrong outcome", lambda played: replace(played, children=2)),
     ("wrong signal", lambda played: replace(played, signals={"hint": "stop"})),
+    ("wrong answer", lambda played: replace(played, answers={"refund 0": True})),
+    ("wrong question", with_records(by_agent("asked", "next", "refund 0", "signal b"))),
+    ("wrong question", with_records(by_agent("asked", "last", "refund 1", "signal a"))),
     ("wrong successor", lambda played: replace(played, records=played.records[:-1])),
     ("wrong successor", with_records(Record("task", "children@1", "", "successor", "frozen"))),
     ("wrong text", with_reader(lambda events: events[:4] + events[3:])),

@@ -43,6 +43,7 @@ STAGGER_S = 0.3
 HINT_DELAY_S = 3
 # The approval follows a fault so late that later ones strike the last steps.
 APPROVAL_DELAY_S = 2
+QUESTIONS_PER_WORKFLOW = 3
 
 
 class Soak:
@@ -117,6 +118,7 @@ class Soak:
             self.counts["held agents"] += played.was_held
             patches = {record.name: record.value for record in played.records if record.name.startswith("patched: ")}
             self.counts.update(f"patches that were {answer}".lower() for answer in patches.values())
+            self.counts["questions"] += len(played.answers)
             self.counts["children"] += played.children
             self.counts["readers"] += len(played.readers)
             begun = [event.part for event in played.readers["late"] if event.kind == "begin"]
@@ -151,7 +153,7 @@ class Soak:
                 await asyncio.sleep(POLL_S)
                 self._read_records()
 
-    async def _signal(self, task: str, name: str, value: str) -> None:
+    async def _signal(self, task: str, name: str, value: str | bool) -> None:
         try:
             await self.client.signal(task, name, value)
         except Refused:
@@ -159,15 +161,37 @@ class Soak:
             if (await self.client.get(task)).state not in ("done", "blocked", "dead_lettered"):
                 raise
 
+    async def _answer_questions(self, played: Round, has_struck: asyncio.Event, dice: random.Random) -> None:
+        """Answers each question, repeats that and contradicts it. Each later question gets a wrong answer to it first."""
+        earlier: list[str] = []
+        for name, answer in played.answers.items():
+            while not (asked := played.recorded("asked", name)):
+                await asyncio.sleep(POLL_S)
+                self._read_records()
+            if len(earlier) == 1:
+                await has_struck.wait()
+            for signal in earlier:
+                await self._signal(played.task, signal, not answer)
+            # Without a pause, the answer often arrives while `notify` is still running.
+            await asyncio.sleep(dice.choice([0, 0, STAGGER_S]))
+            earlier.append(asked[0].value)
+            for value in (answer, answer, not answer):
+                await self._signal(played.task, asked[0].value, value)
+            self.counts["repeated and late answers"] += 1 + len(earlier)
+
     async def _submit(self, dice: random.Random) -> Round:
         played = Round(len(self.rounds), children=dice.choice([1, 3, 3, 8, 20]))
         played.is_workflow = played.number % ROUNDS_PER_FAULT != 0
         played.sandbox_end = dice.choice(list(STATES))
+        if played.is_workflow:
+            first = dice.randrange(2)
+            played.answers = {f"refund {number}": number % 2 == first for number in range(QUESTIONS_PER_WORKFLOW)}
         self.rounds.append(played)
         plan = {
             "round": played.number,
             "release": self.site.release,
             "children": played.children,
+            "questions": len(played.answers),
             "steps": dice.randrange(6),
             "words": dice.randrange(1, 12),
             "pause_ms": dice.choice([0, 5, 30, 100]),
@@ -207,6 +231,7 @@ class Soak:
         await asyncio.gather(
             send("hint", dice.uniform(0, HINT_DELAY_S)),
             approve(dice.uniform(0, APPROVAL_DELAY_S)),
+            self._answer_questions(played, has_struck, random.Random(dice.random())),
             end_sandbox(dice.uniform(0, APPROVAL_DELAY_S)),
             read_with_client(self.client, played.task, played.readers["client"], dice),
             read_as_browser(addresses, played.task, played.readers["browser"], dice),

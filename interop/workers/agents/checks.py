@@ -14,7 +14,10 @@ PATCHED_PLACES = {"prepare": "plan", "review": "answer"}
 @dataclass(frozen=True)
 class Record:
     what: str
-    """`task`: a handler has begun. `ran`: the function of a step has begun. `got`: a step, join or wait has returned."""
+    """`task`: a handler has begun. `ran`: the function of a step has begun. `got`: a step, join or wait has returned.
+
+    `asked`: a question has passed on its signal.
+    """
     task: str
     delivery: str
     name: str
@@ -47,6 +50,8 @@ class Round:
     """How many records there were before the sandbox was ended."""
     is_renamed: bool = False
     was_held: bool = False
+    answers: dict[str, bool] = field(default_factory=dict)
+    """The first answer to each question. Each differs from the one before it."""
 
     @property
     def deferred(self) -> dict[str, str]:
@@ -69,6 +74,7 @@ def violations(played: Round) -> Iterator[str]:
         return
     yield from _wrong_deferred_tasks(played)
     yield from _wrong_values(played, played.result)
+    yield from _wrong_answers(played, played.result)
     yield from _wrong_output(played, played.result)
 
 
@@ -137,6 +143,15 @@ def _wrong_values(played: Round, result: dict[str, Any]) -> Iterator[str]:
     senders = {record.value for record in played.recorded("task", "successor")}
     if senders != {result["delivery"]}:
         yield f"wrong successor: delivery {result['delivery']} was acknowledged, and {sorted(senders)} have published"
+
+
+def _wrong_answers(played: Round, result: dict[str, Any]) -> Iterator[str]:
+    for name, answer in played.answers.items():
+        if result["values"].get(name) is not answer:
+            yield f"wrong answer: {name} was answered {answer}, not {result['values'].get(name)}"
+    asked = {(record.name, record.value) for record in played.records if record.what == "asked"}
+    if not len(asked) == len({signal for _, signal in asked}) == len(played.answers):
+        yield f"wrong question: each of {list(played.answers)} needs one signal of its own, not {sorted(asked)}"
 
 
 def _wrong_output(played: Round, result: dict[str, Any]) -> Iterator[str]:

@@ -77,6 +77,10 @@ async function agent(ctx) {
   keep("hint", await ctx.wait("hint"));
   await ctx.sleep("nap", `${plan.sleep_ms}ms`);
   for (let number = 0; number < plan.steps; number++) await step(`tool ${number}`, think);
+  for (let number = 0; number < plan.questions; number++) {
+    const name = `refund ${number}`;
+    keep(name, await ctx.ask("refund", `Pay ${name}?`, { notify: (signal) => note("asked", name, signal) }));
+  }
   keep("approval", await ctx.wait("approval", { timeout: "1d" }));
   await addedSteps("review");
   await step("answer", write);

@@ -5,6 +5,7 @@ import json
 import os
 import secrets
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from danube_tasks import Context, PermanentError, worker, workflow
@@ -80,6 +81,9 @@ async def agent(ctx: Context[Any]) -> dict[str, Any]:
     await ctx.sleep("nap", plan["sleep_ms"] / 1000)
     for number in range(plan["steps"]):
         await step(f"tool {number}", think)
+    for number in range(plan["questions"]):
+        name = f"refund {number}"
+        keep(name, await ctx.ask("refund", f"Pay {name}?", notify=partial(note, "asked", name)))
     keep("approval", await ctx.wait("approval", timeout="1d"))
     await added_steps("review")
     await step("answer", write)
