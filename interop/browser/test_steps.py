@@ -16,8 +16,37 @@ from danube_tasks import Client, Context, PermanentError, worker  # noqa: E402
 # The workers fail on purpose.
 logging.getLogger("danube_tasks").setLevel(logging.CRITICAL)
 
+# Notes the state of the Approve button at the moment when the second question appears.
+NOTE_NEW_BUTTON = """() => new MutationObserver(() => {
+  if (document.querySelector(".because").textContent.includes("9000")) {
+    window.wasDisabled ??= document.querySelector(".why button").disabled;
+  }
+}).observe(document.getElementById("live"), { childList: true })"""
+
 
 class Steps(BrowserCase):
+    async def test_a_question_that_takes_the_place_of_another_is_not_approved_at_once(self) -> None:
+        @worker("refunds")
+        async def refund(ctx: Context[None]) -> str:
+            if not ctx.resumed:
+                await ctx.park("Refund 20 EUR?", yes_or_no=True)
+            if ctx.answer:
+                await ctx.park("Refund 9000 EUR?", yes_or_no=True)
+            return "rejected"
+
+        client = await self.enterAsyncContext(Client(self.broker.url))
+        await self.enterAsyncContext(client.working(refund))
+        task = await client.submit(refund, None)
+        page = self.page
+        await page.goto(f"/tasks?id={task}")
+        await expect(page.locator(".because")).to_contain_text("Refund 20 EUR?")
+        await page.evaluate(NOTE_NEW_BUTTON)
+        await client.resume(task, True)
+        await expect(page.locator(".because")).to_contain_text("Refund 9000 EUR?")
+        self.assertIs(await page.evaluate("window.wasDisabled"), True)
+        await self.press("Reject")
+        self.assertEqual(await client.result(task, timeout=60), "rejected")
+
     async def test_a_task_is_followed_from_its_fan_out_to_its_signal(self) -> None:
         may_answer, may_emit, may_fail = asyncio.Event(), asyncio.Event(), asyncio.Event()
 

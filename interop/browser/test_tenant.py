@@ -52,7 +52,7 @@ class Tenant(BrowserCase):
         await self.page.goto("/operations/tasks/resume?task=/globex/jobs@0")
         await expect(self.page.locator("main")).not_to_contain_text("Above the limit")
         await self.press("Resume")
-        await expect(self.page.get_by_role("alert")).to_contain_text("lacks Produce")
+        await expect(self.page.get_by_role("alert")).to_contain_text("lacks ReadPayload")
 
         await self.follow("Tasks")
         await expect(self.tab("Parked")).to_have_text("Parked 1")

@@ -79,7 +79,7 @@ class Commands(BrokerCase):
             items = self.broker.ctl_json("overview")["attention"]
             return [item["why"] for item in items if item["topic"] == self.topic and item["code"] == "awaiting_answer"]
 
-        wait_until(lambda: reasons() == ["1 parked task is waiting for an answer"])
+        wait_until(lambda: reasons() == ["1 parked task is waiting for a signal"])
 
     def test_a_signal_is_json_and_a_refusal_is_false(self) -> None:
         task = self.api.publish(self.topic)

@@ -76,11 +76,16 @@ class Listing(StepsCase):
             ({"signal": "é", "state": "parked"}, [either]),
             ({"signal": "nap"}, []),
             ({"signal": "approval", "key": "acme"}, []),
-            ({"needs_input": "true"}, [approval, either, other, question]),
+            ({"needs_answer": "true"}, [question]),
         ]:
             found = self.listed(**query)
             self.assertEqual((ids(found["tasks"]), found["is_truncated"], found["gaps"]), (expected, False, []))
             self.assertEqual(self.paged(limit=1, **query), expected)
+        found = self.listed(needs_input="true")
+        expected = [question, approval, either, other]
+        self.assertEqual((ids(found["tasks"]), found["is_truncated"], found["gaps"]), (expected, False, []))
+        self.assertEqual(self.paged(limit=1, needs_input="true"), [approval, either, other, question])
+        self.assertEqual(ids(self.listed(state="parked", limit=1)["tasks"]), [question])
         self.assertEqual(self.api.task(either)["signals"], ["é", "approval"])
         self.assertTrue(self.listed(signal="approval", limit=1)["is_truncated"])
         self.assertTrue(self.listed(state="parked", limit=1000)["is_truncated"])

@@ -26,6 +26,8 @@ pub const WORKFLOWS_LEVEL: u32 = 21;
 pub const RELEASE_NAMES_LEVEL: u32 = 22;
 /// The level from which every broker keeps a deferred task withdrawn when it copies a step log.
 pub const WITHDRAWAL_LEVEL: u32 = 22;
+/// The level from which every broker applies the listing filter `needs_answer`.
+pub const NEEDS_ANSWER_LEVEL: u32 = 22;
 /// How long the history of a queue without `keep_finished` is kept.
 pub const KEPT_BY_DEFAULT_MS: u64 = 24 * 3_600_000;
 /// How long a dead letter is kept by default.

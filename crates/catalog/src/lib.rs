@@ -89,9 +89,9 @@ pub use broker::{
 };
 pub use cancellations::OUTCOMES_LEVEL;
 pub use companions::{
-    Companion, DEAD_LETTERS_KEPT_MS, KEPT_BY_DEFAULT_MS, RELEASE_NAMES_LEVEL, RESULTS_LEVEL,
-    STEPS_LEVEL, TASK_EVENTS_LEVEL, WITHDRAWAL_LEVEL, WORKFLOWS_LEVEL, finished_kept_ms,
-    history_topic, is_companion_topic,
+    Companion, DEAD_LETTERS_KEPT_MS, KEPT_BY_DEFAULT_MS, NEEDS_ANSWER_LEVEL, RELEASE_NAMES_LEVEL,
+    RESULTS_LEVEL, STEPS_LEVEL, TASK_EVENTS_LEVEL, WITHDRAWAL_LEVEL, WORKFLOWS_LEVEL,
+    finished_kept_ms, history_topic, is_companion_topic,
 };
 pub use deleted_queues::QUEUE_ENDS_LEVEL;
 pub use diagnosis::{

@@ -2,6 +2,28 @@
 "use strict";
 
 const RETRY_MS = 3000;
+// How long a button that answers a task is disabled after it has appeared or moved.
+const GUARD_MS = 1500;
+
+// Keeps a click that was meant for one wait from answering another that has just taken its place.
+const answers = (function () {
+  const forms = () => [...document.querySelectorAll('main form[action="/operations/tasks/resume"], main form[action="/operations/tasks/signal"]')];
+  // Identifies a form by what it sends and where it is.
+  const describe = (form) => `${form.getBoundingClientRect().top} ${new URLSearchParams(new FormData(form))}`;
+  const shown = () => new Set(forms().map(describe));
+
+  // Briefly disables the forms that are not among `known`.
+  const guard = (known) => {
+    for (const form of forms().filter((form) => !known.has(describe(form)))) {
+      for (const button of form.querySelectorAll("button:enabled")) {
+        button.disabled = true;
+        setTimeout(() => (button.disabled = false), GUARD_MS);
+      }
+    }
+  };
+
+  return { shown, guard };
+})();
 
 (function theme() {
   const select = document.getElementById("theme");
@@ -14,6 +36,8 @@ const RETRY_MS = 3000;
   // Remove the outcome parameter so that a reload does not show the success notice again.
   const address = new URL(location.href);
   if (!address.searchParams.has("outcome")) return;
+  // The second half of a double click may land on the page that the first has led to.
+  answers.guard(new Set());
   address.searchParams.delete("outcome");
   history.replaceState(null, "", address);
 })();
@@ -149,12 +173,13 @@ const output = (function () {
       [...part.querySelectorAll("input")].some((input) => input.value !== input.defaultValue) ||
       [...part.querySelectorAll("select")].some((select) => select.selectedIndex > 0 && !select.selectedOptions[0].defaultSelected);
     // A row must not move away under the pointer just before its button is clicked.
-    const isPointedAt = part.querySelector("td button:hover") !== null;
+    const isPointedAt = part.querySelector("td button:hover, .why button:hover") !== null;
     return hasSelection || hasInput || isPointedAt || (active && active !== document.body && part.contains(active));
   };
 
   const show = (markup) => {
     const open = [...part.querySelectorAll("details[open][id]")].map((details) => details.id);
+    const known = answers.shown();
     output.keep(() => (part.innerHTML = markup));
     const counts = document.querySelectorAll(".tabs .count");
     part.querySelectorAll("#tab-counts span").forEach((count, index) => {
@@ -164,6 +189,7 @@ const output = (function () {
       const details = document.getElementById(id);
       if (details) details.open = true;
     }
+    answers.guard(known);
   };
 
   const update = () => {

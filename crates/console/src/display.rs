@@ -145,6 +145,9 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         "awaiting_answer" => {
             (StatusLevel::Warn, "Awaiting an answer", "Answer the parked tasks on the Tasks page.")
         }
+        "awaiting_signal" => {
+            (StatusLevel::Info, "Awaiting a signal", "The Tasks page shows each task's signals.")
+        }
         "held" => (
             StatusLevel::Warn,
             "Held",

@@ -23,6 +23,9 @@ pub(crate) const FULL_FORM_FIELD: &str = "whole";
 /// The argument by which some operations are confirmed. The confirmation page takes its place.
 pub(crate) const CONFIRM_ARGUMENT: &str = "confirm";
 
+/// The argument that names the wait which an answer or a signal is for.
+pub(crate) const WAIT_ARGUMENT: &str = "wait_id";
+
 /// Operations that need confirmation but delete no data, so their buttons are not red.
 const NON_DELETING_OPS: &[OpPath] =
     &[("topics", "replay-dlq"), ("topics", "seek"), ("tasks", "accept")];
@@ -32,6 +35,22 @@ pub(crate) fn class(op: &Op) -> &'static str {
     match op.spec.effect {
         Effect::Destructive if !NON_DELETING_OPS.contains(&op.spec.path) => "action danger",
         _ => "action",
+    }
+}
+
+/// Returns whether `op` sends a task an answer or a signal.
+pub(crate) fn ends_wait(op: &Op) -> bool {
+    matches!(op.spec.path, ("tasks", "resume" | "signal"))
+}
+
+/// Returns whether the form of `op` keeps the argument `name` from being edited. A form that names
+/// a wait stays with its task. No form starts a task with a signal, because a running task could
+/// take that signal in a wait that no page has shown.
+fn is_fixed(op: &Op, name: &str, names_wait: bool) -> bool {
+    match name {
+        WAIT_ARGUMENT | "start" => ends_wait(op),
+        "task" | "subscription" => ends_wait(op) && names_wait,
+        _ => false,
     }
 }
 
@@ -126,6 +145,9 @@ pub(crate) fn render(
         .and_then(|properties| Some(("manifest".to_owned(), properties.get("manifest")?)));
     let fields: Vec<(String, &Value)> = manifest.into_iter().chain(named_fields).collect();
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
+    let names_wait = given(WAIT_ARGUMENT).is_some();
+    let (fixed, fields): (Vec<_>, Vec<_>) =
+        fields.into_iter().partition(|(name, _)| is_fixed(op, name, names_wait));
     let verb = match (op.spec.effect, capitalize(&verb(op))) {
         (Effect::Read, _) => "Show".to_owned(),
         (Effect::Write, verb) => verb,
@@ -136,6 +158,11 @@ pub(crate) fn render(
             (csrf_field(shared))
             input type="hidden" name=(FULL_FORM_FIELD) value="yes";
             input type="hidden" name="then" value=(then);
+            @for (name, _) in fixed {
+                @if let Some(value) = given(&name) {
+                    input type="hidden" name={ "arg." (name) } value=(value);
+                }
+            }
             @for (name, property) in fields {
                 @let given = given(&name);
                 @let shown = given.as_deref().map(

@@ -1,5 +1,6 @@
 //! Handles submitted forms: checks the CSRF token and the access mode, asks for confirmation of
-//! destructive operations, runs the operation and records its outcome.
+//! destructive operations and of answers that name no wait, runs the operation and records its
+//! outcome.
 //!
 //! Invariant: every operation that changes the broker goes through [`post`], so none can skip these
 //! checks.
@@ -12,6 +13,7 @@ use crate::held_secrets::HELD_SECRETS_FIELD;
 use crate::layout::{ConsolePage, render_reply};
 use crate::links::base_topic;
 use crate::outcome::{FormOutcome, OUTCOME_PARAM};
+use crate::pages::waits;
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, append_param, local_target, topic_path};
 use crate::state::ConsoleState;
@@ -81,6 +83,10 @@ async fn run_operation(
             ));
     }
     let then = local_target(request.field("then")).map(str::to_owned);
+    if waits::lacks_wait(op, &arguments) {
+        let page = waits::confirm(shared, op, &arguments, then.as_deref()).await?;
+        return Ok(FormResponse::Page(Box::new(page)));
+    }
     if op.destroys(&arguments) {
         if request.field("confirmed") != Some("yes") {
             let page = confirm(shared, op, arguments, then.as_deref()).await?;

@@ -16,7 +16,7 @@ pub struct TopicArg {
     /// Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
     #[arg(value_name = "TOPIC")]
     topic: String,
-    /// Namespace to use if the topic name does not include one
+    /// Namespace for a topic name without one
     #[arg(long, value_name = "NAMESPACE", default_value = DEFAULT_NAMESPACE)]
     namespace: String,
 }

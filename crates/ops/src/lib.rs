@@ -30,6 +30,7 @@ pub mod metadata;
 pub mod namespaces;
 mod operation;
 mod overview;
+pub mod questions;
 mod reference;
 mod replication_status;
 mod retry_steps;

@@ -6,6 +6,7 @@ use crate::error::OpError;
 use crate::flags;
 use crate::holds::HoldReason;
 use crate::operation::{Operation, Output, Spec};
+use crate::questions;
 use crate::session::Session;
 use crate::view::{self, Table, one_line, time};
 use danube_catalog::access::{self, Effect};
@@ -20,6 +21,8 @@ const LIMIT_DEFAULT: u32 = 20;
 /// For tasks on hold after a code change, the overview shows at most this many partitions, and this
 /// many reasons for each.
 const EXPLAINED_HOLDS: usize = 3;
+/// The overview quotes the questions of at most this many partitions.
+const QUOTED_PARTITIONS: usize = 3;
 
 /// Show broker activity, the problems that need attention, and statistics for each topic
 #[derive(Debug, clap::Args)]
@@ -150,6 +153,9 @@ struct AttentionItem {
     broker_id: Option<String>,
     /// The recommended action.
     next: Option<String>,
+    /// For `awaiting_answer`: the part of `backlog` that needs an answer, and not just a signal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    needs_answer: Option<u64>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -216,6 +222,12 @@ impl Operation for Overview {
                 item.why += "; others are held for rarer reasons";
             }
         }
+        let asking = overview.attention.iter_mut().filter(|item| item.needs_answer > Some(0));
+        for item in Vec::from_iter(asking.take(QUOTED_PARTITIONS)) {
+            for question in questions::first_of(session, &item.topic).await {
+                item.why = format!("{}; {question}", item.why);
+            }
+        }
         Ok(overview)
     }
 }
@@ -253,6 +265,7 @@ impl From<control::OverviewResponse> for BrokerOverview {
 impl From<control::Attention> for AttentionItem {
     fn from(wire: control::Attention) -> AttentionItem {
         AttentionItem {
+            needs_answer: (wire.code == "awaiting_answer").then_some(wire.needs_answer),
             code: wire.code,
             topic: wire.topic,
             subscription: wire.subscription,

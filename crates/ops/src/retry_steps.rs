@@ -15,7 +15,7 @@ pub(crate) struct RetryStepsArgs {
     /// Run all steps again
     #[arg(long)]
     pub(crate) from_start: bool,
-    /// Give this step a new idempotency key, because its effect was undone; may be repeated
+    /// Give this step a new idempotency key, because its effect was undone; repeatable
     #[arg(long, value_name = "NAME")]
     pub(crate) new_key: Vec<String>,
 }

@@ -8,7 +8,7 @@ use crate::deps::AdminDeps;
 use danube_broker_access::push::explain_wait;
 use danube_broker_topics::topic::{SubscriptionDescription, TopicGaugeSnapshot};
 use danube_catalog::{Catalog, Pause, ProblemKind};
-use danube_core::delivery::FailingMessage;
+use danube_core::delivery::{Depth, FailingMessage};
 use danube_core::position::Rfc3339;
 use danube_core::text::shell_flag;
 use danube_core::{Intent, SubscriptionName, TopicName, WallMs};
@@ -83,6 +83,7 @@ pub(super) fn keep_most_urgent(items: &mut Vec<Attention>) {
             health.is_none(),
             health,
             rank(&item.code),
+            Reverse(item.needs_answer),
             Reverse(item.backlog),
             object,
         )
@@ -93,15 +94,25 @@ pub(super) fn keep_most_urgent(items: &mut Vec<Attention>) {
 /// Returns an attention item if tasks of the partition are parked for an answer or a signal. It
 /// omits what the tasks ask for, because reading that requires `ReadPayload`.
 fn parked_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
-    let depths = part.depths.iter().map(|one| one.depth);
-    let count: u64 = depths.map(|depth| depth.parked.saturating_sub(depth.self_resuming)).sum();
-    let why = match count {
-        0 => return None,
-        1 => "1 parked task is waiting for an answer".to_owned(),
-        _ => format!("{count} parked tasks are waiting for an answer"),
+    let Depth { parked, self_resuming, needs_answer, .. } =
+        part.depths.iter().map(|one| one.depth).sum();
+    let count = parked.saturating_sub(self_resuming);
+    let why = parked_text(needs_answer, count.saturating_sub(needs_answer))?;
+    let next = Some(format!("danube ctl tasks list --topic {} --needs-input", part.base));
+    Some(Attention { next, needs_answer, ..attention_item("awaiting_answer", part, &why, count) })
+}
+
+fn parked_text(for_answer: u64, for_signal: u64) -> Option<String> {
+    let waiting = |count: u64| match count {
+        1 => "1 parked task is waiting".to_owned(),
+        _ => format!("{count} parked tasks are waiting"),
     };
-    let next = Some(format!("danube ctl tasks list --topic {} --state parked", part.base));
-    Some(Attention { next, ..attention_item("awaiting_answer", part, &why, count) })
+    Some(match (for_answer, for_signal) {
+        (0, 0) => return None,
+        (0, _) => format!("{} for a signal", waiting(for_signal)),
+        (_, 0) => format!("{} for an answer", waiting(for_answer)),
+        _ => format!("{} for an answer, and {for_signal} for a signal", waiting(for_answer)),
+    })
 }
 
 /// Returns an attention item if tasks are on hold because their workflow code has changed. It omits
@@ -457,6 +468,23 @@ mod tests {
         let found = reason(&description("companion_elsewhere", &[]));
         assert_eq!(found.map(|(code, _)| code), Some("companion_elsewhere"));
         assert!(rank("companion_elsewhere") < rank("no_consumer"));
+    }
+
+    #[test]
+    fn questions_are_told_from_waits_for_a_signal_and_come_first() {
+        assert_eq!(parked_text(0, 0), None);
+        assert_eq!(parked_text(0, 60).unwrap(), "60 parked tasks are waiting for a signal");
+        assert_eq!(parked_text(2, 0).unwrap(), "2 parked tasks are waiting for an answer");
+        let item = |topic: &str, backlog, needs_answer| Attention {
+            code: "awaiting_answer".to_owned(),
+            topic: topic.to_owned(),
+            backlog,
+            needs_answer,
+            ..Attention::default()
+        };
+        let mut items = vec![item("/a/chats", 60, 0), item("/a/refunds", 1, 1)];
+        keep_most_urgent(&mut items);
+        assert_eq!(items[0].topic, "/a/refunds");
     }
 
     #[test]

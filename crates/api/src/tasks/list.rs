@@ -81,13 +81,17 @@ pub(super) async fn call(
         && query.name.is_none()
         && response.gaps.is_empty();
     response.total = is_counted.then_some(0);
-    for (name, topic) in view.topics().filter(|(name, entry)| {
-        entry.owner == deps.catalog.node() && scope.may_select(&view, name, entry)
-    }) {
-        let log = deps.topics.log_of(name, topic)?;
-        if scope.selects(&view, name, topic, &log)
-            && caller.check(&deps.access, ReadPayload, name).is_ok()
-        {
+    let only_answers = query.follows_answers().then(|| query.only_answers());
+    for query in only_answers.iter().chain([&query]) {
+        for (name, topic) in view.topics().filter(|(name, entry)| {
+            entry.owner == deps.catalog.node() && scope.may_select(&view, name, entry)
+        }) {
+            let log = deps.topics.log_of(name, topic)?;
+            if !scope.selects(&view, name, topic, &log)
+                || caller.check(&deps.access, ReadPayload, name).is_err()
+            {
+                continue;
+            }
             let search = PartitionTaskQuery {
                 deps,
                 caller: &caller,
@@ -95,7 +99,7 @@ pub(super) async fn call(
                 topic,
                 log,
                 request: &request,
-                query: &query,
+                query,
                 budget: &budget,
             };
             let added = if query.filter.input.is_some() || query.name.is_some() {
@@ -104,12 +108,14 @@ pub(super) async fn call(
                 search.add_to(&mut response, task_id.as_ref(), &mut by_key, &mut work).await
             };
             if let Err(fault) = added {
-                response.gaps.push(fault.message);
+                add_gap(&mut response, fault.message);
                 response.total = None;
             }
             sort_and_truncate(&request, &mut response);
         }
     }
+    response.topics.sort();
+    response.topics.dedup();
     by_key.conclude(&mut response);
     if let Some(id) = task_id.filter(|id| is_owner(deps, id)) {
         if response.tasks.is_empty() {
@@ -122,6 +128,13 @@ pub(super) async fn call(
         }
     }
     Ok(response)
+}
+
+/// Notes what was not searched. A partition may be searched twice, and is reported once.
+fn add_gap(response: &mut ListTasksResponse, gap: String) {
+    if !response.gaps.contains(&gap) {
+        response.gaps.push(gap);
+    }
 }
 
 /// Resolves the request's `task` field to an id. Only the partition's owner resolves a task name,
@@ -351,12 +364,14 @@ impl PartitionTaskQuery<'_> {
         let mut found = scan.first(limit(request), work).await?;
         response.is_truncated |= found.is_truncated();
         if found.is_truncated() && found.tasks.len() < limit(request) {
-            response.gaps.push(format!("the search of `{name}` ran out of time; use a cursor"));
+            add_gap(response, format!("the search of `{name}` ran out of time; use a cursor"));
         }
         response.gaps.extend(found.gap);
         if !found.tasks.is_empty() {
             response.topics.push(name.to_string());
-            response.topics.dedup();
+        }
+        if query.follows_answers() {
+            found.tasks.retain(|task| !paging::needs_answer(task));
         }
         let listed =
             BTreeSet::from_iter(response.tasks.iter().map(|task| (&task.id, &task.subscription)));

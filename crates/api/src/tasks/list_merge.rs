@@ -1,6 +1,7 @@
 //! Orders and limits a listing without a cursor, and merges the brokers' responses.
 
 use super::list::{UNRESPONSIVE, filter, limit, wants_latest};
+use super::paging::needs_answer;
 use super::{held, key_search, paging, row};
 use danube_core::task::{TaskId, TaskState};
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse, Task};
@@ -50,10 +51,13 @@ pub(super) fn sort_and_truncate(request: &ListTasksRequest, response: &mut ListT
     } else if !request.key.is_empty() {
         response.tasks.sort_by_cached_key(|task| {
             let is_finished = task.state().has_ended();
-            (is_finished, (!is_finished).then(|| task.state()), latest_first(task))
+            let state = (!is_finished).then(|| task.state());
+            (is_finished, state, !needs_answer(task), latest_first(task))
         });
     } else if request.task.is_empty() {
-        response.tasks.sort_by_cached_key(|task| (task.state(), task.published));
+        response
+            .tasks
+            .sort_by_cached_key(|task| (task.state(), !needs_answer(task), task.published));
     }
     response.is_truncated |= response.tasks.len() > limit(request);
     response.tasks.truncate(limit(request));
@@ -102,6 +106,7 @@ pub(super) fn merge(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use danube_wire::proto::task::Question;
 
     fn response(id: &str, is_by_key: bool, total: Option<u64>) -> ListTasksResponse {
         ListTasksResponse {
@@ -130,6 +135,24 @@ mod tests {
         let earlier = ListTasksResponse { topics, ..response("/a/old@0", false, None) };
         let merged = merge(&request, vec![earlier]);
         assert!(merged.tasks.is_empty() && merged.gaps[0].contains("earlier release"));
+    }
+
+    #[test]
+    fn parked_tasks_that_need_an_answer_come_before_older_ones_that_wait_for_a_signal() {
+        let parked = |id: &str, published, awaits: &str| Task {
+            id: id.into(),
+            state: "parked".into(),
+            awaits: awaits.into(),
+            published,
+            ..Task::default()
+        };
+        let asking = Task { questions: vec![Question::default()], ..parked("/a/c@0", 3, "signal") };
+        let responses = [parked("/a/a@0", 1, "signal"), parked("/a/b@0", 2, ""), asking]
+            .map(|task| ListTasksResponse { tasks: vec![task], ..ListTasksResponse::default() })
+            .map(|response| ListTasksResponse { knows_paging: true, ..response });
+        let request = ListTasksRequest { limit: 2, ..ListTasksRequest::default() };
+        let merged = merge(&request, responses.into());
+        assert_eq!(Vec::from_iter(merged.tasks.iter().map(|task| &task.id)), ["/a/b@0", "/a/c@0"]);
     }
 
     #[test]

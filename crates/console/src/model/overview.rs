@@ -56,6 +56,7 @@ pub(crate) struct AttentionItem {
     pub(crate) why: String,
     pub(crate) backlog: u64,
     pub(crate) next: Option<String>,
+    pub(crate) needs_answer: Option<u64>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -66,6 +66,8 @@ pub(crate) struct DeferredTask {
     pub(crate) is_inherited: bool,
     #[serde(default)]
     pub(crate) is_passed_on: bool,
+    #[serde(default)]
+    pub(crate) is_withdrawn: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -1,6 +1,7 @@
 //! Tasks with their attempts and events, and schedules.
 
 use super::task_logs::{TaskResult, TaskSteps};
+use danube_ops::questions::{Question, is_answer};
 use danube_ops::tasks::TaskState;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -85,6 +86,11 @@ pub(crate) struct Task {
     #[serde(default)]
     pub(crate) signals: Vec<String>,
     #[serde(default)]
+    pub(crate) has_unnamed_signals: bool,
+    #[serde(default)]
+    pub(crate) questions: Vec<Question>,
+    pub(crate) wait_id: Option<String>,
+    #[serde(default)]
     pub(crate) output_records: u32,
     /// Only `tasks get` returns this field and the following ones.
     pub(crate) steps: Option<TaskSteps>,
@@ -112,8 +118,22 @@ impl Task {
         self.needs_input() && self.awaits.is_none()
     }
 
+    /// Returns whether the task waits for a signal other than the answer to a question.
     pub(crate) fn needs_signal(&self) -> bool {
-        self.needs_input() && self.awaits.is_some()
+        let only_asks = !self.questions.is_empty()
+            && !self.has_unnamed_signals
+            && self.plain_signals().next().is_none();
+        self.needs_input() && self.awaits.is_some() && !only_asks
+    }
+
+    /// Returns the signals that the task waits for, except the answers to its questions.
+    pub(crate) fn plain_signals(&self) -> impl Iterator<Item = &str> {
+        self.signals.iter().map(String::as_str).filter(|name| !is_answer(name))
+    }
+
+    /// Returns whether the task's row has buttons that answer it with one click.
+    pub(crate) fn offers_approval(&self) -> bool {
+        self.needs_answer() || !self.questions.is_empty()
     }
 
     /// Returns the details of the mismatch, if the task is on hold because its workflow's code does

@@ -30,7 +30,9 @@ mod workers;
 
 pub(crate) use tasks::output::OutputQuery;
 pub(crate) use tasks::value::download;
+pub(crate) use tasks::waits;
 
+use crate::admin::expect_op;
 use crate::form::FULL_FORM_FIELD;
 use crate::layout::{ConsolePage, Tab};
 use crate::links::base_topic;
@@ -90,11 +92,10 @@ pub(crate) async fn show(
         ["operations"] => Ok(operations::list()),
         ["operations", verb] => operations::detail(shared, request, "", verb),
         ["operations", "tasks", "resume"] => {
-            let mut page = operations::detail(shared, request, "tasks", "resume")?;
-            if let Some(id) = request.query("task") {
-                page.top = tasks::detail::question(shared, id).await.unwrap_or_default();
-            }
-            Ok(page)
+            Ok(waits::form_page(shared, request, expect_op(("tasks", "resume"))).await)
+        }
+        ["operations", "tasks", "signal"] => {
+            Ok(waits::form_page(shared, request, expect_op(("tasks", "signal"))).await)
         }
         ["operations", noun, verb] => operations::detail(shared, request, noun, verb),
         ["outcomes", number] => outcome::show(shared, number),

@@ -82,8 +82,12 @@ pub(super) fn detail(
         ConsoleError::not_found(format!("there is no operation `{noun} {verb}`"))
             .with_remedy("see the Operations page for the available operations")
     })?;
-    let then = local_target(request.query("then")).unwrap_or("/operations");
-    Ok(form(shared, op, &|name: &str| request.query(name).map(str::to_owned), then, None))
+    Ok(form(shared, op, &|name: &str| request.query(name).map(str::to_owned), then(request), None))
+}
+
+/// Returns the page to which the requested form leads back.
+pub(super) fn then(request: &PageRequest) -> &str {
+    local_target(request.query("then")).unwrap_or("/operations")
 }
 
 /// Builds an operation's form page. `given` returns the initial value of each field, and `refused`

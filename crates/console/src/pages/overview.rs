@@ -132,13 +132,17 @@ fn attention(data: &BrokerOverview) -> Markup {
 
 fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
     let item = line.first;
-    let description = describe_status(&line.first.code);
+    let is_idle = item.needs_answer == Some(0);
+    let description = describe_status(if is_idle { "awaiting_signal" } else { &item.code });
     // A problem on several partitions links to the page of the whole topic.
     let target = if line.partitions > 1 { line.topic } else { &item.topic };
     let (path, label) = match (&item.subscription, item.code.as_str()) {
         (_, "dead_letters") => (topic_path(target, &["dead-letters"]), "Inspect and replay"),
         (_, "held") => (super::depth::held_path(line.topic), "Review the change"),
-        (_, "awaiting_answer") => (super::tasks::needs_input_path(line.topic), "Review and answer"),
+        (_, "awaiting_answer") => {
+            let label = if is_idle { "View its tasks" } else { "Review and answer" };
+            (super::tasks::needs_input_path(line.topic), label)
+        }
         (Some(name), code) => {
             let label = match code {
                 "key_blocked" | "blocked" => "Find the message",

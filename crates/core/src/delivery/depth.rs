@@ -39,6 +39,8 @@ pub struct Depth {
     /// The parked tasks that need no answer or signal: they wait for a time, for their children, or
     /// for workflow code that fits their step log.
     pub self_resuming: u64,
+    /// The parked tasks that wait for an answer, or have an open question.
+    pub needs_answer: u64,
     /// Tasks whose workflow code no longer fits their step log. They count as `parked` between the
     /// periodic deliveries that check the code again.
     pub held: u64,
@@ -86,6 +88,7 @@ impl Add for Depth {
             paused: self.paused + other.paused,
             retrying: self.retrying + other.retrying,
             self_resuming: self.self_resuming + other.self_resuming,
+            needs_answer: self.needs_answer + other.needs_answer,
             held: self.held + other.held,
             unattended: self.unattended + other.unattended,
             oldest_ready_ms: self.oldest_ready_ms.max(other.oldest_ready_ms),
@@ -117,7 +120,10 @@ enum State {
     Running,
     NotDue,
     Retrying,
-    Parked(Option<Awaited>),
+    Parked {
+        awaited: Option<Awaited>,
+        needs_answer: bool,
+    },
     Blocked,
     /// The task is cancelled or expired, and the subscription will drop it when it reads it from
     /// the log.
@@ -243,11 +249,12 @@ impl DeliveryEngine {
                 .and_then(|park| park.until)
                 .or_else(|| self.deferred.ready_since.get(&offset).copied());
             if due.is_some_and(|due| wall.0.saturating_sub(due.0) < RECHECK_OVERDUE_MS) {
-                return State::Parked(Some(Awaited::Code));
+                return State::Parked { awaited: Some(Awaited::Code), needs_answer: false };
             }
         }
         if let Some(park) = park.filter(|park| park.until.is_none_or(|until| wall < until)) {
-            return State::Parked(self.task_log(offset).and_then(|log| log.awaited(park)));
+            let awaited = self.task_log(offset).and_then(|log| log.awaited(park));
+            return State::Parked { awaited, needs_answer: park.needs_answer(awaited) };
         }
         let delay_ms = self.progress.attempts(offset).map_or(0, |attempts| attempts.delay_ms);
         let restored_at = self.clock.wall_at(self.restored_retry_at(now, offset, delay_ms));
@@ -300,8 +307,9 @@ impl Tally<'_> {
                 depth.delayed += 1;
                 depth.retrying += 1;
             }
-            State::Parked(awaited) => {
+            State::Parked { awaited, needs_answer } => {
                 depth.parked += 1;
+                depth.needs_answer += u64::from(needs_answer);
                 depth.self_resuming += u64::from(awaited.is_some_and(Awaited::is_self_resuming));
             }
             State::Blocked => depth.blocked += 1,

@@ -22,6 +22,8 @@ const EXAMINED_PER_SCAN: usize = 8_192;
 pub enum InputFilter {
     /// Matches the tasks that wait for an answer or for any signal.
     Any,
+    /// Matches the tasks that are parked for an answer, or have an open question.
+    Answer,
     Signal(String),
 }
 
@@ -64,6 +66,7 @@ impl InputFilter {
         }
         match (self, status.log.as_ref().and_then(|log| log.awaited(park))) {
             (InputFilter::Any, None | Some(Awaited::Signal)) => true,
+            (InputFilter::Answer, awaited) => park.needs_answer(awaited),
             (InputFilter::Signal(name), Some(Awaited::Signal)) => {
                 let signals = SignalNames::parse(&park.reason);
                 !signals.is_complete || signals.names.contains(name)
@@ -177,7 +180,11 @@ impl DeliveryEngine {
         if scan.filter.includes_finished {
             return scan.select(self.latest_candidates(start, scan).into_iter().rev(), status);
         }
-        let saved = self.progress.tasks().saved.tasks_in(scan.offsets.clone());
+        let saved = &self.progress.tasks().saved;
+        if scan.filter.input == Some(InputFilter::Answer) {
+            return scan.select(saved.may_need_answer(scan.offsets.clone()), status);
+        }
+        let saved = saved.tasks_in(scan.offsets.clone());
         match scan.filter.state {
             _ if scan.filter.input.is_some() => scan.select(saved, status),
             StateFilter::Held | StateFilter::Only(TaskState::Parked) => scan.select(saved, status),

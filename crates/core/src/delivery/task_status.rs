@@ -208,7 +208,8 @@ impl DeliveryEngine {
     }
 
     /// Returns the offsets of a sample of the tasks that have not ended: up to `len_max` each of
-    /// the running, parked, failed and oldest ones. An offset may occur more than once.
+    /// the running, parked, failed and oldest ones, and of those that need an answer. An offset may
+    /// occur more than once.
     pub fn unfinished(&self, len_max: usize) -> impl Iterator<Item = Offset> {
         let counts = self.slots.counts();
         let out = self
@@ -222,6 +223,8 @@ impl DeliveryEngine {
             .saved
             .tasks_in(..)
             .filter(|offset| self.parked(*offset).is_some());
+        let asking = self.progress.tasks().saved.may_need_answer(..);
+        let asking = asking.filter(|offset| self.needs_answer(*offset));
         let failed = self.progress.failures().map(|(offset, _)| offset);
         let next = |offset: &Offset| Some(self.progress.first_unfinished(offset.next()));
         let oldest = std::iter::successors(Some(self.progress.cursor()), next)
@@ -231,6 +234,15 @@ impl DeliveryEngine {
             |offset| self.slots.find(offset).is_some_and(|id| self.slots.get(id).state().is_out());
         let oldest =
             oldest.filter(move |offset| !is_out(*offset) && self.parked(*offset).is_none());
-        out.chain(parked.take(len_max)).chain(failed.take(len_max)).chain(oldest.take(len_max))
+        out.chain(asking.take(len_max))
+            .chain(parked.take(len_max))
+            .chain(failed.take(len_max))
+            .chain(oldest.take(len_max))
+    }
+
+    fn needs_answer(&self, offset: Offset) -> bool {
+        self.parked(offset).is_some_and(|park| {
+            park.needs_answer(self.task_log(offset).and_then(|log| log.awaited(park)))
+        })
     }
 }

@@ -429,8 +429,7 @@ fn help_of_ctl() {
               <TOPIC>  Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
 
             Options:
-                  --namespace <NAMESPACE>         Namespace to use if the topic name does not include one
-                                                  [default: default]
+                  --namespace <NAMESPACE>         Namespace for a topic name without one [default: default]
                   --intent <INTENT>               What the topic is for; selects the defaults for delivery,
                                                   durability, retries and retention [possible values: realtime,
                                                   event_stream, task_queue, audit_log]
@@ -484,8 +483,7 @@ fn help_of_ctl() {
               <TOPIC>  Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
 
             Options:
-                  --namespace <NAMESPACE>          Namespace to use if the topic name does not include one
-                                                   [default: default]
+                  --namespace <NAMESPACE>          Namespace for a topic name without one [default: default]
               -s, --subscription <NAME>            Subscription name
                   --max-redelivery-count <N>       Maximum number of redeliveries after the first delivery
                   --ack-timeout-ms <MS>            How long a consumer may hold a message without acknowledging

@@ -1,6 +1,8 @@
 //! Tests the web console of a running broker over plain HTTP: finding and replaying a poison
 //! message, topic search, CSRF protection, access modes and sign-in.
 
+mod questions;
+
 use crate::harness::{Node, address, danube_ok};
 use crate::puller::ctl;
 use crate::tools::topics_ok;

@@ -11,12 +11,12 @@ use danube_wire::proto::task::GetDepthRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Count the ready, running, delayed and parked tasks, and show the age of the oldest ready one
+/// Count the unfinished tasks by state, and show the age of the oldest ready one
 #[derive(Debug, clap::Args)]
 pub struct GetDepth {
     #[command(flatten)]
     within: TopicScopeArg,
-    /// Count only the tasks of this subscription [default: the sum of all]
+    /// Count only this subscription [default: the sum of all]
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
 }
@@ -31,6 +31,8 @@ pub struct QueueDepth {
     unknown_partitions: u64,
     /// The parked tasks that wait for an answer or a signal.
     needs_input: u64,
+    /// The part of `needs_input` that is parked for an answer, or has an open question.
+    needs_answer: u64,
 }
 
 impl Operation for GetDepth {
@@ -52,6 +54,7 @@ impl Operation for GetDepth {
         let depth = response.depth.unwrap_or_default();
         Ok(QueueDepth {
             needs_input: depth.parked.saturating_sub(depth.self_resuming),
+            needs_answer: depth.needs_answer,
             depth: depth.into(),
             unknown_partitions: response.unknown_partitions,
         })
@@ -60,7 +63,10 @@ impl Operation for GetDepth {
 
 impl Output for QueueDepth {
     fn text(&self) -> String {
-        self.depth.to_string()
+        match self.needs_answer {
+            0 => self.depth.to_string(),
+            count => format!("{}  Awaiting an answer: {count}", self.depth),
+        }
     }
 
     fn notes(&self) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! Displays the events of a task: when it was parked, resumed with an answer, cancelled or retried.
 
 use super::history::{at, text};
+use crate::questions::shown_event;
 use crate::view::{Table, time};
 use danube_wire::proto::task as wire;
 use schemars::JsonSchema;
@@ -45,7 +46,8 @@ pub(super) fn events_table(events: &[Event]) -> Table {
             table.row([time(started), "started".to_owned(), cell(&event.worker), cell(&None)]);
         }
         let kind = event.kind.clone();
-        table.row([time(event.at), kind, cell(&event.principal), cell(&event.detail)]);
+        let detail = shown_event(&kind, &cell(&event.detail));
+        table.row([time(event.at), kind, cell(&event.principal), detail]);
     }
     table
 }

@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Export an unfinished task with its whole step log, as JSON that a test can replay
+/// Export an unfinished task with its step log, as JSON that a test can replay
 #[derive(Debug, clap::Args)]
 pub struct Export {
     #[command(flatten)]

@@ -3,6 +3,7 @@
 use super::events::{Event, events_table};
 use super::history::{Attempt, TaskError, TaskResult, attempts_table};
 use super::steps::{self, Steps};
+use super::wait::answer_command;
 use super::{Task, TaskArg, find_one_with_gaps, user_frames};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -10,7 +11,7 @@ use crate::session::Session;
 use crate::view::{duration, one_line, time};
 use danube_catalog::access::{self, Effect};
 use danube_core::task::TaskState;
-use danube_core::text::shell_word;
+use danube_core::text::shell_flag;
 use danube_wire::proto::task as wire;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -54,7 +55,11 @@ impl Operation for Get {
             } else {
                 None
             };
-            tasks.push(DetailedTask { steps, ..DetailedTask::from(task) });
+            let mut detailed = DetailedTask::from(task);
+            if let Some(steps) = &steps {
+                steps.complete_questions(&mut detailed.task.wait.questions);
+            }
+            tasks.push(DetailedTask { steps, ..detailed });
         }
         Ok(TaskDetails { tasks, gaps: found.gaps })
     }
@@ -102,7 +107,8 @@ impl From<wire::Task> for DetailedTask {
 impl Output for TaskDetails {
     fn text(&self) -> String {
         let gaps = self.gaps.iter().map(|gap| format!("warning: {}", one_line(gap)));
-        self.tasks.iter().map(lines).chain(gaps).collect::<Vec<_>>().join("\n\n")
+        let tasks = self.tasks.iter().map(|task| lines(task, self.tasks.len() > 1));
+        tasks.chain(gaps).collect::<Vec<_>>().join("\n\n")
     }
 }
 
@@ -114,15 +120,22 @@ fn hold_advice(task: &Task) -> String {
     )
 }
 
-fn signal_command(task: &Task) -> String {
-    let name = match task.wait.signals.as_slice() {
-        [name] if !name.starts_with('-') => shell_word(name),
-        _ => "NAME".into(),
-    };
-    format!("danube ctl tasks signal {} {name} VALUE", task.id)
+/// Returns the fields that say what a parked task asks, and the commands that let it continue.
+fn input_fields(task: &Task, subscription_flag: &str) -> Vec<(&'static str, Option<String>)> {
+    let target = format!("{}{subscription_flag}", task.id);
+    let mut fields = Vec::new();
+    for question in &task.wait.questions {
+        fields.push(("question", Some(question.quoted())));
+        fields.push(("to approve", Some(answer_command(&target, question, "yes"))));
+        fields.push(("to reject", Some(answer_command(&target, question, "no"))));
+    }
+    let needs_answer = task.state() == TaskState::Parked && task.wait.awaits.is_none();
+    fields.push(("to answer", needs_answer.then(|| task.wait.resume_command(&target))));
+    fields.push(("to continue", task.wait.signal_command(&target)));
+    fields
 }
 
-fn lines(detailed: &DetailedTask) -> String {
+fn lines(detailed: &DetailedTask, has_other_subscriptions: bool) -> String {
     let DetailedTask { task, result, history, events, steps, is_expired } = detailed;
     let shown = |result: &TaskResult| {
         if result.is_truncated {
@@ -136,15 +149,18 @@ fn lines(detailed: &DetailedTask) -> String {
         format!("{kind}, {} bytes, shown as {}", result.bytes, result.encoding)
     };
     let is_unrecorded = task.state() == TaskState::Done && history.is_empty() && !is_expired;
-    let fields = [
+    let subscription = task.subscription.as_ref().filter(|_| has_other_subscriptions);
+    let flag = subscription.map(|name| format!(" {}", shell_flag("subscription", name)));
+    let state_fields = [
         ("task", Some(task.id.clone())),
         ("name", task.link.task_name.clone()),
         ("subscription", task.subscription.clone()),
         ("state", Some(task.wait.shown_state(&task.state).to_owned())),
-        ("detail", task.detail.clone()),
+        ("detail", task.detail.as_deref().map(|detail| task.wait.shown_detail(detail))),
         ("warning", task.link.warning()),
         ("answers", task.yes_or_no.then(|| "yes or no".to_owned())),
-        ("to continue", task.wait.is_for_signal().then(|| signal_command(task))),
+    ];
+    let other_fields = [
         ("held since", task.wait.held_since.map(time)),
         ("to continue", task.wait.held_since.map(|_| hold_advice(task))),
         ("duplicate of", task.duplicate_of.clone()),
@@ -183,8 +199,10 @@ fn lines(detailed: &DetailedTask) -> String {
         ("error", task.error.as_ref().map(TaskError::summary)),
         ("history", is_unrecorded.then(|| UNRECORDED.to_owned())),
     ];
-    let present = fields
+    let present = state_fields
         .into_iter()
+        .chain(input_fields(task, &flag.unwrap_or_default()))
+        .chain(other_fields)
         .filter_map(|(name, value)| Some(format!("{name:<14}{}", one_line(&value?))));
     let mut lines: Vec<_> = present.collect();
     if let Some(traceback) = task.error.as_ref().and_then(|error| error.traceback.as_ref()) {

@@ -9,7 +9,7 @@ use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ListTasksRequest;
 
-/// List tasks with their worker and progress, what they are waiting for, or their error
+/// List tasks with their worker and progress, what they wait for, or their error
 #[derive(Debug, clap::Args)]
 pub struct List {
     #[command(flatten)]

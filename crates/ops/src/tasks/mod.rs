@@ -74,7 +74,7 @@ use wait::Wait;
 /// The topics in which to search for tasks.
 #[derive(Debug, clap::Args)]
 struct TopicScopeArg {
-    /// Topic to search, or a pattern such as /agents/** [default: all task queues]
+    /// Topic, or a pattern such as /agents/** [default: all task queues]
     #[arg(short, long, value_name = "TOPIC")]
     topic: Option<String>,
 }
@@ -306,7 +306,7 @@ impl Output for TaskList {
                 cell(&task.status),
                 task.detail
                     .as_deref()
-                    .map(one_line)
+                    .map(|detail| one_line(&task.wait.shown_detail(detail)))
                     .or_else(|| task.error.as_ref().map(TaskError::summary))
                     .into_iter()
                     .chain(task.failed_step().map(|step| format!("in step {}", one_line(step))))

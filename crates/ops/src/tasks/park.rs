@@ -17,10 +17,10 @@ pub struct Park {
     /// Suspend the task only in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
-    /// Reason for suspending the task, shown in task listings
+    /// Reason to show in task listings
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Resume the task automatically after this long, such as 30m, 12h or 7d
+    /// Resume the task after this long, such as 30m, 12h or 7d
     #[arg(long, value_name = "DURATION")]
     at_most: Option<String>,
     /// Answer for the worker if --at-most expires

@@ -38,10 +38,10 @@ pub struct GetResult {
 /// How long to wait for a task.
 #[derive(Debug, clap::Args)]
 pub(super) struct WaitArg {
-    /// Wait up to this long for the task's result, such as 30s
+    /// Wait up to this long for the result, such as 30s
     #[arg(long, value_name = "DURATION")]
     wait: Option<String>,
-    /// Stop waiting if the task is parked and needs an answer or a signal
+    /// Stop waiting if the task needs an answer or a signal
     #[arg(long)]
     stop_if_parked: bool,
 }
@@ -178,7 +178,8 @@ impl TaskOutcome {
     fn summary(&self) -> String {
         let is_cause = self.state() == TaskState::Discarded || self.state().has_failed();
         let error = self.error.as_ref().filter(|_| is_cause);
-        let why = error.map(TaskError::summary).or_else(|| self.detail.as_deref().map(one_line));
+        let detail = self.detail.as_deref().map(|detail| one_line(&self.wait.shown_detail(detail)));
+        let why = error.map(TaskError::summary).or(detail);
         let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
         let retry = self.retried_as.as_ref().map(|id| format!(", retried as `{id}`,"));
         let state = self.wait.shown_state(&self.state);

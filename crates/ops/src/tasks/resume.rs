@@ -1,14 +1,18 @@
 //! `tasks resume`: resumes a parked task.
 
-use super::{TaskArg, TaskStateChange};
+use super::wait::{Wait, answer_command};
+use super::{TaskArg, TaskStateChange, find_one};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
+use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
+use danube_core::task::{TaskId, answer};
 use danube_wire::proto::task::ResumeTaskRequest;
+use tonic::Code;
 
-/// Resume a parked (suspended) task, so that a worker gets it again
+/// Resume a parked (suspended) task, so that it runs again
 #[derive(Debug, clap::Args)]
 pub struct Resume {
     #[command(flatten)]
@@ -19,6 +23,9 @@ pub struct Resume {
     /// Resume the task only in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
+    /// Refuse if this wait is over
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    wait_id: Option<String>,
 }
 
 impl Operation for Resume {
@@ -31,16 +38,52 @@ impl Operation for Resume {
     };
 
     async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
-        let task = self.task.id(session, Self::SPEC.access).await?.to_string();
+        let id = self.task.id(session, Self::SPEC.access).await?;
+        let task = id.to_string();
         let request = ResumeTaskRequest {
-            wait_id: String::new(),
             task: task.clone(),
-            subscription: self.subscription.unwrap_or_default(),
-            answer: self.answer.unwrap_or_default().into(),
+            subscription: self.subscription.clone().unwrap_or_default(),
+            answer: self.answer.clone().unwrap_or_default().into(),
+            wait_id: self.wait_id.clone().unwrap_or_default(),
         };
-        let answer = call(session.tasks().await?.resume_task(session.request(request))).await;
-        let answer =
-            answer.map_err(|status| channel::error("the task cannot be resumed", &status))?;
-        Ok(TaskStateChange { task, change: "resumed", subscriptions: answer.subscriptions })
+        match call(session.tasks().await?.resume_task(session.request(request))).await {
+            Ok(changed) => Ok(TaskStateChange {
+                task,
+                change: "resumed",
+                subscriptions: changed.subscriptions,
+            }),
+            Err(status) => {
+                let error = channel::error("the task cannot be resumed", &status);
+                if status.code() != Code::FailedPrecondition {
+                    return Err(error);
+                }
+                Err(self.explain_question(session, &id).await.unwrap_or(error))
+            }
+        }
+    }
+}
+
+impl Resume {
+    /// Returns an error with the right command, if the answer was meant for an open question.
+    async fn explain_question(&self, session: &Session, id: &TaskId) -> Option<OpError> {
+        let given = self.answer.as_ref()?;
+        // The caller may be allowed to resume the task, but not to read it.
+        let mut tasks = find_one(session, id).await.ok()?;
+        tasks.retain(|task| {
+            self.subscription.as_ref().is_none_or(|name| *name == task.subscription)
+                && self.wait_id.as_ref().is_none_or(|wait| *wait == task.wait_id)
+        });
+        let question = tasks.iter().flat_map(|task| Wait::of(task).questions).next()?;
+        let value = match answer::parse(given.as_bytes()) {
+            Ok(true) => "yes",
+            Ok(false) => "no",
+            Err(_) => "YES_OR_NO",
+        };
+        let message = format!(
+            "task `{id}` asks {}, and takes the answer as a signal; nothing was changed",
+            question.quoted()
+        );
+        let command = answer_command(&id.to_string(), &question, value);
+        Some(OpError::refused(message).help(format!("run {command}")))
     }
 }

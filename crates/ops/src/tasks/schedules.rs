@@ -26,7 +26,7 @@ pub struct Schedules {
     /// Topic name; omit it for all topics that you may manage
     #[arg(value_name = "TOPIC")]
     topic: Option<String>,
-    /// Namespace to use if the topic name does not include one
+    /// Namespace for a topic name without one
     #[arg(long, value_name = "NAMESPACE", default_value = DEFAULT_NAMESPACE)]
     namespace: String,
 }

@@ -5,6 +5,7 @@ use super::{TaskArg, TaskRef, log_error};
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
+use crate::questions::is_answer;
 use crate::session::Session;
 use crate::topics::Publish;
 use crate::view::one_line;
@@ -19,7 +20,7 @@ use serde::de::IgnoredAny;
 /// Signal values that a person means as "no", but that are truthy strings in Python and JavaScript.
 const TRUTHY_REFUSALS: [&str; 4] = ["no", "No", "false", "False"];
 
-/// Send a signal to an unfinished task; it is kept until the task's handler waits for it
+/// Send a signal to an unfinished task; it is kept until the handler waits for it
 #[derive(Debug, clap::Args)]
 pub struct Signal {
     #[command(flatten)]
@@ -48,6 +49,14 @@ pub struct Signal {
     /// Allow a value above 1 MiB
     #[arg(long)]
     allow_large: bool,
+    /// Refuse if this wait is over
+    #[arg(
+        long,
+        value_name = "ID",
+        value_parser = NonEmptyStringValueParser::new(),
+        conflicts_with = "start"
+    )]
+    wait_id: Option<String>,
 }
 
 impl Operation for Signal {
@@ -64,7 +73,6 @@ impl Operation for Signal {
         let id = self.id.or_else(|| matches!(task, TaskRef::Name(_)).then(random_id));
         let value = self.value.as_deref().map(encode).transpose()?;
         let signal = SignalTaskRequest {
-            wait_id: String::new(),
             task: String::new(),
             subscription: self.subscription.unwrap_or_default(),
             name: self.name.clone(),
@@ -72,6 +80,7 @@ impl Operation for Signal {
             value: value.unwrap_or_default(),
             id: id.unwrap_or_default(),
             allow_large: self.allow_large,
+            wait_id: self.wait_id.unwrap_or_default(),
         };
         if let Some(payload) = self.start {
             let TaskRef::Name(named) = task else {
@@ -88,14 +97,22 @@ impl Operation for Signal {
                 task: started.task,
                 signal: self.name,
                 is_new: started.is_new,
+                is_dropped: false,
                 warnings,
             });
         }
         let task = task.to_string();
         let request = SignalTaskRequest { task: task.clone(), ..signal };
         let response = call(session.tasks().await?.signal_task(session.request(request))).await;
-        response.map_err(|status| log_error("the signal cannot be sent", &status))?;
-        Ok(SentSignal { task, signal: self.name, is_new: false, warnings: Vec::new() })
+        let response =
+            response.map_err(|status| log_error("the signal cannot be sent", &status))?;
+        Ok(SentSignal {
+            task,
+            signal: self.name,
+            is_new: false,
+            is_dropped: response.is_dropped,
+            warnings: Vec::new(),
+        })
     }
 }
 
@@ -118,7 +135,7 @@ fn encode(typed: &str) -> Result<Vec<u8>, OpError> {
     Ok(typed.into())
 }
 
-/// A signal that the broker has stored.
+/// A signal that the broker has received.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct SentSignal {
     task: String,
@@ -126,18 +143,37 @@ pub struct SentSignal {
     /// Whether the signal has started the task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_new: bool,
+    /// Whether it was dropped, because it answers a question that is not open.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_dropped: bool,
     #[serde(skip)]
     warnings: Vec<String>,
 }
 
 impl Output for SentSignal {
     fn text(&self) -> String {
+        if self.is_dropped {
+            return "nothing was changed".to_owned();
+        }
+        if is_answer(&self.signal) {
+            return format!("answered the question of {}", one_line(&self.task));
+        }
         let new = if self.is_new { "the new task " } else { "" };
         format!("sent signal `{}` to {new}{}", one_line(&self.signal), one_line(&self.task))
     }
 
     fn notes(&self) -> Vec<String> {
         self.warnings.clone()
+    }
+
+    fn refused(&self) -> Option<String> {
+        self.is_dropped.then(|| {
+            format!(
+                "the answer was dropped: task `{}` has no such open question; it may have been \
+                 answered already, or have timed out",
+                one_line(&self.task)
+            )
+        })
     }
 }
 

@@ -18,7 +18,7 @@ use serde::Serialize;
 pub struct GetStep {
     #[command(flatten)]
     task: TaskArg,
-    /// Position of the entry in the log, as `tasks get` shows it
+    /// Position of the entry, as `tasks get` shows it
     #[arg(value_name = "ENTRY", value_parser = clap::value_parser!(u32).range(1..))]
     position: u32,
     /// Get only about this much of the value, such as 64KiB

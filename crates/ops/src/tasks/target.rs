@@ -12,7 +12,7 @@ use danube_wire::proto::task::{ListTasksRequest, ResolveTaskRequest};
 /// The task that an operation acts on.
 #[derive(Debug, clap::Args)]
 pub(super) struct TaskArg {
-    /// Task ID such as jobs@17, or jobs@name:order-42
+    /// Task such as jobs@17 or jobs@name:order-42
     #[arg(value_name = "TASK")]
     pub(super) task: String,
 }

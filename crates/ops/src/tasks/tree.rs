@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Number of retries that are followed back to the task that failed first.
 const RETRIES_FOLLOWED: usize = 32;
 
-/// Show a tree of tasks across topics, each task indented below its parent, with its durations
+/// Show a tree of tasks across topics, each below its parent, with its durations
 #[derive(Debug, clap::Args)]
 pub struct Tree {
     /// A task such as jobs@17 or jobs@name:order-42, or a tree's x-danube-root-msg-id

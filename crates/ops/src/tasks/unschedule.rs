@@ -7,7 +7,7 @@ use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 
-/// Remove a schedule; messages that it has already published are kept
+/// Remove a schedule; messages that it has published are kept
 #[derive(Debug, clap::Args)]
 pub struct Unschedule {
     #[command(flatten)]

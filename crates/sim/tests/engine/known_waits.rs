@@ -1,7 +1,10 @@
 //! Tests of a restart with many tasks that wait for their step logs or their delivery times.
 
 use danube_core::delivery::task_log::StepWait;
-use danube_core::delivery::{Depth, EngineConfig, EngineEvent, ParkOptions, Survey};
+use danube_core::delivery::{
+    Depth, EngineConfig, EngineEvent, InputFilter, ParkOptions, Survey, TaskFilter, TaskScan,
+};
+use danube_core::task::StateFilter;
 use danube_core::{Offset, SubscriptionType, WallMs};
 use danube_sim::engine::{Driver, Receipt, task_config};
 
@@ -112,5 +115,41 @@ fn only_the_distant_times_of_many_tasks_that_cannot_expire_are_journaled() {
         queue.publish("k", attributes, 10);
         restart(&mut queue);
         assert_eq!(queue.env.journal_len(), journaled, "{many_waits:?}, {attributes}");
+    }
+}
+
+#[test]
+fn one_scan_finds_the_tasks_that_need_an_answer_behind_many_that_wait_for_a_signal() {
+    let mut queue = queue(Some(1));
+    for _ in 0..3 {
+        add_waiting(&mut queue, StepWait::default(), None);
+    }
+    let first = queue.env.tail();
+    let question = r#"waiting for signal "x-danube-ask-0"; asks "Refund 20 EUR?""#;
+    for (reason, wait) in [(question, Some(StepWait::default())), ("may I?", None)] {
+        queue.publish("k", "", 1);
+        let Receipt { offset, attempt } = queue.env.received.pop_front().expect("delivered");
+        let park = Box::new(ParkOptions { wait, reason: reason.into(), ..Default::default() });
+        queue.send([EngineEvent::Parked { offset, attempt: Some(attempt), park }]);
+    }
+    let end = queue.env.tail();
+    let input = Some(InputFilter::Answer);
+    let scan = TaskScan {
+        filter: TaskFilter { state: StateFilter::Any, input, includes_finished: false },
+        offsets: Offset(0)..end,
+        recorded: [].into(),
+        includes_unread: false,
+        len_max: 50,
+    };
+    let mut expected = vec![first, first.next()];
+    while !expected.is_empty() {
+        let scanned = queue.engine.scan_tasks(queue.env.now(), Offset(0), &scan);
+        assert_eq!(scanned.matches, expected);
+        assert!(scanned.rest.is_empty());
+        assert!(queue.engine.unfinished(1).any(|task| task == expected[0]));
+        let count = queue.engine.depth(queue.env.now(), &mut Survey::default(), end);
+        assert_eq!(count.depth.needs_answer, expected.len() as u64);
+        queue.restart(0);
+        queue.send([EngineEvent::Resumed { offset: expected.remove(0), answer: [].into() }]);
     }
 }

@@ -101,7 +101,6 @@ fn partition_required(call: &Call, topic: &str) -> Option<Fault> {
 
 pub(super) async fn list(call: Call) -> Result<Response, Fault> {
     let request = proto::ListTasksRequest {
-        needs_answer: Default::default(),
         topic: call.query.text("topic"),
         task: call.query.text("task"),
         root: call.query.text("root"),
@@ -111,11 +110,8 @@ pub(super) async fn list(call: Call) -> Result<Response, Fault> {
         task_name: call.query.text("task_name"),
         cursor: call.query.text("cursor"),
         signal: call.query.text("signal"),
-        needs_input: match call.query.get("needs_input") {
-            Some("true") => true,
-            Some("false") | None => false,
-            Some(_) => return Err(Fault::invalid("`needs_input` must be `true` or `false`")),
-        },
+        needs_input: call.query.flag("needs_input")?,
+        needs_answer: call.query.flag("needs_answer")?,
     };
     let listed = call.backend.tasks.list_tasks(&call.credentials, request).await?;
     Ok(json_response(&json::TaskList {

@@ -79,7 +79,12 @@ impl Position {
 /// skip tasks.
 fn digest(request: &ListTasksRequest) -> String {
     let ListTasksRequest { topic, root, state, key, signal, needs_input, task_name, .. } = request;
-    let filters = format!("{topic}\0{root}\0{state}\0{key}\0{signal}\0{needs_input}\0{task_name}");
+    let mut filters =
+        format!("{topic}\0{root}\0{state}\0{key}\0{signal}\0{needs_input}\0{task_name}");
+    // Without this filter, the hash must equal that of an earlier release, which may share a page.
+    if request.needs_answer {
+        filters.push_str("\0needs_answer");
+    }
     let hash = KeyHash::of(&filters);
     format!("{:08x}", u128::from_le_bytes(hash.0) % u128::from(u32::MAX))
 }

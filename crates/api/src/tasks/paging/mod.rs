@@ -17,7 +17,7 @@ use danube_core::Fault;
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse};
 use futures::future::join_all;
 pub(super) use partition::{Found, PartitionScan, ScanBudget};
-pub(super) use query::{TaskQuery, is_by_input};
+pub(super) use query::{TaskQuery, is_by_input, needs_answer};
 
 /// Maximum number of partitions that one page covers.
 const PARTITIONS_MAX: usize = 4_096;

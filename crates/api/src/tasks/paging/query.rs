@@ -1,13 +1,14 @@
 //! The filters of a listing, as they apply to the row of a task.
 
 use crate::tasks::row::Row;
-use danube_catalog::Catalog;
+use danube_catalog::{Catalog, NEEDS_ANSWER_LEVEL};
 use danube_core::Fault;
 use danube_core::delivery::task_log::Awaited;
 use danube_core::delivery::{InputFilter, TaskFilter};
 use danube_core::task::{KEY_LEN_MAX, StateFilter, TaskId, TaskName, TaskState};
 use danube_wire::proto::task::{ListTasksRequest, Task};
 
+#[derive(Clone)]
 pub(in crate::tasks) struct TaskQuery {
     pub(in crate::tasks) filter: TaskFilter,
     pub(in crate::tasks) name: Option<TaskName>,
@@ -21,7 +22,12 @@ pub(in crate::tasks) struct TaskQuery {
 
 /// Returns whether the request selects tasks that wait for outside input, or for a given signal.
 pub(in crate::tasks) fn is_by_input(request: &ListTasksRequest) -> bool {
-    request.needs_input || !request.signal.is_empty()
+    request.needs_input || request.needs_answer || !request.signal.is_empty()
+}
+
+/// Returns whether the task is parked for an answer, or has an open question.
+pub(in crate::tasks) fn needs_answer(task: &Task) -> bool {
+    task.state() == TaskState::Parked && (task.awaits.is_empty() || !task.questions.is_empty())
 }
 
 pub(super) fn includes_finished(request: &ListTasksRequest) -> bool {
@@ -50,13 +56,26 @@ impl TaskQuery {
             )));
         }
         if !request.task.is_empty() && (is_by_input(request) || !request.cursor.is_empty()) {
-            return Err(Fault::invalid("`task` excludes `cursor`, `signal` and `needs_input`"));
+            return Err(Fault::invalid(
+                "`task` excludes `cursor`, `signal`, `needs_input` and `needs_answer`",
+            ));
+        }
+        if request.needs_answer && !request.signal.is_empty() {
+            return Err(Fault::invalid("`needs_answer` excludes `signal`"));
+        }
+        // A broker of an earlier release would ignore the filter.
+        if request.needs_answer && !catalog.accepts_level(NEEDS_ANSWER_LEVEL) {
+            return Err(Fault::precondition(
+                "`needs_answer` works only once the cluster's upgrade is complete: danube ctl \
+                 cluster finalize-upgrade",
+            ));
         }
         let name = Some(&request.task_name).filter(|name| !name.is_empty());
         if name.is_some() && !request.task.is_empty() {
             return Err(Fault::invalid("`task` excludes `task_name`"));
         }
         let input = match request.signal.as_str() {
+            "" if request.needs_answer => Some(InputFilter::Answer),
             "" => request.needs_input.then_some(InputFilter::Any),
             name => Some(InputFilter::Signal(name.to_owned())),
         };
@@ -70,6 +89,18 @@ impl TaskQuery {
             name: name.map(|name| TaskName::parse(name)).transpose()?,
             roots,
         })
+    }
+
+    /// Returns whether a listing without a cursor searches for the tasks that need an answer before
+    /// it applies this query. Tasks that merely wait for a signal could fill it otherwise.
+    pub(in crate::tasks) fn follows_answers(&self) -> bool {
+        self.filter.input == Some(InputFilter::Any) && self.name.is_none()
+    }
+
+    /// Returns this query for only the tasks that need an answer.
+    pub(in crate::tasks) fn only_answers(&self) -> TaskQuery {
+        let filter = TaskFilter { input: Some(InputFilter::Answer), ..self.filter.clone() };
+        TaskQuery { filter, ..self.clone() }
     }
 
     /// Returns whether the task `id` passes the `key` and `root` filters, which need only its
@@ -97,6 +128,7 @@ impl TaskQuery {
             && (*state != StateFilter::Held || task.held_since > 0)
             && !(state.is_outcome() && task.is_retried)
             && (input.is_none() || needs_input)
+            && (*input != Some(InputFilter::Answer) || needs_answer(task))
             && (self.accepts_message(&task.id, task)
                 || self.accepts_lineage(&task.id, task, recorded_ancestors))
     }

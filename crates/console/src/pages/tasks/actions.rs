@@ -1,4 +1,6 @@
 //! The buttons and forms that change a task. Each returns to the page `here`.
+//!
+//! Those that resume or signal a task name the wait that their page shows.
 
 use crate::access::Access;
 use crate::admin::expect_op;
@@ -10,17 +12,24 @@ use crate::state::ConsoleState;
 use danube_ops::tasks::TaskState;
 use maud::{Markup, html};
 
-fn selector(task: &Task) -> Vec<(&str, &str)> {
+pub(super) fn selector(task: &Task) -> Vec<(&str, &str)> {
     vec![
         ("task", task.id.as_str()),
         ("subscription", task.subscription.as_deref().unwrap_or_default()),
     ]
 }
 
+/// Returns the fields that select the task and its present wait.
+pub(super) fn wait_selector(task: &Task) -> Vec<(&str, &str)> {
+    let mut fields = selector(task);
+    fields.push((form::WAIT_ARGUMENT, task.wait_id.as_deref().unwrap_or_default()));
+    fields
+}
+
 /// Renders the actions that the task's state allows.
 pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
     let answer = |answer: &'static str, label: &str| {
-        let mut fields = selector(task);
+        let mut fields = wait_selector(task);
         fields.push(("answer", answer));
         button(shared, expect_op(("tasks", "resume")), &fields, here, label)
     };
@@ -76,7 +85,7 @@ pub(super) fn answer_form(shared: &ConsoleState, task: &Task, here: &str) -> Mar
         form.search method="post" action=(form::path(expect_op(("tasks", "resume")))) {
             (form::csrf_field(shared))
             input type="hidden" name="then" value=(here);
-            @for (name, value) in selector(task) {
+            @for (name, value) in wait_selector(task) {
                 input type="hidden" name={ "arg." (name) } value=(value);
             }
             div {
@@ -91,34 +100,32 @@ pub(super) fn answer_form(shared: &ConsoleState, task: &Task, here: &str) -> Mar
     }
 }
 
-/// Renders a link to the form that sends any signal to `task`.
+/// Renders a link to the form that sends a signal that `task` waits for.
 pub(super) fn signal_link(task: &Task, here: &str) -> Markup {
-    let mut fields = selector(task);
-    fields.extend(task.signals.first().map(|name| ("name", name.as_str())));
+    let mut fields = wait_selector(task);
+    fields.extend(task.plain_signals().next().map(|name| ("name", name)));
     form::link(expect_op(("tasks", "signal")), &fields, here, "Signal …")
 }
 
 /// Renders the form that sends one of the signals that a task waits for.
 pub(super) fn signal_form(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
-    // Derive the signal's id from the time at which the task was parked. A second click, or a
-    // second person, then sends a duplicate instead of resuming the task again later.
-    let id = format!("parked-{}", task.since.unwrap_or_default());
+    let names = Vec::from_iter(task.plain_signals());
     html! {
         form.search method="post" action=(form::path(expect_op(("tasks", "signal")))) {
             (form::csrf_field(shared))
             input type="hidden" name=(form::FULL_FORM_FIELD) value="yes";
             input type="hidden" name="then" value=(here);
-            @for (name, value) in selector(task).into_iter().chain([("id", id.as_str())]) {
+            @for (name, value) in wait_selector(task) {
                 input type="hidden" name={ "arg." (name) } value=(value);
             }
             div {
                 label {
                     "Signal" br;
-                    @if task.signals.is_empty() {
+                    @if names.is_empty() {
                         input type="text" name="arg.name" required autocomplete="off";
                     } @else {
                         select name="arg.name" {
-                            @for name in &task.signals { option value=(name) { (name) } }
+                            @for name in &names { option value=(name) { (name) } }
                         }
                     }
                 }

@@ -2,7 +2,7 @@
 
 use super::navigation::{List, SECTION, Scope, key_path, list_path, tree_path};
 use super::status::{label, short_detail, task_chip};
-use super::{actions, held, output, timeline, traceback, value};
+use super::{actions, held, output, questions, timeline, traceback, value};
 use crate::admin::OpResult;
 use crate::display::{bytes, sentence, time};
 use crate::layout::ConsolePage;
@@ -87,19 +87,7 @@ fn explain_id(problem: ConsoleError) -> ConsoleError {
     )
 }
 
-/// Renders the question and payload of the task `id`, for the generic form that resumes it.
-pub(in crate::pages) async fn question(shared: &ConsoleState, id: &str) -> Option<Markup> {
-    let found = shared
-        .admin
-        .read::<TaskDetails>(("tasks", "get"), json!({"task": shared.qualify(id)}))
-        .await
-        .ok()?;
-    let task = found.data.tasks.iter().find(|task| task.needs_answer())?;
-    let payload = payload(shared, task).await.ok()?;
-    Some(html! { @if let Some(question) = &task.detail { p.notice.warn { (question) } } (payload) })
-}
-
-async fn payload(shared: &ConsoleState, task: &Task) -> Result<Markup, ConsoleError> {
+pub(super) async fn payload(shared: &ConsoleState, task: &Task) -> Result<Markup, ConsoleError> {
     let (topic, offset) = task.id.rsplit_once('@').unwrap_or_default();
     let mut message = messages::read(shared, topic, offset).await;
     if message.is_err() && task.state() == TaskState::DeadLettered {
@@ -162,6 +150,7 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
             p.because {
                 (task_chip(task)) @if let Some(detail) = short_detail(task) { " " (detail) }
             }
+            (questions::in_full(shared, task, &here))
             dl.facts {
                 @if let Some(name) = &task.task_name {
                     @let holder = format!("{}@name:{name}", base_topic(task.topic()));
@@ -218,9 +207,6 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
                 }
                 (actions::buttons(shared, task, &here))
                 (actions::retry_link(task, &here))
-                @if task.steps.is_some() && !task.needs_signal() && !task.state().has_ended() {
-                    (actions::signal_link(task, &here))
-                }
                 a.action href=(tree_path(task.root.as_ref().unwrap_or(&task.id))) { "Tree" }
             }
             @if task.hold_reason().is_some() { (held::advice()) }
@@ -229,6 +215,15 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
             }
             @if task.needs_signal() { (actions::signal_form(shared, task, &here)) }
         }
+    }
+}
+
+/// Explains a failure that its worker has marked as permanent. Workers also mark the failure of a
+/// workflow's last attempt that way, so the mark alone does not tell why the task has ended.
+fn why_not_retried(task: &Task) -> String {
+    match task.attempts {
+        0 | 1 => "The task was not retried: it has no retries, or the error is permanent.".into(),
+        attempts => format!("The task failed after {attempts} attempts."),
     }
 }
 
@@ -254,10 +249,10 @@ fn outcome(task: &Task) -> Markup {
                 @if let Some(step) = &error.step { " in step " q { (step) } }
             }
             p { strong { (error.summary()) } }
-            // Omit the note "not retried" if a workflow step has raised the error, because the step
-            // itself may have been tried many times.
-            @if error.is_permanent && error.step.is_none() {
-                p.quiet { "The error is permanent, so the task was not retried." }
+            // Omit the note if a workflow step has raised the error, because the step itself may
+            // have been tried many times.
+            @if error.is_permanent && error.step.is_none() && task.state().has_failed() {
+                p.quiet { (why_not_retried(task)) }
             }
             @if let Some(text) = &error.traceback {
                 (traceback::render(text, task.subscription.as_deref().unwrap_or_default()))

@@ -5,7 +5,7 @@ use super::counts::{self, TabCounts};
 use super::navigation::{List, SECTION, Scope, key_path, list_path, tabs, tree_path};
 use super::paging::Paging;
 use super::status::{short_detail, task_chip};
-use super::{actions, held};
+use super::{actions, held, questions};
 use crate::admin::{OpResult, expect_op};
 use crate::broker_names::BrokerNames;
 use crate::display::{number, sentence, table_time};
@@ -111,7 +111,9 @@ pub(super) async fn show(
         }
     };
     let live = html! { (live_tab_counts(&tabs)) (rows) (gaps(&data)) };
-    Ok(ConsolePage { tabs, live: Some(live), body, ..page })
+    // Without JavaScript, a reload could put another task's button under the pointer.
+    let skips_reload = data.tasks.iter().any(Task::offers_approval);
+    Ok(ConsolePage { tabs, live: Some(live), skips_reload, body, ..page })
 }
 
 pub(super) fn search_form(list: List, scope: Scope<'_>) -> Markup {
@@ -216,6 +218,7 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
             }
             td.chips data-label="State" {
                 (task_chip(task))
+                (questions::in_row(shared, task, here))
                 @if let Some(detail) = short_detail(task) { span.under { (detail) } }
                 @if !task.untaken_signals.is_empty() { span.under { "has untaken signals" } }
                 @if let Some(step) = task.failed_step() { span.under { "in step " q { (step) } } }

@@ -3,13 +3,14 @@
 mod actions;
 mod bars;
 mod counts;
-pub(super) mod detail;
+mod detail;
 mod held;
 mod list;
 mod named;
 mod navigation;
 pub(super) mod output;
 mod paging;
+mod questions;
 pub(super) mod schedules;
 mod status;
 mod steps;
@@ -17,6 +18,7 @@ mod timeline;
 mod traceback;
 mod tree;
 pub(super) mod value;
+pub(crate) mod waits;
 
 pub(super) use navigation::needs_input_path;
 

@@ -3,6 +3,7 @@
 use super::held;
 use crate::display::{StatusLevel, chip};
 use crate::model::Task;
+use danube_ops::questions::besides_questions;
 use danube_ops::tasks::{REFUSED_CHILD, TaskState};
 use danube_ops::text::excerpt;
 use maud::{Markup, html};
@@ -17,6 +18,10 @@ pub(super) fn short_detail(task: &Task) -> Option<Markup> {
         return Some(held::reason(reason));
     }
     let detail = task.detail.as_ref()?;
+    if !task.questions.is_empty() {
+        // The questions are shown with their buttons.
+        return besides_questions(detail).map(|rest| html! { (rest) });
+    }
     Some(html! {
         @if task.state() == TaskState::Parked { (detail) }
         @else { (excerpt(detail, ERROR_LEN_MAX)) }

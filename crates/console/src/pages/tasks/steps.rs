@@ -47,7 +47,8 @@ pub(super) fn describe(task: &Task, step: &TaskStep) -> Markup {
         @if step.is_tolerated { " " (chip(StatusLevel::Info, "tolerated")) }
         @if let Some(principal) = &step.principal { " from " (principal) }
         @if let Some(detail) = step.detail.as_ref().filter(|_| !is_timer) {
-            p.error[is_error] { (capitalize(detail)) }
+            @if step.kind == "ask" { p.asked { (detail) } }
+            @else { p.error[is_error] { (capitalize(detail)) } }
         }
         @if let Some(text) = &step.traceback {
             (traceback::collapsed(text, &format!("step-{}-{}", step.at, step.name)))
@@ -69,6 +70,7 @@ fn deferred(task: &DeferredTask) -> Markup {
             @if task.is_inherited { " " (chip(StatusLevel::Info, "inherited")) }
             @if task.is_passed_on { " " (chip(StatusLevel::Info, "passed on")) }
             @match task.is_started {
+                _ if task.is_withdrawn => { " " (chip(StatusLevel::Info, "withdrawn")) }
                 Some(true) => { " " (chip(StatusLevel::Good, "started")) }
                 Some(false) => { " " (chip(StatusLevel::Info, "not needed")) }
                 None => {}

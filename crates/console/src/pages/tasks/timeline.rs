@@ -5,6 +5,7 @@ use super::{steps, traceback};
 use crate::display::{capitalize, sentence, time};
 use crate::links::task_path;
 use crate::model::{Task, TaskAttempt, TaskEvent};
+use danube_ops::questions::shown_event;
 use danube_ops::tasks::TaskState;
 use danube_ops::view::duration;
 use maud::{Markup, html};
@@ -128,7 +129,7 @@ fn happened(task: &Task, event: &TaskEvent) -> Event {
                 "timed_out" => { "Default answer: " (detail) }
                 "unblocked" => { "It had failed with " (detail) }
                 "retried" => { "As " a href=(task_path(detail)) { (detail) } }
-                _ => { (detail) }
+                kind => { (shown_event(kind, detail)) }
             } }
         }
     };

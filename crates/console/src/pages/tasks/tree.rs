@@ -3,7 +3,7 @@
 use super::bars::{Axis, legend};
 use super::navigation::{List, SECTION, Scope, tree_path};
 use super::status::{label, level, short_detail, task_chip};
-use super::{actions, list};
+use super::{actions, list, questions};
 use crate::admin::{OpResult, expect_op};
 use crate::display::{chip, count, number, time};
 use crate::form::button;
@@ -81,7 +81,9 @@ pub(super) async fn show(
             }
         }
     };
-    Ok(ConsolePage { live: Some(live), ..page })
+    // Without JavaScript, a reload could put another task's button under the pointer.
+    let skips_reload = data.tasks.iter().any(Task::offers_approval);
+    Ok(ConsolePage { live: Some(live), skips_reload, ..page })
 }
 
 /// Renders the number of tasks in each state, as links that show only those tasks.
@@ -183,6 +185,7 @@ fn remarks(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
         @if task.attempts > 1 { span.remark { (task.attempts) " attempts" } }
         @if let Some(progress) = progress { span.remark { (progress) } }
         @if let Some(detail) = short_detail(task).filter(|_| !is_usual) { span.remark { (detail) } }
+        (questions::in_row(shared, task, here))
         @if needs_action {
             div.actions {
                 @if task.needs_signal() { (actions::signal_link(task, here)) }

@@ -40,6 +40,7 @@ impl WaitingTasks {
             let wait = parents.next_if(|(other, _)| *other == task).and_then(|(_, wait)| wait);
             let awaited = wait.unwrap_or(LogWait { outcomes: 0 }).awaited(park);
             self.depth.parked += 1;
+            self.depth.needs_answer += u64::from(park.asks_question());
             self.depth.self_resuming += u64::from(awaited.is_self_resuming());
             self.counted.push(task);
         }

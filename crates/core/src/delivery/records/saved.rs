@@ -55,6 +55,11 @@ impl Entry {
         }
     }
 
+    fn may_need_answer(&self) -> bool {
+        let has_answer = matches!(self, Entry::Full(state) if state.answer.is_some());
+        self.parked().is_some_and(|park| has_answer || park.asks_question())
+    }
+
     fn hold(&self) -> Option<&Hold> {
         match self {
             Entry::OnlyPark(_) => None,
@@ -66,11 +71,15 @@ impl Entry {
 #[derive(Clone)]
 struct Summary {
     has_holds: bool,
+    may_need_answer: bool,
 }
 
 impl ChunkSummary<Offset, Entry> for Summary {
     fn of(entries: &[(Offset, Entry)]) -> Summary {
-        Summary { has_holds: entries.iter().any(|(_, entry)| entry.hold().is_some()) }
+        Summary {
+            has_holds: entries.iter().any(|(_, entry)| entry.hold().is_some()),
+            may_need_answer: entries.iter().any(|(_, entry)| entry.may_need_answer()),
+        }
     }
 }
 
@@ -176,6 +185,20 @@ impl SavedTasks {
             .filter(|(summary, _)| summary.has_holds)
             .flat_map(|(_, entries)| entries)
             .filter_map(|(task, entry)| Some((*task, entry.hold()?)))
+    }
+
+    /// Returns the parked tasks in `range` that have an open question, or have ever been parked for
+    /// an answer. It passes over whole chunks of other tasks.
+    pub(in crate::delivery) fn may_need_answer(
+        &self,
+        range: impl RangeBounds<Offset>,
+    ) -> impl Iterator<Item = Offset> {
+        self.entries
+            .summarized()
+            .filter(|(summary, _)| summary.may_need_answer)
+            .flat_map(|(_, entries)| entries)
+            .filter(move |(task, entry)| range.contains(task) && entry.may_need_answer())
+            .map(|(task, _)| *task)
     }
 
     pub(super) fn set(&mut self, task: Offset, mut state: SavedTaskState) {

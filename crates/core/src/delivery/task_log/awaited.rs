@@ -1,6 +1,6 @@
 //! Classifies what a suspended task is waiting for, for display to operators.
 
-use super::{LogWait, TaskLog};
+use super::{LogWait, SignalNames, TaskLog};
 use crate::delivery::records::ParkState;
 
 /// The prefix that the worker libraries give the park reason of a task that waits for signals. The
@@ -31,6 +31,18 @@ impl Awaited {
     /// outside.
     pub fn is_self_resuming(self) -> bool {
         self != Awaited::Signal
+    }
+}
+
+impl ParkState {
+    pub(in crate::delivery) fn asks_question(&self) -> bool {
+        SignalNames::has_question(&self.reason)
+    }
+
+    /// Returns whether the task, which waits for `awaited`, is parked for an answer or has an open
+    /// question.
+    pub(in crate::delivery) fn needs_answer(&self, awaited: Option<Awaited>) -> bool {
+        awaited.is_none() || self.asks_question()
     }
 }
 

@@ -12,7 +12,7 @@ pub(super) struct Deferred {
     pub(super) topic: String,
     /// The ends of the task that start it.
     pub(super) on: Vec<String>,
-    /// Null until the task has ended, and while it is pending or passed on.
+    /// Null until the task has ended or withdrawn it, and while it is pending or passed on.
     pub(super) is_started: Option<bool>,
     /// Whether it is due, while the publishing of what this task has deferred is failing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -23,11 +23,18 @@ pub(super) struct Deferred {
     /// Whether it now waits for the end of the task's successor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_passed_on: bool,
+    /// Whether the task has withdrawn it. It is then never started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_withdrawn: bool,
 }
 
 impl Deferred {
     /// Records whether the outcome of `parent` has started this deferred task.
     pub(super) fn conclude(&mut self, parent: &Task) {
+        if self.is_withdrawn {
+            self.is_started = Some(false);
+            return;
+        }
         if !parent.continued_as.is_empty() {
             self.is_passed_on = true;
             return;
@@ -44,6 +51,7 @@ impl Deferred {
 
     pub(super) fn summary(&self) -> String {
         let state = match self.is_started {
+            _ if self.is_withdrawn => ": withdrawn",
             Some(true) => ": started",
             Some(false) => ": not needed",
             None if self.is_pending => ": pending",

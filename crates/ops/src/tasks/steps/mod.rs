@@ -1,7 +1,10 @@
 //! Reads the step log of a task for `tasks get`, at a bounded cost.
 
+mod asked;
 mod deferred;
 mod failures;
+#[cfg(test)]
+mod tests;
 mod timeline;
 
 pub(super) use timeline::Steps;

@@ -1,7 +1,9 @@
 //! Turns the entries of a step log into a timeline, in which a fan-out is one row. It does no I/O.
 
+use super::asked::AskedQuestions;
 use super::deferred::Deferred;
 use super::{VALUE_LEN_MAX, failures};
+use crate::questions::Question;
 use crate::tasks::history::{TaskError, TaskResult, text};
 use crate::tasks::traceback::user_frames;
 use crate::tasks::wait::Wait;
@@ -52,24 +54,27 @@ pub(in crate::tasks) struct Steps {
     omitted: usize,
     /// Why a part of the log is missing, if one is.
     gap: Option<String>,
+    #[serde(skip)]
+    questions: AskedQuestions,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Step {
     /// The number of its entry in the log, with which `tasks step` shows the whole value.
-    position: u32,
+    pub(super) position: u32,
     /// Whether its value, error or traceback is cut short.
-    is_cut: bool,
+    pub(super) is_cut: bool,
     /// step, sleep, timer (the start of a wait with a timeout), wait (its end), signal, spawn, join
     /// (of a failed child), submit (children published with the ack), try (a failed one that is
     /// repeated), defer, patch, race, accept (of changed code), key (a new one, from a retry),
-    /// unwait (a wait gives its signal back), continue, or origin (named after the previous task).
+    /// unwait (a wait gives its signal back), continue, origin (named after the previous task), ask
+    /// (a question), answer, or withdraw (of deferred tasks).
     pub(super) kind: String,
     pub(super) name: String,
     /// When it was recorded.
     at: u64,
     /// How long a step has run, or the length of a sleep or a timeout.
-    duration_ms: Option<u64>,
+    pub(super) duration_ms: Option<u64>,
     attempt: Option<u32>,
     pub(super) is_failure: bool,
     /// Whether this failure has ended the task.
@@ -84,10 +89,10 @@ pub(super) struct Step {
     pub(super) traceback: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     deferred: Option<Deferred>,
-    /// The error of a failure, or how a wait has ended.
-    detail: Option<String>,
+    /// The error of a failure, how a wait has ended, or a question's text.
+    pub(super) detail: Option<String>,
     /// The beginning of a step's result or a signal's value.
-    value: Option<TaskResult>,
+    pub(super) value: Option<TaskResult>,
     /// Who has sent a signal.
     principal: Option<String>,
     children: Option<Children>,
@@ -144,6 +149,7 @@ pub(super) struct Timeline {
     /// fan-out's name to its row.
     pieces: HashMap<u32, Piece>,
     fan_outs: HashMap<String, usize>,
+    questions: AskedQuestions,
 }
 
 impl Timeline {
@@ -158,6 +164,8 @@ impl Timeline {
         }
         for entry in page.entries {
             self.entries_read += 1;
+            self.questions.add(&entry);
+            self.withdraw(&entry.withdraws);
             match entry.kind.as_str() {
                 kind::SIGNAL if entry.tag == tag::ORIGIN => self.add_origin(entry),
                 _ if tag::of(&entry) == tag::VOID && !entry.on.is_empty() => {
@@ -180,6 +188,16 @@ impl Timeline {
                 // no row.
                 _ if entry.tag == "long" && entry.name == "log" => {}
                 _ => self.rows.push(Step::from(entry)),
+            }
+        }
+    }
+
+    /// Marks the tasks that have been deferred so far under one of `names` as withdrawn.
+    fn withdraw(&mut self, names: &[String]) {
+        for name in names {
+            let rows = self.rows.iter_mut().filter(|row| row.name == *name);
+            for deferred in rows.filter_map(|row| row.deferred.as_mut()) {
+                deferred.is_withdrawn = true;
             }
         }
     }
@@ -245,6 +263,7 @@ impl Timeline {
             step.detail = text(task.continued_as.clone()).map(|id| format!("as {id}"));
         }
         failures::classify(&mut self.rows, task, self.end.as_ref());
+        self.questions.present(&mut self.rows);
         for deferred in self.rows.iter_mut().filter_map(|step| step.deferred.as_mut()) {
             deferred.conclude(task);
         }
@@ -265,7 +284,7 @@ impl Timeline {
         } else {
             failure
         };
-        Steps { len: self.len, entries, omitted, gap }
+        Steps { len: self.len, entries, omitted, gap, questions: self.questions }
     }
 }
 
@@ -277,6 +296,8 @@ impl From<StepEntry> for Step {
         let is_free_text = entry.tag == tag::TRY && !json["try"].is_u64();
         let kind = if !entry.on.is_empty() {
             tag::DEFER.to_owned()
+        } else if !entry.withdraws.is_empty() || (entry.is_workflow && entry.tag == tag::WITHDRAW) {
+            tag::WITHDRAW.to_owned()
         } else if tags.contains(&tag::of(&entry)) && !is_free_text {
             entry.tag.clone()
         } else {
@@ -301,6 +322,10 @@ impl From<StepEntry> for Step {
                 None => format!("won by branch {}", json["index"]),
             }),
             tag::UNWAIT => Some("gave its signal back".to_owned()),
+            tag::WITHDRAW if entry.withdraws.is_empty() => Some("nothing was deferred".to_owned()),
+            tag::WITHDRAW => {
+                Some(format!("withdrew {}", truncate(&entry.withdraws.join(", "), ERROR_LEN)))
+            }
             tag::KEY => Some("has a new idempotency key".to_owned()),
             tag::ACCEPT => Some(String::from_utf8_lossy(&entry.value).into_owned()),
             _ => length_ms.map(|ms| format!("until {}", time(entry.at.saturating_add(ms)))),
@@ -326,6 +351,7 @@ impl From<StepEntry> for Step {
                 is_pending: false,
                 is_inherited: entry.tag == tag::VOID && entry.attempt == 0,
                 is_passed_on: false,
+                is_withdrawn: false,
             }),
             kind,
             name: entry.name,
@@ -412,6 +438,13 @@ impl Steps {
         let spawns = self.entries.iter_mut().rev().filter_map(|step| step.children.as_mut());
         let children = spawns.flat_map(|children| &mut children.listed);
         children.filter(|child| !child.has_outcome).collect::<Vec<_>>().into_iter()
+    }
+
+    /// Gives the task's open questions their whole texts, as far as the log was read.
+    pub(in crate::tasks) fn complete_questions(&self, open: &mut [Question]) {
+        for question in open {
+            self.questions.complete(question);
+        }
     }
 
     /// Renders the timeline as indented lines.
