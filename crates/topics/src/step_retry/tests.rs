@@ -181,6 +181,23 @@ fn a_deferred_task_that_has_run_needs_the_operators_decision() {
 }
 
 #[test]
+fn a_withdrawn_task_has_not_run_and_is_not_owed() {
+    let mut log = workflow("defer undo failed, step ship, withdraw undo, step mail");
+    log[0].messages.push(bytes::Bytes::new());
+    let digest = log[0].deferral().unwrap().digest;
+    log[2].withdrawn_digests.push(digest.0.to_vec());
+    assert_eq!(retry(&mut log.clone(), "").unwrap().deferred_again, [""; 0]);
+
+    let mut before_withdrawal = log.clone();
+    retry(&mut before_withdrawal, "ship").unwrap();
+    assert!(before_withdrawal[0].defers());
+    assert!(before_withdrawal.iter().all(|step| step.withdrawn_digests.is_empty()));
+
+    retry(&mut log, "start").unwrap();
+    assert!(!log.iter().any(StoredStep::defers));
+}
+
+#[test]
 fn the_answer_to_a_patch_outlasts_an_earlier_step() {
     let log = workflow("step a, patch p, signal s, step b");
     assert_eq!(kept(log.clone(), "a"), "again a, patch p, signal s, again b, void");

@@ -336,7 +336,8 @@ async fn a_task_name_is_kept_for_its_time() {
         let mut message = StreamMessage::default();
         message.attributes.insert(TASK_NAME.to_owned(), "nightly".to_owned());
         let by = Starter::Client(&Holder::Operator, &permit);
-        let start = Start { by, message, replaces: None, request: None, log: Vec::new() };
+        let start =
+            Start { by, message, replaces: None, request: None, retry_of: None, log: Vec::new() };
         assert_eq!(queue.start_task(start).await.unwrap(), Some(Offset(0)));
         drop((permit, queue));
         broker.work().await;

@@ -1,5 +1,8 @@
 //! Tests of the logs of tasks through a queue's actor, on a disk that fails on demand.
 
+mod answers;
+mod withdrawals;
+
 use crate::spawn_board::SpawnNews;
 use crate::step_retry::DeadLog;
 use crate::task_logs::{Follow, LogQuery, TaskLogs};
