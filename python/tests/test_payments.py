@@ -2,14 +2,20 @@
 
 import unittest
 from contextlib import suppress
+from functools import partial
 
 from danube_tasks import StepFailed, StepRefused, step, worker, workflow
+from danube_tasks._steps.entries import json_step
 from danube_tasks._steps.fingerprint import fingerprint_of
+from danube_tasks._steps.log import entry_for
+from danube_tasks._steps.replay import Replay
+from danube_tasks._steps.strict import START_VALUE
 from danube_tasks.testing import Held, Parked, TestContext
 from support import soon
 from test_holding import Crash, quiet_for, skipping
 
 OTHER_ARGUMENTS = "would call the strict step `pay` with other arguments than it has recorded"
+TAKEN_OVER = "would call the strict step `pay` with another function than it has recorded"
 OTHER_FUNCTION = "would replay `quote` with another function, and no longer asks for the patch `cents`"
 
 
@@ -28,6 +34,9 @@ def note(*arguments):
 class Person:
     def __init__(self, name):
         self.name = name
+
+    def greet(self, *arguments):
+        return self.name
 
 
 class Deploying(unittest.IsolatedAsyncioTestCase):
@@ -140,6 +149,7 @@ class StrictSteps(Deploying):
             "child": lambda ctx: ctx.spawn("child", "parts"),
             "later": lambda ctx: ctx.defer("later", "parts"),
             "submit_with_ack": submit,
+            "continue_with": lambda ctx: ctx.continue_with(None),
         }
         for name, effect in effects.items():
             await self.wait_after(self.strict(12))
@@ -150,6 +160,37 @@ class StrictSteps(Deploying):
     async def test_a_moved_step_and_a_renamed_function_hold_nothing(self):
         await self.wait_after(self.strict(12))
         self.assertIsNone(await self.deploy("go", lambda ctx: ctx.step("pay", step(strict=True)(note), 12), other))
+
+    async def test_a_successor_needs_no_second_acceptance(self):
+        await self.deploy(self.strict(12))
+        reason = "would return, but has not reached its recorded `pay`"
+        self.assertEqual(await self.deploy(lambda ctx: ctx.continue_with(None)), reason)
+        self.ctx.accept(reason)
+        self.assertIsNone(await self.deploy(lambda ctx: ctx.continue_with(None)))
+
+    async def test_it_does_not_run_again_after_another_function_has_taken_its_result(self):
+        await self.wait_after(self.strict(12))
+        self.assertEqual(await self.deploy(lambda ctx: ctx.step("pay", note, 12), "go", self.strict(12, "EUR")), TAKEN_OVER)
+        self.assertEqual(self.paid, [12])
+
+    def test_another_function_holds_if_its_name_has_gained_or_lost_a_place(self):
+        for listed, names, is_held in (
+            (["pay"], ["pay", "pay"], True),
+            (["pay", "pay"], ["pay"], True),
+            (["pay"], ["pay", "{}"], True),
+            (["pay"], ["pay", "ship"], False),
+        ):
+            replay = Replay()
+            replay.path.renames.names = tuple(names)
+            entries = [json_step("again", "step names", {"names": listed, "language": "python"})]
+            entries += [json_step("again", "pay", START_VALUE), json_step("step", "pay", None)]
+            for index, entry in enumerate(map(entry_for, entries)):
+                entry.index, entry.position, entry.attempt = index, index + 1, 1
+                entry.fingerprint = fingerprint_of([12], target="charge") if index else ""
+                replay.add(entry)
+            call = replay.path.ask("step", "pay", fingerprint_of([12], target="note"), -1)
+            replay.path.compare(call, False, bool)
+            self.assertEqual(replay.path.later_hold(), TAKEN_OVER if is_held else None)
 
     async def test_a_replay_test_interrupts_nothing(self):
         @workflow("orders")
@@ -295,6 +336,56 @@ class CallsWithOneName(Deploying):
         self.ctx.attempt += 1
         self.assertIn("would confuse the calls of `pay`", await self.deploy(paying("b"), paying("a")))
         self.assertEqual(len(self.paid), 1)
+
+    async def test_strict_calls_that_a_replay_cannot_tell_apart_are_refused(self):
+        strict = step(strict=True)
+        calls = {
+            "argument": lambda person: (strict(note), person, 12),
+            "nested": lambda person: (strict(note), {"to": [person], "euros": 12}),
+            "receiver": lambda person: (strict(person.greet), 12),
+            "partial": lambda person: (partial(strict(note), person), 12),
+            "closure": lambda person: (strict(lambda: note(person)),),
+        }
+        for label, call in calls.items():
+
+            async def fulfil(ctx, call=call):
+                for name in "ab":
+                    await ctx.step("pay", *call(Person(name)))
+
+            def fulfil_blocking(ctx, call=call):
+                for name in "ab":
+                    ctx.step("pay", *call(Person(name)))
+
+            for handler in (fulfil, fulfil_blocking):
+                ctx = TestContext()
+                with self.subTest(label), self.assertRaisesRegex(StepRefused, "pay#2.*pass an id as an argument"):
+                    await ctx.run(workflow("orders")(handler), replay=True)
+                self.assertNotIn("pay#2", [entry.name for entry in ctx.steps if entry.tag != "failed"])
+
+    async def test_a_changed_order_pays_nobody_twice(self):
+        self.assertIsNone(await self.deploy(self.strict(Person("a"), 12)))
+        with self.assertRaises(StepRefused):
+            await self.deploy(self.strict(Person("b"), 12), self.strict(Person("a"), 12))
+        self.assertEqual(self.paid, [12])
+
+    async def test_strict_calls_may_share_a_client_or_differ_in_data_or_name(self):
+        strict = step(strict=True)
+        client = Person("shared")
+
+        @workflow("orders")
+        async def fulfil(ctx):
+            for name in "ab":
+                await ctx.step("equal", strict(client.greet), ctx, client, {"euros": [12.5]})
+                await ctx.step("data", strict(Person(name).greet), Person(name), name)
+                await ctx.step("attributes", strict(note), Person(name))
+                await ctx.step(f"name {name}", strict(Person(name).greet), 12)
+            return "paid"
+
+        self.assertEqual(await self.ctx.run(fulfil, replay=True), "paid")
+
+    async def test_recorded_calls_that_become_strict_are_not_refused(self):
+        await self.wait_after(self.plain(Person("a"), 12), self.plain(Person("b"), 12))
+        self.assertIsNone(await self.deploy(self.strict(Person("a"), 12), self.strict(Person("b"), 12), "go"))
 
     async def test_exchanged_functions_are_confused(self):
         reason = "would confuse the calls of `pay`, whose functions were recorded in another order"

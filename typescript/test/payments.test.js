@@ -103,6 +103,7 @@ describe("strict steps", { concurrency: true }, () => {
     child: (ctx) => ctx.spawn("child", "parts"),
     later: (ctx) => ctx.defer("later", "parts"),
     submit_with_ack: submit,
+    continue_with: (ctx) => ctx.continueWith(null),
   })) {
     test(`a skipped step holds ${name} until it is accepted`, async () => {
       const order = new Order();
@@ -116,6 +117,21 @@ describe("strict steps", { concurrency: true }, () => {
     await order.waitAfter(order.strict(12));
     const moved = (ctx) => ctx.step("pay", note, { args: [12], strict: true });
     assert.equal(await order.deploy("go", moved, other), undefined);
+  });
+
+  test("a successor needs no second acceptance", async () => {
+    const order = new Order();
+    await order.deploy(order.strict(12));
+    const reason = "would return, but has not reached its recorded `pay`";
+    await order.isHeldUntilAccepted(reason, (ctx) => ctx.continueWith(null));
+  });
+
+  test("it does not run again after another function has taken its result", async () => {
+    const order = new Order();
+    await order.waitAfter(order.strict(12));
+    const added = (ctx) => ctx.step("pay", note, { args: [12] });
+    assert.match(await order.deploy(added, "go", order.strict(12, "EUR")), /strict step `pay` with another function/);
+    assert.deepEqual(order.paid, [12]);
   });
 
   test("it needs a workflow, and a boolean", async () => {
@@ -192,6 +208,54 @@ describe("calls with one name", { concurrency: true }, () => {
       assert.equal(order.paid.length, 1);
     });
   }
+
+  class Person {
+    #name;
+    constructor(name) {
+      this.#name = name;
+    }
+    greet() {
+      return this.#name;
+    }
+  }
+
+  for (const [place, callOf] of Object.entries({
+    "an argument": (person) => [note, [person, 12]],
+    "a nested argument": (person) => [note, [{ to: [person], euros: 12 }]],
+    "a receiver": (person) => [person.greet.bind(person), [12]],
+    "a captured variable": (person) => [() => person.greet(), []],
+  })) {
+    test(`strict calls that differ only in ${place} are refused`, async () => {
+      const order = new Order();
+      const paying = (name) => (ctx) => {
+        const [fn, args] = callOf(new Person(name));
+        return ctx.step("pay", fn, { args, strict: true });
+      };
+      await order.deploy(paying("a"));
+      await assert.rejects(order.deploy(paying("b"), paying("a")), /pay#2.*pass an id in `args`/);
+      assert.ok(!order.task.steps.some(({ tag, name }) => name === "pay#2" && tag !== "failed"));
+    });
+  }
+
+  test("strict calls may share a client, or differ in data or name", async () => {
+    const client = new Person("shared");
+    const fulfil = workflow("orders", async (ctx) => {
+      for (const name of ["a", "b"]) {
+        await ctx.step("equal", note, { args: [ctx, client, { at: [new Date(0)] }], strict: true });
+        await ctx.step("data", client.greet.bind(client), { args: [new Person(name), name], strict: true });
+        await ctx.step(`name ${name}`, () => name, { strict: true });
+      }
+      return "paid";
+    });
+    assert.equal(await new TestContext().run(fulfil, { replay: true }), "paid");
+  });
+
+  test("recorded calls that become strict are not refused", async () => {
+    const order = new Order();
+    const people = [new Person("a"), new Person("b")];
+    await order.waitAfter(...people.map((person) => order.plain(person, 12)));
+    assert.equal(await order.deploy(...people.map((person) => order.strict(person, 12)), "go"), undefined);
+  });
 
   for (const args of [[], [12]]) {
     test(`exchanged functions with the arguments [${args}] are confused`, async () => {

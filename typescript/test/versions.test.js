@@ -46,6 +46,20 @@ test("a patch takes no error of the handler for an interrupted step", () => {
   }
 });
 
+test("another function holds a strict step if its name has gained or lost a place", () => {
+  for (const [listed, names, isHeld] of [
+    [["pay"], ["pay", "pay"], true],
+    [["pay", "pay"], ["pay"], true],
+    [["pay"], ["pay", "{}"], true],
+    [["pay"], ["pay", "ship"], false],
+  ]) {
+    const start = { ...stepEntry("pay", "charge"), tag: "again", value: encode({ tag: "step", start: true }) };
+    const path = pathOf(listed, [start, stepEntry("pay", "charge")], names, 1);
+    replayStep(path, stepCall("pay", "note"), false);
+    assert.equal(!!path.confusion(), isHeld);
+  }
+});
+
 test("a false answer without a place holds only a strict step", () => {
   const withAnswer = (fingerprint) => {
     const answer = { tag: "patch", name: "cents", value: encode(false), fingerprint };

@@ -29,6 +29,8 @@ export class Interpreter {
     this.ctx = ctx;
     this.world = world;
     this.duration = duration;
+    this.latest = new Map();
+    this.functions = new Map();
   }
 
   async run(block) {
@@ -51,7 +53,11 @@ export class Interpreter {
   }
 
   step(node) {
+    // Strict steps in a loop are refused if only their function objects differ.
+    const key = `${node.place} ${node.name}`;
+    this.latest.set(key, node);
     const run = async () => {
+      const node = this.latest.get(key);
       const effect = await this.world.run(node, this.ctx.stepKey);
       if (effect.pause_ms) await sleep(effect.pause_ms);
       if (effect.is_down) throw new Outage(effect.token);
@@ -59,7 +65,8 @@ export class Interpreter {
       return effect.token;
     };
     const options = { ...node.options, ...(node.args.length ? { args: node.args } : {}) };
-    return this.observe(node, this.ctx.step(node.name, asWritten(node, run), options));
+    if (!this.functions.has(key)) this.functions.set(key, asWritten(node, run));
+    return this.observe(node, this.ctx.step(node.name, this.functions.get(key), options));
   }
 
   sleep(node) {

@@ -55,6 +55,7 @@ class Interpreter:
         self.ctx = ctx
         self.world = world
         self.duration = duration
+        self.latest: dict[str, Node] = {}
 
     async def run(self, block: Block) -> None:
         for node in block:
@@ -79,8 +80,17 @@ class Interpreter:
         self.world.got(node, str(value))
         return value
 
+    def enter(self, node: Node) -> str:
+        """Returns the key of a step in `latest`. Strict steps in a loop are refused if they capture different values."""
+        key = f"{node['place']} {node['name']}"
+        self.latest[key] = node
+        return key
+
     async def run_step(self, node: Node) -> None:
+        key = self.enter(node)
+
         async def function(*_: str) -> Any:
+            node = self.latest[key]
             effect = self.world.run(node, self.ctx.step_key)
             await asyncio.sleep(effect["pause_ms"] / 1000)
             return end_step(node, effect)
@@ -162,7 +172,10 @@ class BlockingInterpreter(Interpreter):
         return getattr(self.ctx, method)(*args, **options)
 
     async def run_step(self, node: Node) -> None:
+        key = self.enter(node)
+
         def function(*_: str) -> Any:
+            node = self.latest[key]
             effect = self.world.run(node, self.ctx.step_key)
             time.sleep(effect["pause_ms"] / 1000)
             return end_step(node, effect)

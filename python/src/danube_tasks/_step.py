@@ -29,6 +29,7 @@ def step(
         timeout: The time after which a try fails. An `async def` is cancelled then, but a `def` cannot be stopped.
         strict: For a workflow's step that must not be repeated, such as a payment. It is recorded before each try, an
             interruption uses one of its tries, and the task is held unless each replay reaches it with the same arguments.
+            Calls with one name must differ in data, such as an id, and not only in an object or a captured variable.
     """
     policy = policy_of(retries, backoff, timeout, strict)
 

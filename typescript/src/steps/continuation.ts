@@ -111,6 +111,7 @@ export class Continuation {
       const message = await calls.run.call(NAME, encodeSuccessor);
       this.#checkSize(message);
       this.entry = { tag: "continue", name: NAME, spawn: { topic, messages: [message], is_successor: true } };
+      calls.run.log.path.hasSuccessor = true;
     } catch (error) {
       this.#isContinuing = false;
       throw error;

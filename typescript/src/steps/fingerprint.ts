@@ -183,6 +183,6 @@ function holdsContext(value: unknown, depth: number): value is object {
   return Object.values(value).some((field) => isContext(field) || holdsContext(field, depth - 1));
 }
 
-function isRecord(value: unknown): value is object {
+export function isRecord(value: unknown): value is object {
   return !!value && Object.getPrototypeOf(value) === Object.prototype && !Object.hasOwn(value, "toJSON");
 }

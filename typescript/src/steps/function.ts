@@ -11,6 +11,7 @@ import { valueLenMax } from "../values/sizes.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
 import { fingerprintOf, hashIn, hasName, isContext, targetOf } from "./fingerprint.js";
+import { hiddenIn, Lookalikes, REFUSAL } from "./lookalikes.js";
 import { warningOfLostType } from "./lost-types.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { fieldsOf } from "./replay.js";
@@ -36,7 +37,8 @@ export type StepOptions<R = unknown> = Optional<{
   timeout: Duration;
   /**
    * For a workflow's step that must not be repeated, such as a payment. It is recorded before each try, an interruption
-   * uses one of its tries, and the task is held unless each replay reaches it with the same arguments.
+   * uses one of its tries, and the task is held unless each replay reaches it with the same arguments. Calls with one
+   * name must differ in their `args`, and not only in an object or a captured variable.
    */
   strict: boolean;
 }>;
@@ -65,6 +67,7 @@ export class StepFunctions {
   unrecorded: string | undefined;
   /** The steps whose functions are running. */
   readonly #running = new Set<Call>();
+  readonly #lookalikes = new Lookalikes();
   #isShuttingDown = false;
   #namesRecorded: Promise<void> | undefined;
 
@@ -89,10 +92,13 @@ export class StepFunctions {
     if (typeof isStrict !== "boolean") throw new TypeError("`strict` is true or false");
     if (isStrict && !owner.workflow())
       throw new StepRefused(name, "Invalid", "a strict step needs a workflow; use workflow() instead of worker()");
+    const hidden = isStrict ? hiddenIn([fn, ...args]) : [];
     return calls.named("step", name, fingerprintOf(args, targetOf(identity)), async (call) => {
       if (call.name !== name && !hashIn(call.fingerprint) && !args.every(isContext)) this.#warnOfOpaqueArguments(name);
       if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(identity) });
       const found = log.find("step", call.name);
+      const isAmbiguous = isStrict && this.#lookalikes.add(name, call, hidden);
+      if (isAmbiguous && !found) throw new StepRefused(call.name, "Invalid", REFUSAL);
       const { entry, cause, result }: Omit<Ending, "entry"> & { entry: Stored } = found
         ? { entry: found }
         : await this.#tryUntilEnd(call, () => fn(...args), policy, isStrict);

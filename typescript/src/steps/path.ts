@@ -38,6 +38,7 @@ const KINDS_BY_TAG = new Map([
   ["defer", "defer"],
 ]);
 export const SUBMIT_WITH_ACK = "submit_with_ack";
+const CONTINUE_WITH = "continue_with";
 /** For each kind of new call, the kinds of recorded calls whose work it may have taken over in a deploy. */
 const REPLACEABLE: Record<string, string[]> = {
   step: ["step", "spawn"],
@@ -88,6 +89,8 @@ export class Path {
   readonly takenSignals = new Map<string, string>();
   /** Whether the task is a successor whose data the running code cannot read. */
   hasUnfitState = false;
+  /** Whether the handler has called `continueWith`. */
+  hasSuccessor = false;
   readonly renames = new Renames();
   readonly frontier = new Frontier();
   readonly patches = new Patches();
@@ -130,6 +133,8 @@ export class Path {
   readonly #exchanges = new Exchanges<RecordedCall>();
   /** The reasons to hold for strict steps that have changed, each with the index of the last entry that it concerns. */
   readonly #changedStrict = new Map<string, number>();
+  /** The strict steps that were replayed with another function, by their name without a number. */
+  readonly #takenOver = new Map<string, Set<RecordedCall>>();
   /** The steps after an unasked patch whose change of function holds the task. */
   readonly #replacedAfterPatch: ChangedAfterPatch[] = [];
   /** The steps after an unasked patch whose change gets only a warning, one for each name and patch. */
@@ -238,6 +243,7 @@ export class Path {
       if (this.frontier.wasReachedBefore) this.#reachedBefore.add(call);
       if (call.kind === "step" && this.#exchanges.arePossible)
         this.#exchanges.began(unnumbered(call.name), call.fingerprint);
+      if (call.kind === "step" && this.#takenOver.size) this.#findMovedFunction(call);
       if (call.kind === "submit") this.#submitMarks.add(call.mark);
     }
     if (!this.#byArguments.size || !hashIn(call.fingerprint)) return;
@@ -263,10 +269,24 @@ export class Path {
         this.#editedAfterPatch.set(`${quoted(recorded)} ${patch}`, { patch, step: recorded });
     }
     if (!isGuarded) return;
-    const hasOtherArguments = contradicts(recorded, call.fingerprint);
-    // If a deploy has removed one of several steps with this name, only its function tells this one from the others.
-    if (!hasOtherArguments && !(hasOtherFunction && this.renames.hasLostPlace(unnumbered(call.name)))) return;
-    const difference = hasOtherArguments ? "other arguments" : "another function";
+    if (contradicts(recorded, call.fingerprint)) {
+      this.#noteChangedStrict(recorded, "other arguments");
+    } else if (hasOtherFunction) {
+      setIn(this.#takenOver, unnumbered(call.name)).add(recorded);
+      // If a deploy has added or removed a step with this name, only its function tells this one from the others.
+      if (this.renames.hasOtherPlaces(unnumbered(call.name))) this.#noteChangedStrict(recorded, "another function");
+    }
+  }
+
+  /** Notes if a new step has the name and function of a strict one whose entry another function has taken. */
+  #findMovedFunction(call: PathCall): void {
+    for (const recorded of this.#takenOver.get(unnumbered(call.name)) ?? []) {
+      if (!hasOtherTarget(recorded.fingerprints.at(-1) ?? "", call.fingerprint))
+        this.#noteChangedStrict(recorded, "another function");
+    }
+  }
+
+  #noteChangedStrict(recorded: RecordedCall, difference: string): void {
     const reason = `would call the strict step ${quoted(recorded)} with ${difference} than it has recorded`;
     this.#changedStrict.set(reason, Math.max(recorded.newestIndex, this.#changedStrict.get(reason) ?? -1));
   }
@@ -468,7 +488,18 @@ export class Path {
 
   #ownDivergence(move: Move): Divergence | undefined {
     if (move.action === "run") return this.#renameOf(move.call);
-    return move.action === "return" ? this.submitDivergence() : undefined;
+    return move.action === "return" ? (this.submitDivergence() ?? this.#successorDivergence()) : undefined;
+  }
+
+  /** Returns a divergence if a successor, which begins with an empty log, could repeat a call that was skipped. */
+  #successorDivergence(): Divergence | undefined {
+    if (!this.hasSuccessor) return undefined;
+    const call = { kind: "continue", name: CONTINUE_WITH, fingerprint: "", mark: this.mark };
+    const skipped = this.unused().find(
+      (old) =>
+        this.#mustBeReached(old) && !this.#mayReplace(call, old) && !this.#isAccepted(skipReason("return", old), old),
+    );
+    return skipped && { reason: runReason(call, skipped), isAccepted: false };
   }
 
   #renameOf(call: PathCall): Divergence | undefined {

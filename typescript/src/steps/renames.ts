@@ -112,10 +112,10 @@ export class Renames {
     );
   }
 
-  /** Returns whether an earlier version had this step name in more places than the running code has. */
-  hasLostPlace(name: string): boolean {
-    const places = count(this.running().names, name);
-    return places > 0 && this.#outdated.some(({ names }) => count(names, name) > places);
+  /** Returns whether an earlier version had this step name in more or fewer places than the running code has. */
+  hasOtherPlaces(name: string): boolean {
+    const places = placesOf(name, this.running().names);
+    return places > 0 && this.#versions.some(({ names }) => ![0, places].includes(placesOf(name, names)));
   }
 
   /**
@@ -195,6 +195,10 @@ export class Renames {
 /** Returns whether a version of the code has a step that may still lack its result. */
 function hasOpenStep({ names }: Version, results: string[]): boolean {
   return names.some((name) => name.includes(COMPUTED) || count(results, name) < count(names, name));
+}
+
+function placesOf(name: string, names: readonly string[]): number {
+  return names.filter((pattern) => pattern === name || fits(name, pattern)).length;
 }
 
 function count(names: readonly string[], name: string): number {

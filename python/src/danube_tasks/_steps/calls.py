@@ -30,6 +30,7 @@ from .gate import Gate
 from .graph_nodes import GraphNodes
 from .late import LateBranches
 from .log import StepLog, check_size
+from .lookalikes import REFUSAL, Lookalikes
 from .origins import Origin, Origins
 from .output_buffer import encode_chunk
 from .path import WITH_ACK, Call, has_written_name
@@ -84,6 +85,7 @@ class Steps:
         self.schemas = ChildSchemas(store)
         self._unwaits: list[Any] = []
         self._origins = Origins()
+        self._lookalikes = Lookalikes()
         self._races = Races(task, self.log, self._branches, self._gate, self._origins, store)
         self._patches: dict[str, bool] = {}
         self._with_ack: dict[str, list[Any]] = {}
@@ -174,11 +176,13 @@ class Steps:
         mark: int | None = None,
         has_named_function: Callable[[], bool] = bool,
         trial: Trial | None = None,
+        inputs: Callable[[], list[Any]] = list,
     ) -> Any:
         """Runs a step, or returns its recorded value.
 
         Without a `policy`, an error that is not permanent is raised without being recorded. With `may_insert`, the step runs even
-        if it diverges from the step log. `has_named_function` is called only if the step differs from its entry.
+        if it diverges from the step log. `has_named_function` is called only if the step differs from its entry, and `inputs`
+        only if it is strict.
         """
         cause = None
         is_strict = policy is not None and policy.is_strict
@@ -186,6 +190,8 @@ class Steps:
             raise StepRefused(name, "Invalid", "a strict step needs a workflow; use @workflow instead of @worker")
         async with self._open("step", name):
             call = await self._ask("step", name, fingerprint, mark)
+            if is_strict and not call.is_repeat:
+                self._refuse_lookalike(name, call, inputs())
             if not (call.is_new or call.is_repeat):
                 with self._lock:
                     self.path.compare(call, is_strict, has_named_function)
@@ -438,6 +444,7 @@ class Steps:
             if (complaint := nearly_full(check_size(step))) and not self._store.dry_run:
                 log.warning("task %s %s", self._task, complaint)
             self.continuing.successor = step
+            self.path.has_successor = True
 
     async def check_return(self, result: Any) -> None:
         """Raises if the handler would lose work by returning after `continue_with`.
@@ -561,6 +568,12 @@ class Steps:
 
     def _has_result(self, call: Call) -> bool:
         return self._replay.find(call.kind, call.name) is not None
+
+    def _refuse_lookalike(self, name: str, call: Call, inputs: list[Any]) -> None:
+        with self._lock:
+            is_ambiguous = self._lookalikes.add(name, call.name, call.stored_fingerprint, inputs)
+        if is_ambiguous and not self._has_result(call):
+            raise StepRefused(call.name, "Invalid", REFUSAL)
 
     def _warn_of_other_items(self, call: Call) -> None:
         recorded = hash_in(self._replay.find("spawn", call.name).fingerprint)

@@ -190,7 +190,7 @@ class _Copier:
         if issubclass(kind, _JSON_SCALARS):
             return value
         if not issubclass(kind, (dict, list, tuple, deque, set, frozenset)):
-            return self.copy(_simplified(value), depth)
+            return self.copy(simplified(value), depth)
         if self._is_outline and (depth == _OUTLINE_DEPTH or len(value) > _OUTLINE_WIDTH):
             if depth == _OUTLINE_DEPTH or issubclass(kind, (set, frozenset)):
                 return len(value)
@@ -215,7 +215,8 @@ def _shortened(value: Any) -> Any:
     return dict(ends) if isinstance(value, dict) else [len(value), *ends]
 
 
-def _simplified(value: Any) -> Any:
+def simplified(value: Any) -> Any:
+    """Returns the data that identifies an object, or None if its class is unknown."""
     kind = type(value)
     if issubclass(kind, _OTHER_SCALARS):
         return simplify(value)

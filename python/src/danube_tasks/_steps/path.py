@@ -40,6 +40,7 @@ _KINDS = {
 }
 KINDS_WITH_EFFECTS = ("step", "spawn", "defer")
 WITH_ACK = "submit_with_ack"
+_CONTINUE_WITH = "continue_with"
 # For each kind of new call, the kinds of recorded calls whose work it may have taken over in a deploy.
 _REPLACEABLE = {
     "step": ("step", "spawn"),
@@ -135,6 +136,8 @@ class Path:
         """The name of the signal that each recorded wait has taken."""
         self.has_unfit_state = False
         """Whether the task is a successor whose data the running code cannot read."""
+        self.has_successor = False
+        """Whether the handler has called `continue_with`."""
         self.renames = Renames()
         self.frontier = Frontier()
         self.patches = Patches()
@@ -168,6 +171,8 @@ class Path:
         self._exchanges: Exchanges[Recorded] = Exchanges()
         # The reasons to hold for strict steps that have changed, each with the index of the last entry that it concerns.
         self._changed_strict: dict[str, int] = {}
+        # The strict steps that were replayed with another function, by their name without a number.
+        self._taken_over: dict[str, list[Recorded]] = {}
         # The steps after an unasked patch whose change of function holds the task.
         self._replaced_after_patch: list[_ChangedAfterPatch] = []
         # The unasked patches and the names of the steps after them whose change gets only a warning, as an ordered set.
@@ -244,6 +249,8 @@ class Path:
                 self._reordered.append(recorded)
         elif kind == "step" and self._exchanges.are_possible:
             self._exchanges.began(unnumbered(name), stored_fingerprint)
+        if self._taken_over and kind == "step" and call.is_new:
+            self._find_moved_function(call)
         if fingerprint and self._unmatched_entries and (arguments := _arguments_of(call, fingerprint)) in self._unmatched_entries:
             self._unmatched_calls[arguments] += 1
             self._confused[arguments] = None
@@ -264,12 +271,23 @@ class Path:
                 self._edited_after_patch[patch, self._shown(recorded)] = None
         if not is_guarded:
             return
-        has_other_arguments = recorded.has_other_arguments(call.stored_fingerprint)
-        # If a deploy has removed one of several steps with this name, only its function tells this one from the others.
-        if has_other_arguments or (has_other_function and self.renames.has_lost_place(unnumbered(call.name))):
-            difference = "other arguments" if has_other_arguments else "another function"
-            reason = f"would call the strict step `{self._shown(recorded)}` with {difference} than it has recorded"
-            self._changed_strict[reason] = max(recorded.newest, self._changed_strict.get(reason, START))
+        if recorded.has_other_arguments(call.stored_fingerprint):
+            self._note_changed_strict(recorded, "other arguments")
+        elif has_other_function:
+            self._taken_over.setdefault(unnumbered(call.name), []).append(recorded)
+            # If a deploy has added or removed a step with this name, only its function tells this one from the others.
+            if self.renames.has_other_places(unnumbered(call.name)):
+                self._note_changed_strict(recorded, "another function")
+
+    def _find_moved_function(self, call: Call) -> None:
+        """Notes if a new step has the name and function of a strict one whose entry another function has taken."""
+        for recorded in self._taken_over.get(unnumbered(call.name), ()):
+            if not has_other_target(recorded.newest_fingerprint, call.stored_fingerprint):
+                self._note_changed_strict(recorded, "another function")
+
+    def _note_changed_strict(self, recorded: Recorded, difference: str) -> None:
+        reason = f"would call the strict step `{self._shown(recorded)}` with {difference} than it has recorded"
+        self._changed_strict[reason] = max(recorded.newest, self._changed_strict.get(reason, START))
 
     def has_start(self, call: Call) -> bool:
         recorded = self._recorded.get((call.kind, call.name))
@@ -413,7 +431,19 @@ class Path:
         return None
 
     def _own_hold(self, call: Call) -> str | None:
-        return self.submit_hold() if call.kind == "return" else self._rename_of(call)
+        if call.kind == "return":
+            return self.submit_hold() or self._successor_hold(call)
+        return self._rename_of(call)
+
+    def _successor_hold(self, end: Call) -> str | None:
+        """Returns why a successor, which begins with an empty log, could repeat a call that the replay has skipped."""
+        if not self.has_successor:
+            return None
+        call = Call("continue", _CONTINUE_WITH, self.mark)
+        for old in self._unused.values():
+            if self._must_be_reached(old) and not (self._is_accepted(call, old) or self._is_accepted(end, old)):
+                return self._reason(call, old)
+        return None
 
     def rename_to(self, name: str, follows_interruption: bool = False) -> str | None:
         """Returns the reason to put the task on hold if a step was renamed, and an interrupted attempt may have run it."""

@@ -120,9 +120,10 @@ class Renames:
             reached < entries and names != own and _has_open_step(names, results) for names, entries in interruptions
         )
 
-    def has_lost_place(self, name: str) -> bool:
-        """Returns whether an earlier version had this step name in more places than the running code has."""
-        return any(version.names[name] > self.names.count(name) > 0 for version in self._outdated)
+    def has_other_places(self, name: str) -> bool:
+        """Returns whether an earlier version had this step name in more or fewer places than the running code has."""
+        places = _places_of(name, Counter(self.names))
+        return places > 0 and any(_places_of(name, version.names) not in (0, places) for version in self._versions)
 
     def has_kept(self, name: str, earlier: int, later: int) -> bool:
         """Returns whether the code has changed between two log indexes, and has kept all its places with this step name."""
@@ -183,6 +184,10 @@ class Renames:
 def _has_open_step(names: Counter[str], results: Counter[str]) -> bool:
     """Returns whether a version of the code has a step that may still lack its result."""
     return any(COMPUTED in name or results[name] < places for name, places in names.items())
+
+
+def _places_of(name: str, names: Counter[str]) -> int:
+    return sum(places for pattern, places in names.items() if pattern == name or _fits(name, pattern))
 
 
 def _fits(name: str, pattern: str) -> bool:
