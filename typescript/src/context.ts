@@ -411,6 +411,14 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   /**
+   * Withdraws every task that was deferred under this name so far, also by a predecessor. A later `defer` counts again.
+   * It logs a warning if there is none.
+   */
+  withdrawDeferred(name: string): Promise<void> {
+    return this.#durable(({ children }) => children.withdrawDeferred(name));
+  }
+
+  /**
    * Has this task's ack start a successor task with `data` and an empty step log. The successor inherits the name, the
    * key, the deferred tasks and the unconsumed signals. Write `return ctx.continueWith(data)`: a further durable call
    * fails the task. The promise resolves to undefined, with a type that fits the result of any handler.

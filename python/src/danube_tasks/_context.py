@@ -373,6 +373,12 @@ class Context(MessageFields, Generic[T]):
         build = partial(self._child_messages, topic, options, Lookup.RECENT)
         await self._durable().defer(name, topic_name(name_of(topic)), data, endings, build)
 
+    async def withdraw_deferred(self, name: str) -> None:
+        """Withdraws every task that was deferred under this name so far, also by a predecessor. A later `defer` counts again.
+
+        It logs a warning if there is none."""
+        await self._durable().withdraw_deferred(name)
+
     async def sleep(self, name: str, duration: Duration) -> None:
         """Waits without a worker, until `duration` after the first time that the task got here."""
         await self._durable().sleep(name, millis(duration))
@@ -665,6 +671,7 @@ class SyncContext(Generic[T]):
     emit = blocking(Context.emit)
     patched = blocking(Context.patched)
     defer: Defer = blocking_overloaded(Context.defer)
+    withdraw_deferred = blocking(Context.withdraw_deferred)
     should_continue = blocking(Context.should_continue)
 
     def continue_with(self, data: T) -> R:  # type: ignore[type-var]

@@ -73,6 +73,7 @@ class Lease:
         self.is_stored = bool(deliveries.lease_ms)
         self.knows_steps = queue.knows_steps
         self.knows_workflows = queue.knows_workflows
+        self.knows_withdrawn_deferrals = queue.knows_withdrawn_deferrals
         # The latest deadline of a step's try, by the I/O loop's clock.
         self.allowed_until = 0.0
         self.account = queue.account

@@ -233,6 +233,7 @@ class Queue:
         self.knows_yes_or_no: bool = joined.knows_yes_or_no
         self.knows_steps: bool = joined.knows_steps
         self.knows_workflows: bool = joined.knows_workflows
+        self.knows_withdrawn_deferrals: bool = joined.knows_withdrawn_deferrals
         self.knows_starts: bool = joined.knows_starts
         # For a receiver with a buffer: called when the broker takes that back, and when the queue has ended.
         self.on_recall: Callable[[], None] | None = None

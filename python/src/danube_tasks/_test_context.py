@@ -325,7 +325,7 @@ class TestContext(Context[Any]):
 
     def _publish_deferred(self, ending: str) -> None:
         while self._store.deferred:
-            spawn = self._store.deferred.pop(0)
+            spawn = self._store.deferred.pop(0).spawn
             if ending in spawn.on:
                 self._list_tasks(spawn)
 

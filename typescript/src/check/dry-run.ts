@@ -4,8 +4,9 @@ import type { Context } from "../context.js";
 import { runAsTask } from "../current.js";
 import { asError, ChildFailed, InvalidPayload, StepFailed, WaitTimeout } from "../errors.js";
 import { handlerMiddleware } from "../middleware.js";
+import { Deferrals } from "../steps/deferrals.js";
 import { canBeFixed } from "../steps/error-holds.js";
-import { hasEffect, unnumbered } from "../steps/path.js";
+import { hasEffect, shownKind, unnumbered } from "../steps/path.js";
 import { StepLog } from "../steps/replay.js";
 import { Deferred } from "../transport/async.js";
 import type { IntegerReader } from "../values/json.js";
@@ -164,7 +165,7 @@ class DryRun implements Observer {
     const awaited = this.#droppedByRetry();
     const warnings = unreached.map(({ tag, name }): Finding => ({
       kind: this.deploy.failsOnSkipped && !awaited.has(name) ? "skips" : "warning",
-      reason: `does not reach its recorded \`${unnumbered(name)}\``,
+      reason: `does not reach its recorded ${shownKind(tag)}\`${unnumbered(name)}\``,
       detail: isWorkflow && hasEffect(tag) ? HOLDS_LATER : "",
     }));
     warnings.push(...this.#strandedDeferrals());
@@ -195,8 +196,8 @@ class DryRun implements Observer {
 
   /** Warns of each deferred task whose queue the new code neither defers to nor has a worker for. */
   #strandedDeferrals(): Finding[] {
-    return this.task.entries.flatMap(({ name, topic = "", on }): Finding[] => {
-      if (!on?.length || this.#deferralQueues.has(topic) || serves(this.deploy, topic)) return [];
+    return new Deferrals(this.task.entries).armed.flatMap(({ name, topic = "" }): Finding[] => {
+      if (this.#deferralQueues.has(topic) || serves(this.deploy, topic)) return [];
       const reason = `has deferred \`${unnumbered(name)}\` to ${topic}, which the checked code does not use`;
       return [{ kind: "warning", reason, detail: OLD_QUEUE }];
     });

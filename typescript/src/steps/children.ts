@@ -8,13 +8,14 @@ import { byteLength, type DataType } from "../values/codec.js";
 import { checkNames, type Optional, type Options, PREFIX } from "../values/options.js";
 import { reasonOf } from "../workers/outcome.js";
 import type { Call } from "./call.js";
+import { isUseOf } from "./deferrals.js";
 import { fingerprintOf, fingerprintOfItems, hashIn } from "./fingerprint.js";
 import { storedFailure } from "./function.js";
 import { REQUEST_LEN_MAX } from "./log.js";
 import { SUBMIT_WITH_ACK } from "./path.js";
 import { SPAWN_CHILDREN_MAX } from "./replay.js";
 import type { Freshness } from "./store.js";
-import type { CallTracker } from "./tracker.js";
+import { type CallTracker, checkName } from "./tracker.js";
 
 const ENDS = ["done", "failed", "cancelled", "expired", "purged"] as const;
 
@@ -136,7 +137,7 @@ export class Children {
         if (owner.isOldBroker) throw new StepRefused(call.name, "Unsupported", NO_WORKFLOWS);
         const message = await encodeTask(options, "recent");
         await calls.admit(call);
-        if (log.addsToInherited(call.name, call.fingerprint))
+        if (log.deferrals.addsToInherited(call.name, call.fingerprint))
           calls.run.host.warn(
             `task ${owner.id} defers \`${call.name}\` with other data than an earlier task of its chain; both will run`,
           );
@@ -145,7 +146,29 @@ export class Children {
         await recordFirst([[message]], record, async () => [await encodeTask(options, "new")]);
       }
       await calls.takeTurn(call, log.endOf("defer", call.name));
+      log.deferrals.returned(call.name, log.find("defer", call.name)?.index ?? -1);
     });
+  }
+
+  withdrawDeferred(name: string): Promise<void> {
+    const { calls } = this;
+    const { log, owner, host } = calls.run;
+    checkName(name);
+    const withdrawing = calls.named("withdraw", name, fingerprintOf([], name), async (call) => {
+      const found = log.find("withdraw", call.name);
+      // After a deploy, the entry with this number may precede a deferred task that this call must withdraw.
+      if (found && log.deferrals.hasReturnedAfter(name, found.index)) return false;
+      if (!found) {
+        await calls.admit(call);
+        const withdraws = this.#deferredAs(name, call.mark);
+        if (!withdraws.length)
+          host.warn(`task ${owner.id} withdraws \`${name}\`, but has no deferred task of that name`);
+        await calls.record(call, { tag: "withdraw", withdraws });
+      }
+      await calls.takeTurn(call, log.endOf("withdraw", call.name));
+      return true;
+    });
+    return withdrawing.then((isDone) => (isDone ? undefined : this.withdrawDeferred(name)));
   }
 
   submitWithAck(topic: string, encodeFrom: ChildEncoder): Promise<void> {
@@ -162,6 +185,20 @@ export class Children {
     return [...this.#withAck].flatMap(([topic, all]) =>
       split(all).map((messages) => ({ tag: "submit", name: SUBMIT_WITH_ACK, spawn: { topic, messages } })),
     );
+  }
+
+  /**
+   * Returns the names of the entries that a withdrawal at `mark` applies to. One that an operator has accepted may come
+   * before recorded `defer` calls, which it must leave armed.
+   */
+  #deferredAs(name: string, mark: number): string[] {
+    const { log, host } = this.calls.run;
+    const { armed } = log.deferrals;
+    const names = new Set([...armed.map((entry) => entry.name), ...(host.simulation?.deferredNames() ?? [])]);
+    for (const { tag, name, index = 0 } of armed) {
+      if (tag === "defer" && index > mark && !log.path.hasAsked({ kind: tag, name })) names.delete(name);
+    }
+    return [...names].filter((numbered) => isUseOf(name, numbered)).sort();
   }
 
   #warnOfOtherItems({ name, fingerprint }: Call): void {

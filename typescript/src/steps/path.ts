@@ -36,6 +36,7 @@ const KINDS_BY_TAG = new Map([
   ["sleep", "sleep"],
   ["spawn", "spawn"],
   ["defer", "defer"],
+  ["withdraw", "withdraw"],
 ]);
 export const SUBMIT_WITH_ACK = "submit_with_ack";
 const CONTINUE_WITH = "continue_with";
@@ -210,7 +211,7 @@ export class Path {
     return this.#recorded.has(keyOf(call));
   }
 
-  hasAsked(call: PathCall): boolean {
+  hasAsked(call: Pick<PathCall, "kind" | "name">): boolean {
     return this.#asked.has(keyOf(call));
   }
 
@@ -580,7 +581,7 @@ export class Path {
     yield* this.#doubtfulWith(hashIn(call.fingerprint)).filter((old) => old.lastIndex > call.mark);
     const ahead = this.firstUnused(call.mark);
     if (ahead) yield ahead;
-    if (!hasEffect(call.kind)) return;
+    if (!acts(call.kind)) return;
     const signature = signatureOf(call.fingerprint);
     yield* this.#passedBy(call).filter(
       (old) => this.#followsFailure(old) || this.#mustBeReached(old) || mayBeSame(call, signature, old),
@@ -594,7 +595,7 @@ export class Path {
 
   /** Returns whether a skipped call can hold a new call of another kind. */
   #crossesKinds(call: PathCall, old: RecordedCall): boolean {
-    return hasEffect(call.kind) && (hasChangedKind(call, old) || this.#mustBeReached(old));
+    return acts(call.kind) && (hasChangedKind(call, old) || this.#mustBeReached(old));
   }
 
   /**
@@ -656,13 +657,24 @@ export function hasEffect(kind: string): boolean {
   return kind === "step" || kind === "spawn" || kind === "defer";
 }
 
+/** A withdrawal is held like an effect. A skipped one holds no other call, since it cannot be repeated. */
+function acts(kind: string): boolean {
+  return hasEffect(kind) || kind === "withdraw";
+}
+
+/** Returns the word before a recorded call's name in a message. A withdrawal needs one: it has the name of a `defer`. */
+export function shownKind(kind: string): string {
+  return kind === "withdraw" ? "withdraw " : "";
+}
+
 function submitAt(mark: number): PathCall {
   return { kind: "submit", name: SUBMIT_WITH_ACK, fingerprint: "", mark };
 }
 
 /** Whether a step, spawn or `defer` has the name of a recorded one of another kind. */
 function hasChangedKind(call: PathCall, old: RecordedCall): boolean {
-  return old.kind !== call.kind && hasEffect(old.kind) && unnumbered(old.name) === unnumbered(call.name);
+  const haveEffects = hasEffect(old.kind) && hasEffect(call.kind);
+  return haveEffects && old.kind !== call.kind && unnumbered(old.name) === unnumbered(call.name);
 }
 
 /** Whether a new call may be a recorded one that was renamed and moved. */
@@ -678,13 +690,14 @@ function mayBeSame(call: PathCall, signature: Signature, old: RecordedCall): boo
   return !old.signatures.length || old.signatures.some((known) => !areDifferent(known, signature));
 }
 
-export function skipReason(action: string, unreached: RecordedCall, kind = ""): string {
+export function skipReason(action: string, unreached: RecordedCall, kind = shownKind(unreached.kind)): string {
   return `would ${action}, but has not reached its recorded ${kind}${quoted(unreached)}`;
 }
 
 function runReason(call: PathCall, unreached: RecordedCall): string {
   const differsInKind = call.kind !== unreached.kind && quoted(call) === quoted(unreached);
-  return skipReason(`run ${quoted(call)}`, unreached, differsInKind ? `${unreached.kind} ` : "");
+  const verb = call.kind === "withdraw" ? "withdraw" : "run";
+  return skipReason(`${verb} ${quoted(call)}`, unreached, differsInKind ? `${unreached.kind} ` : undefined);
 }
 
 function setIn<T>(sets: Map<string, Set<T>>, key: string): Set<T> {

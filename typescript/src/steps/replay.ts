@@ -4,6 +4,7 @@
 
 import type { Indexed, LogEntry, LogPage, NewStep, StepWait } from "../transport/wire.js";
 import { decode, JSON_TYPE, textOf } from "../values/codec.js";
+import { Deferrals } from "./deferrals.js";
 import { reasonOf } from "./park-reasons.js";
 import { Path } from "./path.js";
 import { isAnswer } from "./questions.js";
@@ -24,6 +25,7 @@ export type Tag =
   | "try"
   | "patch"
   | "defer"
+  | "withdraw"
   | "key"
   | "race"
   | "again"
@@ -31,7 +33,10 @@ export type Tag =
   | "long";
 
 /** A log entry that a worker has written. One from this run has no timestamp until it is read back. */
-export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count" | "fingerprint" | "is_inserted" | "attempt"> & {
+export type Recorded = Pick<
+  LogEntry,
+  "value" | "is_failure" | "count" | "fingerprint" | "is_inserted" | "attempt" | "on" | "withdraws"
+> & {
   index: number;
   at?: number;
   position?: number;
@@ -76,6 +81,7 @@ const PARK_MS_MAX = 365 * 86_400_000;
 
 export class StepLog {
   readonly path = new Path();
+  readonly deferrals = new Deferrals();
   readonly races = new RaceResults();
   readonly skips = new SkippedSignals();
   readonly usage = new LogUsage();
@@ -95,8 +101,6 @@ export class StepLog {
   /** For each signal, the `ctx.wait` calls that have recorded it in the step log. */
   readonly #recordedTakers = new Map<string, string[]>();
   readonly #cancelledWaits = new Set<string>();
-  /** The `ctx.defer` entries that this task has inherited from the tasks that it continues. */
-  readonly #inheritedDeferrals: LogEntry[] = [];
   readonly #outcomes = new Map<string, LogEntry>();
   /** The timer entries of the `ctx.wait` calls that have failed with a timeout. */
   readonly #expiredTimers = new Map<string, Recorded>();
@@ -115,10 +119,7 @@ export class StepLog {
       else if (entry.kind === "outcome") this.#addOutcome(entry);
       else if (entry.kind === "step" || entry.kind === "spawn") {
         this.#add(entry.tag ?? "", entry.name, entry as Recorded);
-        if (entry.tag === "void" && entry.on?.length) {
-          this.path.frontier.inherited++;
-          if (entry.fingerprint) this.#inheritedDeferrals.push(entry);
-        }
+        if (entry.tag === "void" && entry.on?.length) this.path.frontier.inherited++;
         if (entry.tag === "step" || entry.tag === "try") this.#lastStepAttempt = entry.attempt;
         this.#times.push(Math.max(entry.at, this.#times.at(-1) ?? 0));
       }
@@ -126,9 +127,15 @@ export class StepLog {
   }
 
   /** Adds an entry that the broker has confirmed, unless a read has overtaken the confirmation. */
-  addWritten({ index, tag, name, value, is_failure = false, spawn }: Indexed<NewStep>): void {
+  addWritten({ index, tag, name, value, is_failure = false, spawn, withdraws }: Indexed<NewStep>): void {
     if (index < this.nextIndex) return;
-    const entry = { index, is_failure, ...(value && { value }) };
+    const entry = {
+      index,
+      is_failure,
+      ...(value && { value }),
+      ...(spawn?.on && { on: spawn.on }),
+      ...(withdraws && { withdraws }),
+    };
     this.#add(tag, name, { ...entry, count: spawn?.messages.length ?? 0 });
   }
 
@@ -156,15 +163,6 @@ export class StepLog {
 
   signalTakenBy(wait: string): string | undefined {
     return this.#cancelledWaits.has(wait) ? undefined : this.path.takenSignals.get(wait);
-  }
-
-  /**
-   * Returns whether a `ctx.defer` call adds to the deferred tasks inherited from a predecessor instead of replacing
-   * one. It does if it has the same name as some of them, but different data.
-   */
-  addsToInherited(name: string, fingerprint: string): boolean {
-    const inherited = this.#inheritedDeferrals.filter((entry) => entry.name === name);
-    return inherited.length > 0 && inherited.every((entry) => entry.fingerprint !== fingerprint);
   }
 
   /** Returns an entry's place in the log's order, or the beginning of the log if there is no such entry. */
@@ -336,7 +334,9 @@ export class StepLog {
       else this.path.add(tag, name, entry, false);
       if (tag === "step") this.path.questions.add({ tag, name, index: entry.index, value: entry.value });
       if (tag !== "defer") this.#children += entry.count ?? 0;
-      this.usage.addRecorded(tag === "spawn" ? (entry.count ?? 0) : 0, entry.value);
+      if (entry.on ?? entry.withdraws) this.deferrals.add({ ...entry, tag, name });
+      const content = entry.withdraws ? { text: entry.withdraws.join(""), content_type: "" } : entry.value;
+      this.usage.addRecorded(tag === "spawn" ? (entry.count ?? 0) : 0, content);
       this.nextIndex = entry.index + 1;
     }
     if (tag === "timer" && fieldsOf(entry).expired) {

@@ -26,7 +26,7 @@ export interface TestTask {
   statuses: string[];
   submitted: Submitted[];
   /** The deferred tasks. Each is submitted if this task ends in one of the states in `on`. */
-  deferred: { on: string[]; task: Submitted }[];
+  deferred: { name: string; on: string[]; task: Submitted }[];
   deliveries: number;
   /** The message of the successor task, which the ack sets after `continueWith`. */
   successor?: NewMessage | undefined;
@@ -116,7 +116,11 @@ export class Simulation {
       read: (after) => Promise.resolve(task.log.read(after)),
       encodeChild: (origin, options) => Promise.resolve(this.#encodeChild(origin, options)),
       warn: () => undefined,
-      simulation: { restarts: this.#restarts, wait: (parked) => this.#wait(task, parked) },
+      simulation: {
+        restarts: this.#restarts,
+        deferredNames: () => task.deferred.map(({ name }) => name),
+        wait: (parked) => this.#wait(task, parked),
+      },
     };
     const report: Delivery["report"] = ({ status, checkpoint }) => {
       if (status !== undefined) task.statuses.push(status);
@@ -293,7 +297,8 @@ export class Simulation {
     return refusal;
   }
 
-  #publish(parent: TestTask, { index, name, spawn, is_workflow }: Indexed<NewStep>): void {
+  #publish(parent: TestTask, { index, name, spawn, withdraws, is_workflow }: Indexed<NewStep>): void {
+    if (withdraws) parent.deferred = parent.deferred.filter((deferred) => !withdraws.includes(deferred.name));
     if (!spawn) return;
     const { on, messages } = spawn;
     if (spawn.is_successor) {
@@ -301,7 +306,8 @@ export class Simulation {
       return;
     }
     if (on) {
-      for (const task of messages.flatMap((each) => this.#origins.get(each) ?? [])) parent.deferred.push({ on, task });
+      for (const task of messages.flatMap((each) => this.#origins.get(each) ?? []))
+        parent.deferred.push({ name, on, task });
       return;
     }
     const topic = topicName(spawn.topic);

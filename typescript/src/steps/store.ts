@@ -42,6 +42,8 @@ export interface StepHost {
   simulation?: {
     /** Whether the handler is abandoned after each recorded entry, and run again from the top. */
     restarts: boolean;
+    /** Returns the names of the armed deferred tasks. In a test, a successor's log has no inherited ones. */
+    deferredNames(): string[];
     /**
      * Waits in virtual time until the task can continue. It replaces parking if a test has called the handler directly.
      */

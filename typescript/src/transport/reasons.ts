@@ -36,6 +36,10 @@ export function lacksConsumerOptions(error: unknown): boolean {
   return error instanceof Refused && error.kind === "invalid" && /unknown (field `|variant `keep`)/.test(error.message);
 }
 
+export function lacksWithdrawals(error: unknown): boolean {
+  return error instanceof Refused && error.message.includes("unknown field `withdraws`");
+}
+
 /** Returns whether an earlier release has refused a query parameter that it does not know. */
 export function lacksQueryParameter(error: unknown): boolean {
   return error instanceof Refused && error.kind === "invalid" && error.message.includes("unknown query parameter");

@@ -5,6 +5,8 @@ import type { Attributes } from "../values/options.js";
 import type { ReaderVersion } from "../values/schema-options.js";
 
 export const REASON_LEN_MAX = 1024;
+export const NO_WITHDRAWALS =
+  "the broker is too old to withdraw deferred tasks; upgrade it, and finalize the upgrade of a cluster";
 export const NO_WORKFLOWS = "the broker does not know workflows; upgrade it, and finalize the upgrade of a cluster";
 export const NO_CONSUMER_OPTIONS =
   "the broker knows neither `keyFilters` nor a worker's `type` and `start`; upgrade it";
@@ -99,6 +101,8 @@ export interface NewStep {
   ran_ms?: number;
   /** Tasks for the broker to publish. With `on`, it publishes them only when this task ends in one of those states. */
   spawn?: { topic: string; messages: NewMessage[]; on?: string[]; is_successor?: boolean };
+  /** The names of the earlier entries whose deferred tasks must no longer be published. */
+  withdraws?: string[];
   fingerprint?: string;
   is_workflow?: boolean;
   is_inserted?: boolean;
@@ -156,6 +160,7 @@ export interface LogEntry {
   is_workflow?: boolean;
   is_inserted?: boolean;
   on?: string[];
+  withdraws?: string[];
   ran_ms?: number;
   attempt?: number;
   id?: string;

@@ -5,9 +5,9 @@ import { OLD_BROKER } from "../messaging/task-steps.js";
 import { TooLarge } from "../transport/answers.js";
 import { after, backoffMs, Deferred, nextTurn, sleep } from "../transport/async.js";
 import { groupBy, jsonArray } from "../transport/batch.js";
-import { brokerLacks } from "../transport/reasons.js";
+import { brokerLacks, lacksWithdrawals } from "../transport/reasons.js";
 import type { Transport } from "../transport/transport.js";
-import type { Actions, Entries, Leased, Refusal } from "../transport/wire.js";
+import { type Actions, type Entries, type Leased, NO_WITHDRAWALS, type Refusal } from "../transport/wire.js";
 import { parseTaskId } from "../values/names.js";
 
 const FIRST_RESPONSE_MS_MAX = 5_000;
@@ -175,6 +175,7 @@ function fail({ items, settled }: Entry, error: unknown): void {
   if (!items || !(error instanceof Refused && error.kind === "invalid")) settled.reject(error);
   else if (error instanceof TooLarge) refuse("StepTooLarge", error.message);
   else if (brokerLacks("entries", error)) refuse("Unsupported", OLD_BROKER);
+  else if (lacksWithdrawals(error)) refuse("Unsupported", NO_WITHDRAWALS);
   else refuse("Invalid", error.message);
 }
 

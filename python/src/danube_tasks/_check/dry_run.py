@@ -5,8 +5,9 @@ from .._errors import InvalidPayload
 from .._middleware import Chain, handler_middleware
 from .._step_errors import ChildFailed, StepFailed, WaitTimeout
 from .._steps.branches import current_branch
+from .._steps.deferrals import Deferrals
 from .._steps.error_holds import can_be_fixed
-from .._steps.path import KINDS_WITH_EFFECTS, unnumbered
+from .._steps.path import KINDS_WITH_EFFECTS, shown_kind, unnumbered
 from .._steps.replay import Replay
 from .._transport.io import block, in_thread
 from .._worker import Worker
@@ -138,7 +139,7 @@ class _DryRun:
         awaited = self._dropped_by_retry()
         for call_kind, name in unreached:
             kind = Kind.SKIPS if self._deploy.fails_on_skipped and name not in awaited else Kind.WARNING
-            reason = f"does not reach its recorded `{unnumbered(log.path.describe(name))}`"
+            reason = f"does not reach its recorded {shown_kind(call_kind)}`{unnumbered(log.path.describe(name))}`"
             warnings.append(Finding(kind, reason, _HOLDS_LATER if is_workflow and call_kind in KINDS_WITH_EFFECTS else ""))
         warnings += self._stranded_deferrals()
         # Changed step arguments may be harmless, as with an edited LLM prompt. But if they come from a reordered loop, the task
@@ -161,8 +162,8 @@ class _DryRun:
     def _stranded_deferrals(self) -> list[Finding]:
         """Warns of each deferred task whose queue the new code neither defers to nor has a worker for."""
         warnings = []
-        for entry in self._task.entries:
-            if entry.on and entry.topic not in self._ctx.deferral_queues and not self._deploy.serves(entry.topic):
+        for entry in Deferrals(self._task.entries).armed:
+            if entry.topic not in self._ctx.deferral_queues and not self._deploy.serves(entry.topic):
                 reason = f"has deferred `{unnumbered(entry.name)}` to {entry.topic}, which the checked code does not use"
                 warnings.append(Finding(Kind.WARNING, reason, _OLD_QUEUE))
         return warnings
@@ -184,7 +185,8 @@ def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:
     obstacle = log.path.lasting_obstacle() if marks or log.needs else None
     for unused in (*map(log.path.next_unused, marks), obstacle):
         if unused:
-            return f"would continue, but has not reached its recorded `{unnumbered(log.path.describe(unused.name))}`"
+            name = unnumbered(log.path.describe(unused.name))
+            return f"would continue, but has not reached its recorded {shown_kind(unused.kind)}`{name}`"
     return None
 
 

@@ -22,6 +22,7 @@ from .branches import Branches, OpenCall
 from .child_schemas import ChildSchemas
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
 from .continuing import CONTINUE, Continuing, nearly_full
+from .deferrals import NO_WITHDRAWALS, is_use_of
 from .entries import check_name, failure_step, json_step
 from .error_holds import ErrorHolds, as_misfit
 from .fingerprint import fingerprint_of, fingerprint_of_items, hash_in
@@ -373,12 +374,33 @@ class Steps:
                 step = Step(tag="defer", name=call.name, spawn={"topic": topic, "messages": messages, "on": endings})
                 check_size(step)
                 await self._gate.admit(call)
-                if self._replay.adds_to_inherited(call.name, call.stored_fingerprint) and not self._store.dry_run:
+                if self._replay.deferrals.adds_to_inherited(call.name, call.stored_fingerprint) and not self._store.dry_run:
                     text = "task %s defers `%s` with other data than an earlier task of its chain; both will run"
                     log.warning(text, self._task, call.name)
                 await self._record_children(step, call, [data], build)
                 await self._branches.restart_if_testing(step.name)
             await self._races.take_turn(call, self._replay.end_of("defer", call.name))
+        with self._lock:
+            self._replay.deferrals.returned(self._replay.find("defer", call.name))
+
+    async def withdraw_deferred(self, name: str) -> None:
+        async with self._open("withdraw", name):
+            fingerprint = fingerprint_of([], target=name)
+            call = await self._ask("withdraw", name, fingerprint)
+            # After a deploy, the entry with this number may precede a deferred task that this call must withdraw.
+            while (entry := self._replay.find("withdraw", call.name)) and not call.is_repeat:
+                if not self._replay.deferrals.has_returned_after(name, entry.index):
+                    break
+                call = await self._ask("withdraw", name, fingerprint)
+            if not entry:
+                if not self._store.knows_withdrawals:
+                    raise StepRefused(call.name, "Unsupported", NO_WITHDRAWALS)
+                await self._gate.admit(call)
+                names = self._deferred_as(name, call.mark)
+                if not names and not self._store.dry_run:
+                    log.warning("task %s withdraws `%s`, but has no deferred task of that name", self._task, name)
+                await self._record(Step(tag="withdraw", name=call.name, withdraws=names), call)
+            await self._races.take_turn(call, self._replay.end_of("withdraw", call.name))
 
     async def join(self, children: Sequence[Child[Any]], return_errors: bool, kind: Any) -> list[Any]:
         if not all(isinstance(child, Child) and self._replay.find("spawn", child.name) for child in children):
@@ -568,6 +590,17 @@ class Steps:
 
     def _has_result(self, call: Call) -> bool:
         return self._replay.find(call.kind, call.name) is not None
+
+    def _deferred_as(self, name: str, mark: int) -> list[str]:
+        """Returns the names of the entries that a withdrawal at `mark` applies to.
+
+        One that an operator has accepted may come before recorded `defer` calls, which it must leave armed.
+        """
+        with self._lock:
+            armed = self._replay.deferrals.armed
+            ahead = {entry.name for entry in armed if entry.index > mark and self.path.is_unused(entry.tag, entry.name)}
+            names = {*(entry.name for entry in armed), *self._store.deferred_names()} - ahead
+        return sorted(numbered for numbered in names if is_use_of(name, numbered))
 
     def _refuse_lookalike(self, name: str, call: Call, inputs: list[Any]) -> None:
         with self._lock:

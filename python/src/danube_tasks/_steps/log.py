@@ -347,4 +347,5 @@ def entry_for(step: Any) -> Any:
         entry.on.extend(step.spawn.on)
     else:
         entry.value, entry.content_type = step.value, step.content_type
+        entry.withdraws.extend(step.withdraws)
     return entry

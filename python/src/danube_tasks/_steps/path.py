@@ -36,9 +36,11 @@ START = -1
 _KINDS = {
     **dict.fromkeys(("step", "try"), "step"),
     **dict.fromkeys(("wait", "begin", "timer"), "wait"),
-    **{tag: tag for tag in ("sleep", "spawn", "defer")},
+    **{tag: tag for tag in ("sleep", "spawn", "defer", "withdraw")},
 }
 KINDS_WITH_EFFECTS = ("step", "spawn", "defer")
+# A withdrawal is held like an effect. A skipped one holds no other call, since it cannot be repeated.
+_KINDS_THAT_ACT = (*KINDS_WITH_EFFECTS, "withdraw")
 WITH_ACK = "submit_with_ack"
 _CONTINUE_WITH = "continue_with"
 # For each kind of new call, the kinds of recorded calls whose work it may have taken over in a deploy.
@@ -57,6 +59,11 @@ _UNFIT_STATE = "would fail with InvalidPayload, because the data from its previo
 
 def unnumbered(name: str) -> str:
     return _USE_NUMBER.sub("", name)
+
+
+def shown_kind(kind: str) -> str:
+    """Returns the word before a recorded call's name in a message. A withdrawal needs one, since it has the name of a `defer`."""
+    return "withdraw " if kind == "withdraw" else ""
 
 
 def _kind_of(entry: Any) -> str | None:
@@ -117,7 +124,8 @@ def _arguments_of(call: Call | Recorded, fingerprint: str) -> _Arguments:
 
 def _has_changed_kind(call: Call, old: Recorded) -> bool:
     """Returns whether a step, spawn or `defer` has the name of a recorded one of another kind."""
-    return old.kind != call.kind and old.kind in KINDS_WITH_EFFECTS and unnumbered(old.name) == unnumbered(call.name)
+    have_effects = old.kind in KINDS_WITH_EFFECTS and call.kind in KINDS_WITH_EFFECTS
+    return have_effects and old.kind != call.kind and unnumbered(old.name) == unnumbered(call.name)
 
 
 class Path:
@@ -570,7 +578,7 @@ class Path:
                 yield old
         if ahead := self.next_unused(call.mark):
             yield ahead
-        if call.kind in KINDS_WITH_EFFECTS:
+        if call.kind in _KINDS_THAT_ACT:
             signature = signature_of(call.stored_fingerprint)
             yield from (
                 old
@@ -609,7 +617,7 @@ class Path:
 
     def _crosses_kinds(self, call: Call, old: Recorded) -> bool:
         """Returns whether a skipped call can hold a new call of another kind."""
-        return call.kind in KINDS_WITH_EFFECTS and (_has_changed_kind(call, old) or self._must_be_reached(old))
+        return call.kind in _KINDS_THAT_ACT and (_has_changed_kind(call, old) or self._must_be_reached(old))
 
     def _unused_after(self, mark: int) -> Iterator[Recorded]:
         return (recorded for recorded in self._unused.values() if recorded.last > mark)
@@ -647,8 +655,10 @@ class Path:
         return skipped.first < self._accepted.get(self._reason(call, skipped), 0)
 
     def _reason(self, call: Call, skipped: Recorded) -> str:
-        action = f"run `{self._shown(call)}`" if call.name else call.kind
-        kind = f"{skipped.kind} " if call.kind != skipped.kind and unnumbered(call.name) == unnumbered(skipped.name) else ""
+        verb = "withdraw" if call.kind == "withdraw" else "run"
+        action = f"{verb} `{self._shown(call)}`" if call.name else call.kind
+        differs_in_kind = call.kind != skipped.kind and unnumbered(call.name) == unnumbered(skipped.name)
+        kind = f"{skipped.kind} " if differs_in_kind else shown_kind(skipped.kind)
         return f"would {action}, but has not reached its recorded {kind}`{self._shown(skipped)}`"
 
     def _shown(self, call: Call | Recorded) -> str:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from .._step_types import Child
 from .._workers.outcome import Parked, StepWait
+from .deferrals import Deferrals
 from .park_reasons import reason_of
 from .path import Path
 from .questions import is_answer
@@ -59,6 +60,7 @@ class Replay:
         # What the blocked durable calls wait for. It is set when the task parks.
         self.needs: Sequence[Need] = ()
         self.path = Path()
+        self.deferrals = Deferrals()
         self.races = RaceResults()
         self.skips = SkippedSignals()
         self.usage = Usage()
@@ -85,8 +87,6 @@ class Replay:
         self._taken_by: dict[str, SignalKey] = {}
         self._expired_timers: dict[str, Any] = {}
         self._tries: Counter[str] = Counter()
-        # The fingerprints of the deferred tasks that this task has inherited from its predecessors, by name.
-        self._inherited_deferrals: dict[str, set[str]] = {}
         # For each signal name, how many of its oldest signals are known to be consumed.
         self._skipped: Counter[str] = Counter()
 
@@ -133,6 +133,7 @@ class Replay:
         self.next_index = entry.index + 1
         self.usage.add(entry)
         self.path.add(entry)
+        self.deferrals.add(entry)
         if entry.position and entry.tag in ("step", "try"):
             self._last_step_attempt = entry.attempt
         if self.began_as_workflow is None and entry.tag not in ("key", "void"):
@@ -145,15 +146,6 @@ class Replay:
             self._tries[entry.name] += 1
         elif entry.tag == "void" and entry.on:
             self.path.frontier.inherited += 1
-            if entry.fingerprint:
-                self._inherited_deferrals.setdefault(entry.name, set()).add(entry.fingerprint)
-
-    def adds_to_inherited(self, name: str, fingerprint: str) -> bool:
-        """Returns whether deferred tasks named `name` were inherited from a predecessor, but none with this fingerprint.
-
-        A new deferred task is then added to them, instead of replacing one.
-        """
-        return name in self._inherited_deferrals and fingerprint not in self._inherited_deferrals[name]
 
     def signal_taken_by(self, wait: str) -> SignalKey | None:
         return self._taken_by.get(wait)

@@ -37,6 +37,8 @@ class StepStore(Protocol):
     restarts: bool
     # Whether the step log outlasts the process, so that a later version of the handler may replay it.
     is_durable: bool
+    # False if the broker would ignore an entry that withdraws deferred tasks.
+    knows_withdrawals: bool
 
     @property
     def has_entries(self) -> bool: ...
@@ -45,6 +47,9 @@ class StepStore(Protocol):
 
     def allow(self, duration_s: float) -> None:
         """Extends the time limit of a workflow's delivery, so that a step can run for another `duration_s` seconds."""
+
+    def deferred_names(self) -> list[str]:
+        """Returns names of armed deferred tasks that the log may lack. In a test, a successor's log has no inherited ones."""
 
     async def append(self, settle: Any) -> Refusal | None: ...
     async def read(self, after: int) -> Any: ...
@@ -63,11 +68,15 @@ class BrokerStore:
         self.range = lease.range
         self._allowed_until = 0.0
         self.has_entries = "x-delivery-steps" in lease.message.attributes
+        self.knows_withdrawals = lease.knows_withdrawn_deferrals
         self.unsupported = ""
         if not lease.knows_steps:
             self.unsupported = NO_STEPS
         elif not lease.is_stored:
             self.unsupported = f"{lease.topic} stores nothing; steps and output need a task queue"
+
+    def deferred_names(self) -> list[str]:
+        return []
 
     async def append(self, settle: Any) -> Refusal | None:
         answer = await self._lease.append(settle.SerializeToString())

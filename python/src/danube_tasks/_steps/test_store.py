@@ -38,6 +38,7 @@ class Spawned(NamedTuple):
 class MemoryStore:
     unsupported = ""
     is_durable = False
+    knows_withdrawals = True
     dry_run: DryRun | None = None
 
     def __init__(self) -> None:
@@ -50,6 +51,7 @@ class MemoryStore:
         self.entries: list[Any] = []
         self.output: dict[str, list[Any]] = {}
         self.unstarted: list[Spawned] = []
+        # The `Step` messages of the deferred tasks that are armed.
         self.deferred: list[Any] = []
         self.on_spawn: Callable[[Any], None] | None = None
         self._answers = Answers()
@@ -93,6 +95,9 @@ class MemoryStore:
         for at, _, entry in sorted(earlier._upcoming):
             if entry.kind == "signal" and not is_answer(entry.name):
                 self.arrive(copy.copy(entry), at)
+
+    def deferred_names(self) -> list[str]:
+        return [step.name for step in self.deferred]
 
     async def append(self, settle: Any) -> Refusal | None:
         steps = [record.step for record in settle.records]
@@ -159,8 +164,10 @@ class MemoryStore:
             self.arrive(answer.entry, answer.at)
         if step.tag == "spawn" and self.on_spawn:
             self.on_spawn(step.spawn)
-        if step.spawn.on:
-            self.deferred.append(step.spawn)
+        if step.withdraws:
+            self.deferred = [deferred for deferred in self.deferred if deferred.name not in step.withdraws]
+        elif step.spawn.on:
+            self.deferred.append(step)
         elif (messages := step.spawn.messages) and not step.spawn.is_successor:
             ids = [f"{entry.topic}@{next(self._child_offsets)}" for _ in messages]
             self._add(StepEntry(kind="spawned", index=entry.index, name=entry.name, children=ids))

@@ -24,7 +24,7 @@ class Usage:
 
     def add(self, entry: Any) -> None:
         """Counts a log entry. Call it once for each step, spawn, signal and child outcome."""
-        size = len(entry.value)
+        size = sum(len(name.encode()) for name in entry.withdraws) if entry.tag == "withdraw" else len(entry.value)
         self._len += size
         kind = entry.kind
         if kind == "signal":
