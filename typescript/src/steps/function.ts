@@ -92,7 +92,8 @@ export class StepFunctions {
     if (typeof isStrict !== "boolean") throw new TypeError("`strict` is true or false");
     if (isStrict && !owner.workflow())
       throw new StepRefused(name, "Invalid", "a strict step needs a workflow; use workflow() instead of worker()");
-    const hidden = isStrict ? hiddenIn([fn, ...args]) : [];
+    // The notification of `ask` wraps its function, and is told from others by the question that precedes it.
+    const hidden = isStrict && identity === fn ? hiddenIn([fn, ...args]) : [];
     return calls.named("step", name, fingerprintOf(args, targetOf(identity)), async (call) => {
       if (call.name !== name && !hashIn(call.fingerprint) && !args.every(isContext)) this.#warnOfOpaqueArguments(name);
       if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(identity) });
