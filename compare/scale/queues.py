@@ -46,7 +46,7 @@ class Queues(Case):
         if usage.available_mib() < AVAILABLE_MIB_MIN:
             raise MemoryError(f"the machine has less than {AVAILABLE_MIB_MIN:,} MiB of memory left")
         names = [f"/default/q{number}" for number in range(len(self.names), min(len(self.names) + WAVE_LEN, self.size))]
-        # A session creates one queue at a time.
+        # A stream creates one queue at a time.
         await for_each((names[first::CONCURRENCY] for first in range(CONCURRENCY)), self.create)
         await for_each(names[::FILLED_EVERY], self.publish)
         self.names += names

@@ -70,7 +70,7 @@ class Connection:
         return messages_of(method)[1].FromString(response)
 
     async def exchange(self, frame: Any) -> Any:
-        """Runs a native session of one frame, and returns all of its responses as one frame."""
+        """Runs a native stream of one frame, and returns all of its responses as one frame."""
 
         async def attempt() -> Any:
             responses = BrokerFrame()

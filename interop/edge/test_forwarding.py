@@ -247,11 +247,11 @@ class Rights(unittest.TestCase):
         for count, right in enumerate(("Replicate", "Produce"), 1):
             token.write_text(cluster.grant(right.lower(), right, "namespace", "plant") + "\r\n")
             publish(edge, [b"1"])
-            wait_until(lambda count=count: self.sessions(edge) > count)
+            wait_until(lambda count=count: self.connections(edge) > count)
             drain(edge)
             wait_until(lambda: not edge.status()["last_error"])
             self.assertEqual(len(cluster.payloads(TOPIC)), count)
         wait_until((edge.data / "edge/schemas").exists)
 
-    def sessions(self, edge: Edge) -> int:
+    def connections(self, edge: Edge) -> int:
         return edge.log.read_text().count("connected to the cluster")

@@ -7,7 +7,7 @@ import grpc
 import requests
 from brokers import TIMEOUT_S, Broker, wait_until
 from greedy import Tenant
-from greedy._clients import Session, field, open_producer
+from greedy._clients import NativeStream, field, open_producer
 from greedy._tenant import Receiver
 from harness import ok
 
@@ -46,9 +46,9 @@ class StateShare(unittest.TestCase):
         self.broker.restart()
         wait_until(lambda: self.used() > limit * 0.7, "the producers are counted")
         self.assertIn(SETTING, publish_as(400).text)
-        session = Session(self.greedy)
-        session.send(open_producer(1, self.greedy.queue))
-        session.read_until(SETTING.encode())
+        stream = NativeStream(self.greedy)
+        stream.send(open_producer(1, self.greedy.queue))
+        stream.read_until(SETTING.encode())
 
         self.assertEqual(ok(publish_as(0)), first)
         self.assertNotEqual(ok(publish_as(0, sequence=2)), first)

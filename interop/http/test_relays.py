@@ -36,7 +36,7 @@ def subscribe(tenant: Tenant, channel: grpc.Channel, subscription: str) -> bytes
 class Relays(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
-        # With little memory for responses, the owner soon stops reading a session.
+        # With little memory for responses, the owner soon stops reading a stream.
         config = {"bootstrap_namespaces": NAMESPACES, "limits": {"waiting_calls": 8, "response_bytes": 16 * MIB}}
         brokers = cls.enterClassContext(Broker.cluster(secured=True, config=config))
         cls.gateway, cls.owner = brokers[:2]
@@ -79,7 +79,7 @@ class Relays(unittest.TestCase):
                 return
         self.fail("the messages that waited at the gateway were never counted")
 
-    def test_sessions_that_the_owner_does_not_read_stop_no_one_and_end_with_their_client(self) -> None:
+    def test_streams_that_the_owner_does_not_read_stop_no_one_and_end_with_their_client(self) -> None:
         greedy, quiet = self.tenant("unread"), self.quiet
         # Each refusal repeats the name.
         topic = greedy.create_queue("x" * 240)
@@ -115,7 +115,7 @@ class Relays(unittest.TestCase):
         self.assertEqual([reply[0] >> 3 for reply in replies], [1], "the only reply says that the producer is open")
         for call in calls:
             call.cancel()
-        wait_until(lambda: used(self.owner, "stream_members") == 0, "the owner has ended the sessions", PROMPT_S)
+        wait_until(lambda: used(self.owner, "stream_members") == 0, "the owner has ended the streams", PROMPT_S)
 
     def test_forwarded_waits_count_against_their_caller_and_end_with_its_token(self) -> None:
         greedy = self.tenant("waiting")

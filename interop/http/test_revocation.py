@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 from brokers import TIMEOUT_S, Broker, wait_until
 from greedy import MIB, Tenant
-from greedy._clients import Session, credit, field
+from greedy._clients import NativeStream, credit, field
 from greedy._tenant import Receiver
 from harness import Api, ok
 
@@ -141,10 +141,10 @@ class Revocation(unittest.TestCase):
     def test_the_task_of_a_worker_with_a_stream_is_released_and_keeps_its_attempt(self) -> None:
         tenant = self.enterContext(Tenant("native", self.broker, self.enterContext(Receiver())))
         tenant.api.publish(tenant.queue, b"marker")
-        session = Session(tenant)
+        stream = NativeStream(tenant)
         worker = field(1, 1) + field(2, "workers") + field(3, "worker") + field(4, SHARED) + field(8, 1)
-        session.send(field(4, worker) + field(5, field(1, 1) + field(2, tenant.queue)), credit(1, 1))
-        session.read_until(b"marker")
+        stream.send(field(4, worker) + field(5, field(1, 1) + field(2, tenant.queue)), credit(1, 1))
+        stream.read_until(b"marker")
         self.revoke("native")
         [again] = self.admin.pull(tenant.queue)
         self.assertEqual(again["attempt"], 1)
@@ -175,12 +175,12 @@ class Revocation(unittest.TestCase):
         tenant = self.enterContext(Tenant("departed", self.broker, self.enterContext(Receiver())))
         other_token = self.broker.grant("remaining", "Lookup,Consume", resource="/departed/**")
 
-        def attach(name: str) -> Session:
-            session = Session(tenant)
+        def attach(name: str) -> NativeStream:
+            stream = NativeStream(tenant)
             options = field(1, 1) + field(2, "workers") + field(3, name)
-            session.send(field(4, options) + field(5, field(1, 1) + field(2, tenant.queue)))
-            session.read_until(tenant.queue.encode())
-            return session
+            stream.send(field(4, options) + field(5, field(1, 1) + field(2, tenant.queue)))
+            stream.read_until(tenant.queue.encode())
+            return stream
 
         # The catalog stores only the consumer that creates a `Shared` subscription.
         attach("stored").close()
@@ -252,10 +252,10 @@ class AfterRestart(unittest.TestCase):
             leaver.subscribe(topic, "limited", COMPATIBLE_SHARED)
         pulled, streamed = (tenant.api.publish(tenant.queue, payload) for payload in (b"pulled", b"streamed"))
         tenant.api.pull(tenant.queue, lease_ms=60_000)
-        session = Session(tenant)
+        stream = NativeStream(tenant)
         worker = field(1, 1) + field(2, "workers") + field(3, "worker") + field(4, SHARED) + field(8, 1)
-        session.send(field(4, worker) + field(5, field(1, 1) + field(2, tenant.queue)), credit(1, 1))
-        session.read_until(b"streamed")
+        stream.send(field(4, worker) + field(5, field(1, 1) + field(2, tenant.queue)), credit(1, 1))
+        stream.read_until(b"streamed")
 
         grace_end = time.monotonic() + RECONNECT_GRACE_S
         broker.restart()

@@ -1,4 +1,4 @@
-"""A worker holds no more tasks than it can run: it moves its slots between sessions and between pulls."""
+"""A worker holds no more tasks than it can run: it moves its slots between streams and between pulls."""
 
 import queue
 import unittest
@@ -12,7 +12,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 from harness import Api, BrokerCase, assert_becomes, ok
 
 STREAM = "danube.stream.v1.Stream"
-#: The number of each session's only consumer.
+#: The number of each stream's only consumer.
 WORKER = 1
 #: In the order in which a client must process them.
 RESPONSES = ("joined", "deliveries", "withdrawn", "demands", "left")

@@ -6,7 +6,7 @@ import unittest
 import grpc
 from brokers import TIMEOUT_S, Broker, wait_until
 from greedy import MIB, Tenant
-from greedy._clients import Session, credit, field, join, open_producer
+from greedy._clients import NativeStream, credit, field, join, open_producer
 from greedy._http2 import RawGrpc
 from greedy._tenant import Receiver
 
@@ -25,10 +25,10 @@ class SlowConsumers(unittest.TestCase):
     def used(self, limit: str) -> float:
         return self.broker.metric(f'danube_limit_used{{limit="{limit}"}}')
 
-    def session(self) -> Session:
-        session = Session(self.greedy)
-        self.addCleanup(session.close)
-        return session
+    def stream(self) -> NativeStream:
+        stream = NativeStream(self.greedy)
+        self.addCleanup(stream.close)
+        return stream
 
     def test_idle_waits_at_many_topics_do_not_stop_another_tenant(self) -> None:
         greedy, quiet = self.greedy, self.quiet
@@ -50,15 +50,15 @@ class SlowConsumers(unittest.TestCase):
         topic = self.greedy.create_queue("large")
         # Without a message the topic could fall idle, and then the consumer would hold nothing.
         self.greedy.api.publish(topic, b"marker".ljust(MIB))
-        session = self.session()
-        session.send(join(1, topic))
-        session.read_until(topic.encode())
+        stream = self.stream()
+        stream.send(join(1, topic))
+        stream.read_until(topic.encode())
         for _ in range(11):
             self.greedy.api.publish(topic, b"marker".ljust(MIB))
         [pulled] = self.greedy.api.call(f"/topics{topic}:pull", subscription="s1", wait_ms=20_000)["messages"]
         self.assertEqual(pulled["id"], f"{topic}@8", "the consumer's queue holds 8 MiB")
-        session.send(credit(1, 100))
-        session.read_until(b"marker", 11)
+        stream.send(credit(1, 100))
+        stream.read_until(b"marker", 11)
         # A subscription keeps its memory for 30 s after a pull.
         self.broker.ctl("topics", "delete", topic, "--yes")
 
@@ -82,15 +82,15 @@ class SlowConsumers(unittest.TestCase):
         topic = "/greedy/volatile"
         self.broker.ctl("topics", "create", topic, "--dispatch-strategy", "non_reliable")
         wait_until(lambda: self.used("delivery_bytes") < MIB, "earlier consumers have left")
-        session = self.session()
-        session.send(*(join(consumer, topic, from_earliest=False) for consumer in range(1, 21)))
-        session.read_until(topic.encode(), 20)
+        stream = self.stream()
+        stream.send(*(join(consumer, topic, from_earliest=False) for consumer in range(1, 21)))
+        stream.read_until(topic.encode(), 20)
         for _ in range(10):
             self.greedy.api.publish(topic, b"marker".ljust(MIB))
         wait_until(lambda: self.used("delivery_bytes") // MIB == 7, "only the newest messages that fit in a queue count")
-        session.send(credit(1, 100))
-        session.read_until(b"marker", 7)
-        session.close()
+        stream.send(credit(1, 100))
+        stream.read_until(b"marker", 7)
+        stream.close()
         wait_until(lambda: self.used("delivery_bytes") < MIB, "the queues are freed")
 
 
@@ -147,22 +147,22 @@ class UnreadResponses(unittest.TestCase):
         self.assertEqual(ended.exception.code(), code, ended.exception.details())
         self.assertIn(text, ended.exception.details())
 
-    def test_a_session_gets_responses_while_its_deliveries_wait(self) -> None:
+    def test_a_stream_gets_responses_while_its_deliveries_wait(self) -> None:
         broker = self.broker
         tenant = self.greedy
         subscribe = tenant.channel().unary_unary("/danube.ConsumerService/Subscribe")
         request = field(2, tenant.queue) + field(3, "consumer") + field(4, "stalled")
-        session = Session(tenant)
-        self.addCleanup(session.close)
+        stream = NativeStream(tenant)
+        self.addCleanup(stream.close)
         with RawGrpc(broker, tenant.token, window=1) as stalled:
             stalled.call("danube.ConsumerService/ReceiveMessages", subscribe(request, TIMEOUT_S, tenant.metadata))
             tenant.api.publish(tenant.queue, b"marker".ljust(7 * MIB // 2))
             wait_until(lambda: broker.metric('danube_limit_used{limit="response_bytes"}') > 3 * MIB, "the share is used up")
-            session.send(join(1, tenant.queue), credit(1, 1))
-            self.assertNotIn(b"marker", session.read_until(tenant.queue.encode()))
-            session.send(open_producer(1, tenant.queue))
-            self.assertNotIn(b"marker", next(session.replies))
-        session.read_until(b"marker")
+            stream.send(join(1, tenant.queue), credit(1, 1))
+            self.assertNotIn(b"marker", stream.read_until(tenant.queue.encode()))
+            stream.send(open_producer(1, tenant.queue))
+            self.assertNotIn(b"marker", next(stream.replies))
+        stream.read_until(b"marker")
 
 
 class UnreadTimeout(unittest.TestCase):
@@ -177,7 +177,7 @@ class UnreadTimeout(unittest.TestCase):
         wait_until(lambda: "raise dispatch.unread_timeout_ms" in self.broker.output(), "the connection is closed")
 
     def test_an_unread_stream_below_its_share_is_closed_and_an_idle_one_is_not(self) -> None:
-        idle = Session(self.quiet)
+        idle = NativeStream(self.quiet)
         self.addCleanup(idle.close)
         idle.send(join(1, self.quiet.queue), credit(1, 1))
         idle.read_until(self.quiet.queue.encode())

@@ -168,7 +168,7 @@ class TenantPatterns(unittest.TestCase):
             )
         )
 
-    def test_a_session_joins_only_the_topics_of_its_tenant(self) -> None:
+    def test_a_stream_joins_only_the_topics_of_its_tenant(self) -> None:
         self.other.publish("/other/events", b"theirs")
         self.own.publish("/own/events", b"mine")
         done = self.run_command("consume", "-t", "/*/events", "--subscription", "reader", "--from", "earliest", "--count", "1")

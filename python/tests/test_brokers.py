@@ -49,7 +49,7 @@ class Order(unittest.TestCase):
 
 
 class CannotServe(unittest.IsolatedAsyncioTestCase):
-    async def test_a_call_leaves_a_broker_that_refuses_sessions_and_does_not_respond(self) -> None:
+    async def test_a_call_leaves_a_broker_that_refuses_streams_and_does_not_respond(self) -> None:
         urls = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
         listing = {b"x-danube-brokers": ",".join(urls).encode()}
         ended: asyncio.Future[Away] = asyncio.get_running_loop().create_future()

@@ -105,7 +105,7 @@ class Connections(Case):
         task = await self.client.submit("other")
         self.assertEqual({info.id for info in await asyncio.gather(*(self.client.get(task) for _ in range(250)))}, {task})
 
-    async def test_an_idle_session_behind_a_reverse_proxy_has_data_in_both_directions(self) -> None:
+    async def test_an_idle_stream_behind_a_reverse_proxy_has_data_in_both_directions(self) -> None:
         heartbeats = asyncio.Queue[bytes]()
         channel = grpc.Channel(self.broker.url, None)
         self.addCleanup(channel.close)

@@ -55,7 +55,7 @@ class Layouts(Case):
     async def test_fewer_partitions(self) -> None:
         await self.assert_follows(3, 2)
 
-    async def test_a_session_that_ended_earlier_causes_no_error(self) -> None:
+    async def test_a_stream_that_ended_earlier_causes_no_error(self) -> None:
         await self.open_producers(0)
         await self.crash()
         await self.recreate(2)

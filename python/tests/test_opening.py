@@ -34,7 +34,7 @@ class Opening(Counted):
         self.assertEqual(self.calls(), ["Session"])
         self.assertIn("task_queue", await self.broker.ctl("topics", "describe", JOBS))
 
-    async def test_a_partitioned_topic_needs_no_lookup_and_no_second_session(self) -> None:
+    async def test_a_partitioned_topic_needs_no_lookup_and_no_second_stream(self) -> None:
         await self.broker.ctl("topics", "create", JOBS, "--intent", "event_stream", "--partitions", "2")
         client = await self.enterAsyncContext(Client(self.broker.url.replace("127.0.0.1", "localhost")))
         ids = [await client.publish(JOBS, b"m") for _ in range(2)]

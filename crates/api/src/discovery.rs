@@ -1,4 +1,4 @@
-//! What lookups and sessions tell native clients about the cluster: its brokers and topic owners.
+//! What lookups and streams tell native clients about the cluster: its brokers and topic owners.
 
 use danube_broker_cluster::gateway::{Gateway, TopicRoute};
 use danube_broker_node::{Availability, CatalogClient};

@@ -1,7 +1,7 @@
 //! Drives the publish and delivery paths of a real broker without a network, for the `path`
 //! benchmark.
 //!
-//! Encoded request bodies go directly to the session service, and response bodies are read back.
+//! Encoded request bodies go directly to the `Stream` service, and response bodies are read back.
 //! Client work is done before each round or allocates almost nothing, so the allocations in a round
 //! are the broker's.
 //!

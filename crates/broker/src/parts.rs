@@ -14,7 +14,7 @@ use danube_broker_admin::{Admin, AdminDeps, AdminState, TaskAdminService};
 use danube_broker_api::queues::{AttachedConsumers, QueueDeps, QueueService};
 use danube_broker_api::rpc::{Rpc, RpcDeps};
 use danube_broker_api::schemas::{NativeSchemas, Registry};
-use danube_broker_api::stream::{self, SessionDeps};
+use danube_broker_api::stream::{self, StreamDeps};
 use danube_broker_api::tasks::{TaskDeps, TaskService};
 use danube_broker_api::{BrokerStatus, Dispatcher};
 use danube_broker_cluster::gateway::Gateway;
@@ -76,7 +76,7 @@ pub(crate) struct Parts {
     pub(crate) dispatcher: Dispatcher,
     pub(crate) task_deps: Arc<TaskDeps>,
     pub(crate) queues: QueueService,
-    pub(crate) session_deps: Arc<SessionDeps>,
+    pub(crate) stream_deps: Arc<StreamDeps>,
     /// Cancelled when shutdown begins, which ends all open client streams.
     pub(crate) stopping: CancellationToken,
     rpc_deps: Arc<RpcDeps>,
@@ -252,7 +252,7 @@ impl Parts {
             broker_url: broker_url.clone(),
             proxy_url: options.proxy(),
         });
-        let session_deps = Arc::new(SessionDeps {
+        let stream_deps = Arc::new(StreamDeps {
             catalog: catalog.clone(),
             topics: topics.clone(),
             access: access.clone(),
@@ -335,7 +335,7 @@ impl Parts {
             traces,
             clock,
             round_robin: Default::default(),
-            attached: AttachedConsumers::new(session_deps.clone()),
+            attached: AttachedConsumers::new(stream_deps.clone()),
             pull_positions: Default::default(),
             turns: Default::default(),
         };
@@ -369,7 +369,7 @@ impl Parts {
             dispatcher,
             task_deps,
             queues,
-            session_deps,
+            stream_deps,
             stopping,
             rpc_deps,
             admin_deps,
@@ -485,8 +485,8 @@ impl Parts {
         NativeSchemas::new(self.dispatcher.clone(), self.schemas.clone())
     }
 
-    pub(crate) fn sessions(&self) -> stream::Server {
-        stream::server(self.dispatcher.clone(), self.session_deps.clone())
+    pub(crate) fn stream_server(&self) -> stream::Server {
+        stream::server(self.dispatcher.clone(), self.stream_deps.clone())
     }
 
     /// Returns the routes for calls from other brokers, or `None` for a standalone broker.

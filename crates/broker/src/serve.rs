@@ -74,7 +74,7 @@ impl Servers<'_> {
             .add_service(DiscoveryServer::new(rpc.clone()))
             .add_service(HealthCheckServer::new(rpc.clone()))
             .add_service(StorageServiceServer::new(rpc))
-            .add_service(parts.sessions())
+            .add_service(parts.stream_server())
             .add_service(
                 QueuesServer::new(parts.queues.clone()).max_decoding_message_size(REQUEST_LEN_MAX),
             )

@@ -329,10 +329,10 @@ pub const CALLS: &[Access] = &[
     row("/danube.control.v1.Control/CheckAccess", ManageCluster, Cluster, Read),
     row("/danube.control.v1.Control/DescribeEdge", ManageBroker, Cluster, Read),
     row("/danube.control.v1.Control/DescribeLakehouse", ManageBroker, Cluster, Read),
-    // This opens the session. Within it, each producer needs `Produce` and each subscribed topic
-    // `Consume`.
+    // This opens a native stream. Within it, each producer needs `Produce` and each subscribed
+    // topic `Consume`.
     row("/danube.stream.v1.Stream/Session", Lookup, Topic, Write),
-    // These two RPCs open a session, so they have the same rule as `Session`.
+    // These two RPCs open a native stream, so they have the same rule as `Session`.
     row("/danube.stream.v1.Stream/Publish", Lookup, Topic, Write),
     row("/danube.stream.v1.Stream/Consume", Lookup, Topic, Write),
     row("/danube.stream.v1.Schemas/GetSchema", Lookup, Subject, Read),

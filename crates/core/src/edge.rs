@@ -3,7 +3,7 @@
 
 use crate::name::{NamespaceName, TopicName};
 
-/// The request header with which an edge starts a session or fetches a schema without `Lookup`.
+/// The request header with which an edge opens a stream or fetches a schema without `Lookup`.
 pub const EDGE_HEADER: &str = "x-danube-edge";
 /// The warning with which an edge's producer is opened if it is unknown and may have been evicted.
 /// Edges compare the text, so it must not change.

@@ -52,7 +52,7 @@ pub(crate) struct Opened {
     /// Whether the cluster's topic has seen so many edge producers that it evicts their
     /// deduplication state.
     pub(crate) evicts: bool,
-    /// Whether the cluster has confirmed, on the same session, that all earlier producer epochs
+    /// Whether the cluster has confirmed, on the same stream, that all earlier producer epochs
     /// (log ranges) have nothing left to send.
     pub(crate) follows_finished: bool,
 }

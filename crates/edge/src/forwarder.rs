@@ -38,7 +38,7 @@ const TICKS_PER_SEEK: u64 = 5;
 /// The status of forwarding. The message counters start at zero when the broker starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EdgeStatus {
-    /// Whether a session with the cluster is open.
+    /// Whether a stream to the cluster is open.
     pub connected: bool,
     /// The number of messages that the cluster has not acknowledged.
     pub backlog: u64,

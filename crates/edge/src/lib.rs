@@ -1,7 +1,7 @@
 //! Forwards the topics of an edge broker to a cluster. `docs/design/edge.md` explains the design.
 //!
 //! ```text
-//! forwarder ─▶ sender, one per topic ─▶ link ─▶ session, one per broker
+//! forwarder ─▶ sender, one per topic ─▶ link ─▶ stream, one per broker
 //!     │          │       │
 //!  backlog    source   window
 //!                │

@@ -1,13 +1,13 @@
-//! The connection to the cluster: one session for each broker in use, the lookup of a topic's
+//! The connection to the cluster: one stream for each broker in use, the lookup of a topic's
 //! owner, and the rate limit.
 
 mod body;
+mod broker_stream;
 mod pacer;
 mod producer;
-mod session;
 
+pub(crate) use broker_stream::{Answer, BrokerStream, edge_request};
 pub(crate) use producer::{BATCH_MESSAGES_MAX, Producer};
-pub(crate) use session::{Answer, Session, edge_request};
 
 use crate::backoff::Backoff;
 use crate::last_error::LastError;
@@ -30,16 +30,16 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum number of brokers that one attempt to open a producer contacts.
 const HOPS_MAX: usize = 3;
-/// Minimum time that a session with the cluster must last for the reconnect backoff to be reset.
+/// Minimum time that a stream to the cluster must last for the reconnect backoff to be reset.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// Where a producer was last opened: the session, and the topic or partition.
-pub(crate) type Route = (Arc<Session>, String);
+/// Where a producer was last opened: the stream, and the topic or partition.
+pub(crate) type Route = (Arc<BrokerStream>, String);
 /// The result of the last attempt to connect to one broker. It is locked while connecting, so that
 /// concurrent senders share one attempt.
-type SessionSlot = Arc<tokio::sync::Mutex<Option<Result<Arc<Session>, (Instant, Fault)>>>>;
+type StreamSlot = Arc<tokio::sync::Mutex<Option<Result<Arc<BrokerStream>, (Instant, Fault)>>>>;
 
-/// Permission to send one batch of about `bytes_max` bytes. Other topics on the same session wait
+/// Permission to send one batch of about `bytes_max` bytes. Other topics on the same stream wait
 /// until it is dropped.
 pub(crate) struct SendPermit {
     pub(crate) bytes_max: usize,
@@ -48,11 +48,11 @@ pub(crate) struct SendPermit {
 
 pub(crate) struct Link {
     options: EdgeOptions,
-    /// The bootstrap session, on which the owners of topics are looked up. `None` while
+    /// The bootstrap stream, on which the owners of topics are looked up. `None` while
     /// disconnected.
-    bootstrap: watch::Sender<Option<Arc<Session>>>,
-    /// The sessions other than the bootstrap session, by broker URL.
-    others: Mutex<HashMap<String, SessionSlot>>,
+    bootstrap: watch::Sender<Option<Arc<BrokerStream>>>,
+    /// The streams other than the bootstrap stream, by broker URL.
+    others: Mutex<HashMap<String, StreamSlot>>,
     brokers: Mutex<KnownBrokers>,
     rate: Mutex<RateLimit>,
     clock: Clock,
@@ -75,23 +75,23 @@ impl Link {
         }
     }
 
-    /// Keeps the bootstrap session with the cluster open, reconnecting whenever it ends. Dropping
-    /// the future ends the sessions with all brokers.
+    /// Keeps the bootstrap stream to the cluster open, reconnecting whenever it ends. Dropping
+    /// the future ends the streams to all brokers.
     pub(crate) async fn run(&self) {
         let _stop = self.stopped.clone().drop_guard();
         let mut backoff = Backoff::default();
         loop {
             let fault = match self.connect().await {
-                Ok(session) => {
-                    tracing::info!(broker = session.broker_url, "connected to the cluster");
+                Ok(stream) => {
+                    tracing::info!(broker = stream.broker_url, "connected to the cluster");
                     self.error.clear();
-                    self.bootstrap.send_replace(Some(Arc::clone(&session)));
+                    self.bootstrap.send_replace(Some(Arc::clone(&stream)));
                     let began = Instant::now();
                     let fault = tokio::select! {
-                        fault = session.ended() => fault,
-                        never = self.keep_brokers_current(&session) => match never {},
+                        fault = stream.ended() => fault,
+                        never = self.keep_brokers_current(&stream) => match never {},
                     };
-                    self.brokers.lock().failed(&session.broker_url, Instant::now());
+                    self.brokers.lock().failed(&stream.broker_url, Instant::now());
                     if began.elapsed() >= STABLE_AFTER {
                         backoff.reset();
                     }
@@ -107,7 +107,7 @@ impl Link {
 
     /// Connects to the configured address, unless its broker has just failed, and else to one other
     /// broker.
-    async fn connect(&self) -> Result<Arc<Session>, Fault> {
+    async fn connect(&self) -> Result<Arc<BrokerStream>, Fault> {
         let urls = self.brokers.lock().in_order(Instant::now());
         let first = urls.first().unwrap_or(&self.options.cluster_url);
         let mut connected = self.connect_to(first).await;
@@ -119,12 +119,12 @@ impl Link {
         connected
     }
 
-    async fn connect_to(&self, url: &str) -> Result<Arc<Session>, Fault> {
-        let connected = Session::connect(&self.options, url, url, &self.stopped).await;
+    async fn connect_to(&self, url: &str) -> Result<Arc<BrokerStream>, Fault> {
+        let connected = BrokerStream::connect(&self.options, url, url, &self.stopped).await;
         let mut brokers = self.brokers.lock();
         match &connected {
-            Ok(session) => {
-                brokers.learn(&session.headers);
+            Ok(stream) => {
+                brokers.learn(&stream.headers);
             }
             Err(_) => brokers.failed(url, Instant::now()),
         }
@@ -144,15 +144,15 @@ impl Link {
         pick(&working).or(avoided.first()).cloned()
     }
 
-    /// Refreshes the list of brokers, because a session can outlast all brokers that it has listed.
-    async fn keep_brokers_current(&self, session: &Session) -> Infallible {
-        if !session.headers.contains_key(BROKERS) {
+    /// Refreshes the list of brokers, because a stream can outlast all brokers that it has listed.
+    async fn keep_brokers_current(&self, stream: &BrokerStream) -> Infallible {
+        if !stream.headers.contains_key(BROKERS) {
             return std::future::pending().await;
         }
         let mut interval = REFRESH_INTERVAL;
         loop {
             tokio::time::sleep(interval).await;
-            let listed = session.list_brokers().await;
+            let listed = stream.list_brokers().await;
             interval = refresh_interval(listed.as_ref().err());
             if let Ok(headers) = listed {
                 self.brokers.lock().learn(&headers);
@@ -164,16 +164,16 @@ impl Link {
         self.bootstrap.borrow().is_some()
     }
 
-    /// Waits for a session with any broker.
-    pub(crate) async fn connected(&self) -> Arc<Session> {
-        let mut sessions = self.bootstrap.subscribe();
+    /// Waits for a stream to any broker.
+    pub(crate) async fn connected(&self) -> Arc<BrokerStream> {
+        let mut streams = self.bootstrap.subscribe();
         loop {
-            let current = sessions.borrow_and_update().clone();
-            if let Some(session) = current.filter(|session| session.is_open()) {
-                return session;
+            let current = streams.borrow_and_update().clone();
+            if let Some(stream) = current.filter(|stream| stream.is_open()) {
+                return stream;
             }
             // `changed` cannot fail, because `self` owns the watch channel's sender.
-            let _ = sessions.changed().await;
+            let _ = streams.changed().await;
         }
     }
 
@@ -184,60 +184,65 @@ impl Link {
         mut request: OpenProducer,
         route: &mut Option<Route>,
     ) -> Result<Producer, Fault> {
-        let mut session;
-        (session, request.topic) = match route.take() {
+        let mut stream;
+        (stream, request.topic) = match route.take() {
             Some(route) => route,
             None => (self.connected().await, request.topic),
         };
         for _ in 0..HOPS_MAX {
-            let owner = match Producer::open(&session, request.clone()).await? {
+            let owner = match Producer::open(&stream, request.clone()).await? {
                 Opening::Opened(producer) => {
-                    *route = Some((session, request.topic));
+                    *route = Some((stream, request.topic));
                     return Ok(producer);
                 }
                 Opening::Elsewhere(owner) => owner,
             };
-            session = match owner.filter(|owner| !owner.connect_url.is_empty()) {
+            stream = match owner.filter(|owner| !owner.connect_url.is_empty()) {
                 Some(owner) => {
                     request.topic = owner.topic;
-                    self.session(&owner.connect_url, &owner.broker_url).await?
+                    self.stream(&owner.connect_url, &owner.broker_url).await?
                 }
                 // The contacted broker did not name the topic's owner. It may be cut off from its
                 // cluster, so try another broker.
                 None => {
-                    let Some(other) = self.other_broker(&session.broker_url) else { break };
-                    self.session(&other, &other).await?
+                    let Some(other) = self.other_broker(&stream.broker_url) else { break };
+                    self.stream(&other, &other).await?
                 }
             };
         }
         Err(Fault::retry("no broker of the cluster serves the topic now"))
     }
 
-    async fn session(&self, connect_url: &str, broker_url: &str) -> Result<Arc<Session>, Fault> {
+    async fn stream(
+        &self,
+        connect_url: &str,
+        broker_url: &str,
+    ) -> Result<Arc<BrokerStream>, Fault> {
         let bootstrap = self.bootstrap.borrow().clone();
-        if let Some(session) =
-            bootstrap.filter(|session| session.is_open() && session.broker_url == broker_url)
+        if let Some(stream) =
+            bootstrap.filter(|stream| stream.is_open() && stream.broker_url == broker_url)
         {
-            return Ok(session);
+            return Ok(stream);
         }
         let slot = Arc::clone(self.others.lock().entry(broker_url.to_owned()).or_default());
         let requested_at = Instant::now();
         let mut slot = slot.lock().await;
         match &*slot {
-            Some(Ok(session)) if session.is_open() => return Ok(Arc::clone(session)),
+            Some(Ok(stream)) if stream.is_open() => return Ok(Arc::clone(stream)),
             Some(Err((failed, fault))) if *failed > requested_at => return Err(fault.clone()),
             _ => {}
         }
-        let session = Session::connect(&self.options, connect_url, broker_url, &self.stopped).await;
-        *slot = Some(session.clone().map_err(|fault| (Instant::now(), fault)));
-        session
+        let stream =
+            BrokerStream::connect(&self.options, connect_url, broker_url, &self.stopped).await;
+        *slot = Some(stream.clone().map_err(|fault| (Instant::now(), fault)));
+        stream
     }
 
-    /// Waits until the session's flow-control window and the rate limit allow a batch to be sent.
+    /// Waits until the stream's flow-control window and the rate limit allow a batch to be sent.
     /// Callers are served in order of arrival.
-    pub(crate) async fn send_permit(&self, session: &Session) -> SendPermit {
-        let guard = Arc::clone(&session.send_lock).lock_owned().await;
-        let window = session.wait_for_window().await;
+    pub(crate) async fn send_permit(&self, stream: &BrokerStream) -> SendPermit {
+        let guard = Arc::clone(&stream.send_lock).lock_owned().await;
+        let window = stream.wait_for_window().await;
         loop {
             let wait_ms = self.rate.lock().wait_ms(self.clock.now());
             if wait_ms == 0 {

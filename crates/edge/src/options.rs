@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The HTTP/2 keep-alive interval. It is long because such a ping queues behind messages on a slow
-/// link, and has a fixed timeout. Sessions send their own pings, so this one only closes abandoned
+/// link, and has a fixed timeout. Streams send their own pings, so this one only closes abandoned
 /// connections.
 const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
-/// Timeout for connecting to a broker and starting a session.
+/// Timeout for connecting to a broker and starting a stream.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What happens when the backlog reaches [`EdgeOptions::max_bytes`].

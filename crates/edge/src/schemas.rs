@@ -7,7 +7,7 @@ mod file;
 
 use crate::backoff::Backoff;
 use crate::last_error::LastError;
-use crate::link::{Link, Session, edge_request};
+use crate::link::{BrokerStream, Link, edge_request};
 use crate::options::EdgeOptions;
 use crate::random::random;
 use arc_swap::ArcSwap;
@@ -136,13 +136,13 @@ impl SchemaCache {
     /// version equal `latest`.
     pub(crate) async fn catch_up(
         &self,
-        session: &Session,
+        stream: &BrokerStream,
         subject: &str,
         latest: (u64, u32),
     ) -> Result<(), Fault> {
         let cached = self.subjects[subject].load().first().map(|version| version.tag());
         if cached != Some(latest) {
-            self.fetch(session, subject).await?;
+            self.fetch(stream, subject).await?;
             self.changed.notify_one();
         }
         Ok(())
@@ -153,10 +153,10 @@ impl SchemaCache {
     pub(crate) async fn run(&self, link: &Link) {
         let mut backoff = Backoff::default();
         loop {
-            let session = link.connected().await;
+            let stream = link.connected().await;
             let mut failure = None;
             for subject in self.subjects.keys() {
-                if let Err(fault) = self.fetch(&session, subject).await {
+                if let Err(fault) = self.fetch(&stream, subject).await {
                     failure = Some(format!("cannot fetch schema subject `{subject}`: {fault}"));
                 }
             }
@@ -177,20 +177,20 @@ impl SchemaCache {
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = self.changed.notified() => {}
-                _ = session.ended() => {}
+                _ = stream.ended() => {}
             }
         }
     }
 
-    async fn fetch(&self, session: &Session, subject: &str) -> Result<(), Fault> {
+    async fn fetch(&self, stream: &BrokerStream, subject: &str) -> Result<(), Fault> {
         let versions = &self.subjects[subject];
         let mut client =
-            SchemasClient::new(session.channel.clone()).max_decoding_message_size(REQUEST_LEN_MAX);
+            SchemasClient::new(stream.channel.clone()).max_decoding_message_size(REQUEST_LEN_MAX);
         let request =
             GetSchemaRequest { which: Some(Which::Subject(subject.into())), version: None };
         let response = tokio::select! {
             response = client.get_schema(edge_request(request)) => response,
-            fault = session.ended() => return Err(fault),
+            fault = stream.ended() => return Err(fault),
         };
         let source = match response {
             Ok(response) => response.into_inner(),

@@ -8,7 +8,7 @@ mod transfer;
 use crate::backoff::Backoff;
 use crate::dead_letters;
 use crate::epochs::{Opened, Resume};
-use crate::link::{Link, Producer, Route, Session};
+use crate::link::{BrokerStream, Link, Producer, Route};
 use crate::random::random;
 use crate::schemas::SchemaCache;
 use crate::source::Source;
@@ -52,9 +52,9 @@ impl Sender {
     async fn forward(&mut self) -> Result<std::convert::Infallible, Fault> {
         let mut index = self.source.epochs.lock().first_unfinished();
         let mut route = None;
-        // The session on which the cluster confirmed that nothing is left to forward from the log
+        // The stream on which the cluster confirmed that nothing is left to forward from the log
         // ranges (producer epochs) before `index`.
-        let mut verified_on: Option<Arc<Session>> = None;
+        let mut verified_on: Option<Arc<BrokerStream>> = None;
         let mut refused = BTreeMap::new();
         let mut refused_schema = None;
         loop {
@@ -72,11 +72,11 @@ impl Sender {
                 target: ProducerId(producer.opened.producer_id).topic().unwrap_or_default().0,
                 evicts: producer.opened.warning.as_deref() == Some(edge::EVICTION_WARNING),
                 follows_finished: verified_on
-                    .is_some_and(|session| Arc::ptr_eq(&session, &producer.session)),
+                    .is_some_and(|stream| Arc::ptr_eq(&stream, &producer.stream)),
             };
             let resume = self.source.epochs.lock().resume(index, opened, &self.dead, random());
             self.source.report_change();
-            verified_on = (resume != Resume::Back).then(|| Arc::clone(&producer.session));
+            verified_on = (resume != Resume::Back).then(|| Arc::clone(&producer.stream));
             match resume {
                 Resume::Back => index -= 1,
                 Resume::Forward(next) => index = next,
@@ -112,7 +112,7 @@ impl Sender {
             ));
         }
         if let (Some(subject), Some(latest)) = (&self.subject, producer.schema()) {
-            self.schemas.catch_up(&producer.session, subject, latest).await?;
+            self.schemas.catch_up(&producer.stream, subject, latest).await?;
         }
         Ok(producer)
     }

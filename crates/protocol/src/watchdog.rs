@@ -73,7 +73,7 @@ impl Part {
 pub enum LogStatus {
     #[default]
     Working,
-    /// Writes fail for lack of space. That ends no session, because consumers free the space.
+    /// Writes fail for lack of space. That ends no stream, because consumers free the space.
     Full,
     Failing,
 }
@@ -108,7 +108,7 @@ pub struct Verdict {
     pub cause: Option<Cause>,
     /// Whether other brokers must not count on this one to take their topics.
     pub is_suspect: bool,
-    /// Whether the broker ends and refuses sessions, and stops its topics that can fail over.
+    /// Whether the broker ends and refuses native streams, and stops its topics that can fail over.
     pub has_stepped_aside: bool,
     /// Whether the broker declares itself dead.
     pub must_fail_over: bool,

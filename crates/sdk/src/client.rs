@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::names::qualified;
 use crate::producer::ProducerBuilder;
 use crate::schema::Schema;
-use crate::session::cluster::ClusterConnections;
+use crate::stream::cluster::ClusterConnections;
 use crate::topic_cache::TopicCache;
 use danube_wire::connect::{Credentials, Token};
 use std::fmt::Display;

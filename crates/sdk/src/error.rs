@@ -279,7 +279,7 @@ fn is_transient(kind: FaultKind) -> bool {
 /// The reason why a client's stream to a broker, or one producer or consumer on that stream, ended,
 /// classified by whether a retry can help.
 #[derive(Debug, Clone)]
-pub(crate) enum SessionFailure {
+pub(crate) enum StreamFailure {
     /// A failure that may clear: look up the topic's broker again and retry, after waiting at least
     /// `after`.
     Transient { why: Error, after: Duration },
@@ -287,12 +287,12 @@ pub(crate) enum SessionFailure {
     Fatal(Error),
 }
 
-impl SessionFailure {
-    pub(crate) fn from_error(why: Error) -> SessionFailure {
+impl StreamFailure {
+    pub(crate) fn from_error(why: Error) -> StreamFailure {
         if why.is_retryable() {
-            SessionFailure::Transient { why, after: Duration::ZERO }
+            StreamFailure::Transient { why, after: Duration::ZERO }
         } else {
-            SessionFailure::Fatal(why)
+            StreamFailure::Fatal(why)
         }
     }
 
@@ -303,11 +303,11 @@ impl SessionFailure {
         refusal: Refusal,
         reason: String,
         retry_after_ms: u64,
-    ) -> SessionFailure {
+    ) -> StreamFailure {
         let after = Duration::from_millis(retry_after_ms);
         let kind = match refusal {
             Refusal::Fenced => {
-                return SessionFailure::Fatal(Error::Fenced { who: who.to_owned(), reason });
+                return StreamFailure::Fatal(Error::Fenced { who: who.to_owned(), reason });
             }
             Refusal::Invalid => FaultKind::Invalid,
             Refusal::NotFound => FaultKind::NotFound,
@@ -319,15 +319,15 @@ impl SessionFailure {
         };
         let why = Error::refused(kind, who, reason);
         if is_transient(kind) {
-            SessionFailure::Transient { why, after }
+            StreamFailure::Transient { why, after }
         } else {
-            SessionFailure::Fatal(why)
+            StreamFailure::Fatal(why)
         }
     }
 
     pub(crate) fn error(&self) -> &Error {
         match self {
-            SessionFailure::Transient { why, .. } | SessionFailure::Fatal(why) => why,
+            StreamFailure::Transient { why, .. } | StreamFailure::Fatal(why) => why,
         }
     }
 }

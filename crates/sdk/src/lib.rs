@@ -58,7 +58,7 @@ mod producer;
 mod reader;
 mod reason;
 mod schema;
-mod session;
+mod stream;
 mod task_error;
 mod tasks;
 mod topic_cache;
@@ -76,8 +76,8 @@ pub use message::{Attributes, MessageId, NewMessage};
 pub use producer::{Producer, ProducerBuilder, SchemaChoice};
 pub use reader::ReaderVersion;
 pub use schema::Schema;
-pub use session::consumer::{Ack, Extension, Message};
-pub use session::producer::{Receipt, Receipts};
+pub use stream::consumer::{Ack, Extension, Message};
+pub use stream::producer::{Receipt, Receipts};
 pub use task_error::TaskError;
 pub use tasks::{
     Outcome, OutputEvent, ParentEnd, Park, Question, Retried, Schedule, ScheduleInfo, Signal,

@@ -3,8 +3,8 @@
 //!
 //! This module is not part of the public API and may change without notice.
 
-use crate::session::consumer::measured::ReceiveDriver as Inner;
-use crate::session::producer::measured::PublishDriver as Queue;
+use crate::stream::consumer::measured::ReceiveDriver as Inner;
+use crate::stream::producer::measured::PublishDriver as Queue;
 use bytes::Bytes;
 
 /// A benchmark driver for the producer code, from enqueueing messages to completing their receipts.

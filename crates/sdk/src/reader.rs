@@ -3,8 +3,8 @@
 
 use crate::error::Error;
 use crate::schema::{self, Schema};
-use crate::session::cluster::ClusterConnections;
-use crate::session::consumer::Message;
+use crate::stream::cluster::ClusterConnections;
+use crate::stream::consumer::Message;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;

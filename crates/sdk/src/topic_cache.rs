@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::producer::Producer;
-use crate::session::consumer::Message;
+use crate::stream::consumer::Message;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;

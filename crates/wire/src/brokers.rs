@@ -34,7 +34,8 @@ impl KnownBrokers {
         KnownBrokers { given, listed: Vec::new(), failed_at: HashMap::new() }
     }
 
-    /// Takes the list from the headers of a lookup or a session. Returns whether they have one.
+    /// Takes the list from the headers of a lookup or a native stream. Returns whether they have
+    /// one.
     pub fn learn(&mut self, headers: &MetadataMap) -> bool {
         let Some(list) = headers.get(BROKERS).and_then(|list| list.to_str().ok()) else {
             return false;
@@ -98,11 +99,11 @@ impl KnownBrokers {
     }
 }
 
-/// Opens a session and ends it at once, to get the list of brokers in its headers. Unlike a lookup,
+/// Opens a stream and ends it at once, to get the list of brokers in its headers. Unlike a lookup,
 /// that needs no topic. `headers` are sent with the request.
 ///
 /// # Errors
-/// The broker is unreachable or refuses the session.
+/// The broker is unreachable or refuses the stream.
 pub async fn request_list(
     mut channel: Channel,
     headers: MetadataMap,

@@ -23,11 +23,11 @@ pub const BROKERS: &str = "x-danube-brokers";
 /// Maximum number of URLs in [`BROKERS`].
 pub const LISTED_BROKERS_MAX: usize = 8;
 /// Name of the topic lookup response header that is set if the broker is standalone, so that a
-/// client can use one session for every topic.
+/// client can use one stream for every topic.
 pub const ALONE: &str = "x-danube-alone";
 
-/// Name of the session response header that has the broker's own URL. A broker that sends it
-/// supports `OpenProducer.locate`.
+/// Name of the header in a native stream's response that has the broker's own URL. A broker that
+/// sends it supports `OpenProducer.locate`.
 pub const SESSION_BROKER: &str = "x-danube-session-broker";
 
 /// Name of the header that carries the original client's IP address when one broker forwards a call

@@ -1,4 +1,4 @@
-"""A native session without generated code, and calls that a tenant keeps repeating."""
+"""A native stream without generated code, and calls that a tenant keeps repeating."""
 
 import itertools
 import queue
@@ -41,7 +41,7 @@ def credit(consumer: int, messages: int) -> bytes:
     return field(6, field(1, consumer) + field(2, messages) + field(3, 1 << 40))
 
 
-class Session:
+class NativeStream:
     """Stays open until `close`, or until the tenant's case ends."""
 
     def __init__(self, tenant: Tenant) -> None:
@@ -60,7 +60,7 @@ class Session:
             times -= frame.count(content)
             if times <= 0:
                 return frame
-        raise AssertionError(f"the session ended without {content!r}")
+        raise AssertionError(f"the stream ended without {content!r}")
 
     def close(self) -> None:
         self.unsent.put(None)

@@ -7,7 +7,7 @@ from brokers import TIMEOUT_S, host_port, wait_until
 from harness import Api
 
 from greedy import MIB, Case, Tenant
-from greedy._clients import Session, open_producer
+from greedy._clients import NativeStream, open_producer
 from greedy._http2 import RawGrpc
 
 KIB = 1 << 10
@@ -43,6 +43,6 @@ class ConnectionBytes(Case):
     def use(self, quiet: Tenant) -> None:
         with Api(self.broker, quiet.token) as api:
             api.publish(quiet.queue)
-        session = Session(quiet)
-        session.send(open_producer(1, quiet.queue))
-        next(session.replies)
+        stream = NativeStream(quiet)
+        stream.send(open_producer(1, quiet.queue))
+        next(stream.replies)

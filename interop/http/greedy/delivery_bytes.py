@@ -3,7 +3,7 @@
 from brokers import wait_until
 
 from greedy import MIB, Case, Tenant
-from greedy._clients import Session, credit, join
+from greedy._clients import NativeStream, credit, join
 
 CONSUMERS = 30
 
@@ -16,9 +16,9 @@ class DeliveryBytes(Case):
             greedy.api.publish(greedy.queue, bytes(MIB // 2))
 
     def exhaust(self, greedy: Tenant) -> str:
-        session = Session(greedy)
-        session.send(*(join(consumer, greedy.queue) for consumer in range(1, CONSUMERS + 1)))
-        session.read_until(greedy.queue.encode(), CONSUMERS)
+        stream = NativeStream(greedy)
+        stream.send(*(join(consumer, greedy.queue) for consumer in range(1, CONSUMERS + 1)))
+        stream.read_until(greedy.queue.encode(), CONSUMERS)
 
         def describe() -> str:
             return self.broker.ctl("topics", "describe", greedy.queue, "--output", "json")
@@ -31,6 +31,6 @@ class DeliveryBytes(Case):
         topic = quiet.create_queue("backlog")
         for _ in range(24):
             quiet.api.publish(topic, b"marker".ljust(MIB // 4))
-        session = Session(quiet)
-        session.send(join(1, topic), credit(1, 100))
-        session.read_until(b"marker", 24)
+        stream = NativeStream(quiet)
+        stream.send(join(1, topic), credit(1, 100))
+        stream.read_until(b"marker", 24)

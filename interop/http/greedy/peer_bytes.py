@@ -4,7 +4,7 @@ import grpc
 from brokers import TIMEOUT_S
 
 from greedy import MIB, Case, Tenant
-from greedy._clients import Session, field, keep_calling
+from greedy._clients import NativeStream, field, keep_calling
 
 TOPIC = "/greedy/wide"
 KEY_SHARED = 3
@@ -37,12 +37,12 @@ class PeerBytes(Case):
         stored = ["--dispatch-strategy", "reliable", "--persistence", "wal"]
         self.broker.ctl("topics", "create", TOPIC, "--partitions", PARTITIONS, *stored)
         first = f"{TOPIC}-part-0"
-        session = Session(greedy)
+        stream = NativeStream(greedy)
         filters = b"".join(field(5, f"{number:x>255}") for number in range(256))
         for consumer in range(1, CONSUMERS + 1):
             options = field(1, consumer) + field(2, f"s{consumer}") + field(3, "consumer") + field(4, KEY_SHARED) + filters
-            session.send(field(4, options) + field(5, field(1, consumer) + field(2, first)))
-        session.read_until(first.encode(), CONSUMERS)
+            stream.send(field(4, options) + field(5, field(1, consumer) + field(2, first)))
+        stream.read_until(first.encode(), CONSUMERS)
         victim = self.brokers[2]
         node = next(line.split()[0] for line in self.broker.ctl("brokers", "list").splitlines() if victim.grpc in line)
         self.broker.ctl("brokers", "activate", "--broker-id", node)

@@ -3,7 +3,7 @@
 import itertools
 
 from greedy import MIB, Case, Tenant
-from greedy._clients import Session, batch, open_producer
+from greedy._clients import NativeStream, batch, open_producer
 
 
 class PublishBytes(Case):
@@ -12,10 +12,10 @@ class PublishBytes(Case):
     waits = True
 
     def exhaust(self, greedy: Tenant) -> None:
-        session = Session(greedy)
-        session.send(open_producer(1, greedy.queue))
-        next(session.replies)
-        session.unsent.put(batch(1, sequence, bytes(32 << 10)) for sequence in itertools.count(1))
+        stream = NativeStream(greedy)
+        stream.send(open_producer(1, greedy.queue))
+        next(stream.replies)
+        stream.unsent.put(batch(1, sequence, bytes(32 << 10)) for sequence in itertools.count(1))
 
     def use(self, quiet: Tenant) -> None:
         quiet.api.publish(quiet.queue, bytes(64 << 10))

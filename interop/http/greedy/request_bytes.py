@@ -1,4 +1,4 @@
-"""Uploads that stall, over HTTP, as unary gRPC calls and on a native session."""
+"""Uploads that stall, over HTTP, as unary gRPC calls and on a native stream."""
 
 import grpc
 from brokers import TIMEOUT_S, wait_until

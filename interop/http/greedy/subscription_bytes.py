@@ -5,7 +5,7 @@ import requests
 from brokers import TIMEOUT_S
 
 from greedy import Case, Tenant
-from greedy._clients import Session, field, join
+from greedy._clients import NativeStream, field, join
 
 COMPATIBLE_SHARED = 1
 
@@ -28,10 +28,10 @@ def subscribe(tenant: Tenant, consumer: str, *key_filters: str) -> str:
 def pass_through(tenant: Tenant, consumer: str, filter_count: int) -> str:
     """Attaches a consumer that the catalog does not store, and disconnects. Returns the first response."""
     options = field(1, 1) + field(2, "known") + field(3, consumer) + field(5, "x" * 1000) * filter_count
-    session = Session(tenant)
-    session.send(field(4, options) + field(5, field(1, 1) + field(2, f"/{tenant.name}/churned")))
-    response = session.read_until(b"churned")
-    session.close()
+    stream = NativeStream(tenant)
+    stream.send(field(4, options) + field(5, field(1, 1) + field(2, f"/{tenant.name}/churned")))
+    response = stream.read_until(b"churned")
+    stream.close()
     return response.decode(errors="replace")
 
 
@@ -56,9 +56,9 @@ class SubscriptionBytes(Case):
         refusal = greedy.until_refused(lambda: pull(greedy, next(names)))
         assert self.remedy() in greedy.ctl("topics", "create-subscription", "/greedy/fanned", "-s", "created").stderr
         assert self.remedy() in subscribe(greedy, "late", *["x" * 255] * 8)
-        session = Session(greedy)
-        session.send(join(1, "/greedy/fanned"))
-        session.read_until(self.remedy().encode())
+        stream = NativeStream(greedy)
+        stream.send(join(1, "/greedy/fanned"))
+        stream.read_until(self.remedy().encode())
         # What is stored goes on working.
         assert subscribe(greedy, "early") == ""
         assert pull(greedy, "pulled0").status_code == 200

@@ -1,9 +1,9 @@
-"""Native sessions on many connections, whose clients go on sending while the broker has paused reading them."""
+"""Native streams on many connections, whose clients go on sending while the broker has paused reading them."""
 
 from brokers import TIMEOUT_S, wait_until
 
 from greedy import MIB, Case, Tenant
-from greedy._clients import Session, batch, open_producer
+from greedy._clients import NativeStream, batch, open_producer
 from greedy._http2 import DATA, DATA_LEN, RawGrpc
 
 SESSION = "danube.stream.v1.Stream/Session"
@@ -12,11 +12,11 @@ SESSION = "danube.stream.v1.Stream/Session"
 class UnreadBytes(Case):
     limit = 16 * MIB
     config = {"limits": {"request_bytes": 16 * MIB}}
-    # Less than the 96 MiB that the sessions send.
+    # Less than the 96 MiB that the streams send.
     memory_growth = 64 * MIB
 
     def exhaust(self, greedy: Tenant) -> str:
-        # This frame takes the tenant's memory for requests, so that the other sessions wait.
+        # This frame takes the tenant's memory for requests, so that the other streams wait.
         greedy.keep(RawGrpc(self.broker, greedy.token)).call(SESSION, announced=11 * MIB)
         wait_until(lambda: self.broker.metric('danube_limit_used{limit="request_bytes"}') > 11 * MIB, "the frame is counted")
         for _ in range(48):
@@ -25,13 +25,13 @@ class UnreadBytes(Case):
             client.call(SESSION, announced=4 * MIB)
             for _ in range(2 * MIB // DATA_LEN):
                 client.send_frame(DATA, 0, client.stream, bytes(DATA_LEN))
-        assert client.ended.wait(TIMEOUT_S), "the last session is ended"
+        assert client.ended.wait(TIMEOUT_S), "the last stream is ended"
         wait_until(lambda: self.remedy() in self.broker.output(), "the refusal is logged")
         return self.broker.output()
 
     def use(self, quiet: Tenant) -> None:
-        session = Session(quiet)
-        session.send(open_producer(1, quiet.queue))
-        next(session.replies)
-        session.send(batch(1, 1, bytes(MIB)))
-        next(session.replies)
+        stream = NativeStream(quiet)
+        stream.send(open_producer(1, quiet.queue))
+        next(stream.replies)
+        stream.send(batch(1, 1, bytes(MIB)))
+        next(stream.replies)

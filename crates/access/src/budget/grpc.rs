@@ -32,7 +32,7 @@ enum CallKind {
     /// One request, and a stream of deliveries that flow control bounds.
     Deliveries,
     /// Streams in both directions. The service authenticates the call before it reads.
-    Session,
+    NativeStream,
     /// A bidirectional stream whose responses are deliveries, possibly forwarded from another
     /// broker.
     Consume,
@@ -51,7 +51,7 @@ impl CallKind {
         if path == "/danube.stream.v1.Stream/Consume" {
             CallKind::Consume
         } else if begins("/danube.stream.v1.Stream/") {
-            CallKind::Session
+            CallKind::NativeStream
         } else if path == "/danube.ConsumerService/ReceiveMessages" {
             CallKind::Deliveries
         } else if begins("/danube.peer.") {
@@ -94,7 +94,7 @@ async fn serve(access: &AccessControl, request: Request, next: Next) -> Result<R
     }
     let budget = budget_of(access, &head, kind)?;
     match kind {
-        CallKind::Session | CallKind::Consume => {
+        CallKind::NativeStream | CallKind::Consume => {
             let mut buffers = budget.open_stream(access)?;
             let body = watch_unread(access, &budget, body);
             let body = Body::new(MessageStream::new(body, budget.clone(), &mut buffers));
@@ -102,7 +102,7 @@ async fn serve(access: &AccessControl, request: Request, next: Next) -> Result<R
             if kind == CallKind::Consume {
                 Ok(budget.count_deliveries(response, buffers))
             } else {
-                Ok(budget.count_session(response, buffers))
+                Ok(budget.count_native_stream(response, buffers))
             }
         }
         CallKind::Reflection => {

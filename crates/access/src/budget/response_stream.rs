@@ -39,10 +39,10 @@ impl CallBudget {
         })
     }
 
-    /// Charges a session stream's response chunks to the caller's memory share. The stream is never
+    /// Charges a native stream's response chunks to the caller's memory share. The stream is never
     /// paused, because it carries acks. Its handler pauses only deliveries, with a
     /// [`DeliveryGate`].
-    pub(super) fn count_session(&self, response: Response, buffers: Permit) -> Response {
+    pub(super) fn count_native_stream(&self, response: Response, buffers: Permit) -> Response {
         count_chunks(response, self.identity.responses.clone(), self.peer.clone(), buffers)
     }
 }
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_ends_before_its_responses_fill_the_pool() {
+    async fn a_native_stream_ends_before_its_responses_fill_the_pool() {
         let pool = Pool::new(Resource::ResponseBytes, 1 << 20);
         let account = pool.account(&Holder::Network([10, 0, 0, 1].into()));
         let chunks = stream::repeat_with(|| Ok::<_, axum::Error>(vec![0_u8; 32 << 10]));

@@ -47,7 +47,7 @@ use task_token::TokenReaders;
 
 /// Access rule of the unary publish RPC, which counts against the publish quota.
 const SEND: Access = access::of_method("ProducerService", "send_message");
-/// Access rule of the RPC that opens a native session.
+/// Access rule of the RPC that opens a native stream.
 const SESSION: Access = access::of_method("Stream", "session");
 /// Access rules of the RPCs that read the steps of tasks, for which `ReadPayload` is enough too.
 const STEP_READS: [Access; 2] =
@@ -205,12 +205,12 @@ pub async fn admit(
     }
 }
 
-/// Authenticates and authorizes the opening of a native session. Operations within it are
+/// Authenticates and authorizes the opening of a native stream. Operations within it are
 /// authorized separately.
 ///
 /// # Errors
 /// As [`admit`].
-pub fn admit_session(
+pub fn admit_stream(
     control: &AccessControl,
     request: &Parts,
 ) -> Result<StreamAuthorization, Fault> {

@@ -67,7 +67,7 @@ pub struct StreamAuthorization {
     peer: Option<Peer>,
     /// The client's own address, even if another broker relays the stream.
     address: Option<IpAddr>,
-    /// The call that the audit log names, if not the native session.
+    /// The call that the audit log names, if not `Session`.
     call: Option<&'static str>,
     decisions: Mutex<Decisions>,
 }

@@ -1,11 +1,11 @@
-//! The consumers that clients drive with unary calls. Each is a task that owns a native session, so
-//! the session authorizes it and the topic decides what it gets.
+//! The consumers that clients drive with unary calls. Each is a task that owns a native stream, so
+//! the stream authorizes it and the topic decides what it gets.
 //!
 //! Invariant: a client sees its consumer's messages in order and without a gap. If a response may
-//! have been lost, the session ends, as it would with a broken stream.
+//! have been lost, the stream ends, as it would with a broken connection.
 
 use super::{Attach, Attached, MessageId, Receive, ReceiveReply, Received, wire};
-use crate::stream::{LocalReplies, SessionDeps, open_local};
+use crate::stream::{LocalReplies, StreamDeps, open_local};
 use danube_broker_access::AccessControl;
 use danube_broker_access::guard::{Caller, StreamAuthorization};
 use danube_broker_access::shares::Resource;
@@ -27,14 +27,14 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// How long a consumer stays attached without a call.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of the one consumer in its session.
+/// The number of the one consumer in its stream.
 const CONSUMER: u32 = 1;
 
 /// The mailbox of each consumer, by its topic and handle. Calls are authorized for that topic.
 type Mailboxes = HashMap<(TopicName, String), mpsc::Sender<Call>>;
 
 pub struct AttachedConsumers {
-    deps: Arc<SessionDeps>,
+    deps: Arc<StreamDeps>,
     mailboxes: Arc<Mutex<Mailboxes>>,
 }
 
@@ -49,7 +49,7 @@ fn detached() -> Fault {
 }
 
 impl AttachedConsumers {
-    pub fn new(deps: Arc<SessionDeps>) -> AttachedConsumers {
+    pub fn new(deps: Arc<StreamDeps>) -> AttachedConsumers {
         AttachedConsumers { deps, mailboxes: Arc::default() }
     }
 
@@ -65,13 +65,13 @@ impl AttachedConsumers {
         let slot = access.shares().try_take(Resource::AttachedConsumers, &caller.holder(), 1)?;
         let auth = caller.clone().into_stream_authorization();
         let (frames, replies) = open_local(&self.deps, caller, client)?;
-        let mut session = Session { frames, replies };
-        let joined = session.join(&topic, open_request(&request)).await?;
+        let mut stream = NativeStream { frames, replies };
+        let joined = stream.join(&topic, open_request(&request)).await?;
         let id = ConsumerId(joined.consumer_id);
         let view = self.deps.catalog.view();
         let entry = view.topic(&topic).ok_or_else(detached)?;
         let consumer = Consumer {
-            session,
+            stream,
             id,
             topic: topic.clone(),
             topic_id: entry.id,
@@ -137,25 +137,25 @@ fn open_request(request: &Attach) -> proto::OpenConsumer {
     }
 }
 
-struct Session {
+struct NativeStream {
     frames: mpsc::Sender<ClientFrame>,
     replies: LocalReplies,
 }
 
-impl Session {
-    /// Ignores an ended session, whose replies give the reason.
+impl NativeStream {
+    /// Ignores an ended stream, whose replies give the reason.
     async fn send(&mut self, rest: proto::ClientFrame) {
         let _ = self.frames.send(ClientFrame { rest, ..Default::default() }).await;
     }
 
     /// Returns the next frame, or the reason for which the consumer has left its topic.
     async fn next_frame(&mut self) -> Result<BrokerFrame, Fault> {
-        Session::unless_left(self.replies.next_frame().await?)
+        NativeStream::unless_left(self.replies.next_frame().await?)
     }
 
     /// Like [`next_frame`](Self::next_frame), but takes no deliveries.
     async fn next_responses(&mut self) -> Result<BrokerFrame, Fault> {
-        Session::unless_left(self.replies.next_responses().await?)
+        NativeStream::unless_left(self.replies.next_responses().await?)
     }
 
     fn unless_left(frame: Option<BrokerFrame>) -> Result<BrokerFrame, Fault> {
@@ -199,7 +199,7 @@ impl Session {
 }
 
 struct Consumer {
-    session: Session,
+    stream: NativeStream,
     id: ConsumerId,
     topic: TopicName,
     topic_id: TopicId,
@@ -208,11 +208,11 @@ struct Consumer {
     key_seed: Option<KeySeed>,
     /// The rest of at most one frame.
     ready: VecDeque<Received>,
-    /// The total credit given to the session.
+    /// The total credit given to the stream.
     granted: u64,
     /// The total number of messages in responses.
     returned: u64,
-    /// The total number of messages that the session had delivered before its last recall.
+    /// The total number of messages that the stream had delivered before its last recall.
     recalled: u64,
 }
 
@@ -234,7 +234,7 @@ impl Consumer {
             }
             let Some(Call { request, deadline, mut reply }) = next.take() else { return };
             if request.close {
-                let closed = timeout(CALL_TIMEOUT, self.session.close()).await;
+                let closed = timeout(CALL_TIMEOUT, self.stream.close()).await;
                 let closed = closed.unwrap_or_else(|_| Err(detached()));
                 return drop(reply.send(closed.map(|()| ReceiveReply::default())));
             }
@@ -261,7 +261,7 @@ impl Consumer {
     async fn take(&mut self, request: &Receive) -> Result<Vec<Received>, Fault> {
         if request.max == 0 {
             loop {
-                let frame = self.session.next_responses().await?;
+                let frame = self.stream.next_responses().await?;
                 if self.note_recall(&frame) {
                     return Ok(Vec::new());
                 }
@@ -277,11 +277,11 @@ impl Consumer {
         if missing > 0 {
             let credit = proto::Credit { consumer: CONSUMER, messages: missing as u32, bytes: 0 };
             let frame = proto::ClientFrame { credits: vec![credit], ..Default::default() };
-            self.session.send(frame).await;
+            self.stream.send(frame).await;
             self.granted += missing;
         }
         while self.ready.is_empty() {
-            let frame = self.session.next_frame().await?;
+            let frame = self.stream.next_frame().await?;
             let is_recall = self.note_recall(&frame);
             frame.deliveries.into_iter().for_each(|deliveries| self.buffer(deliveries));
             if is_recall {

@@ -1,6 +1,6 @@
-//! The consumers of a session: joins them to topics with their options.
+//! The consumers of a stream: joins them to topics with their options.
 
-use crate::stream::deps::SessionDeps;
+use crate::stream::deps::StreamDeps;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_access::token_ref::TokenRef;
 
@@ -79,7 +79,7 @@ impl ConsumerOptions {
         Ok(ConsumerOptions { subscribe, start, wire, retry, kept_types, runs_workflows })
     }
 
-    /// Returns the consumer's weight under the limit on session members: one, plus one per KiB of
+    /// Returns the consumer's weight under the limit on stream members: one, plus one per KiB of
     /// key filters. Each topic that it joins copies the filters, and is charged the same weight.
     pub(super) fn weight(options: &Result<ConsumerOptions, Fault>) -> u64 {
         let filters = options.iter().flat_map(|options| &options.subscribe.key_filters);
@@ -154,7 +154,7 @@ pub(super) struct JoinedTopic {
 /// # Errors
 /// The options are invalid, the client is not authorized, or the topic rejects the consumer.
 pub(super) async fn join(
-    deps: &Arc<SessionDeps>,
+    deps: &Arc<StreamDeps>,
     auth: &StreamAuthorization,
     topic: &str,
     pattern: Option<TopicPattern>,
@@ -230,7 +230,7 @@ pub(super) async fn join(
 /// unavailable. If the join fails or another broker owns the topic, the client joins it by name,
 /// which would start at its end.
 async fn subscribe_to_new_topic(
-    deps: &SessionDeps,
+    deps: &StreamDeps,
     topic: &TopicName,
     subscription: &SubscriptionName,
     kind: SubscriptionType,
@@ -258,7 +258,7 @@ async fn subscribe_to_new_topic(
 /// Resolves a start position to an offset within the topic's log. Returns `None` if the topic does
 /// not exist.
 async fn locate(
-    deps: &SessionDeps,
+    deps: &StreamDeps,
     name: &TopicName,
     position: Position,
 ) -> Result<Option<Offset>, Fault> {

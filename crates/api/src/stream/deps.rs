@@ -1,4 +1,4 @@
-//! The parts of the broker that native sessions use.
+//! The parts of the broker that native streams use.
 
 use danube_broker_access::AccessControl;
 use danube_broker_cluster::gateway::Gateway;
@@ -11,8 +11,8 @@ use danube_broker_topics::Topics;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// The handles and settings that the handlers of native sessions share.
-pub struct SessionDeps {
+/// The handles and settings that the handlers of native streams share.
+pub struct StreamDeps {
     pub catalog: CatalogClient,
     pub topics: Arc<Topics>,
     pub access: Arc<AccessControl>,

@@ -1,9 +1,9 @@
-//! Keeps the queues that a session's patterns may not join yet, because of their named or continued
+//! Keeps the queues that a stream's patterns may not join yet, because of their named or continued
 //! tasks.
 //!
 //! The client must not retry such a queue itself. It would do so by name, and that adds the
 //! subscription as soon as the queue's limits have ended. So it gets a final refusal, and the
-//! session joins the queue for it once the catalog allows that.
+//! stream joins the queue for it once the catalog allows that.
 
 use super::patterns::PatternMatch;
 use danube_broker_access::shares::Permit;
@@ -11,7 +11,7 @@ use danube_catalog::Catalog;
 use danube_core::{SubscriptionName, TopicId};
 use std::collections::BTreeMap;
 
-/// The matches that were left out, by consumer and topic. Each counts as a member of the session.
+/// The matches that were left out, by consumer and topic. Each counts as a member of the stream.
 #[derive(Default)]
 pub(super) struct LeftOut {
     waiting: BTreeMap<(u32, TopicId), Waiting>,

@@ -1,7 +1,7 @@
 //! Answers `OpenProducer` with a topic's partitions and their owners, if it cannot be opened here.
 
-use super::deps::SessionDeps;
-use super::producers::{self, SessionProducer};
+use super::deps::StreamDeps;
+use super::producers::{self, StreamProducer};
 use crate::discovery::remote_owner;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_catalog::access::Permission;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The answer to an `OpenProducer` request that was not refused.
 pub(super) enum OpenAnswer {
-    Opened(Box<(SessionProducer, ProducerOpened)>),
+    Opened(Box<(StreamProducer, ProducerOpened)>),
     Located(Vec<PartitionOwner>),
 }
 
@@ -21,7 +21,7 @@ pub(super) enum OpenAnswer {
 /// # Errors
 /// As [`producers::open`], or the client may not look up the topic.
 pub(super) async fn open_or_locate(
-    deps: &Arc<SessionDeps>,
+    deps: &Arc<StreamDeps>,
     auth: &StreamAuthorization,
     request: &OpenProducer,
 ) -> Result<OpenAnswer, Fault> {
@@ -48,13 +48,13 @@ pub(super) async fn open_or_locate(
 }
 
 /// Returns whether `topic` is missing, or is a single partition that this broker serves.
-fn opens_here(deps: &SessionDeps, topic: &TopicName) -> bool {
+fn opens_here(deps: &StreamDeps, topic: &TopicName) -> bool {
     let view = deps.catalog.view();
     view.partitions(topic).first().is_none_or(|first| first == topic)
         && matches!(remote_owner(&deps.gateway, &deps.availability, &view, topic), Ok(None))
 }
 
-fn owners(deps: &SessionDeps, topic: &TopicName) -> Vec<PartitionOwner> {
+fn owners(deps: &StreamDeps, topic: &TopicName) -> Vec<PartitionOwner> {
     let view = deps.catalog.view();
     let owner = |partition: &TopicName| {
         let (broker_url, proxy) =

@@ -1,11 +1,11 @@
-//! The native protocol, `danube.stream.v1`: one streaming session carries all producers and
-//! consumers of a client.
+//! The native protocol, `danube.stream.v1`: one stream carries all producers and consumers of a
+//! client.
 //!
-//! A session consists of a task that reads the client's frames and a stream that writes the
-//! broker's. They share only the outbox.
+//! A stream has two halves: a task that reads the client's frames, and a response body that writes
+//! the broker's. They share only the outbox.
 //!
-//! Invariant: a session's memory is bounded by its flow-control windows, and the failure of one
-//! topic does not affect the session's other topics.
+//! Invariant: a stream's memory is bounded by its flow-control windows, and the failure of one
+//! topic does not affect the stream's other topics.
 
 mod adapter;
 mod consumers;
@@ -16,8 +16,8 @@ mod locate;
 mod outbox;
 mod patterns;
 mod producers;
+mod reader;
 mod refusal;
-mod session;
 mod settle;
 
 use crate::discovery::describe_cluster;
@@ -29,12 +29,12 @@ use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::peer::SESSION_BROKER;
 use danube_wire::status::to_status;
 use danube_wire::stream::{
-    BrokerFrame, ClientFrame, ClientFrames, ConsumeRequests, ConsumeResponse, SessionServer,
+    BrokerFrame, ClientFrame, ClientFrames, ConsumeRequests, ConsumeResponse, NativeStreamServer,
     StreamHandler,
 };
-pub use deps::SessionDeps;
-use outbox::SessionError;
-use session::Incoming;
+pub use deps::StreamDeps;
+use outbox::StreamError;
+use reader::Incoming;
 use std::future::poll_fn;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -45,19 +45,19 @@ use tonic::metadata::MetadataMap;
 
 /// Implements the RPCs of `danube.stream.v1.Stream`.
 #[derive(Clone)]
-pub struct Sessions {
+pub struct StreamService {
     dispatcher: Dispatcher,
-    deps: Arc<SessionDeps>,
+    deps: Arc<StreamDeps>,
 }
 
 /// Creates the gRPC server for `danube.stream.v1.Stream`.
-pub fn server(dispatcher: Dispatcher, deps: Arc<SessionDeps>) -> Server {
-    SessionServer::new(Sessions { dispatcher, deps }, REQUEST_LEN_MAX)
+pub fn server(dispatcher: Dispatcher, deps: Arc<StreamDeps>) -> Server {
+    NativeStreamServer::new(StreamService { dispatcher, deps }, REQUEST_LEN_MAX)
 }
 
-/// Starts a session inside this broker for an admitted caller. Dropping its replies ends it.
+/// Starts a stream inside this broker for an admitted caller. Dropping its replies ends it.
 pub(crate) fn open_local(
-    deps: &Arc<SessionDeps>,
+    deps: &Arc<StreamDeps>,
     caller: guard::Caller,
     client: Option<Client>,
 ) -> Result<(mpsc::Sender<ClientFrame>, LocalReplies), Fault> {
@@ -65,15 +65,15 @@ pub(crate) fn open_local(
     let peer = caller.peer.clone();
     let auth = caller.into_stream_authorization();
     let incoming = Incoming::Adapter(incoming);
-    let replies = session::serve(Arc::clone(deps), auth, peer.as_ref(), client, incoming)?;
+    let replies = reader::serve(Arc::clone(deps), auth, peer.as_ref(), client, incoming)?;
     Ok((frames, LocalReplies(replies)))
 }
 
-/// The response frames of an in-process session, whose client is this broker itself.
+/// The response frames of an in-process stream, whose client is this broker itself.
 pub(crate) struct LocalReplies(outbox::Frames);
 
 impl LocalReplies {
-    /// Returns the next frame, or `None` once the session has ended. Cancel safe.
+    /// Returns the next frame, or `None` once the stream has ended. Cancel safe.
     pub(crate) async fn next_frame(&mut self) -> Result<Option<BrokerFrame>, Fault> {
         let next = poll_fn(|cx| self.0.poll_frame(cx)).await;
         LocalReplies::convert(next)
@@ -86,30 +86,30 @@ impl LocalReplies {
     }
 
     fn convert(
-        next: Option<Result<BrokerFrame, SessionError>>,
+        next: Option<Result<BrokerFrame, StreamError>>,
     ) -> Result<Option<BrokerFrame>, Fault> {
         next.transpose().map_err(|error| match error {
-            SessionError::Broker(fault) => fault,
-            // This session's client is the broker itself, so a client error is an internal one.
-            SessionError::Client(status) => Fault::internal(status.message()),
+            StreamError::Broker(fault) => fault,
+            // This stream's client is the broker itself, so a client error is an internal one.
+            StreamError::Client(status) => Fault::internal(status.message()),
         })
     }
 }
 
 /// The gRPC server for `danube.stream.v1.Stream`.
-pub type Server = SessionServer<Sessions>;
+pub type Server = NativeStreamServer<StreamService>;
 
-impl Sessions {
+impl StreamService {
     /// Authenticates a call and counts it in the metrics. Access to each topic is authorized later,
     /// when it is used.
     fn admit(&self, method: &'static str, request: &Parts) -> Result<StreamAuthorization, Status> {
-        let auth = guard::admit_session(&self.deps.access, request);
+        let auth = guard::admit_stream(&self.deps.access, request);
         self.dispatcher.count("Stream", method, auth.as_ref().err());
         auth.map_err(|fault| to_status(&fault))
     }
 }
 
-impl StreamHandler for Sessions {
+impl StreamHandler for StreamService {
     type Frames = outbox::Frames;
 
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<outbox::Frames, Status> {
@@ -117,11 +117,11 @@ impl StreamHandler for Sessions {
         let incoming = Incoming::Client(incoming);
         let peer = request.extensions.get();
         let client = Client::of(Protocol::Native, auth.holder(), &request.headers, peer);
-        session::serve(Arc::clone(&self.deps), auth, peer, client, incoming)
+        reader::serve(Arc::clone(&self.deps), auth, peer, client, incoming)
             .map_err(|fault| to_status(&fault))
     }
 
-    fn session_metadata(&self) -> MetadataMap {
+    fn stream_metadata(&self) -> MetadataMap {
         let mut metadata = MetadataMap::new();
         describe_cluster(&self.deps.catalog, &mut metadata);
         if let Ok(url) = self.deps.broker_url.parse() {

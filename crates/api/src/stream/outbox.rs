@@ -1,4 +1,4 @@
-//! The writing half of a session: buffers responses and sends them to the client together with
+//! The writing half of a stream: buffers responses and sends them to the client together with
 //! deliveries.
 //!
 //! Responses come from the log's completions, from topics and from the reading half. Deliveries
@@ -33,20 +33,20 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 /// Limit on unsent responses, and separately on requests that await a topic's response. At either
-/// limit the session stops reading requests. The refusals of one batch can exceed it.
+/// limit the stream stops reading requests. The refusals of one batch can exceed it.
 const PENDING_RESPONSES_MAX: usize = 16_384;
 /// Maximum number of pending settlement responses for which an outgoing frame preallocates space.
 const SETTLED_RESERVE_LEN: usize = 63;
 /// The estimated memory of an unsent response, without its texts.
 const RESPONSE_BYTES: u64 = 64;
 /// The memory of unsent responses is charged in steps of this size. The first step is part of what
-/// every session costs.
+/// every stream costs.
 const CHARGE_STEP_BYTES: u64 = 16 << 10;
 /// By how many bytes the strings in unsent responses may exceed the client's memory share. Beyond
-/// that the session ends, because responses cannot wait for memory.
+/// that the stream ends, because responses cannot wait for memory.
 const UNCOVERED_BYTES_MAX: u64 = 64 << 10;
 
-/// The state that both halves of a session share: unsent responses and the consumers' delivery
+/// The state that both halves of a stream share: unsent responses and the consumers' delivery
 /// queues.
 pub(super) struct Outbox {
     state: Mutex<OutboxState>,
@@ -65,7 +65,7 @@ struct OutboxState {
     ready: proto::BrokerFrame,
     /// The total size of the strings and lists in the unsent responses (`ready`).
     text_bytes: usize,
-    /// The memory charged for the unsent responses in `ready`. `None` once the session has ended.
+    /// The memory charged for the unsent responses in `ready`. `None` once the stream has ended.
     memory: Option<Permit>,
     /// Set once the unsent responses exceed the client's memory share. The client gets only this
     /// error from then on, so that it sees no gap in its responses.
@@ -77,7 +77,7 @@ struct OutboxState {
     closing: Vec<(u32, Arc<AtomicU32>)>,
     /// The topic of each open producer, by producer number.
     producers: FastMap<u32, TopicId>,
-    consumers: FastMap<u32, SessionConsumer>,
+    consumers: FastMap<u32, StreamConsumer>,
     scheduler: FairScheduler,
     queues: FastMap<u32, DeliveryQueue>,
     reattach_requests: Vec<ReattachRequest>,
@@ -87,14 +87,14 @@ struct OutboxState {
     ended_queues: Vec<u32>,
     last_queue: u32,
     waker: Option<Waker>,
-    end: Option<Result<(), SessionError>>,
+    end: Option<Result<(), StreamError>>,
     is_end_sent: bool,
-    /// Whether the session ends without waiting for pending responses.
+    /// Whether the stream ends without waiting for pending responses.
     is_abandoned: bool,
 }
 
 #[derive(Default)]
-struct SessionConsumer {
+struct StreamConsumer {
     /// `None` if the consumer's open request was invalid.
     subscription: Option<SubscriptionName>,
     /// Number of this consumer's settlements that await a response.
@@ -130,7 +130,7 @@ impl Outbox {
         changed
     }
 
-    /// Waits until the outbox has capacity for more responses. This is the session's backpressure.
+    /// Waits until the outbox has capacity for more responses. This is the stream's backpressure.
     pub(super) async fn wait_for_capacity(&self) {
         loop {
             let notified = self.drained.notified();
@@ -141,9 +141,9 @@ impl Outbox {
         }
     }
 
-    /// Detaches the session's consumers now, and ends the session once all pending responses are
+    /// Detaches the stream's consumers now, and ends the stream once all pending responses are
     /// sent.
-    pub(super) fn end(&self, error: Option<SessionError>) {
+    pub(super) fn end(&self, error: Option<StreamError>) {
         let queues = self.update_and_wake(|state| {
             state.end = Some(error.map_or(Ok(()), Err));
             state.memory = None;
@@ -153,13 +153,13 @@ impl Outbox {
     }
 
     /// Waits until the unsent responses have outgrown the client's share, and drops them. The
-    /// session must end then.
+    /// stream must end then.
     pub(super) async fn discard_on_overflow(&self) {
         self.overflowed.notified().await;
         self.state.lock().take_responses();
     }
 
-    /// Lets the session end without waiting for pending responses, which may never arrive.
+    /// Lets the stream end without waiting for pending responses, which may never arrive.
     pub(super) fn abandon(&self) {
         self.update_and_wake(|state| state.is_abandoned = true);
     }
@@ -205,14 +205,14 @@ impl Outbox {
         });
     }
 
-    /// Registers a consumer. Returns `false` if the session already has a consumer with that
+    /// Registers a consumer. Returns `false` if the stream already has a consumer with that
     /// number.
     pub(super) fn open_consumer(
         &self,
         consumer: u32,
         subscription: Option<SubscriptionName>,
     ) -> bool {
-        let entry = SessionConsumer { subscription, ..SessionConsumer::default() };
+        let entry = StreamConsumer { subscription, ..StreamConsumer::default() };
         let mut state = self.state.lock();
         state.scheduler.add_consumer(consumer) && state.consumers.insert(consumer, entry).is_none()
     }
@@ -312,7 +312,7 @@ impl OutboxState {
         of_producers + of_consumers
     }
 
-    /// Charges the unsent responses, and returns whether the session may add more.
+    /// Charges the unsent responses, and returns whether the stream may add more.
     fn reserve_capacity(&mut self) -> bool {
         self.response_count() < PENDING_RESPONSES_MAX
             && self.pending < PENDING_RESPONSES_MAX
@@ -387,12 +387,12 @@ impl OutboxState {
     }
 }
 
-/// Why a session has ended early.
+/// Why a stream has ended early.
 #[derive(Debug, Clone)]
-pub(super) enum SessionError {
-    /// The broker cannot serve the session any more.
+pub(super) enum StreamError {
+    /// The broker cannot serve the stream any more.
     Broker(Fault),
-    /// The client's stream has failed or has broken the protocol.
+    /// The client's side of the stream has failed or has broken the protocol.
     Client(Status),
 }
 

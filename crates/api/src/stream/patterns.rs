@@ -1,4 +1,4 @@
-//! Matches the topic patterns of a session's consumers against existing and newly created topics.
+//! Matches the topic patterns of a stream's consumers against existing and newly created topics.
 //!
 //! Topic IDs increase with creation, so each pattern examines each topic once, however often the
 //! catalog changes. Only a restore adds topics under earlier IDs, which it has reserved.
@@ -11,10 +11,10 @@ use danube_catalog::Catalog;
 use danube_core::{Fault, TopicId, TopicName, TopicPattern, WallMs};
 use std::ops::Range;
 
-/// Maximum number of topic patterns in one session.
+/// Maximum number of topic patterns in one stream.
 const PATTERNS_MAX: usize = 1_000;
 
-/// The topic patterns that a session's consumers subscribe to.
+/// The topic patterns that a stream's consumers subscribe to.
 #[derive(Default)]
 pub(super) struct Patterns {
     subscriptions: Vec<PatternSubscription>,
@@ -60,7 +60,7 @@ impl Patterns {
     /// Subscribes a consumer to a topic pattern.
     ///
     /// # Errors
-    /// `Exhausted` if the session has too many patterns.
+    /// `Exhausted` if the stream has too many patterns.
     pub(super) fn follow(
         &mut self,
         view: &Catalog,

@@ -1,4 +1,4 @@
-//! The producers of a session: validates published batches, encodes them as log records and passes
+//! The producers of a stream: validates published batches, encodes them as log records and passes
 //! them to their topics.
 //!
 //! Invalid messages are rejected individually. The log checks sequence numbers, and the
@@ -8,7 +8,7 @@
 
 use super::outbox::{Outbox, PendingPublish};
 use super::refusal::Refused;
-use crate::stream::deps::SessionDeps;
+use crate::stream::deps::StreamDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_access::shares::{Account, Holder, Permit, Resource};
@@ -52,8 +52,8 @@ const WINDOW_BYTES: u64 = 16 << 20;
 /// is not treated as out of order.
 const REJECTED_RANGES_MAX: usize = RUNS_MAX;
 
-/// A producer that is open in a session.
-pub(super) struct SessionProducer {
+/// A producer that is open in a stream.
+pub(super) struct StreamProducer {
     topic: ClientHandle,
     id: ProducerId,
     name: ProducerName,
@@ -67,7 +67,7 @@ pub(super) struct SessionProducer {
     _member: Permit,
 }
 
-impl SessionProducer {
+impl StreamProducer {
     pub(super) fn topic(&self) -> TopicId {
         self.topic.identity().id
     }
@@ -98,17 +98,17 @@ impl RejectedSequences {
     }
 }
 
-/// The open producers of a session.
+/// The open producers of a stream.
 pub(super) struct Producers {
-    deps: Arc<SessionDeps>,
+    deps: Arc<StreamDeps>,
     outbox: Arc<Outbox>,
-    open: FastMap<u32, SessionProducer>,
+    open: FastMap<u32, StreamProducer>,
     /// The account that is charged for batches until the log has written them.
     memory: Account,
 }
 
 impl Producers {
-    pub(super) fn new(deps: &Arc<SessionDeps>, outbox: &Arc<Outbox>, holder: &Holder) -> Producers {
+    pub(super) fn new(deps: &Arc<StreamDeps>, outbox: &Arc<Outbox>, holder: &Holder) -> Producers {
         let memory = deps.access.shares().pool(Resource::PublishBytes).account(holder);
         let deps = Arc::clone(deps);
         let outbox = Arc::clone(outbox);
@@ -119,7 +119,7 @@ impl Producers {
         self.open.len()
     }
 
-    pub(super) fn add(&mut self, number: u32, producer: SessionProducer) {
+    pub(super) fn add(&mut self, number: u32, producer: StreamProducer) {
         self.open.insert(number, producer);
     }
 
@@ -252,7 +252,7 @@ struct MessageRun {
 
 /// The messages of a pending append that need a publish span.
 struct TracedMessages {
-    deps: Arc<SessionDeps>,
+    deps: Arc<StreamDeps>,
     topic: TopicHandle,
     messages: Vec<(u64, SampledTraceContext)>,
 }
@@ -280,7 +280,7 @@ impl MessageRun {
     /// Starts a run of consecutive messages at `first_sequence`, with capacity for `count` messages
     /// of `bytes` in total.
     fn new(
-        producer: &SessionProducer,
+        producer: &StreamProducer,
         first_sequence: u64,
         count: usize,
         bytes: usize,
@@ -297,7 +297,7 @@ impl MessageRun {
 }
 
 /// Checks a batch's sequence number and message count, and the producer's limit on pending batches.
-fn admit(producer: &SessionProducer, first_sequence: u64, count: u32) -> Result<(), Refused> {
+fn admit(producer: &StreamProducer, first_sequence: u64, count: u32) -> Result<(), Refused> {
     let topic = &producer.topic.identity().name;
     // The upper bound keeps the batch's sequence numbers from overflowing.
     let is_valid_sequence = (1..u64::MAX - u64::from(MESSAGES_MAX)).contains(&first_sequence);
@@ -323,8 +323,8 @@ fn admit(producer: &SessionProducer, first_sequence: u64, count: u32) -> Result<
 /// Validates and encodes a batch. Returns the runs of valid messages, and the sequence number and
 /// error of each invalid one.
 fn encode_batch(
-    deps: &SessionDeps,
-    producer: &mut SessionProducer,
+    deps: &StreamDeps,
+    producer: &mut StreamProducer,
     first_sequence: u64,
     messages: &EncodedMessages,
 ) -> (Few<MessageRun>, Vec<(u64, Fault)>) {
@@ -387,7 +387,7 @@ fn requested_version(version: Option<&proto::schema_reference::Version>) -> Requ
 ///
 /// # Errors
 /// The topic would refuse valid messages, which an edge would take for dead letters.
-fn enforced_schema(deps: &SessionDeps, handle: &TopicHandle) -> Result<Option<(u64, u32)>, Fault> {
+fn enforced_schema(deps: &StreamDeps, handle: &TopicHandle) -> Result<Option<(u64, u32)>, Fault> {
     let view = deps.catalog.view();
     let name = &handle.identity().name;
     let topic =
@@ -413,10 +413,10 @@ fn enforced_schema(deps: &SessionDeps, handle: &TopicHandle) -> Result<Option<(u
 /// # Errors
 /// The request is invalid or not authorized, or the topic or its schema rejects the producer.
 pub(super) async fn open(
-    deps: &Arc<SessionDeps>,
+    deps: &Arc<StreamDeps>,
     auth: &StreamAuthorization,
     request: &proto::OpenProducer,
-) -> Result<(SessionProducer, proto::ProducerOpened), Fault> {
+) -> Result<(StreamProducer, proto::ProducerOpened), Fault> {
     let topic = TopicName::parse(&request.topic)?;
     let is_edge = is_edge_producer(&topic, &request.producer_name);
     if is_edge {
@@ -491,7 +491,7 @@ pub(super) async fn open(
     let lines = topic.lines();
     let own = CacheLines::shared(&pending);
     let footprint = lines.into_iter().chain([own, framing.lines()]).collect();
-    let producer = SessionProducer {
+    let producer = StreamProducer {
         _member: member,
         footprint,
         topic,

@@ -1,9 +1,9 @@
-//! Passes a session's settlements (acks, nacks, extensions, steps and output) to their topics.
+//! Passes a stream's settlements (acks, nacks, extensions, steps and output) to their topics.
 //!
 //! Invariant: an ack applies only to the delivery attempt that it names, and is confirmed only once
 //! it would survive a restart.
 
-use super::deps::SessionDeps;
+use super::deps::StreamDeps;
 use super::outbox::{Outbox, PendingSettlement};
 use crate::entries::{AdmittedEntries, Entry, EntryAdmission};
 use danube_broker_access::guard::StreamAuthorization;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// Passes a client's acks, nacks and lease extensions to their topic. The response goes to the
 /// outbox.
 pub(super) async fn settle(
-    deps: &SessionDeps,
+    deps: &StreamDeps,
     auth: &StreamAuthorization,
     outbox: &Arc<Outbox>,
     mut request: proto::Settle,
@@ -102,7 +102,7 @@ fn take_entries(request: &mut proto::Settle) -> (Vec<proto::Range>, Vec<Entry>) 
 }
 
 async fn admit(
-    deps: &SessionDeps,
+    deps: &StreamDeps,
     auth: &StreamAuthorization,
     entries: Vec<Entry>,
 ) -> AdmittedEntries {

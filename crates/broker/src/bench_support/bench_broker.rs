@@ -1,4 +1,4 @@
-//! Runs the broker under benchmark and opens sessions with it.
+//! Runs the broker under benchmark and opens native streams to it.
 
 use super::replies::Replies;
 use super::requests::RequestFeed;
@@ -44,7 +44,7 @@ impl BenchBroker {
             options.storage.cache_bytes = 0;
         }
         let broker = runtime.block_on(Broker::start(options, |_| {})).expect("starts");
-        let server = broker.parts().sessions();
+        let server = broker.parts().stream_server();
         BenchBroker { runtime, broker, server, topics: AtomicU32::new(0) }
     }
 
@@ -73,7 +73,7 @@ impl BenchBroker {
         format!("/default/t{}", self.topics.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Opens a native protocol session with `feed` as its request body.
+    /// Opens a native stream with `feed` as its request body.
     pub(super) async fn call(&self, feed: &RequestFeed) -> Replies {
         let request = Request::post("/danube.stream.v1.Stream/Session")
             .header("content-type", "application/grpc")

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 const ACK_LEN: u32 = 100;
 /// Number of rounds published before delivery begins.
 const ROUNDS_AHEAD: u32 = 3;
-/// Session-local IDs of the producer and of the single queue that a consumer joins.
+/// Stream-local IDs of the producer and of the single queue that a consumer joins.
 const PRODUCER: u32 = 1;
 const QUEUE: u32 = 1;
 

@@ -27,7 +27,7 @@ const SETTLED_ID: u64 = 2;
 const SETTLED_STALE: u64 = 3;
 const SETTLED_FAILURE: u64 = 5;
 
-/// Benchmarks reliable topics with a producer each on one session, and optionally a consumer of all
+/// Benchmarks reliable topics with a producer each on one stream, and optionally a consumer of all
 /// of them on another.
 ///
 /// A frame has one batch for each of its topics. It is in flight until its messages are stored or,
@@ -38,7 +38,7 @@ pub struct Queues<'a> {
     topics: u32,
     /// Maximum number of messages in flight.
     window: u32,
-    producers: Session,
+    producers: NativeStream,
     stored: Progress,
     worker: Option<Worker>,
 }
@@ -66,7 +66,7 @@ impl<'a> Queues<'a> {
         loop {
             let mut done = stored.prefix();
             if let Some(worker) = worker.as_mut() {
-                worker.session.send_until(worker.delivered.prefix(), load.batch);
+                worker.stream.send_until(worker.delivered.prefix(), load.batch);
                 done = done.min(worker.settled.prefix());
             }
             if done == end {
@@ -118,7 +118,7 @@ impl Round for Queues<'_> {
             let settles = settles.collect();
             let credits = vec![credit_for(frame_len)];
             let rest = proto::ClientFrame { settles, credits, ..Default::default() };
-            worker.session.frames.push_back(framed(Vec::new(), rest));
+            worker.stream.frames.push_back(framed(Vec::new(), rest));
         }
     }
 
@@ -155,8 +155,8 @@ impl Progress {
     }
 }
 
-/// A session and the frames prepared for it.
-struct Session {
+/// A stream and the frames prepared for it.
+struct NativeStream {
     feed: RequestFeed,
     replies: Replies,
     frames: VecDeque<Bytes>,
@@ -164,11 +164,11 @@ struct Session {
     sent: u64,
 }
 
-impl Session {
-    async fn open(broker: &BenchBroker) -> Session {
+impl NativeStream {
+    async fn open(broker: &BenchBroker) -> NativeStream {
         let feed = RequestFeed::default();
         let replies = broker.call(&feed).await;
-        Session { feed, replies, frames: VecDeque::new(), sent: 0 }
+        NativeStream { feed, replies, frames: VecDeque::new(), sent: 0 }
     }
 
     /// Sends `request` and passes its `len` responses, all in the field `expected`, to `each`.
@@ -200,8 +200,8 @@ impl Session {
 }
 
 /// Opens a producer on each topic, with IDs from 1.
-async fn open_producers(broker: &BenchBroker, topics: &[String]) -> Session {
-    let mut session = Session::open(broker).await;
+async fn open_producers(broker: &BenchBroker, topics: &[String]) -> NativeStream {
+    let mut stream = NativeStream::open(broker).await;
     let mut ids = 1..;
     for chunk in topics.chunks(OPEN_LEN) {
         let opens = chunk.iter().zip(&mut ids).map(|(topic, producer)| proto::OpenProducer {
@@ -212,14 +212,14 @@ async fn open_producers(broker: &BenchBroker, topics: &[String]) -> Session {
             ..Default::default()
         });
         let request = proto::ClientFrame { open_producers: opens.collect(), ..Default::default() };
-        session.ask(request, OPENED, chunk.len(), |_| {}).await;
+        stream.ask(request, OPENED, chunk.len(), |_| {}).await;
     }
-    session
+    stream
 }
 
 /// A simulated consumer of all topics.
 struct Worker {
-    session: Session,
+    stream: NativeStream,
     queue_of_topic: Vec<u32>,
     topic_of_queue: Vec<usize>,
     delivered: Progress,
@@ -228,7 +228,7 @@ struct Worker {
 
 impl Worker {
     async fn open(broker: &BenchBroker, topics: &[String], window: u32) -> Worker {
-        let mut session = Session::open(broker).await;
+        let mut stream = NativeStream::open(broker).await;
         let open = proto::OpenConsumer {
             consumer: CONSUMER,
             subscription: "s".to_owned(),
@@ -239,7 +239,7 @@ impl Worker {
         let open_consumers = vec![open];
         let credits = vec![credit_for(4 * window)];
         let request = proto::ClientFrame { open_consumers, credits, ..Default::default() };
-        session.feed.push(framed(Vec::new(), request));
+        stream.feed.push(framed(Vec::new(), request));
         let len = topics.len();
         let mut queue_of_topic = vec![0; len];
         let mut topic_of_queue = vec![0; len + 1];
@@ -254,11 +254,11 @@ impl Worker {
                 queue_of_topic[topic] = queue as u32;
                 topic_of_queue[queue as usize] = topic;
             };
-            session.ask(request, JOINED, chunk.len(), note).await;
+            stream.ask(request, JOINED, chunk.len(), note).await;
         }
         let delivered = Progress::new(len);
         let settled = Progress::new(len);
-        Worker { session, queue_of_topic, topic_of_queue, delivered, settled }
+        Worker { stream, queue_of_topic, topic_of_queue, delivered, settled }
     }
 
     /// Reads one chunk of deliveries and confirmations. Cancel safe.
@@ -277,6 +277,6 @@ impl Worker {
             }
             other => panic!("the consumer received field {other}"),
         };
-        self.session.replies.next_fields(note).await;
+        self.stream.replies.next_fields(note).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Reads a session's responses without allocating.
+//! Reads a stream's responses without allocating.
 
 use axum::body::BodyDataStream;
 use bytes::Buf;
@@ -14,7 +14,7 @@ pub(super) const SETTLED: u64 = 7;
 pub(super) const LEFT: u64 = 8;
 pub(super) const MESSAGES: u64 = 4;
 
-/// The response body of a session. Each chunk holds whole gRPC messages.
+/// The response body of a stream. Each chunk holds whole gRPC messages.
 pub(super) struct Replies(pub(super) BodyDataStream);
 
 impl Replies {
@@ -31,7 +31,7 @@ impl Replies {
     /// Reads the next response chunk and calls `each` with the number and content of every field in
     /// its frames. Cancel safe.
     pub(super) async fn next_fields(&mut self, mut each: impl FnMut(u64, &[u8])) {
-        let chunk = self.0.next().await.expect("the session is open").expect("no error");
+        let chunk = self.0.next().await.expect("the stream is open").expect("no error");
         let mut rest = &chunk[..];
         while !rest.is_empty() {
             rest.advance(1);

@@ -1,4 +1,4 @@
-//! Encodes a benchmark's requests and feeds them to a session.
+//! Encodes a benchmark's requests and feeds them to a stream.
 
 use bytes::{Bytes, BytesMut};
 use danube_core::WallMs;
@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Waker};
 
 /// Byte credit in each grant; large enough never to limit delivery.
 const CREDIT_BYTES: u64 = 1 << 30;
-/// Session-local ID of a session's only consumer.
+/// Stream-local ID of a stream's only consumer.
 pub(super) const CONSUMER: u32 = 1;
 
 /// The workload that a benchmark publishes.
@@ -28,7 +28,7 @@ pub struct Load {
     pub messages: u32,
 }
 
-/// The request body of a session, to which the benchmark pushes encoded frames.
+/// The request body of a stream, to which the benchmark pushes encoded frames.
 #[derive(Clone, Default)]
 pub(super) struct RequestFeed(Arc<Mutex<RequestFeedState>>);
 

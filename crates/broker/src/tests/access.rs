@@ -199,7 +199,7 @@ async fn attack_20_every_rpc_requires_its_permission() {
     }
 }
 
-/// Two open streams on the test topic: a native session with a producer, and a consumer of the
+/// Two open streams on the test topic: a native one with a producer, and a consumer of the
 /// compatible API.
 struct Streams {
     native: tonic::Streaming<stream::BrokerFrame>,
@@ -220,9 +220,9 @@ impl Streams {
         let frame = stream::ClientFrame { open_producers: vec![open], ..Default::default() };
         requests.send(frame).await.expect("open");
         let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
-        let mut sessions = StreamClient::new(fixture.channel.clone());
+        let mut streams = StreamClient::new(fixture.channel.clone());
         let mut native =
-            sessions.session(with(authorization, outgoing)).await.expect("authorized").into_inner();
+            streams.session(with(authorization, outgoing)).await.expect("authorized").into_inner();
         let response = native.message().await.expect("no error").expect("a response");
         assert_eq!(response.producers_opened.len(), 1, "{response:?}");
         let mut consumers = ConsumerServiceClient::new(fixture.channel.clone());
@@ -357,9 +357,9 @@ async fn the_audit_log_has_changes_and_denials_and_cannot_be_changed() {
     let bind = admin::CreateBindingRequest { binding: Some(binding) };
     let mut security = SecurityAdminClient::new(fixture.channel.clone());
     security.create_binding(fixture.request("root", bind)).await.expect("allowed");
-    let session = "/danube.stream.v1.Stream/Session";
+    let path = "/danube.stream.v1.Stream/Session";
     let eve = fixture.bearer("eve", LONG_MS);
-    assert_eq!(fixture.call(session, Some(&eve)).await, Some(Code::PermissionDenied));
+    assert_eq!(fixture.call(path, Some(&eve)).await, Some(Code::PermissionDenied));
     assert_eq!(fixture.call(CALLS[0].call, None).await, Some(Code::Unauthenticated));
     for (who, name) in [("root", AUDIT_TOPIC), ("root", "/system/audit-part-0")] {
         let status = topics.delete_topic(fixture.request(who, named(name))).await;

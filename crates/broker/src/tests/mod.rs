@@ -6,11 +6,11 @@ mod expiry;
 mod idle;
 
 mod messages;
+mod native_streams;
 mod reconcile;
 mod reliable;
 mod schemas;
 mod services;
-mod sessions;
 mod templates;
 mod unload_under_load;
 

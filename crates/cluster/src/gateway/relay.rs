@@ -4,8 +4,8 @@
 //! id, so the client sees one uninterrupted stream. Backpressure passes through to the owner. The
 //! stream ends on a permanent error from the owner, or when the topic has no owner for too long.
 
+pub mod native_stream;
 mod pump;
-pub mod session;
 
 pub use pump::STREAM_WEIGHT;
 

@@ -17,7 +17,7 @@ use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::stream::{self as proto, PublishAck};
 use danube_wire::stream::{
     self as wire, Batch, BrokerFrame, ClientFrame, ClientFrames, EncodedMessages, Message,
-    SessionServer, StreamHandler,
+    NativeStreamServer, StreamHandler,
 };
 use futures::stream;
 use std::collections::VecDeque;
@@ -160,11 +160,11 @@ impl stream::Stream for Frames {
 }
 
 /// Returns the echo server's streaming service.
-pub(super) fn service() -> SessionServer<Echo> {
-    SessionServer::new(Echo, REQUEST_LEN_MAX)
+pub(super) fn service() -> NativeStreamServer<Echo> {
+    NativeStreamServer::new(Echo, REQUEST_LEN_MAX)
 }
 
-/// Session handler that acknowledges each batch and discards it.
+/// Stream handler that acknowledges each batch and discards it.
 #[derive(Clone)]
 pub(super) struct Echo;
 

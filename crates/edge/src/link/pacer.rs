@@ -1,4 +1,4 @@
-//! Flow control for one session: limits the bytes in flight, and distinguishes a slow link from a
+//! Flow control for one stream: limits the bytes in flight, and distinguishes a slow link from a
 //! dead one.
 //!
 //! The broker confirms each frame when it reads it. The window is the number of bytes that the link
@@ -20,7 +20,7 @@ const PING_AFTER_SECONDS: u64 = 5;
 const SILENT_SECONDS_MAX: u64 = 7;
 
 /// Returns the maximum size of a batch in bytes. It is a fraction of the window and of the rate
-/// limit, so that the topics on a session take turns.
+/// limit, so that the topics on a stream take turns.
 pub(super) fn batch_bytes(window: u64, bytes_per_second: u64) -> usize {
     let budget = if bytes_per_second == 0 { window } else { window.min(bytes_per_second) };
     (budget / 4).clamp(1, BATCH_BYTES_MAX) as usize
@@ -29,7 +29,7 @@ pub(super) fn batch_bytes(window: u64, bytes_per_second: u64) -> usize {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Liveness {
     Alive,
-    /// The session is idle, and the caller must send an empty frame to test the link.
+    /// The stream is idle, and the caller must send an empty frame to test the link.
     Ping,
     Dead,
 }

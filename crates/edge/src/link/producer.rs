@@ -1,7 +1,7 @@
-//! A minimal producer that publishes to the cluster over one broker session. Its caller supplies
+//! A minimal producer that publishes to the cluster over one broker stream. Its caller supplies
 //! the sequence numbers, and does all retrying.
 
-use super::session::{Answer, Session};
+use super::broker_stream::{Answer, BrokerStream};
 use crate::window::BATCHES_MAX;
 use danube_core::Fault;
 use danube_wire::proto::stream::{OpenProducer, PartitionOwner, ProducerOpened};
@@ -18,27 +18,30 @@ pub(super) enum Opening {
     Elsewhere(Option<PartitionOwner>),
 }
 
-/// An open producer on one session. Dropping it closes the producer.
+/// An open producer on one stream. Dropping it closes the producer.
 pub(crate) struct Producer {
-    pub(crate) session: Arc<Session>,
+    pub(crate) stream: Arc<BrokerStream>,
     pub(crate) opened: ProducerOpened,
     id: u32,
     answers: mpsc::Receiver<Answer>,
 }
 
 impl Producer {
-    /// Asks the session's broker to open a producer. There is no timeout, because an abandoned
+    /// Asks the stream's broker to open a producer. There is no timeout, because an abandoned
     /// request could arrive late and fence the producer opened after it. The broker bounds its own
-    /// work, and the session detects a dead link.
-    pub(super) async fn open(session: &Arc<Session>, open: OpenProducer) -> Result<Opening, Fault> {
+    /// work, and the stream detects a dead link.
+    pub(super) async fn open(
+        stream: &Arc<BrokerStream>,
+        open: OpenProducer,
+    ) -> Result<Opening, Fault> {
         // The channel cannot overflow: each message in flight gets at most one ack or refusal.
         let (sender, answers) = mpsc::channel(BATCHES_MAX * BATCH_MESSAGES_MAX);
-        let id = session.add_producer(sender);
+        let id = stream.add_producer(sender);
         let opened = ProducerOpened::default();
-        let mut producer = Producer { session: Arc::clone(session), opened, id, answers };
+        let mut producer = Producer { stream: Arc::clone(stream), opened, id, answers };
         let mut frame = ClientFrame::default();
         frame.rest.open_producers.push(OpenProducer { producer: id, ..open });
-        session.send(frame);
+        stream.send(frame);
         match producer.answer().await? {
             Answer::Opened(opened) => {
                 producer.opened = opened;
@@ -61,7 +64,7 @@ impl Producer {
 
     pub(crate) fn send(&self, first_sequence: u64, messages: EncodedMessages) {
         let batches = vec![Batch { producer: self.id, first_sequence, messages }];
-        self.session.send(ClientFrame { batches, ..ClientFrame::default() });
+        self.stream.send(ClientFrame { batches, ..ClientFrame::default() });
     }
 
     /// Waits for the broker's next answer to this producer. Cancel-safe.
@@ -69,13 +72,13 @@ impl Producer {
         tokio::select! {
             biased;
             Some(answer) = self.answers.recv() => Ok(answer),
-            fault = self.session.ended() => Err(fault),
+            fault = self.stream.ended() => Err(fault),
         }
     }
 }
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        self.session.close_producer(self.id);
+        self.stream.close_producer(self.id);
     }
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The idle time after which the producer is reopened, to check that the cluster still has every
-/// confirmed message. A failover can lose messages without ending the session, and on an idle topic
+/// confirmed message. A failover can lose messages without ending the stream, and on an idle topic
 /// no publish would reveal that.
 const RECHECK_DELAY: Duration = Duration::from_secs(30);
 
@@ -94,7 +94,7 @@ impl<'a> Transfer<'a> {
     async fn next_permit(&mut self) -> Result<Option<SendPermit>, Fault> {
         let source = Arc::clone(&self.sender.source);
         let link = Arc::clone(&self.sender.link);
-        let session = Arc::clone(&self.producer.session);
+        let stream = Arc::clone(&self.producer.stream);
         let next = self.window.next();
         let synced_end = self.synced_end;
         // Pin this future outside the loop, so that handling an ack or a refusal does not lose this
@@ -102,7 +102,7 @@ impl<'a> Transfer<'a> {
         let mut ready = pin!(async move {
             let end =
                 if next < synced_end { synced_end } else { source.synced_end_after(next).await? };
-            Ok::<_, Fault>((end, link.send_permit(&session).await))
+            Ok::<_, Fault>((end, link.send_permit(&stream).await))
         });
         while !self.must_stop() {
             let is_idle = self.has_acks && self.window.is_empty() && next >= synced_end;

@@ -4,9 +4,9 @@ use super::Consumer;
 use crate::error::Error;
 use crate::names::{qualified, unique_name};
 use crate::reader::{PayloadReader, ReaderVersion};
-use crate::session::cluster::{ClusterConnections, is_pattern};
-use crate::session::consumer::{ConsumerSpec, ConsumerSupervisor, WorkerLeases};
-use crate::session::growth::FollowedTopic;
+use crate::stream::cluster::{ClusterConnections, is_pattern};
+use crate::stream::consumer::{ConsumerSpec, ConsumerSupervisor, WorkerLeases};
+use crate::stream::growth::FollowedTopic;
 use danube_core::{FaultKind, SubscriptionName, TopicName, TopicPattern};
 use danube_wire::proto::stream::{
     Credit, OpenConsumer, Position as WirePosition, RetryPolicy, SubscriptionType, position::At,

@@ -12,7 +12,7 @@ pub use builder::{ConsumerBuilder, Position};
 use crate::error::Error;
 use crate::reader::PayloadReader;
 use crate::schema::Schema;
-use crate::session::consumer::{
+use crate::stream::consumer::{
     Ack, ConsumerSupervisor, DeliveryQueue, DeliveryRanges, Extension, Message, ReplySource,
     SettleTicket,
 };

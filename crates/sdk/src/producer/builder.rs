@@ -5,9 +5,9 @@ use super::encoding::EncodingState;
 use super::partitions::{PartitionOpener, PartitionSet};
 use crate::error::Error;
 use crate::names::unique_name;
-use crate::session::cluster::{BrokerRoute, ClusterConnections};
-use crate::session::growth::FollowedTopic;
-use crate::session::producer::{
+use crate::stream::cluster::{BrokerRoute, ClusterConnections};
+use crate::stream::growth::FollowedTopic;
+use crate::stream::producer::{
     AbandonedOpen, BatchLimits, FirstAttempt, OpenMode, OpenOutcome, ProducerSpec,
 };
 use danube_core::TopicName;
@@ -267,14 +267,14 @@ impl ProducerBuilder {
 
     /// Sends one open request with the topic's base name to the bootstrap broker.
     async fn ask_bootstrap(&self, task_queue: bool) -> Result<BootstrapAnswer, Error> {
-        let Some(session) = self.cluster.bootstrap_session() else {
+        let Some(stream) = self.cluster.bootstrap_stream() else {
             return Ok(BootstrapAnswer::NeedsLookup(None));
         };
-        if self.cluster.unless_silent(session.locates()).await != Some(true) {
+        if self.cluster.unless_silent(stream.locates()).await != Some(true) {
             return Ok(BootstrapAnswer::NeedsLookup(None));
         }
         let locate = if self.partitions.is_some() { Locate::Always } else { Locate::IfNeeded };
-        let first = FirstAttempt::Only(Arc::clone(&session), OpenMode { locate, task_queue });
+        let first = FirstAttempt::Only(Arc::clone(&stream), OpenMode { locate, task_queue });
         let (set, mut pending) =
             self.opener().start(&[], std::slice::from_ref(&self.topic), |_| first.clone());
         Ok(match self.cluster.unless_silent(pending.remove(0)).await {
@@ -283,7 +283,7 @@ impl ProducerBuilder {
             Some(Ok(Ok(OpenOutcome::Located(owners))))
                 if !owners.is_empty() || self.partitions.is_some() =>
             {
-                BootstrapAnswer::Located(owners, session.route().clone())
+                BootstrapAnswer::Located(owners, stream.route().clone())
             }
             Some(Ok(Err(error @ Error::Timeout { .. }))) => return Err(error),
             Some(_) => BootstrapAnswer::NeedsLookup(None),
@@ -291,7 +291,7 @@ impl ProducerBuilder {
             None => {
                 let may_conflict = self.name.is_some() || self.exclusive;
                 BootstrapAnswer::NeedsLookup(may_conflict.then(|| AbandonedOpen {
-                    broker_url: session.broker_url().to_owned(),
+                    broker_url: stream.broker_url().to_owned(),
                     ended: join_all(set.take_tasks()).map(drop).boxed().shared(),
                 }))
             }

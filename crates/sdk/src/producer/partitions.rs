@@ -3,9 +3,9 @@
 //! Each resize appends a set to a chain, so that a publish finds the current set without a lock.
 
 use crate::error::Error;
-use crate::session::cluster::ClusterConnections;
-use crate::session::growth::FollowedTopic;
-use crate::session::producer::{
+use crate::stream::cluster::ClusterConnections;
+use crate::stream::growth::FollowedTopic;
+use crate::stream::producer::{
     BatchLimits, FirstAttempt, OpenOutcome, PartitionProducer, ProducerSpec,
 };
 use futures::future::try_join_all;

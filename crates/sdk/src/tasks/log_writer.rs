@@ -6,7 +6,7 @@
 use super::signals::SeenSignals;
 use super::steps::Step;
 use crate::Error;
-use crate::session::consumer::{Entries, TaskCommand, TaskLease};
+use crate::stream::consumer::{Entries, TaskCommand, TaskLease};
 use danube_core::delivery::task_log::{ENTRY_NAME_LEN_MAX, OUTPUT_RECORD_BYTES_MAX};
 use danube_wire::proto::stream as proto;
 use std::collections::BTreeSet;

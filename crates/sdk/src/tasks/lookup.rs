@@ -3,7 +3,7 @@
 use super::proto;
 use super::result::TaskResult;
 use crate::message::millis;
-use crate::session::consumer::Waiting;
+use crate::stream::consumer::Waiting;
 use crate::task_error::TaskError;
 use crate::{Client, Error, FaultKind};
 use danube_core::delivery::task_log::Awaited;

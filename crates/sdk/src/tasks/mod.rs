@@ -31,7 +31,7 @@ pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
 
 use crate::message::millis;
 use crate::names::qualified;
-use crate::session::cluster::is_pattern;
+use crate::stream::cluster::is_pattern;
 use crate::topic_cache::CachedProducer;
 use crate::{Client, Error, FaultKind, MessageId, NewMessage};
 use danube_core::task::{TaskId, attribute};

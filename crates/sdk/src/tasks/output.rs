@@ -3,7 +3,7 @@
 use super::named::parse_task;
 use super::proto;
 use crate::message::millis;
-use crate::session::consumer::Waiting;
+use crate::stream::consumer::Waiting;
 use crate::{Client, Error, FaultKind};
 use danube_core::task::TaskRef;
 use std::fmt::{self, Display};

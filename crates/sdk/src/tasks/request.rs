@@ -7,7 +7,7 @@
 use super::proto;
 use crate::message::{millis, now_ms};
 use crate::names::{qualified, unique_name};
-use crate::session::consumer::Waiting;
+use crate::stream::consumer::Waiting;
 use crate::topic_cache::ReplySubscription;
 use crate::{Attributes, Client, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;

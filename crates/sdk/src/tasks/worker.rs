@@ -10,7 +10,7 @@ use super::steps::{ParentEnd, Step, StepLog};
 use crate::message::millis;
 use crate::names::qualified;
 use crate::reader::PayloadReader;
-use crate::session::consumer::{Admission, Intake, TaskCommand, TaskLease, WorkerLeases};
+use crate::stream::consumer::{Admission, Intake, TaskCommand, TaskLease, WorkerLeases};
 use crate::task_error::TaskError;
 use crate::{Client, Consumer, ConsumerBuilder, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;

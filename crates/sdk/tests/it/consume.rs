@@ -1,6 +1,6 @@
 //! Tests of consuming: deliveries, credit, leases, reconnects and closing.
 
-use crate::server::{EXPIRING_CALL_TIMEOUT, MockBroker, MockSession, delivered, wait_for};
+use crate::server::{EXPIRING_CALL_TIMEOUT, MockBroker, MockStream, delivered, wait_for};
 use danube_sdk::{Consumer, ConsumerBuilder, Error, FaultKind, Position};
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::Deliveries;
@@ -8,20 +8,20 @@ use futures::StreamExt;
 use std::time::Duration;
 
 /// Subscribes a consumer with a prefetch of 8, and returns it with the mock broker's side of its
-/// session.
-pub async fn subscribed(server: &mut MockBroker) -> (Consumer, MockSession) {
+/// stream.
+pub async fn subscribed(server: &mut MockBroker) -> (Consumer, MockStream) {
     subscribed_with(server, |builder| builder.prefetch(8)).await
 }
 
 /// Subscribes a consumer with custom settings, and returns it with the mock broker's side of its
-/// session.
+/// stream.
 pub async fn subscribed_with(
     server: &mut MockBroker,
     settings: impl FnOnce(ConsumerBuilder) -> ConsumerBuilder,
-) -> (Consumer, MockSession) {
+) -> (Consumer, MockStream) {
     let builder = settings(server.client().consumer("/default/t", "s"));
     let subscribing = tokio::spawn(builder.subscribe());
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.join().await;
     (wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed"), stream)
 }
@@ -34,7 +34,7 @@ async fn a_received_message_has_all_its_fields() {
         let consumer = client.consumer("/default/t", "s").name("c").key_shared(["a*", "b"]);
         consumer.start(Position::Offset(3)).prefetch(9).subscribe().await
     });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     let request = stream.join().await;
     let consumer =
         wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
@@ -141,7 +141,7 @@ async fn prefetched_messages_are_discarded_after_a_reconnect() {
     let waiting = consumer.ack(&held);
     drop(stream);
 
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.join().await;
     let messages = vec![delivered(0, 2), delivered(1, 2)];
     stream.deliver(Deliveries { queue: 1, epoch: 1, lease_ms: 30_000, messages }).await;
@@ -174,7 +174,7 @@ async fn a_subscription_that_moved_is_followed() {
     let moved_topics = server.topology.moved_topics.clone();
     moved_topics.lock().expect("no panic").insert("/default/t".into(), other.url.clone());
     stream.detach_consumer(1, 1, proto::Refusal::Moved, "it is at another broker").await;
-    let mut stream = other.session().await;
+    let mut stream = other.stream().await;
     stream.join().await;
     stream.deliver_all(0..1, 30_000).await;
     wait_for("a message", consumer.next()).await.expect("received");
@@ -188,7 +188,7 @@ async fn a_refused_subscribe_returns_the_brokers_reason() {
         tokio::spawn(
             async move { client.consumer("/default/t", "s").exclusive().subscribe().await },
         );
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     let consumer = stream.next_subscribe().await.open.consumer;
     stream
         .detach_consumer(consumer, 0, proto::Refusal::Precondition, "it has a consumer already")
@@ -208,7 +208,7 @@ async fn subscribe_times_out_without_a_response() {
     let timeout_error = wait_for("an error", client.consumer("/default/t", "s").subscribe()).await;
     let timeout_error = timeout_error.expect_err("times out");
     assert!(matches!(timeout_error, Error::Timeout { .. }), "{timeout_error}");
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.next_subscribe().await;
 }
 
@@ -248,7 +248,7 @@ async fn all_partitions_are_received() {
     let client = server.client();
     let subscribing =
         tokio::spawn(async move { client.consumer("/default/t", "s").subscribe().await });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     let request = stream.next_subscribe().await;
     let mut topics = request.topics;
     while topics.len() < 2 {
@@ -288,7 +288,7 @@ async fn a_pattern_rejoins_moved_topics_but_not_deleted_ones() {
     let client = server.client();
     let subscribing =
         tokio::spawn(async move { client.consumer("/default/*", "s").subscribe().await });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     let request = stream.next_subscribe().await;
     assert_eq!(request.topics, ["/default/*"]);
     let number = request.open.consumer;

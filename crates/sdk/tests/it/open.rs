@@ -1,6 +1,6 @@
 //! Tests of the calls that it takes to open a producer.
 
-use crate::server::{FrozenClock, MockBroker, MockSession, opened, wait_for};
+use crate::server::{FrozenClock, MockBroker, MockStream, opened, wait_for};
 use danube_sdk::{Client, NewMessage, Producer};
 use danube_wire::peer::{BROKERS, SESSION_BROKER};
 use danube_wire::proto::stream::{
@@ -12,12 +12,12 @@ use std::time::Duration;
 const TOPIC: &str = "/default/t";
 
 fn set_header(server: &MockBroker, name: &'static str, value: &str) {
-    let mut metadata = server.topology.session_metadata.lock().expect("no panic");
+    let mut metadata = server.topology.stream_metadata.lock().expect("no panic");
     metadata.insert(name, value.parse().expect("ASCII"));
 }
 
 /// Answers the next open request with these partitions and owners, and returns its mode.
-async fn locate(stream: &mut MockSession, owners: &[(&str, &str)]) -> Locate {
+async fn locate(stream: &mut MockStream, owners: &[(&str, &str)]) -> Locate {
     let open = stream.next_open_request().await;
     let mut located = Located { producer: open.producer, partitions: Vec::new() };
     for &(topic, url) in owners {
@@ -29,12 +29,12 @@ async fn locate(stream: &mut MockSession, owners: &[(&str, &str)]) -> Locate {
     open.locate()
 }
 
-/// Returns a client whose session is kept open by a producer on another topic.
-async fn connected(server: &mut MockBroker) -> (Client, MockSession, Producer) {
+/// Returns a client whose stream is kept open by a producer on another topic.
+async fn connected(server: &mut MockBroker) -> (Client, MockStream, Producer) {
     set_header(server, SESSION_BROKER, &server.url);
     let client = server.client();
     let opening = tokio::spawn(client.producer("/default/first").open());
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(0).await;
     let first = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     assert_eq!(take_discovery_calls(server), 0);
@@ -92,7 +92,7 @@ async fn a_refusing_or_silent_broker_does_not_block_the_topics_of_others() {
         if !is_silent {
             stream.refuse(tried.producer, 0, 0, Refusal::Retry, "it has another owner").await;
         }
-        let mut at_owner = owner.session().await;
+        let mut at_owner = owner.stream().await;
         assert_ne!(at_owner.open(0).await.producer_name, tried.producer_name);
         wait_for("the producer", opening).await.expect("no panic").expect("opened");
         if is_silent {
@@ -110,7 +110,7 @@ async fn an_earlier_broker_is_always_asked_first() {
     let opening = tokio::spawn(async move {
         [client.producer("/default/first").open().await, client.producer(TOPIC).open().await]
     });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(0).await;
     stream.open(0).await;
     assert!(wait_for("both", opening).await.expect("no panic").iter().all(Result::is_ok));
@@ -126,7 +126,7 @@ async fn a_named_exclusive_producer_opens_each_partition_on_its_owner_without_a_
     let owners = [("/default/t-part-0", &*server.url), ("/default/t-part-1", &*owner.url)];
     assert_eq!(locate(&mut stream, &owners).await, Locate::IfNeeded);
     assert_eq!(stream.open(0).await.producer_name, "p-0");
-    let mut at_owner = owner.session().await;
+    let mut at_owner = owner.stream().await;
     assert_eq!(at_owner.open(0).await.topic, "/default/t-part-1");
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     assert_eq!(producer.partition_count(), 2);
@@ -141,7 +141,7 @@ async fn a_requested_partition_is_created_and_followed_to_its_owner_without_a_lo
     let opening = tokio::spawn(client.producer(TOPIC).partitions(1).open());
     assert_eq!(locate(&mut stream, &[]).await, Locate::Always);
     locate(&mut stream, &[("/default/t-part-0", owner.url.as_str())]).await;
-    let mut at_owner = owner.session().await;
+    let mut at_owner = owner.stream().await;
     assert_eq!(at_owner.open(0).await.topic, "/default/t-part-0");
     wait_for("the producer", opening).await.expect("no panic").expect("opened");
     assert_eq!(take_discovery_calls(&server) + take_discovery_calls(&owner), 0);
@@ -153,7 +153,7 @@ async fn the_first_task_creates_its_queue_with_the_open_request() {
     set_header(&server, SESSION_BROKER, "http://advertised.invalid");
     let client = server.client();
     let task = tokio::spawn(async move { client.submit(TOPIC, NewMessage::new("m")).await });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     assert!(stream.open(0).await.task_queue);
     let batch = stream.batch().await;
     stream.ack(&batch, 0).await;
@@ -202,7 +202,7 @@ async fn a_late_open_is_closed_before_its_name_is_used_again() {
 }
 
 #[tokio::test]
-async fn a_broker_that_has_ended_a_session_is_not_asked_first() {
+async fn a_broker_that_has_ended_a_stream_is_not_asked_first() {
     let mut server = MockBroker::start().await;
     let mut other = MockBroker::start().await;
     set_header(&server, BROKERS, &format!("{},{}", server.url, other.url));
@@ -212,7 +212,7 @@ async fn a_broker_that_has_ended_a_session_is_not_asked_first() {
     let opening = tokio::spawn(client.producer(TOPIC).open());
     stream.next_open_request().await;
     stream.fail(tonic::Status::unavailable("connect to another broker")).await;
-    let mut at_other = other.session().await;
+    let mut at_other = other.stream().await;
     assert_eq!(at_other.open(0).await.topic, TOPIC);
     wait_for("the producer", opening).await.expect("no panic").expect("opened");
     assert_eq!(take_discovery_calls(&server), 0);
@@ -236,7 +236,7 @@ async fn an_idle_client_learns_of_a_broker_that_replaces_all_that_it_knew() {
     }
     drop(server);
     let opening = tokio::spawn(client.producer(TOPIC).open());
-    let mut at_new = new.session().await;
+    let mut at_new = new.stream().await;
     assert_eq!(at_new.open(0).await.topic, TOPIC);
     wait_for("the producer", opening).await.expect("no panic").expect("opened");
 }

@@ -1,7 +1,7 @@
 //! Tests of opening producers, batching, flow control and timeouts.
 
 use crate::server::{
-    EXPIRING_CALL_TIMEOUT, MockBroker, MockSession, messages, opened, payloads, wait_for,
+    EXPIRING_CALL_TIMEOUT, MockBroker, MockStream, messages, opened, payloads, wait_for,
 };
 use danube_sdk::{Error, FaultKind, NewMessage, Producer};
 use danube_wire::proto::stream as proto;
@@ -14,7 +14,7 @@ async fn send_transmits_all_fields_and_returns_the_id() {
     let mut server = MockBroker::start().await;
     let client = server.client();
     let serving = tokio::spawn(async move {
-        let mut stream = server.session().await;
+        let mut stream = server.stream().await;
         let open = stream.open(0).await;
         let batch = stream.batch().await;
         stream.ack(&batch, 41).await;
@@ -46,7 +46,7 @@ async fn lingering_messages_form_one_batch_with_ordered_receipts() {
     let opening = tokio::spawn(async move {
         client.producer("/default/t").linger(Duration::from_secs(60)).open().await
     });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(9).await;
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let mut receipts = Vec::new();
@@ -77,7 +77,7 @@ async fn enqueue_all_returns_ids_in_order() {
     let opening = tokio::spawn(async move {
         client.producer("/default/t").linger(Duration::from_secs(60)).batch_messages(2).open().await
     });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(0).await;
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let texts = ["m0", "m1", "m2", "m3", "m4"];
@@ -102,11 +102,11 @@ async fn enqueue_all_returns_ids_in_order() {
     assert_eq!(none.await.expect("nothing failed"), []);
 }
 
-/// Opens a producer with a message size limit of 100 bytes, and returns it with its session.
-async fn size_limited_producer(server: &mut MockBroker) -> (Producer, MockSession) {
+/// Opens a producer with a message size limit of 100 bytes, and returns it with its stream.
+async fn size_limited_producer(server: &mut MockBroker) -> (Producer, MockStream) {
     let client = server.client();
     let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open_with(proto::ProducerOpened { message_bytes_max: 100, ..opened() }).await;
     (wait_for("the producer", opening).await.expect("no panic").expect("opened"), stream)
 }
@@ -156,7 +156,7 @@ async fn enqueue_all_reports_the_first_refusal() {
 }
 
 #[tokio::test]
-async fn all_producers_share_one_session_and_the_last_one_ends_it() {
+async fn all_producers_share_one_stream_and_the_last_one_ends_it() {
     let mut server = MockBroker::start().await;
     let client = server.client();
     let opening = tokio::spawn(async move {
@@ -164,7 +164,7 @@ async fn all_producers_share_one_session_and_the_last_one_ends_it() {
         let second = client.producer("/default/b").open().await?;
         Ok::<_, Error>((first, second, client))
     });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     let one = stream.open(0).await;
     let other = stream.open(0).await;
     assert_ne!(one.producer, other.producer);
@@ -178,13 +178,13 @@ async fn all_producers_share_one_session_and_the_last_one_ends_it() {
 
     drop(second);
     assert_eq!(stream.close().await, other.producer);
-    // The session ends after its idle timeout.
+    // The stream ends after its idle timeout.
     stream.end().await;
     drop(client);
 }
 
 #[tokio::test]
-async fn a_standalone_broker_is_looked_up_once_per_session() {
+async fn a_standalone_broker_is_looked_up_once_per_stream() {
     let mut server = MockBroker::start().await;
     server.topology.is_standalone.store(true, Ordering::Relaxed);
     let client = server.client();
@@ -192,17 +192,14 @@ async fn a_standalone_broker_is_looked_up_once_per_session() {
         let first = client.producer("/default/a").open().await?;
         Ok::<_, Error>((first, client.producer("/default/b").open().await?))
     });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(0).await;
     stream.open(0).await;
     let both = wait_for("both", opening).await.expect("no panic").expect("opened");
     assert_eq!(server.topology.lookups.load(Ordering::Relaxed), 1);
     drop(stream);
-    server.session().await.open(0).await;
-    assert!(
-        server.topology.lookups.load(Ordering::Relaxed) > 1,
-        "a new session repeats the lookup"
-    );
+    server.stream().await.open(0).await;
+    assert!(server.topology.lookups.load(Ordering::Relaxed) > 1, "a new stream repeats the lookup");
     drop(both);
 }
 
@@ -211,7 +208,7 @@ async fn a_full_window_makes_the_application_wait() {
     let mut server = MockBroker::start().await;
     let client = server.client();
     let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open_with(proto::ProducerOpened { window_bytes: 1_000, ..opened() }).await;
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let first = producer.enqueue(NewMessage::new(vec![b'a'; 900])).await.expect("enqueued");
@@ -247,7 +244,7 @@ async fn partitions_have_a_producer_each_and_keys_keep_their_partition() {
     partitions.lock().expect("no panic").insert("/default/t".into(), parts.clone());
     let client = server.client();
     let opening = tokio::spawn(async move { client.producer("/default/t").name("p").open().await });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     let mut topics = HashMap::new();
     while topics.len() < 3 {
         let open = stream.open(0).await;
@@ -284,7 +281,7 @@ async fn the_requested_schema_is_set_on_every_message() {
         let schema = danube_sdk::SchemaChoice::version("orders", 4);
         client.producer("/default/t").schema(schema).open().await
     });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     let with_schema =
         proto::ProducerOpened { schema_id: Some(8), schema_version: Some(4), ..opened() };
     let requested = stream.open_with(with_schema).await.schema.expect("a reference");
@@ -308,7 +305,7 @@ async fn a_refused_open_returns_the_brokers_reason() {
     ] {
         let client = server.client();
         let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
-        let mut stream = server.session().await;
+        let mut stream = server.stream().await;
         let open = stream.next_open_request().await;
         stream.refuse(open.producer, 0, 0, refusal, "no such thing").await;
         let refused =
@@ -329,12 +326,12 @@ async fn open_and_send_time_out() {
     // The broker does not respond to the open request.
     let unanswered = tokio::spawn(new_client().expect("a URL").producer("/default/t").open());
     let client = new_client().expect("a URL");
-    let mut silent = server.session().await;
+    let mut silent = server.stream().await;
     silent.next_open_request().await;
 
     // The broker does not respond to the publish.
     let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(0).await;
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let timeout_error =
@@ -374,7 +371,7 @@ async fn unresponsive_topics_do_not_block_others() {
         }
         producers
     });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     for _ in 0..21 {
         stream.open(0).await;
     }

@@ -1,16 +1,16 @@
 //! Tests of resending after refusals, broker crashes, topic moves and fencing.
 
-use crate::server::{MockBroker, MockSession, payloads, wait_for};
+use crate::server::{MockBroker, MockStream, payloads, wait_for};
 use danube_sdk::{Error, FaultKind, NewMessage, Producer, Receipt};
 use danube_wire::proto::stream::Refusal;
 
-/// Opens a producer with batches of two, and returns it with the mock broker's side of its session.
-async fn attached(server: &mut MockBroker) -> (Producer, MockSession) {
+/// Opens a producer with batches of two, and returns it with the mock broker's side of its stream.
+async fn attached(server: &mut MockBroker) -> (Producer, MockStream) {
     let client = server.client();
     let opening = tokio::spawn(async move {
         client.producer("/default/t").name("p").batch_messages(2).open().await
     });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(0).await;
     (wait_for("the producer", opening).await.expect("no panic").expect("opened"), stream)
 }
@@ -35,7 +35,7 @@ async fn unacknowledged_batches_are_resent_unchanged_after_a_reconnect() {
     drop(stream);
 
     // The broker stored the second batch, but its ack was lost.
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     let open = stream.open(4).await;
     assert_eq!(open.producer_name, "p");
     for expected in &batches[1..] {
@@ -63,7 +63,7 @@ async fn unacknowledged_messages_are_resent_after_a_broker_restart() {
     drop((stream, server));
 
     let mut server = MockBroker::start_at(&address).await;
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(0).await;
     let batch = stream.batch().await;
     assert_eq!((batch.first_sequence, payloads(&batch)), (1, ["m0", "m1"].map(Into::into).into()));
@@ -141,7 +141,7 @@ async fn a_fenced_producer_fails_permanently() {
     }
     let fenced = producer.send("m", None).await.expect_err("fenced");
     assert!(fenced.to_string().contains("opened by another stream"), "{fenced}");
-    // The producer does not reopen, so the unused session ends.
+    // The producer does not reopen, so the unused stream ends.
     stream.end().await;
     assert!(stream.received.rest.open_producers.is_empty());
 }
@@ -157,7 +157,7 @@ async fn a_topic_that_moved_is_followed() {
     moved_topics.lock().expect("no panic").insert("/default/t".into(), other.url.clone());
     stream.refuse(batch.producer, 1, 2, Refusal::Moved, "it is at another broker").await;
 
-    let mut stream = other.session().await;
+    let mut stream = other.stream().await;
     stream.open(0).await;
     let resent = stream.batch().await;
     assert_eq!(payloads(&resent), payloads(&batch));
@@ -176,7 +176,7 @@ async fn a_sequence_gap_reopens_the_producer() {
     let batch = stream.batch().await;
     stream.refuse(batch.producer, 1, 2, Refusal::OutOfOrder, "numbers are missing").await;
     // The producer reopens to learn the last stored sequence number.
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(6).await;
     let resent = stream.batch().await;
     // The broker reports sequence 6 as stored, so the batch keeps its numbers and the ack supplies
@@ -197,7 +197,7 @@ async fn a_deleted_topic_fails_pending_messages() {
     let receipts = publish(&producer, 0..2).await;
     stream.batch().await;
     drop(stream);
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     let open = stream.next_open_request().await;
     stream.refuse(open.producer, 0, 0, Refusal::NotFound, "the topic was deleted").await;
     for receipt in receipts {

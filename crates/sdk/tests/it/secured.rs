@@ -14,19 +14,19 @@ fn rotating_token(
 }
 
 #[tokio::test]
-async fn an_expired_session_reconnects_with_the_new_token() {
+async fn an_expired_stream_reconnects_with_the_new_token() {
     let mut server = MockBroker::secured("first").await;
     let (current_token, read) = rotating_token("first");
     let client = server.builder().token_from(read).build().expect("a URL");
     let opening = tokio::spawn(async move { client.producer("/default/t").name("p").open().await });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(0).await;
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
 
     "second".clone_into(&mut server.topology.token.lock().expect("no panic"));
     "second".clone_into(&mut current_token.lock().expect("no panic"));
     stream.fail(tonic::Status::unavailable("the token has expired")).await;
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.open(0).await;
     let sending = tokio::spawn(async move { (producer.send("m", None).await, producer) });
     let batch = stream.batch().await;

@@ -1,4 +1,4 @@
-//! A mock broker that hands each session to the test, which scripts its responses. Every wait has a
+//! A mock broker that hands each stream to the test, which scripts its responses. Every wait has a
 //! timeout that names the expected event.
 
 use compatible::discovery_server::{Discovery, DiscoveryServer};
@@ -7,7 +7,7 @@ use danube_wire::proto::danube as compatible;
 use danube_wire::proto::stream as proto;
 use danube_wire::record::Record;
 use danube_wire::stream::{
-    Batch, BrokerFrame, ClientFrame, ClientFrames, Delivered, Deliveries, SessionServer,
+    Batch, BrokerFrame, ClientFrame, ClientFrames, Delivered, Deliveries, NativeStreamServer,
     StreamHandler,
 };
 use prost::Message as _;
@@ -26,7 +26,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
-/// Capacity of the channels for new sessions and for outgoing frames.
+/// Capacity of the channels for new streams and for outgoing frames.
 const CHANNEL_CAPACITY_MAX: usize = 64;
 /// Time after which an expected event fails the test.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -67,7 +67,7 @@ pub struct MockBroker {
     pub url: String,
     ca: Option<String>,
     pub topology: Topology,
-    sessions: mpsc::Receiver<MockSession>,
+    streams: mpsc::Receiver<MockStream>,
     runtime: Option<Runtime>,
 }
 
@@ -89,8 +89,8 @@ pub struct Topology {
     pub lookups: Arc<AtomicU32>,
     /// If set, the next lookup sends a handle here, and is answered only once that is dropped.
     held_lookup: Arc<Mutex<Option<oneshot::Sender<HeldLookup>>>>,
-    /// The response headers of a session. Without any, the mock is a broker of an earlier release.
-    pub session_metadata: Arc<Mutex<MetadataMap>>,
+    /// The response headers of a stream. Without any, the mock is a broker of an earlier release.
+    pub stream_metadata: Arc<Mutex<MetadataMap>>,
     pub partition_lookups: Arc<AtomicU32>,
     /// Partition names for each partitioned topic.
     pub partitions: Arc<Mutex<HashMap<String, Vec<String>>>>,
@@ -127,7 +127,7 @@ impl MockBroker {
             .enable_all()
             .build()
             .expect("a runtime");
-        let (sessions_tx, sessions) = mpsc::channel(CHANNEL_CAPACITY_MAX);
+        let (streams_tx, streams) = mpsc::channel(CHANNEL_CAPACITY_MAX);
         let address = address.to_owned();
         let bound = runtime.spawn(async move {
             loop {
@@ -150,8 +150,8 @@ impl MockBroker {
             serving = serving.tls_config(tls).expect("a certificate");
         }
         let serving = serving
-            .add_service(SessionServer::new(
-                MockSessionService(sessions_tx, topology.clone()),
+            .add_service(NativeStreamServer::new(
+                MockStreamService(streams_tx, topology.clone()),
                 1 << 20,
             ))
             .add_service(SchemasServer::new(MockRegistry(topology.clone())))
@@ -159,7 +159,7 @@ impl MockBroker {
             .serve_with_incoming(TcpListenerStream::new(listener));
         runtime.spawn(serving);
         let ca = identity.map(|(certificate, _)| certificate);
-        MockBroker { url, ca, topology, sessions, runtime: Some(runtime) }
+        MockBroker { url, ca, topology, streams, runtime: Some(runtime) }
     }
 
     /// Returns the address without the `http://` prefix.
@@ -189,14 +189,14 @@ impl MockBroker {
         async { wait_for("a lookup", arrived).await.expect("the server runs") }
     }
 
-    /// Waits for the next session on which a client sends a request. A client whose lookups take
-    /// longer than a second closes its first session unused, and opens another.
-    pub async fn session(&mut self) -> MockSession {
+    /// Waits for the next stream on which a client sends a request. A client whose lookups take
+    /// longer than a second closes its first stream unused, and opens another.
+    pub async fn stream(&mut self) -> MockStream {
         loop {
-            let mut session =
-                wait_for("a session", self.sessions.recv()).await.expect("the server runs");
-            if session.receive_frame().await {
-                return session;
+            let mut stream =
+                wait_for("a stream", self.streams.recv()).await.expect("the server runs");
+            if stream.receive_frame().await {
+                return stream;
             }
         }
     }
@@ -224,13 +224,13 @@ impl Drop for MockBroker {
 }
 
 #[derive(Clone)]
-struct MockSessionService(mpsc::Sender<MockSession>, Topology);
+struct MockStreamService(mpsc::Sender<MockStream>, Topology);
 
-impl StreamHandler for MockSessionService {
+impl StreamHandler for MockStreamService {
     type Frames = ReceiverStream<Result<BrokerFrame, Status>>;
 
-    fn session_metadata(&self) -> MetadataMap {
-        self.1.session_metadata.lock().expect("no panic").clone()
+    fn stream_metadata(&self) -> MetadataMap {
+        self.1.stream_metadata.lock().expect("no panic").clone()
     }
 
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status> {
@@ -241,9 +241,9 @@ impl StreamHandler for MockSessionService {
         }
         let (responses, outgoing) = mpsc::channel(CHANNEL_CAPACITY_MAX);
         let incoming = Mutex::new(incoming);
-        let session = MockSession { incoming, responses, received: ClientFrame::default() };
-        // If the test has ended, the session is dropped and its client sees the stream end.
-        let _ = self.0.try_send(session);
+        let stream = MockStream { incoming, responses, received: ClientFrame::default() };
+        // If the test has ended, the stream is dropped and its client sees it end.
+        let _ = self.0.try_send(stream);
         Ok(ReceiverStream::new(outgoing))
     }
 }
@@ -322,9 +322,9 @@ impl Schemas for MockRegistry {
     }
 }
 
-/// The broker's side of one session. Dropping it ends the session.
-pub struct MockSession {
-    /// The stream of frames from the client. The mutex makes the session `Sync`, so that test tasks
+/// The broker's side of one stream. Dropping it ends the stream.
+pub struct MockStream {
+    /// The frames from the client. The mutex makes the stream `Sync`, so that test tasks
     /// can share a reference to it.
     incoming: Mutex<ClientFrames>,
     responses: mpsc::Sender<Result<BrokerFrame, Status>>,
@@ -339,7 +339,7 @@ pub struct SubscribeRequests {
     pub credit: proto::Credit,
 }
 
-impl MockSession {
+impl MockStream {
     /// Receives the next frame into `received`. Returns false if the stream has ended.
     pub async fn receive_frame(&mut self) -> bool {
         let frame = wait_for("a frame", self.incoming.get_mut().expect("no panic").next())
@@ -363,12 +363,12 @@ impl MockSession {
     /// there is one.
     pub async fn next<T>(&mut self, select: impl Fn(&mut ClientFrame) -> &mut Vec<T>) -> T {
         while select(&mut self.received).is_empty() {
-            assert!(self.receive_frame().await, "the session ended before the expected request");
+            assert!(self.receive_frame().await, "the stream ended before the expected request");
         }
         select(&mut self.received).remove(0)
     }
 
-    /// Waits until the client ends the session.
+    /// Waits until the client ends the stream.
     pub async fn end(&mut self) {
         while self.receive_frame().await {}
     }
@@ -377,7 +377,7 @@ impl MockSession {
         self.send(BrokerFrame { rest, ..BrokerFrame::default() }).await;
     }
 
-    /// Ends the session with an error status.
+    /// Ends the stream with an error status.
     pub async fn fail(self, why: Status) {
         self.responses.send(Err(why)).await.expect("the client listens");
     }

@@ -168,7 +168,7 @@ async fn an_ack_timeout_causes_a_reconnect() {
     let client = server.builder().call_timeout(EXPIRING_CALL_TIMEOUT).build().expect("a URL");
     let subscribing =
         tokio::spawn(async move { client.consumer("/default/t", "s").subscribe().await });
-    let mut stream = server.session().await;
+    let mut stream = server.stream().await;
     stream.join().await;
     let consumer =
         wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
@@ -176,7 +176,7 @@ async fn an_ack_timeout_causes_a_reconnect() {
     let messages = receive(&consumer, 1).await;
     let lost = wait_for("the response", consumer.ack(&messages[0])).await.expect_err("times out");
     assert!(matches!(lost, Error::LeaseLost { .. }), "{lost}");
-    server.session().await.join().await;
+    server.stream().await.join().await;
 }
 
 #[tokio::test]

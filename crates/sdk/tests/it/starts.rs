@@ -1,6 +1,6 @@
 //! Tests of start reports, confirmed starts, recalls and repeated deliveries.
 
-use crate::server::{FrozenClock, MockBroker, MockSession, delivered, wait_for};
+use crate::server::{FrozenClock, MockBroker, MockStream, delivered, wait_for};
 use danube_sdk::{Consumer, Message};
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::Deliveries;
@@ -19,7 +19,7 @@ fn range(first: u64, count: u32) -> proto::Range {
 /// A consumer of a mock broker that knows starts.
 struct Scene {
     consumer: Arc<Consumer>,
-    session: MockSession,
+    stream: MockStream,
     warnings: mpsc::Receiver<String>,
     _broker: MockBroker,
 }
@@ -35,17 +35,17 @@ impl Scene {
         let client = broker.builder().on_warning(move |text| drop(warn.try_send(text.to_owned())));
         let builder = client.build().expect("a URL").consumer("/default/t", "s").keep_type();
         let subscribing = tokio::spawn(builder.ack_linger(Duration::from_secs(3_600)).subscribe());
-        let mut session = broker.session().await;
-        let open = session.next_subscribe().await.open;
+        let mut stream = broker.stream().await;
+        let open = stream.next_subscribe().await.open;
         assert!(open.reports_starts);
         let consumer = open.consumer;
         let topic = "/default/t".to_owned();
         let joined =
             proto::Joined { consumer, queue: 1, topic, knows_starts, ..Default::default() };
-        session.respond(proto::BrokerFrame { joined: vec![joined], ..Default::default() }).await;
+        stream.respond(proto::BrokerFrame { joined: vec![joined], ..Default::default() }).await;
         let subscribed = wait_for("the consumer", subscribing).await.expect("no panic");
         let consumer = subscribed.expect("subscribed");
-        Scene { consumer: Arc::new(consumer), session, warnings, _broker: broker }
+        Scene { consumer: Arc::new(consumer), stream, warnings, _broker: broker }
     }
 
     async fn next(&self) -> Message {
@@ -60,36 +60,36 @@ impl Scene {
     async fn deliver_suspects(&self, offsets: std::ops::Range<u64>) {
         let mut messages: Vec<_> = offsets.map(|offset| delivered(offset, 1)).collect();
         messages.iter_mut().for_each(|message| message.terms.awaits_start = true);
-        self.session.deliver(Deliveries { queue: 1, epoch: 1, lease_ms: LEASE_MS, messages }).await;
+        self.stream.deliver(Deliveries { queue: 1, epoch: 1, lease_ms: LEASE_MS, messages }).await;
     }
 
     /// Waits until the client has handled all that the broker has sent.
     async fn synchronize(&mut self) {
         let warnings = vec![proto::QueueWarning { queue: 1, text: "here".into() }];
-        self.session.respond(proto::BrokerFrame { warnings, ..Default::default() }).await;
+        self.stream.respond(proto::BrokerFrame { warnings, ..Default::default() }).await;
         assert_eq!(wait_for("the warning", self.warnings.recv()).await.as_deref(), Some("here"));
     }
 
     async fn answer(&self, settle: &proto::Settle, response: proto::Settled) {
-        self.session.settled(proto::Settled { queue: 1, id: settle.id, ..response }).await;
+        self.stream.settled(proto::Settled { queue: 1, id: settle.id, ..response }).await;
     }
 }
 
 #[tokio::test]
 async fn only_unsettled_messages_are_reported_and_at_the_latest_by_a_timer() {
     let mut scene = Scene::start().await;
-    scene.session.deliver_all(0..9, LEASE_MS).await;
+    scene.stream.deliver_all(0..9, LEASE_MS).await;
     scene.synchronize().await;
     let clock = FrozenClock::start();
     let messages = scene.consumer.next_batch(5, Duration::from_secs(1)).await.expect("received");
     drop(scene.consumer.ack_all(&messages[..2]));
     drop(scene.consumer.nack(&messages[3], Duration::ZERO, "no"));
-    let settle = scene.session.next_settlement().await;
+    let settle = scene.stream.next_settlement().await;
     assert_eq!(settle.starts, [range(2, 1), range(4, 1)]);
-    scene.session.settled_all(&settle).await;
+    scene.stream.settled_all(&settle).await;
     drop(clock);
     scene.next().await;
-    assert_eq!(scene.session.next_settlement().await.starts, [range(5, 1)]);
+    assert_eq!(scene.stream.next_settlement().await.starts, [range(5, 1)]);
 }
 
 #[tokio::test]
@@ -97,20 +97,20 @@ async fn a_suspect_waits_for_its_confirmation_and_is_never_started_ahead() {
     let mut scene = Scene::start().await;
     scene.deliver_suspects(0..3).await;
     let asking = scene.ask();
-    let settle = scene.session.next_settlement().await;
+    let settle = scene.stream.next_settlement().await;
     assert_eq!(settle.starts, [range(0, 1)]);
     scene.answer(&settle, proto::Settled { failure: "full".into(), ..Default::default() }).await;
-    let settle = scene.session.next_settlement().await;
+    let settle = scene.stream.next_settlement().await;
     assert_eq!(settle.starts, [range(0, 1)], "a failed start is repeated");
     scene.answer(&settle, proto::Settled { stale: vec![range(0, 1)], ..Default::default() }).await;
-    let settle = scene.session.next_settlement().await;
+    let settle = scene.stream.next_settlement().await;
     assert_eq!(settle.starts, [range(1, 1)], "a stale one is dropped");
     assert!(!asking.is_finished());
-    scene.session.settled_all(&settle).await;
+    scene.stream.settled_all(&settle).await;
     assert_eq!(wait_for("the message", asking).await.unwrap(), 1);
     let recalls = vec![proto::Recall { queue: 1 }];
-    scene.session.respond(proto::BrokerFrame { recalls, ..Default::default() }).await;
-    let settle = scene.session.next_settlement().await;
+    scene.stream.respond(proto::BrokerFrame { recalls, ..Default::default() }).await;
+    let settle = scene.stream.next_settlement().await;
     assert_eq!(settle.starts, []);
     assert_eq!(settle.extensions, [proto::Extension { range: Some(range(2, 1)), by_ms: 0 }]);
     assert!(scene.consumer.next().now_or_never().is_none());
@@ -122,7 +122,7 @@ async fn a_batch_of_suspects_is_confirmed_by_one_request() {
     scene.deliver_suspects(0..9).await;
     let consumer = Arc::clone(&scene.consumer);
     let asking = tokio::spawn(async move { consumer.next_batch(4, Duration::MAX).await });
-    let settle = scene.session.next_settlement().await;
+    let settle = scene.stream.next_settlement().await;
     assert_eq!(settle.starts, [range(0, 4)]);
     scene.answer(&settle, proto::Settled { stale: vec![range(1, 1)], ..Default::default() }).await;
     let batch = wait_for("the batch", asking).await.unwrap().expect("received");
@@ -133,7 +133,7 @@ async fn a_batch_of_suspects_is_confirmed_by_one_request() {
 async fn a_repeated_delivery_replaces_the_buffered_copy() {
     let mut scene = Scene::start().await;
     for offsets in [0..4, 0..2, 2..3, 4..5] {
-        scene.session.deliver_all(offsets, LEASE_MS).await;
+        scene.stream.deliver_all(offsets, LEASE_MS).await;
     }
     scene.synchronize().await;
     let batch = scene.consumer.next_batch(99, Duration::MAX).await.expect("received");
@@ -143,14 +143,14 @@ async fn a_repeated_delivery_replaces_the_buffered_copy() {
 #[tokio::test]
 async fn a_message_whose_lease_may_have_ended_needs_a_confirmation() {
     let mut scene = Scene::start().await;
-    scene.session.deliver_all(0..1, 1).await;
+    scene.stream.deliver_all(0..1, 1).await;
     scene.synchronize().await;
     tokio::time::sleep(Duration::from_millis(2)).await;
     assert!(scene.consumer.next().now_or_never().is_none());
     let asking = scene.ask();
     loop {
-        let settle = scene.session.next_settlement().await;
-        scene.session.settled_all(&settle).await;
+        let settle = scene.stream.next_settlement().await;
+        scene.stream.settled_all(&settle).await;
         if !settle.starts.is_empty() {
             break;
         }
@@ -161,9 +161,9 @@ async fn a_message_whose_lease_may_have_ended_needs_a_confirmation() {
 #[tokio::test]
 async fn an_extension_returns_its_own_duration_and_not_that_of_the_start() {
     let mut scene = Scene::start().await;
-    scene.session.deliver_all(0..1, LEASE_MS).await;
+    scene.stream.deliver_all(0..1, LEASE_MS).await;
     let extension = scene.consumer.extend(&scene.next().await, Duration::from_secs(7));
-    let settle = scene.session.next_settlement().await;
+    let settle = scene.stream.next_settlement().await;
     let granted = |by_ms| proto::Extension { range: Some(range(0, 1)), by_ms };
     let extended = vec![granted(LEASE_MS), granted(7_000)];
     scene.answer(&settle, proto::Settled { extended, ..Default::default() }).await;
@@ -174,8 +174,8 @@ async fn an_extension_returns_its_own_duration_and_not_that_of_the_start() {
 async fn an_older_broker_gets_no_starts_and_cannot_keep_the_type() {
     let mut scene = Scene::with_broker_that_knows_starts(false).await;
     assert!(scene.warnings.try_recv().expect("a warning").contains("too old to keep the type"));
-    scene.session.deliver_all(0..2, LEASE_MS).await;
+    scene.stream.deliver_all(0..2, LEASE_MS).await;
     scene.next().await;
     drop(scene.consumer.nack(&scene.next().await, Duration::ZERO, "no"));
-    assert_eq!(scene.session.next_settlement().await.starts, []);
+    assert_eq!(scene.stream.next_settlement().await.starts, []);
 }

@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 /// The state of forwarding at its last measurement.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct EdgeGauges {
-    /// 1 while a session with the cluster is open.
+    /// 1 while a stream to the cluster is open.
     pub connected: u64,
     /// 1 while the status has an error.
     pub failing: u64,

@@ -48,7 +48,7 @@ impl OwnershipCheck {
     /// Returns whether this broker certainly owns the topic. If not, `cx` is woken at the next
     /// renewal of the broker's lease.
     ///
-    /// This method never wakes `cx` itself, because a client session calls it while holding the
+    /// This method never wakes `cx` itself, because a client's stream calls it while holding the
     /// lock of its waker.
     pub(crate) fn is_confirmed(&mut self, cx: &mut Context<'_>) -> bool {
         self.renewed = None;

@@ -1,4 +1,4 @@
-//! The frames that a broker sends on a native session. Deliveries are written from stored bytes;
+//! The frames that a broker sends on a native stream. Deliveries are written from stored bytes;
 //! all other fields are encoded by prost.
 
 use crate::proto::stream as proto;
@@ -38,7 +38,7 @@ pub struct BrokerFrame {
 /// A `danube.stream.v1.Deliveries`: the messages that one frame delivers from one queue.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Deliveries {
-    /// The id of the queue (one subscription on one partition) within the session.
+    /// The id of the queue (one subscription on one partition) within the stream.
     pub queue: u32,
     /// A counter that changes when the subscription's cursor is moved by a seek. Acks and nacks
     /// must include it, so that stale ones can be rejected.

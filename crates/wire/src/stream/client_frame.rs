@@ -1,4 +1,4 @@
-//! The frames that a client sends on a native session. The messages of a batch stay encoded in one
+//! The frames that a client sends on a native stream. The messages of a batch stay encoded in one
 //! buffer; all other fields are handled by prost.
 
 use super::Message;
@@ -32,7 +32,7 @@ pub struct ClientFrame {
 /// A `danube.stream.v1.Batch`: consecutive messages from one producer.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Batch {
-    /// The id of the producer within the session.
+    /// The id of the producer within the stream.
     pub producer: u32,
     /// Sequence number of the first message.
     pub first_sequence: u64,

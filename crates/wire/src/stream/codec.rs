@@ -1,4 +1,4 @@
-//! The tonic codec for broker frames. A frame that cannot be decoded ends the session with a status
+//! The tonic codec for broker frames. A frame that cannot be decoded ends the stream with a status
 //! that gives the problem and its position.
 
 use super::BrokerFrame;
@@ -7,8 +7,8 @@ use bytes::Buf;
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Initial size of a session's buffer, in bytes. It is small because there can be many idle
-/// sessions.
+/// Initial size of a stream's buffer, in bytes. It is small because there can be many idle
+/// streams.
 pub(super) const BUFFER_LEN: usize = 8 * 1024;
 /// Number of encoded bytes after which the buffer is flushed to the connection, even if more frames
 /// are ready.

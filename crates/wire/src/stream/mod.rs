@@ -14,12 +14,14 @@ mod client_frame;
 mod codec;
 mod consume;
 mod message;
-mod session;
 #[cfg(test)]
 mod tests;
+mod transport;
 
 pub use broker_frame::{BrokerFrame, Delivered, Deliveries};
 pub use client_frame::{Batch, ClientFrame, EncodedMessages};
 pub use consume::ConsumeResponse;
 pub use message::Message;
-pub use session::{ClientFrames, ConsumeRequests, SessionServer, StreamHandler, encode, open};
+pub use transport::{
+    ClientFrames, ConsumeRequests, NativeStreamServer, StreamHandler, encode, open,
+};

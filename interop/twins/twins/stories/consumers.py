@@ -25,7 +25,7 @@ def some(messages: list[Any]) -> list[Any]:
     return messages
 
 
-def session(side: Side, subscription: Subscription, count: int) -> list[Any]:
+def native_stream(side: Side, subscription: Subscription, count: int) -> list[Any]:
     messages: list[Any] = []
     with side.deployment.owner_of(subscription.topic).stream("Stream/Session") as stream:
         stream.send(
@@ -119,4 +119,6 @@ def upstream(side: Side, subscription: Subscription, count: int) -> list[Any]:
     return messages
 
 
-CONSUMERS = {each.__name__: each for each in [session, consume_stream, attached_over_http, attached_over_grpc, pull_over_grpc]}
+CONSUMERS = {
+    each.__name__: each for each in [native_stream, consume_stream, attached_over_http, attached_over_grpc, pull_over_grpc]
+}

@@ -112,7 +112,7 @@ class Ledgers(AdministeredStory):
         task, subscription = self.pick((each["id"], each["subscription"]) for each in blocked)
         self.tool("retry_task", task=task, subscription=subscription)
 
-    @operation(2, "loop", "worker", "session", "pull")
+    @operation(2, "loop", "worker", "stream", "pull")
     def consume_new_ledger(self, way: str) -> None:
         """Takes the first messages of an ordered subscription of its own, whose type the consumer keeps."""
         if any(pause["subscription"] is None for pause in self.pauses):
@@ -121,7 +121,7 @@ class Ledgers(AdministeredStory):
         self.configure(subscription, type=subscription.type, ordered=True)
         count = self.one_of(1, 3)
         self.post(f"/topics{self.topic}:batch", messages=[self.new_message() for _ in range(count + 1)])
-        consume = {"loop": attach_as_loop, "worker": attach_as_worker, "session": report_starts, "pull": pull_with_type}[way]
+        consume = {"loop": attach_as_loop, "worker": attach_as_worker, "stream": report_starts, "pull": pull_with_type}[way]
         self.write(f"consume {count} from {subscription}: {way}", lambda side: consume(side, subscription, count), self.topic)
         self.get(f"/topics{self.topic}:depth?subscription={subscription.name}")
         self.tool("unsubscribe", **subscription.arguments, confirm=True)

@@ -20,7 +20,7 @@ from .registry import SCHEMA_REFRESH_S, Lookup, Registry
 
 # Topics for which producers stay open.
 OPENED_MAX = 1_024
-# No topic takes more bytes, and many more would end the session for all its users.
+# No topic takes more bytes, and many more would end the stream for all its users.
 MESSAGE_LEN_MAX = 4 << 20
 
 

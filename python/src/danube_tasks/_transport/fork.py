@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 
 from .._values.escaping import escape_lines, format_traceback
 
-# The files and sockets that a forked child must not keep. Its copy of a socket would keep a dead parent's session open, or wake
+# The files and sockets that a forked child must not keep. Its copy of a socket would keep a dead parent's stream open, or wake
 # the parent.
 private_files: set[Any] = set()
 

@@ -245,7 +245,7 @@ class Connection(asyncio.BufferedProtocol):
             self.close(f"HTTP/2 error: {error}")
 
     def _receive_data(self, number: int, data: bytes) -> bool:
-        """Takes a DATA frame of a session past `h2`, which then does not count it either. Returns False for any other."""
+        """Takes a DATA frame of a native stream past `h2`, which then does not count it either. Returns False for any other."""
         stream = self.streams.get(number)
         if stream is None or stream.is_unary or not stream.headers:
             return False
@@ -426,7 +426,7 @@ class Channel:
         raise Foreign(f"broker at {self._url}: {answer}; if that lasts, check the address")
 
     async def greet(self, metadata: list[tuple[str, str]]) -> dict[bytes, bytes]:
-        """Probes the server by opening and cancelling a session. Returns the response headers, even of a proxy's HTTP 413."""
+        """Probes the server by opening and cancelling a native stream. Returns the response headers, even of a proxy's HTTP 413."""
         try:
             async with asyncio.timeout(PROBE_S):
                 stream = await self.open(SESSION, metadata)

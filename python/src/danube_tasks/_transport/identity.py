@@ -12,7 +12,7 @@ INSTANCE = secrets.token_hex(4)
 
 
 def process_header() -> tuple[str, str]:
-    """Returns the request header. It is built for each session, because a forked child has another process id."""
+    """Returns the request header. It is built for each stream, because a forked child has another process id."""
     host = re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname())
     library = f"library=danube-tasks-python; version={VERSION}"
     return "x-danube-process", f"host={host}; pid={os.getpid()}; instance={INSTANCE}; {library}"

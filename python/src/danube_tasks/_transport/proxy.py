@@ -14,7 +14,7 @@ _VALID_S = 30.0
 _NGINX_DEFAULT_LEN = 1 << 20
 _UNLIMITED_LEN = 1 << 40
 _PRECISION_LEN = 1 << 10
-# The bytes that a new session may have to send before its first message.
+# The bytes that a new stream may have to send before its first message.
 _OPENING_LEN = 16 << 10
 
 
@@ -36,7 +36,7 @@ def proxy_name(headers: Mapping[bytes, bytes]) -> str:
 
 
 class BodyLimit:
-    """The number of bytes that a proxy accepts in one request. A whole session is one request."""
+    """The number of bytes that a proxy accepts in one request. A whole stream is one request."""
 
     def __init__(self) -> None:
         self.size: float = math.inf

@@ -1,7 +1,7 @@
-"""Carries the frames of a session, within what a reverse proxy allows.
+"""Carries the frames of a native stream, within what a reverse proxy allows.
 
 A proxy may limit the size of a request, and cuts a longer one without saying why. So the stream is ended just before that:
-the broker then answers all that was sent, and the rest is repeated in the next session.
+the broker then answers all that was sent, and the rest is repeated in the next stream.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ HEARTBEAT_S = 15.0
 DRAIN_S = 5.0
 # How long a stream that has reached the proxy's size limit stays open for the `before_end` callbacks, in seconds.
 HANDOVER_S = 5.0
-# A session probes the proxy's request size limit only if it sends more than this many bytes.
+# A stream probes the proxy's request size limit only if it sends more than this many bytes.
 _UNMEASURED_LEN = 16 << 10
 _LAST_FRAME_LEN = 1 << 10
 # The heartbeat closes producer 0, which never exists. Every release of the broker confirms that, and does nothing else.
@@ -29,7 +29,7 @@ _HEARTBEAT: bytes = ClientFrame(close_producers=[{"producer": 0}]).SerializeToSt
 
 
 class SessionStream:
-    """The gRPC stream of one session. `ended` resolves to the session's error, or to None."""
+    """The gRPC stream of one `Session`. `ended` resolves to its error, or to None."""
 
     def __init__(self, channel: Channel, stream: Stream, metadata: list[tuple[str, str]]) -> None:
         self.call, self.limit = stream, channel.body_limit
@@ -90,7 +90,7 @@ class SessionStream:
     def _end(self, error: DanubeError | None) -> None:
         self._timer.cancel()
         if error:
-            # The proxy may have cut the session because its size limit has changed, so the limit is measured again.
+            # The proxy may have cut the stream because its size limit has changed, so the limit is measured again.
             self.limit.expire()
         if isinstance(error, Doubtful):
             spawn(self._verify(error))

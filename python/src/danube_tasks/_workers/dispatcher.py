@@ -112,7 +112,7 @@ class Dispatcher:
 
 
 class CreditAccount:
-    """Lets the scheduler manage the flow-control credit of one worker's consumer in one broker session."""
+    """Lets the scheduler manage the flow-control credit of one worker's consumer on the stream to one broker."""
 
     def __init__(self, dispatcher: Dispatcher, member: Member, session: Session, consumer: int) -> None:
         self._dispatcher, self.session, self.consumer = dispatcher, session, consumer

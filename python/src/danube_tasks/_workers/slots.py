@@ -1,6 +1,6 @@
 """Distributes free task slots among brokers as credit (docs/protocol.md, "Sharing slots").
 
-A *place* is one worker's consumer in one session. A *demand* is a broker's notice that it has a task for a consumer without
+A *place* is one worker's consumer on one stream. A *demand* is a broker's notice that it has a task for a consumer without
 credit. This module does no I/O and reads no clock.
 
 Invariant: while all brokers of a set of slots can withdraw credit, a grant never lets running tasks and credit exceed the slots.
@@ -73,7 +73,7 @@ class Member:
 
 @dataclass(slots=True, eq=False)
 class Place:
-    """A worker's consumer on one broker session, with its flow-control credit."""
+    """A worker's consumer on the stream to one broker, with its flow-control credit."""
 
     member: Member
     can_withdraw: bool

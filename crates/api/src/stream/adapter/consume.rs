@@ -1,7 +1,7 @@
-//! `Stream/Consume`: a session with one consumer that joins one topic.
+//! `Stream/Consume`: a native stream with one consumer that joins one topic.
 
-use super::{Call, Responses, Session, send, send_frame, spawn};
-use crate::stream::deps::SessionDeps;
+use super::{Call, NativeStream, Responses, send, send_frame, spawn};
+use crate::stream::deps::StreamDeps;
 use crate::stream::frame_memory;
 use crate::stream::refusal::Refused;
 use danube_broker_access::guard::StreamAuthorization;
@@ -18,7 +18,7 @@ use tonic::codegen::BoxStream;
 use tonic::codegen::http::request::Parts;
 use tonic::{Code, Status};
 
-/// The number of the one consumer in its session.
+/// The number of the one consumer in its native stream.
 const CONSUMER: u32 = 1;
 /// Maximum number of settlements that await a response. At the limit the adapter stops reading
 /// requests.
@@ -38,8 +38,8 @@ impl ConsumeEnd {
         ConsumeEnd::Status(Status::invalid_argument(what))
     }
 
-    /// Converts the unexpected end of the underlying session into the end of the `Consume` stream.
-    fn of_session(status: Option<Status>) -> ConsumeEnd {
+    /// Converts the unexpected end of the native stream into the end of the `Consume` call.
+    fn of_native_stream(status: Option<Status>) -> ConsumeEnd {
         match status.unwrap_or_else(|| Status::unavailable("the session ended; subscribe again")) {
             status if status.code() == Code::Unavailable => {
                 ConsumeEnd::Refused(Refused::new(proto::Refusal::Moved, status.message()))
@@ -57,7 +57,7 @@ impl From<Fault> for ConsumeEnd {
 
 /// Serves an authenticated `Consume` call and returns its response stream.
 pub(in crate::stream) fn serve(
-    deps: &Arc<SessionDeps>,
+    deps: &Arc<StreamDeps>,
     auth: StreamAuthorization,
     request: &Parts,
     requests: ConsumeRequests,
@@ -78,28 +78,28 @@ pub(in crate::stream) fn serve(
 
 async fn run(
     call: Call,
-    mut session: Session,
+    mut stream: NativeStream,
     mut requests: ConsumeRequests,
     responses: &Responses<ConsumeResponse>,
 ) -> Result<(), ConsumeEnd> {
     let mut first = tokio::select! {
         first = requests.message() => first.map_err(ConsumeEnd::Status)?.unwrap_or_default(),
-        ended = session.replies.next() => return Err(
-            ConsumeEnd::of_session(ended.and_then(Result::err))
+        ended = stream.replies.next() => return Err(
+            ConsumeEnd::of_native_stream(ended.and_then(Result::err))
         ),
     };
     let subscribe = first.subscribe.take();
     let subscribe = subscribe.ok_or_else(|| {
         ConsumeEnd::protocol_violation("the first request of a Consume stream must set `subscribe`")
     })?;
-    // Reject topic patterns, which a session would accept.
+    // Reject topic patterns, which a native stream would accept.
     TopicName::parse(&subscribe.topic)?;
     if let Some(url) =
         call.client.remote_owner(&call.deps.gateway, &subscribe.topic, Permission::Consume)
     {
-        session = call.open_remote(&url).await.map_err(ConsumeEnd::Refused)?;
+        stream = call.open_remote(&url).await.map_err(ConsumeEnd::Refused)?;
     }
-    let Session { frames, replies } = session;
+    let NativeStream { frames, replies } = stream;
     send(&frames, opening(subscribe)).await;
     let (queue_tx, queue_rx) = oneshot::channel();
     let (ids_tx, ids_rx) = mpsc::channel(SETTLEMENTS_MAX);
@@ -112,7 +112,7 @@ async fn run(
 
 /// Returns the frame that opens the consumer and joins its topic.
 fn opening(subscribe: proto::Subscribe) -> ClientFrame {
-    // Without a start, a session may begin a topic's first subscription at earlier messages.
+    // Without a start, a native stream may begin a topic's first subscription at earlier messages.
     let latest = proto::Position { at: Some(proto::position::At::Latest(true)) };
     let open = proto::OpenConsumer {
         consumer: CONSUMER,
@@ -137,7 +137,7 @@ fn credits(credit: Option<proto::Credit>) -> Vec<proto::Credit> {
 }
 
 /// Translates requests, from when the consumer has joined until one has `close`. Settlements are
-/// numbered from 1, so that the session answers each; the client's own ids go to `ids`.
+/// numbered from 1, so that the native stream answers each; the client's own ids go to `ids`.
 async fn forward_requests(
     mut request: proto::ConsumeRequest,
     mut requests: ConsumeRequests,
@@ -183,8 +183,8 @@ async fn forward_requests(
         match requests.message().await.map_err(ConsumeEnd::Status)? {
             Some(next) => request = next,
             None => {
-                // Wait for pending settlements: ending the session now would drop acks that it has
-                // not read.
+                // Wait for pending settlements: ending the native stream now would drop acks that
+                // it has not read.
                 drop(ids.reserve_many(SETTLEMENTS_MAX).await);
                 return Err(ConsumeEnd::Status(Status::cancelled(
                     "the stream ended without `close`",
@@ -194,7 +194,7 @@ async fn forward_requests(
     }
 }
 
-/// Translates the session's replies until the consumer is closed or has left its topic.
+/// Translates the native stream's replies until the consumer is closed or has left its topic.
 async fn forward_replies(
     mut replies: BoxStream<BrokerFrame>,
     queue: oneshot::Sender<u32>,
@@ -205,7 +205,7 @@ async fn forward_replies(
     loop {
         let BrokerFrame { deliveries, mut rest } = match replies.next().await {
             Some(Ok(frame)) => frame,
-            ended => return Err(ConsumeEnd::of_session(ended.and_then(Result::err))),
+            ended => return Err(ConsumeEnd::of_native_stream(ended.and_then(Result::err))),
         };
         if let Some(joined) = rest.joined.pop() {
             queue.take().map(|queue| queue.send(joined.queue));
@@ -241,14 +241,14 @@ async fn respond(responses: &Responses<ConsumeResponse>, rest: proto::ConsumeRes
     send(responses, Ok(ConsumeResponse { deliveries: Vec::new(), rest })).await;
 }
 
-/// Puts settlement responses into request order. A session responds in any order, but a `Consume`
-/// response confirms all requests up to its id.
+/// Puts settlement responses into request order. A native stream responds in any order, but a
+/// `Consume` response confirms all requests up to its id.
 struct ReorderBuffer {
     /// The client's ids of the unanswered settlements, in order.
     ids: mpsc::Receiver<u64>,
-    /// The session's id of the last settlement that was released.
+    /// The native stream's id of the last settlement that was released.
     released: u64,
-    /// Responses that wait for an earlier one, by the session's id.
+    /// Responses that wait for an earlier one, by the native stream's id.
     early: HashMap<u64, proto::Settled>,
 }
 
@@ -257,7 +257,7 @@ impl ReorderBuffer {
         ReorderBuffer { ids, released: 0, early: HashMap::new() }
     }
 
-    /// Buffers the session's settlement responses, and returns those that can now be sent in
+    /// Buffers the native stream's settlement responses, and returns those that can now be sent in
     /// request order.
     fn release(&mut self, settled: Vec<proto::Settled>) -> Vec<proto::Settled> {
         // Id 0 reports deliveries that were revoked, and answers no request.

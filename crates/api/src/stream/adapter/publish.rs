@@ -1,12 +1,12 @@
-//! `Stream/Publish`: the producer half of a session, with one session for each broker that serves a
-//! producer.
+//! `Stream/Publish`: the producer half of a native stream, with one such stream for each broker
+//! that serves a producer.
 
-use super::{Call, Responses, Session, send, send_frame, spawn};
-use crate::stream::deps::SessionDeps;
+use super::{Call, NativeStream, Responses, send, send_frame, spawn};
+use crate::stream::deps::StreamDeps;
 use crate::stream::frame_memory;
 use crate::stream::outbox::refusal;
+use crate::stream::reader::MEMBERS_MAX;
 use crate::stream::refusal::Refused;
-use crate::stream::session::MEMBERS_MAX;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_catalog::access::Permission;
 use danube_wire::proto::stream as proto;
@@ -21,20 +21,20 @@ use tonic::Status;
 use tonic::codegen::BoxStream;
 use tonic::codegen::http::request::Parts;
 
-/// Identifies a session of the stream: the URL of another broker, or `None` for this one.
+/// Identifies a native stream of the call: the URL of another broker, or `None` for this one.
 type Owner = Option<Arc<str>>;
 
 /// Serves an authenticated `Publish` call and returns its response stream.
 pub(in crate::stream) fn serve(
-    deps: &Arc<SessionDeps>,
+    deps: &Arc<StreamDeps>,
     auth: StreamAuthorization,
     request: &Parts,
     requests: ClientFrames,
 ) -> Result<BoxStream<BrokerFrame>, Status> {
     let (call, local) = Call::start(deps, auth, request)?;
     Ok(spawn(|responses| async move {
-        let (sessions, routes, replies) = Default::default();
-        let mut router = PublishRouter { call, responses, sessions, routes, replies };
+        let (streams, routes, replies) = Default::default();
+        let mut router = PublishRouter { call, responses, streams, routes, replies };
         router.add(None, local);
         let ended = router.read(requests).await;
         router.finish().await.and(ended)
@@ -44,16 +44,16 @@ pub(in crate::stream) fn serve(
 struct PublishRouter {
     call: Call,
     responses: Responses<BrokerFrame>,
-    sessions: HashMap<Owner, mpsc::Sender<ClientFrame>>,
+    streams: HashMap<Owner, mpsc::Sender<ClientFrame>>,
     /// The broker of each producer that is not local.
     routes: Arc<Mutex<HashMap<u32, Arc<str>>>>,
-    /// One task for each session, which passes its replies to the client.
+    /// One task for each native stream, which passes its replies to the client.
     replies: JoinSet<Result<(), Status>>,
 }
 
 impl PublishRouter {
-    fn add(&mut self, owner: Owner, Session { frames, mut replies }: Session) {
-        self.sessions.insert(owner, frames);
+    fn add(&mut self, owner: Owner, NativeStream { frames, mut replies }: NativeStream) {
+        self.streams.insert(owner, frames);
         let responses = self.responses.clone();
         let routes = Arc::clone(&self.routes);
         self.replies.spawn(async move {
@@ -67,8 +67,9 @@ impl PublishRouter {
         });
     }
 
-    /// Dispatches requests until the client ends the stream or a session ends. If a session ends,
-    /// the client reconnects and resends its unacknowledged batches, as after a broker restart.
+    /// Dispatches requests until the client ends the call or a native stream ends. In the latter
+    /// case, the client reconnects and resends its unacknowledged batches, as after a broker
+    /// restart.
     async fn read(&mut self, mut requests: ClientFrames) -> Result<(), Status> {
         loop {
             tokio::select! {
@@ -78,18 +79,18 @@ impl PublishRouter {
                 },
                 Some(ended) = self.replies.join_next() => {
                     let status = ended.ok().and_then(Result::err);
-                    return Err(status.unwrap_or_else(session_ended));
+                    return Err(status.unwrap_or_else(stream_ended));
                 }
             }
         }
     }
 
-    /// Ends the sessions and waits until they have answered what is in flight.
+    /// Ends the native streams and waits until they have answered what is in flight.
     async fn finish(mut self) -> Result<(), Status> {
-        self.sessions.clear();
+        self.streams.clear();
         let mut ended = Ok(());
-        while let Some(session) = self.replies.join_next().await {
-            ended = ended.and(session.unwrap_or_else(|_| Err(session_ended())));
+        while let Some(stream) = self.replies.join_next().await {
+            ended = ended.and(stream.unwrap_or_else(|_| Err(stream_ended())));
         }
         ended
     }
@@ -125,13 +126,13 @@ impl PublishRouter {
             frames.entry(owner).or_default().rest.close_producers.push(close);
         }
         for (owner, frame) in frames {
-            send_frame(&self.sessions[&owner], frame).await;
+            send_frame(&self.streams[&owner], frame).await;
         }
         Ok(())
     }
 
-    /// Finds the session for `topic`, and opens it if there is none. A broker in `unreachable` is
-    /// not tried again, so that one request waits for one timeout at most.
+    /// Finds the native stream for `topic`, and opens it if there is none. A broker in
+    /// `unreachable` is not tried again, so that one request waits for one timeout at most.
     async fn route(
         &mut self,
         topic: &str,
@@ -140,14 +141,14 @@ impl PublishRouter {
         let url =
             self.call.client.remote_owner(&self.call.deps.gateway, topic, Permission::Produce);
         let owner: Owner = url.map(Arc::from);
-        if let Some(url) = owner.as_ref().filter(|_| !self.sessions.contains_key(&owner)) {
+        if let Some(url) = owner.as_ref().filter(|_| !self.streams.contains_key(&owner)) {
             if let Some(refused) = unreachable.get(url) {
                 return Err(refused.clone());
             }
-            let session = self.call.open_remote(url).await.inspect_err(|refused| {
+            let stream = self.call.open_remote(url).await.inspect_err(|refused| {
                 unreachable.insert(Arc::clone(url), refused.clone());
             })?;
-            self.add(owner.clone(), session);
+            self.add(owner.clone(), stream);
         }
         Ok(owner)
     }
@@ -166,6 +167,6 @@ impl PublishRouter {
     }
 }
 
-fn session_ended() -> Status {
+fn stream_ended() -> Status {
     Status::unavailable("a session of this stream ended unexpectedly; connect again")
 }

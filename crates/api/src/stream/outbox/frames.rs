@@ -1,7 +1,7 @@
-//! Builds the frames that a session sends, from its responses and from deliveries within credit.
+//! Builds the frames that a stream sends, from its responses and from deliveries within credit.
 
 use super::queues::QueueAttachment;
-use super::{Outbox, OutboxState, SessionError};
+use super::{Outbox, OutboxState, StreamError};
 use danube_broker_access::budget::DeliveryGate;
 use danube_broker_topics::topic::{DeliveryTerms, QueueReader, StreamEndReason};
 use danube_core::scheduler::SendQuota;
@@ -20,7 +20,7 @@ const FRAME_LEN_MAX: u64 = 512;
 /// Size in bytes at which no further delivery is added to a frame.
 const FRAME_BYTES_MAX: u64 = 256 << 10;
 
-/// The writing half of a session: the stream of frames that the broker sends to the client.
+/// The writing half of a stream: the frames that the broker sends to the client.
 pub struct Frames {
     outbox: Arc<Outbox>,
     reading: AbortHandle,
@@ -32,18 +32,18 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// Creates the writing half of a session. Dropping it aborts the task that reads the session's
+    /// Creates the writing half of a stream. Dropping it aborts the task that reads the stream's
     /// requests.
     pub(in crate::stream) fn new(outbox: Arc<Outbox>, reading: AbortHandle) -> Frames {
         let gate = DeliveryGate::new(outbox.account.clone());
         Frames { outbox, reading, gate, has_yielded: false }
     }
 
-    /// Returns the next frame, or the error with which the session has ended.
+    /// Returns the next frame, or the error with which the stream has ended.
     pub(in crate::stream) fn poll_frame(
         &mut self,
         cx: &mut task::Context<'_>,
-    ) -> Poll<Option<Result<BrokerFrame, SessionError>>> {
+    ) -> Poll<Option<Result<BrokerFrame, StreamError>>> {
         self.poll(cx, true)
     }
 
@@ -52,7 +52,7 @@ impl Frames {
     pub(in crate::stream) fn poll_responses(
         &mut self,
         cx: &mut task::Context<'_>,
-    ) -> Poll<Option<Result<BrokerFrame, SessionError>>> {
+    ) -> Poll<Option<Result<BrokerFrame, StreamError>>> {
         self.poll(cx, false)
     }
 
@@ -60,11 +60,11 @@ impl Frames {
         &mut self,
         cx: &mut task::Context<'_>,
         takes_deliveries: bool,
-    ) -> Poll<Option<Result<BrokerFrame, SessionError>>> {
+    ) -> Poll<Option<Result<BrokerFrame, StreamError>>> {
         let mut state = self.outbox.state.lock();
         if let Some(fault) = state.overflow.clone() {
             let is_sent = mem::replace(&mut state.is_end_sent, true);
-            return Poll::Ready((!is_sent).then_some(Err(SessionError::Broker(fault))));
+            return Poll::Ready((!is_sent).then_some(Err(StreamError::Broker(fault))));
         }
         let may_deliver =
             takes_deliveries && (state.queues.is_empty() || self.gate.poll_open(cx).is_ready());
@@ -102,8 +102,8 @@ impl futures::Stream for Frames {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Option<Self::Item>> {
         self.get_mut().poll_frame(cx).map_err(|error| match error {
-            SessionError::Broker(fault) => to_status(&fault),
-            SessionError::Client(status) => status,
+            StreamError::Broker(fault) => to_status(&fault),
+            StreamError::Client(status) => status,
         })
     }
 }

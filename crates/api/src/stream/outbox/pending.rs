@@ -21,7 +21,7 @@ pub(in crate::stream) struct PendingPublish {
 }
 
 impl PendingPublish {
-    /// Counts a batch as pending, for both the session and its producer, until the returned guard
+    /// Counts a batch as pending, for both the stream and its producer, until the returned guard
     /// is dropped.
     pub(in crate::stream) fn register(
         outbox: &Arc<Outbox>,

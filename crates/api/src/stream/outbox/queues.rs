@@ -1,4 +1,4 @@
-//! A session's delivery queues: how they join their topics, become dormant, are reattached and end.
+//! A stream's delivery queues: how they join their topics, become dormant, are reattached and end.
 
 use super::{Outbox, OutboxState};
 use crate::stream::consumers::{ConsumerAttachment, JoinedTopic};
@@ -19,7 +19,7 @@ pub(super) struct DeliveryQueue {
     consumer: u32,
     topic: String,
     pub(super) attachment: QueueAttachment,
-    /// Marks this queue as ready in the session's delivery scheduler.
+    /// Marks this queue as ready in the stream's delivery scheduler.
     pub(super) waker: Waker,
     _member: Permit,
 }
@@ -43,7 +43,7 @@ pub(in crate::stream) struct ReattachRequest {
     pub(in crate::stream) topic: (TopicId, Option<TopicPattern>),
 }
 
-/// Wakes a session when one of its queues has deliveries.
+/// Wakes a stream when one of its queues has deliveries.
 struct QueueWaker {
     outbox: Weak<Outbox>,
     queue: u32,
@@ -92,7 +92,7 @@ impl Outbox {
         });
     }
 
-    /// Returns whether the session has this delivery queue, attached or dormant.
+    /// Returns whether the stream has this delivery queue, attached or dormant.
     pub(in crate::stream) fn has_queue(&self, queue: u32) -> bool {
         self.state.lock().queues.contains_key(&queue)
     }

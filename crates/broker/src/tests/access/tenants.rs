@@ -260,9 +260,9 @@ async fn a_foreign_schema_subject_looks_like_one_that_does_not_exist() {
     let frame = stream::ClientFrame { open_producers: vec![open], ..Default::default() };
     let frames =
         futures::StreamExt::chain(futures::stream::iter([frame]), futures::stream::pending());
-    let session =
+    let opened =
         StreamClient::new(fixture.channel.clone()).session(fixture.request("ann", frames)).await;
-    let response = session.expect("authorized").into_inner().message().await.expect("open");
+    let response = opened.expect("authorized").into_inner().message().await.expect("open");
     assert!(format!("{response:?}").contains("may not use schema subject"), "{response:?}");
 
     let own = view.subject("a-orders").expect("registered").id.0;

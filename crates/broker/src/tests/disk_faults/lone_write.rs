@@ -35,7 +35,7 @@ fn publish(producer: u32, first_sequence: u64) -> ClientFrame {
 }
 
 #[test]
-fn a_stalled_lone_write_blocks_neither_health_checks_nor_its_session() {
+fn a_stalled_lone_write_blocks_neither_health_checks_nor_its_stream() {
     crate::start_serving_thread().expect("starts").block_on(stall_a_lone_write());
 }
 

@@ -160,7 +160,7 @@ async fn without_a_lease_a_broker_delivers_only_where_duplicate_delivery_is_safe
         cluster.nodes[(owner + other) % 3].kill();
     }
     cluster.until("the lease has ended", |cluster| lease_expiries(cluster) > before);
-    // All consumers share one session. Had the others been sent the first message, it would arrive
+    // All consumers share one stream. Had the others been sent the first message, it would arrive
     // before the Shared consumer receives the second.
     for payload in ["first", "second"] {
         producer.send(payload, None).await.expect("publishing continues");

@@ -51,8 +51,8 @@ async fn keep_publishing(node: &Node, topic: &str, payload: &'static str) -> Joi
     })
 }
 
-/// Returns the error with which `node` refuses a new session.
-async fn refusal_of_a_session(node: &Node) -> tonic::Status {
+/// Returns the error with which `node` refuses a new stream.
+async fn refusal_of_a_stream(node: &Node) -> tonic::Status {
     let mut client = StreamClient::new(connect(&node.addresses().broker).await);
     let opening = client.session(futures::stream::pending::<ClientFrame>());
     match within("the refusal", opening).await {
@@ -110,7 +110,7 @@ impl Scene {
         self.publisher = keep_publishing(other, &self.queue, "afterwards").await;
         loop {
             let (task, end) = self.worker.next().await;
-            // The handler of a task from a session that has ended may be gone.
+            // The handler of a task from a stream that has ended may be gone.
             let _ = end.send(Outcome::Done);
             if &task.payload()[..] == b"afterwards" {
                 return;
@@ -157,7 +157,7 @@ async fn a_broker_whose_disk_fails_sends_its_worker_away_and_returns_by_itself()
     block_in_place(|| scene.cluster.ctl("namespaces create other"));
     scene.until_failed_over().await;
     scene.until_the_worker_goes_on().await;
-    let refused = refusal_of_a_session(scene.victim()).await;
+    let refused = refusal_of_a_stream(scene.victim()).await;
     assert_eq!(refused.code(), tonic::Code::Unavailable);
     assert!(refused.message().ends_with("connect to another broker"), "{refused}");
     for asked in [scene.cluster.ctl_target, scene.victim] {
@@ -208,12 +208,12 @@ async fn a_topic_without_copies_moves_off_a_disk_that_has_become_read_only() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_hangs_refuses_sessions_until_it_works_again() {
+async fn a_leader_whose_disk_hangs_refuses_streams_until_it_works_again() {
     let mut scene = Scene::start(1).await;
     scene.set(Fault::DataHangs);
     scene.until_failed_over().await;
     scene.until_the_worker_goes_on().await;
-    let refused = refusal_of_a_session(scene.victim()).await;
+    let refused = refusal_of_a_stream(scene.victim()).await;
     assert!(refused.message().ends_with("connect to another broker"), "{refused}");
     scene.check_status(scene.cluster.ctl_target, "disk is not responding").await;
     scene.recover().await;

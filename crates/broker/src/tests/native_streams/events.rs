@@ -1,0 +1,170 @@
+//! Order, blame, kept types and patterns, as a client of the native protocol sees them.
+
+use super::{Fixture, NativeStream, TOPIC, consumer_of, proto, range};
+use danube_catalog::change::SetFailurePolicy;
+use danube_core::{
+    Delivery, FailurePolicy, Intent, PoisonPolicy, SubscriptionName, SubscriptionType, TopicName,
+};
+
+impl Fixture {
+    async fn set_policy(&self, topic: &str, retries: u32, poison_policy: PoisonPolicy) {
+        let policy = FailurePolicy {
+            max_redelivery_count: retries,
+            ack_timeout_ms: 600_000,
+            base_redelivery_delay_ms: 600_000,
+            max_redelivery_delay_ms: 600_000,
+            poison_policy,
+            ..FailurePolicy::default()
+        };
+        let topic = TopicName::parse(topic).expect("well formed");
+        let subscription = SubscriptionName::parse("s").expect("well formed");
+        let change = SetFailurePolicy { topic, subscription, policy, by_hand: true };
+        self.parts.catalog.commit(change).await.expect("set");
+    }
+
+    async fn publish_to(&self, topic: &str, texts: &[&str]) {
+        let mut publisher = self.stream().await;
+        let first = publisher.open(topic).await.last_sequence + 1;
+        publisher.publish_texts(first, texts).await;
+    }
+
+    /// Waits until the topic has no consumer, and returns its number of blocked messages.
+    async fn blocked_once_unattended(&self, topic: &str) -> u64 {
+        let name = TopicName::parse(topic).expect("well formed");
+        super::with_timeout("the consumer to be lost", async {
+            loop {
+                let described = self.parts.topics.describe(&name).await.expect("described");
+                if described.subscriptions[0].why_code == "no_consumer" {
+                    return described.subscriptions[0].blocked;
+                }
+            }
+        })
+        .await
+    }
+}
+
+impl NativeStream {
+    async fn nack(&mut self, offset: u64) {
+        let nacks = vec![proto::Nack { range: Some(range(offset, 1, 1)), ..Default::default() }];
+        self.settle(proto::Settle { queue: 1, id: 1, nacks, ..Default::default() }).await;
+    }
+}
+
+#[tokio::test]
+async fn a_block_is_confirmed_after_its_recall_and_stops_the_send_queue() {
+    let fixture = Fixture::open().await;
+    fixture.set_policy(TOPIC, 0, PoisonPolicy::Block).await;
+    fixture.publish_to(TOPIC, &["a", "b", "c", "d"]).await;
+    let mut consumer = fixture.stream().await;
+    let open = proto::OpenConsumer { reports_starts: true, ..consumer_of("c") };
+    consumer.consume_as(open, &[TOPIC], 2).await;
+    assert_eq!(consumer.take(2).await.len(), 2);
+
+    consumer.nack(0).await;
+    assert_eq!(consumer.received.recalls, [proto::Recall { queue: 1 }]);
+    consumer.credit(10).await;
+    let extensions = vec![proto::Extension { range: Some(range(1, 1, 1)), by_ms: 0 }];
+    consumer.settle(proto::Settle { queue: 1, id: 2, extensions, ..Default::default() }).await;
+    assert_eq!(consumer.received.deliveries, []);
+    fixture.broker.stop().await.expect("stops");
+}
+
+#[tokio::test]
+async fn the_first_ack_that_overtakes_a_failed_message_under_block_gets_a_warning() {
+    let fixture = Fixture::open().await;
+    fixture.set_policy(TOPIC, 3, PoisonPolicy::Block).await;
+    fixture.publish_to(TOPIC, &["a", "b", "c"]).await;
+    let mut consumer = fixture.consumer("c", 10).await;
+    consumer.take(3).await;
+    consumer.nack(0).await;
+    consumer.ack(2, vec![range(1, 1, 1)]).await;
+    consumer.ack(3, vec![range(2, 1, 1)]).await;
+    let [warning] = &consumer.received.warnings[..] else { panic!("{:?}", consumer.received) };
+    assert!(warning.text.contains("offset 1 before offset 0"), "{warning:?}");
+    fixture.broker.stop().await.expect("stops");
+}
+
+#[tokio::test]
+async fn a_consumer_keeps_the_type_or_is_warned_of_its_change() {
+    let fixture = Fixture::open().await;
+    let key_shared = i32::from(proto::SubscriptionType::KeyShared);
+    let join = async |open: proto::OpenConsumer| {
+        let mut consumer = fixture.stream().await;
+        consumer.consume_as(open, &[TOPIC], 0).await;
+        let warning = consumer.joined().await.warning;
+        consumer.close().await;
+        let view = fixture.parts.catalog.view();
+        let topic = view.topic(&TopicName::parse(TOPIC).expect("well formed")).expect("exists");
+        (topic.subscriptions.values().next().expect("created").kind, warning)
+    };
+    join(proto::OpenConsumer { r#type: key_shared, ..consumer_of("c") }).await;
+    let kept = join(proto::OpenConsumer { kept_types: vec![key_shared], ..consumer_of("c") }).await;
+    assert_eq!(kept, (SubscriptionType::KeyShared, None));
+    let (kind, warning) = join(consumer_of("c")).await;
+    assert_eq!(kind, SubscriptionType::Shared);
+    assert!(warning.expect("a warning").contains("from key_shared to shared"));
+    fixture.broker.stop().await.expect("stops");
+}
+
+#[tokio::test]
+async fn a_pattern_reads_a_topic_that_appeared_while_its_consumer_was_away() {
+    const LATER: &str = "/default/later";
+    let fixture = Fixture::open().await;
+    let open = || proto::OpenConsumer { start: None, ..consumer_of("c") };
+    let mut first = fixture.stream().await;
+    first.consume_as(open(), &["/default/*"], 10).await;
+    first.joined().await;
+    first.close().await;
+
+    fixture.create(LATER, Some(Intent::EventStream), Delivery::Reliable).await;
+    fixture.publish_to(LATER, &["missed"]).await;
+    let mut second = fixture.stream().await;
+    second.consume_as(open(), &["/default/*"], 10).await;
+    assert_eq!(second.take(1).await, [(0, 1, "missed".to_owned())]);
+    fixture.broker.stop().await.expect("stops");
+}
+
+#[tokio::test]
+async fn a_pattern_without_topics_warns_unless_it_has_a_start_or_is_for_tasks() {
+    let fixture = Fixture::open().await;
+    let warning = async |open: proto::OpenConsumer, pattern: &str| {
+        let mut consumer = fixture.stream().await;
+        consumer.consume_as(open, &[pattern], 0).await;
+        loop {
+            let joined = consumer.joined().await;
+            if joined.topic == pattern {
+                return joined.warning;
+            }
+        }
+    };
+    let unset = proto::OpenConsumer { start: None, ..consumer_of("c") };
+    let warned = warning(unset.clone(), "/default/*/orders").await.expect("a warning");
+    assert!(warned.contains("matches no topic yet"), "{warned}");
+    assert_eq!(warning(unset.clone(), "/default/*").await, None);
+    let worker = proto::OpenConsumer { subscription: "workers".into(), ..unset };
+    assert_eq!(warning(worker, "/default/*/orders").await, None);
+    assert_eq!(warning(consumer_of("c"), "/default/*/orders").await, None);
+    fixture.broker.stop().await.expect("stops");
+}
+
+#[tokio::test]
+async fn a_lost_consumer_of_two_topics_is_blamed_only_for_its_first_last_retry() {
+    const OTHER: &str = "/default/other";
+    let fixture = Fixture::open().await;
+    fixture.create(OTHER, Some(Intent::EventStream), Delivery::Reliable).await;
+    for topic in [TOPIC, OTHER] {
+        fixture.set_policy(topic, 1, PoisonPolicy::Block).await;
+        fixture.publish_to(topic, &["a"]).await;
+    }
+    for attempt in [1, 2] {
+        let mut consumer = fixture.stream().await;
+        consumer.consume("c", &[TOPIC], 10).await;
+        assert_eq!(consumer.take(1).await[0].1, attempt);
+        consumer.consume_more(&[OTHER]).await;
+        assert_eq!(consumer.take(1).await[0].1, attempt);
+        drop(consumer);
+        assert_eq!(fixture.blocked_once_unattended(TOPIC).await, u64::from(attempt == 2));
+        assert_eq!(fixture.blocked_once_unattended(OTHER).await, 0);
+    }
+    fixture.broker.stop().await.expect("stops");
+}
