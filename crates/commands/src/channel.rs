@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 use crate::security::Security;
-use danube_ops::Session;
+use danube_ops::AdminClient;
 use danube_sdk::{Client, ClientBuilder};
 use danube_wire::connect::{Channel, Credentials};
 use std::hash::{BuildHasher, RandomState};
@@ -86,10 +86,10 @@ impl Target {
             .on_unavailable(|error| warn_unavailable(&error.to_string()))
     }
 
-    /// Returns a session for running admin operations against this broker.
-    pub fn session(&self) -> Session {
-        let session = Session::new(self.address.clone(), self.credentials.clone());
-        if self.is_default { session.with_fallback(FALLBACK_ADMIN_ADDRESS) } else { session }
+    /// Returns a client for running admin operations against this broker.
+    pub fn admin_client(&self) -> AdminClient {
+        let admin = AdminClient::new(self.address.clone(), self.credentials.clone());
+        if self.is_default { admin.with_fallback(FALLBACK_ADMIN_ADDRESS) } else { admin }
     }
 }
 

@@ -11,7 +11,7 @@ use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 use danube_core::TopicName;
 use danube_ops::channel::call;
-use danube_ops::{OpError, Session};
+use danube_ops::{AdminClient, OpError};
 use danube_wire::proto::control::ListTopicsRequest;
 use danube_wire::proto::danube_admin::{NamespaceRequest, TopicRequest};
 use danube_wire::proto::danube_schema::ListSubjectsRequest;
@@ -103,17 +103,16 @@ impl PartialCommand {
 }
 
 async fn names(kind: ResourceKind, partial: PartialCommand) -> Result<BTreeSet<String>, OpError> {
-    let session = partial.broker.session();
+    let admin = partial.broker.admin_client();
     Ok(match kind {
         ResourceKind::Subscription => {
             let Some(topic) = partial.topic else { return Ok(BTreeSet::new()) };
             let request = TopicRequest { name: topic.to_string() };
-            let response = call(session.topics().await?.list_subscriptions(request)).await;
+            let response = call(admin.topics().await?.list_subscriptions(request)).await;
             response.map_err(|status| failed(&status))?.subscriptions.into_iter().collect()
         }
         ResourceKind::Subject => {
-            let response =
-                call(session.schemas().await?.list_subjects(ListSubjectsRequest {})).await;
+            let response = call(admin.schemas().await?.list_subjects(ListSubjectsRequest {})).await;
             response
                 .map_err(|status| failed(&status))?
                 .subjects
@@ -121,33 +120,33 @@ async fn names(kind: ResourceKind, partial: PartialCommand) -> Result<BTreeSet<S
                 .map(|subject| subject.subject)
                 .collect()
         }
-        ResourceKind::Namespace => match danube_ops::namespaces::names(&session).await {
+        ResourceKind::Namespace => match danube_ops::namespaces::names(&admin).await {
             Err(error) if error.is_denied => {
-                topics(&session).await?.iter().map(|name| name.namespace().to_string()).collect()
+                topics(&admin).await?.iter().map(|name| name.namespace().to_string()).collect()
             }
             names => names?.into_iter().collect(),
         },
         // Offer a partitioned topic once, under its base name.
         ResourceKind::Topic => {
-            topics(&session).await?.iter().map(|name| name.base().to_string()).collect()
+            topics(&admin).await?.iter().map(|name| name.base().to_string()).collect()
         }
     })
 }
 
 /// Lists the topic partitions that the caller may see.
-async fn topics(session: &Session) -> Result<Vec<TopicName>, OpError> {
+async fn topics(admin: &AdminClient) -> Result<Vec<TopicName>, OpError> {
     // The listing by namespace reads only the catalog, so an unreachable broker does not delay it.
-    match managed_topics(session).await {
-        Err(error) if error.is_denied => visible_topics(session).await,
+    match managed_topics(admin).await {
+        Err(error) if error.is_denied => visible_topics(admin).await,
         topics => topics,
     }
 }
 
 /// Lists topics with the permissions `ManageNamespace` and `ManageTopic`.
-async fn managed_topics(session: &Session) -> Result<Vec<TopicName>, OpError> {
+async fn managed_topics(admin: &AdminClient) -> Result<Vec<TopicName>, OpError> {
     let mut names = Vec::new();
-    for name in danube_ops::namespaces::names(session).await? {
-        let mut topics = session.topics().await?;
+    for name in danube_ops::namespaces::names(admin).await? {
+        let mut topics = admin.topics().await?;
         let response = call(topics.list_namespace_topics(NamespaceRequest { name })).await;
         for topic in response.map_err(|status| failed(&status))?.topics {
             names.push(TopicName::parse(&topic.name)?);
@@ -157,8 +156,8 @@ async fn managed_topics(session: &Session) -> Result<Vec<TopicName>, OpError> {
 }
 
 /// Lists topics with the permission `Lookup`, which producers and consumers have.
-async fn visible_topics(session: &Session) -> Result<Vec<TopicName>, OpError> {
-    let mut control = session.control().await?;
+async fn visible_topics(admin: &AdminClient) -> Result<Vec<TopicName>, OpError> {
+    let mut control = admin.control().await?;
     let mut names: Vec<TopicName> = Vec::new();
     loop {
         let after = names.last().map(ToString::to_string).unwrap_or_default();

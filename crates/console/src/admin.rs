@@ -5,7 +5,7 @@
 
 use crate::problem::ConsoleError;
 use axum::http::StatusCode;
-use danube_ops::{Channel, OPS, Op, Reply, Session};
+use danube_ops::{AdminClient, Channel, OPS, Op, Reply};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(crate) type OpPath = (&'static str, &'static str);
 /// Runs admin operations against the broker with one user's credentials.
 #[derive(Debug, Clone)]
 pub(crate) struct OpClient {
-    session: Arc<Session>,
+    admin: Arc<AdminClient>,
 }
 
 /// The parsed result of an operation, and the equivalent `danube ctl` command.
@@ -47,7 +47,7 @@ pub(crate) fn arguments(document: Value) -> Map<String, Value> {
 
 impl OpClient {
     pub(crate) fn new(broker: Channel, token: Option<&str>) -> OpClient {
-        OpClient { session: Arc::new(Session::in_process(broker, token).acting_as("console")) }
+        OpClient { admin: Arc::new(AdminClient::in_process(broker, token).acting_as("console")) }
     }
 
     /// Runs an operation and returns its raw reply.
@@ -60,7 +60,7 @@ impl OpClient {
         op: &'static Op,
         arguments: Map<String, Value>,
     ) -> Result<Reply, ConsoleError> {
-        Ok(op.read(Value::Object(arguments))?.run(&self.session).await?)
+        Ok(op.read(Value::Object(arguments))?.run(&self.admin).await?)
     }
 
     /// Runs a read-only operation or a dry run, and deserializes its result into `T`.

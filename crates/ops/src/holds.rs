@@ -1,8 +1,8 @@
 //! Explains, for `overview` and `tasks list`, why tasks are on hold after a change to their
 //! workflow code.
 
+use crate::admin_client::AdminClient;
 use crate::channel::call;
-use crate::session::Session;
 use crate::view::one_line;
 use danube_core::task::StateFilter;
 use danube_core::text::shell_flag;
@@ -32,14 +32,14 @@ impl HoldReason {
 
     /// Fetches the reasons why a topic's tasks are on hold after a code change. Returns `None` if
     /// its tasks cannot be listed.
-    pub(crate) async fn fetch(session: &Session, topic: &str) -> Option<Vec<HoldReason>> {
+    pub(crate) async fn fetch(admin: &AdminClient, topic: &str) -> Option<Vec<HoldReason>> {
         let request = ListTasksRequest {
             topic: topic.to_owned(),
             state: StateFilter::Held.as_str().to_owned(),
             limit: 1,
             ..ListTasksRequest::default()
         };
-        let found = call(session.tasks().await.ok()?.list_tasks(request)).await.ok()?;
+        let found = call(admin.tasks().await.ok()?.list_tasks(request)).await.ok()?;
         Some(HoldReason::all_of(&found))
     }
 

@@ -7,6 +7,7 @@
 //! An operation only turns arguments into requests and responses into a value. It prints nothing,
 //! and leaves every decision that it can to the broker.
 
+mod admin_client;
 pub mod args;
 pub mod attributes;
 mod backup_status;
@@ -38,7 +39,6 @@ pub mod schemas;
 pub mod secret;
 pub mod security;
 mod serve;
-mod session;
 pub mod tasks;
 pub mod templates;
 pub mod text_file;
@@ -49,6 +49,7 @@ pub mod topics;
 pub mod view;
 pub mod workers;
 
+pub use admin_client::AdminClient;
 pub use danube_catalog::access::{Effect, Permission};
 pub use danube_core::{failure_cause, text};
 pub use danube_wire::connect::Credentials;
@@ -56,7 +57,6 @@ pub use error::{ErrorKind, OpError};
 pub use list::{NOUNS, OPS, commands, find};
 pub use operation::{Call, Op, Operation, Output, Reply, Spec};
 pub use reference::reference;
-pub use session::Session;
 pub use tonic::transport::Channel;
 pub use topic_subject::topic_subject;
 

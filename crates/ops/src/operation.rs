@@ -4,8 +4,8 @@
 //! [`Spec`], its argument doc comments and its [`Output`], so it needs no code for a particular
 //! operation.
 
+use crate::admin_client::AdminClient;
 use crate::error::OpError;
-use crate::session::Session;
 use crate::view;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use danube_catalog::access::{Access, Effect};
@@ -46,12 +46,13 @@ pub trait Operation: clap::Args + Send + Sync + 'static {
         None
     }
 
-    /// Runs the operation against the broker of `session`.
+    /// Runs the operation against the broker of `admin`.
     ///
     /// # Errors
     /// An [`OpError`] means that nothing was changed. Partial success is reported through
     /// [`Output::partial`].
-    fn run(self, session: &Session) -> impl Future<Output = Result<Self::Output, OpError>> + Send;
+    fn run(self, admin: &AdminClient)
+    -> impl Future<Output = Result<Self::Output, OpError>> + Send;
 }
 
 /// The result of an operation. It is serialized for JSON output and rendered as text for people.
@@ -148,7 +149,7 @@ type RunFuture<'a> = Pin<Box<dyn Future<Output = Result<Reply, OpError>> + Send 
 
 trait DynOperation: Send {
     fn warning(&self) -> Option<String>;
-    fn run<'a>(self: Box<Self>, session: &'a Session) -> RunFuture<'a>;
+    fn run<'a>(self: Box<Self>, admin: &'a AdminClient) -> RunFuture<'a>;
 }
 
 impl<O: Operation> DynOperation for O {
@@ -156,8 +157,8 @@ impl<O: Operation> DynOperation for O {
         O::warning(self)
     }
 
-    fn run<'a>(self: Box<Self>, session: &'a Session) -> RunFuture<'a> {
-        Box::pin(async move { Ok(Reply::from_output(&O::run(*self, session).await?)) })
+    fn run<'a>(self: Box<Self>, admin: &'a AdminClient) -> RunFuture<'a> {
+        Box::pin(async move { Ok(Reply::from_output(&O::run(*self, admin).await?)) })
     }
 }
 
@@ -180,8 +181,8 @@ impl Call {
     ///
     /// # Errors
     /// As [`Operation::run`].
-    pub async fn run(self, session: &Session) -> Result<Reply, OpError> {
-        self.run.run(session).await
+    pub async fn run(self, admin: &AdminClient) -> Result<Reply, OpError> {
+        self.run.run(admin).await
     }
 }
 

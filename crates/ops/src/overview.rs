@@ -1,5 +1,6 @@
 //! `overview`: shows broker activity, problems that need attention, and statistics per topic.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::depth::Depth;
 use crate::error::OpError;
@@ -7,7 +8,6 @@ use crate::flags;
 use crate::holds::HoldReason;
 use crate::operation::{Operation, Output, Spec};
 use crate::questions;
-use crate::session::Session;
 use crate::view::{self, Table, one_line, time};
 use danube_catalog::access::{self, Effect};
 use danube_core::WalSyncMode;
@@ -199,7 +199,7 @@ impl Operation for Overview {
         example: "--sort backlog -n 10",
     };
 
-    async fn run(self, session: &Session) -> Result<BrokerOverview, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<BrokerOverview, OpError> {
         let request = OverviewRequest {
             search: self.search.unwrap_or_default(),
             sort: self.sort.unwrap_or_else(|| "backlog".to_owned()),
@@ -207,14 +207,14 @@ impl Operation for Overview {
             limit: self.limit.unwrap_or(LIMIT_DEFAULT),
             namespace: self.namespace.unwrap_or_default(),
         };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = call(control.overview(request)).await;
         let response = response
             .map_err(|status| channel::error("failed to read the broker overview", &status))?;
         let mut overview = BrokerOverview::from(response);
         let held = overview.attention.iter_mut().filter(|item| item.code == "held");
         for item in Vec::from_iter(held.take(EXPLAINED_HOLDS)) {
-            let reasons = HoldReason::fetch(session, &item.topic).await.unwrap_or_default();
+            let reasons = HoldReason::fetch(admin, &item.topic).await.unwrap_or_default();
             for held in reasons.iter().take(EXPLAINED_HOLDS) {
                 item.why = format!("{}; {}", item.why, held.summary());
             }
@@ -224,7 +224,7 @@ impl Operation for Overview {
         }
         let asking = overview.attention.iter_mut().filter(|item| item.needs_answer > Some(0));
         for item in Vec::from_iter(asking.take(QUOTED_PARTITIONS)) {
-            for question in questions::first_of(session, &item.topic).await {
+            for question in questions::first_of(admin, &item.topic).await {
                 item.why = format!("{}; {question}", item.why);
             }
         }

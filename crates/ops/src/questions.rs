@@ -1,7 +1,7 @@
 //! Shows the questions of workflows by their text, without the long names of their signals.
 
+use crate::admin_client::AdminClient;
 use crate::channel::call;
-use crate::session::Session;
 use danube_core::delivery::notes::NoteKind;
 pub use danube_core::delivery::task_log::is_answer;
 use danube_core::delivery::task_log::{SIGNAL_REASON, SignalNames};
@@ -108,14 +108,14 @@ fn quote(text: &str) -> String {
 
 /// Describes what the first tasks of a partition that need an answer ask for. The result is empty
 /// if the caller may not list them.
-pub(crate) async fn first_of(session: &Session, partition: &str) -> Vec<String> {
+pub(crate) async fn first_of(admin: &AdminClient, partition: &str) -> Vec<String> {
     let request = ListTasksRequest {
         topic: partition.to_owned(),
         needs_input: true,
         limit: QUOTED_QUESTIONS,
         ..ListTasksRequest::default()
     };
-    let Ok(mut client) = session.tasks().await else { return Vec::new() };
+    let Ok(mut client) = admin.tasks().await else { return Vec::new() };
     let listed = call(client.list_tasks(request)).await.unwrap_or_default();
     listed.tasks.iter().filter_map(summary).collect()
 }

@@ -1,9 +1,9 @@
 //! The state of replication, as part of the output of the `cluster` and `topics` operations.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::Output;
-use crate::session::Session;
 use crate::view::Table;
 use danube_core::TopicName;
 use danube_wire::proto::control;
@@ -140,10 +140,10 @@ impl TopicReplication {
     /// Fetches the copies of `topic`. Returns `None` from a broker of an earlier release.
     pub(crate) async fn fetch(
         topic: &TopicName,
-        session: &Session,
+        admin: &AdminClient,
     ) -> Result<Option<TopicReplication>, OpError> {
         let request = control::DescribeTopicReplicationRequest { name: topic.to_string() };
-        match call(session.control().await?.describe_topic_replication(request)).await {
+        match call(admin.control().await?.describe_topic_replication(request)).await {
             Ok(control::TopicReplication { survives, warning, logs }) => {
                 let logs = logs.into_iter().map(Into::into).collect();
                 Ok(Some(TopicReplication { survives, warning, logs }))

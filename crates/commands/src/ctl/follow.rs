@@ -4,7 +4,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format};
 use clap::{ArgMatches, FromArgMatches};
 use danube_ops::tasks::GetOutput;
-use danube_ops::{Output, Session};
+use danube_ops::{AdminClient, Output};
 
 /// Returns the operation of a `ctl` command line that follows a task's output.
 pub(super) fn requested(matches: &ArgMatches) -> Option<GetOutput> {
@@ -14,12 +14,12 @@ pub(super) fn requested(matches: &ArgMatches) -> Option<GetOutput> {
 
 pub(super) async fn run(
     mut reader: GetOutput,
-    session: &Session,
+    admin: &AdminClient,
     format: Format,
 ) -> Result<(), Failure> {
     let mut transcript = reader.transcript();
     loop {
-        let update = reader.next(session).await?;
+        let update = reader.next(admin).await?;
         match format {
             Format::Text => output::write(&transcript.add(&update))?,
             _ => output::print_more(format, std::slice::from_ref(&update), String::new)?,

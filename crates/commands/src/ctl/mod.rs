@@ -17,7 +17,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use context::{Context, Contexts};
 use danube_ops::flags::{self, Unit};
-use danube_ops::{Reply, Session};
+use danube_ops::{AdminClient, Reply};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -215,10 +215,10 @@ pub fn broker(endpoint: Option<String>, security: Security) -> Result<Broker, Fa
     })
 }
 
-/// Opens a session labelled with the OS user name, which brokers record in their change history.
-fn user_session(target: &Target) -> Session {
+/// Returns a client labelled with the OS user name, which brokers record in their change history.
+fn user_admin_client(target: &Target) -> AdminClient {
     let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
-    target.session().acting_as(&user.unwrap_or_default())
+    target.admin_client().acting_as(&user.unwrap_or_default())
 }
 
 /// Runs one `ctl` subcommand and prints its result. Partial success, a refusal and a dry run with
@@ -244,19 +244,19 @@ async fn run_action(arguments: Arguments) -> Result<(), Failure> {
         CtlAction::Operation(matches) => matches,
     };
     let call = danube_ops::find(&matches).map_err(|error| Failure::usage(error.to_string()))?;
-    let session = user_session(&common.broker(explicit_flags)?.target()?);
+    let admin = user_admin_client(&common.broker(explicit_flags)?.target()?);
     if let Some(reader) = follow::requested(&matches) {
         if watch.is_some() || file.is_some() {
             return Err(Failure::usage("--follow cannot be used with --watch or --output-file"));
         }
-        return follow::run(reader, &session, format).await;
+        return follow::run(reader, &admin, format).await;
     }
     if let Some(seconds) = watch {
-        return watch::run(&matches, &session, format, seconds).await;
+        return watch::run(&matches, &admin, format, seconds).await;
     }
     call.warning().as_deref().map_or(Ok(()), confirm::prompt)?;
-    let reply = call.run(&session).await;
-    if let Some(address) = session.fallback_in_use() {
+    let reply = call.run(&admin).await;
+    if let Some(address) = admin.fallback_in_use() {
         eprint_line!("note: {DEFAULT_ADDRESS} does not serve administration; used {address}");
     }
     let Reply { data, text, notes, partial, refused, pending, .. } = reply?;

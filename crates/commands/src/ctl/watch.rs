@@ -5,7 +5,7 @@ use crate::output::{self, Format};
 use crate::signals::Signals;
 use crate::stderr;
 use clap::ArgMatches;
-use danube_ops::{Effect, Reply, Session};
+use danube_ops::{AdminClient, Effect, Reply};
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) fn refused() -> Failure {
 
 pub(super) async fn run(
     matches: &ArgMatches,
-    session: &Session,
+    admin: &AdminClient,
     format: Format,
     seconds: u64,
 ) -> Result<(), Failure> {
@@ -31,7 +31,7 @@ pub(super) async fn run(
         if call.op.spec.effect != Effect::Read {
             return Err(refused());
         }
-        let Reply { data, text, .. } = call.run(session).await?;
+        let Reply { data, text, .. } = call.run(admin).await?;
         if shown.as_ref() != Some(&data) {
             if std::io::stdout().is_terminal() {
                 stderr::print(format_args!("{CLEAR}"));

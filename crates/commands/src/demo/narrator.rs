@@ -4,7 +4,7 @@ use super::temporary::TemporaryBroker;
 use crate::failure::Failure;
 use crate::output;
 use clap::Command;
-use danube_ops::{Credentials, Reply, Session};
+use danube_ops::{AdminClient, Credentials, Reply};
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub enum EventOutcome {
 pub struct Narrator {
     has_pauses: bool,
     has_colours: bool,
-    session: Session,
+    admin: AdminClient,
 }
 
 impl Narrator {
@@ -38,11 +38,11 @@ impl Narrator {
     pub fn new(fast: bool, broker: &TemporaryBroker) -> Narrator {
         let is_terminal = std::io::stdout().is_terminal();
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        let admin = broker.addresses().admin;
+        let address = broker.addresses().admin;
         Narrator {
             has_pauses: is_terminal && !fast,
             has_colours: is_terminal && !no_colour,
-            session: Session::new(format!("http://{admin}"), Credentials::default()),
+            admin: AdminClient::new(format!("http://{address}"), Credentials::default()),
         }
     }
 
@@ -99,7 +99,7 @@ impl Narrator {
         let matches = danube_ops::commands(Command::new("ctl")).try_get_matches_from(line);
         let call = matches.and_then(|matches| danube_ops::find(&matches));
         let call = call.map_err(|error| Failure::refused(error.to_string()))?;
-        Ok(call.run(&self.session).await?)
+        Ok(call.run(&self.admin).await?)
     }
 
     fn coloured(&self, colour: &str, text: &str) -> String {

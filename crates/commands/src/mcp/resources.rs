@@ -3,7 +3,7 @@
 
 use super::error::protocol_error;
 use danube_core::TopicName;
-use danube_ops::{OPS, Session};
+use danube_ops::{AdminClient, OPS};
 use rmcp::model::{
     ErrorData, ListResourcesResult, ReadResourceResult, Resource, ResourceContents,
     ResourceTemplate,
@@ -20,25 +20,25 @@ const LISTED_MAX: usize = 500;
 /// Runs the admin operation at `path`, such as `("topics", "describe")`, and returns its JSON
 /// result.
 async fn run_operation(
-    session: &Session,
+    admin: &AdminClient,
     path: (&str, &str),
     arguments: Value,
 ) -> Result<Value, ErrorData> {
     let op = OPS.iter().find(|op| op.spec.path == path).ok_or_else(|| {
         ErrorData::internal_error(format!("{path:?} is not an operation of this version"), None)
     })?;
-    Ok(op.read(arguments).map_err(protocol_error)?.run(session).await.map_err(protocol_error)?.data)
+    Ok(op.read(arguments).map_err(protocol_error)?.run(admin).await.map_err(protocol_error)?.data)
 }
 
 /// Returns one page of resources. A cursor is the name of the previous page's last topic.
 pub(super) async fn list(
-    session: &Session,
+    admin: &AdminClient,
     cursor: Option<String>,
 ) -> Result<ListResourcesResult, ErrorData> {
     if cursor.as_deref().is_some_and(|cursor| TopicName::parse(cursor).is_err()) {
         return Err(ErrorData::invalid_params("the cursor is not from this server", None));
     }
-    let namespaces = run_operation(session, ("namespaces", "list"), json!({})).await?;
+    let namespaces = run_operation(admin, ("namespaces", "list"), json!({})).await?;
     let namespaces = texts(&namespaces);
     let metrics = Resource::new(METRICS, "metrics")
         .with_description("All broker metrics, with their labels and descriptions")
@@ -52,7 +52,7 @@ pub(super) async fn list(
     let mut topics = BTreeSet::<String>::new();
     for namespace in &namespaces {
         let members =
-            run_operation(session, ("namespaces", "topics"), json!({"namespace": namespace}));
+            run_operation(admin, ("namespaces", "topics"), json!({"namespace": namespace}));
         topics.extend(texts(&members.await?["topics"]));
     }
     if let Some(cursor) = cursor {
@@ -89,17 +89,17 @@ pub(super) fn templates() -> Vec<ResourceTemplate> {
     ]
 }
 
-pub(super) async fn read(session: &Session, uri: &str) -> Result<ReadResourceResult, ErrorData> {
+pub(super) async fn read(admin: &AdminClient, uri: &str) -> Result<ReadResourceResult, ErrorData> {
     let (text, mime) = if uri == METRICS {
         (danube_broker::metrics_page(), "text/markdown")
     } else if let Some(namespace) = uri.strip_prefix(MANIFESTS) {
         let exported =
-            run_operation(session, ("", "export"), json!({"namespace": [namespace]})).await?;
+            run_operation(admin, ("", "export"), json!({"namespace": [namespace]})).await?;
         (exported["manifest"].as_str().unwrap_or_default().to_owned(), "application/yaml")
     } else if let Some(topic) = uri.strip_prefix(TOPICS).filter(|topic| topic.len() > 1) {
         let arguments = json!({ "topic": topic });
-        let described = run_operation(session, ("topics", "describe"), arguments.clone()).await?;
-        let explained = run_operation(session, ("topics", "explain"), arguments).await?;
+        let described = run_operation(admin, ("topics", "describe"), arguments.clone()).await?;
+        let explained = run_operation(admin, ("topics", "explain"), arguments).await?;
         (json!({"described": described, "explained": explained}).to_string(), "application/json")
     } else {
         return Err(ErrorData::resource_not_found(

@@ -7,7 +7,7 @@ use crate::channel::Target;
 use danube_core::secret::REDACTED;
 use danube_core::text::{escape_document, message};
 use danube_ops::tools::{Tool, ToolAccess, Toolset, listed_tools, tool};
-use danube_ops::{Effect, OpError, Session};
+use danube_ops::{AdminClient, Effect, OpError};
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, CancelTaskParams, ContentBlock,
     CreateTaskResult, ErrorData, GetPromptRequestParams, GetPromptResponse, GetTaskParams,
@@ -36,8 +36,8 @@ pub(super) struct Server {
     /// Maximum response size of read-only tools in bytes; 0 is no limit.
     response_len_max: usize,
     audit: Arc<Audit>,
-    /// Broker session, created at the first call, once the client's name is known.
-    session: OnceLock<Session>,
+    /// The admin client, created at the first call, once the MCP client's name is known.
+    admin: OnceLock<AdminClient>,
 }
 
 impl Server {
@@ -48,12 +48,12 @@ impl Server {
         response_len_max: usize,
         audit: Arc<Audit>,
     ) -> Server {
-        Server { broker, level, toolset, response_len_max, audit, session: OnceLock::new() }
+        Server { broker, level, toolset, response_len_max, audit, admin: OnceLock::new() }
     }
 
-    /// Returns the broker session, labelled with the MCP client's name for the change history.
-    fn session(&self, client: &str) -> &Session {
-        self.session.get_or_init(|| self.broker.session().acting_as(&format!("mcp {client}")))
+    /// Returns the admin client, labelled with the MCP client's name for the change history.
+    fn admin_client(&self, client: &str) -> &AdminClient {
+        self.admin.get_or_init(|| self.broker.admin_client().acting_as(&format!("mcp {client}")))
     }
 
     fn listed(&self, tool: Tool) -> Listed {
@@ -113,9 +113,9 @@ impl Server {
             return Err(ErrorData::invalid_params(message, None));
         };
         self.write_audit(client, name, &audited, "asked", None)?;
-        let session = self.session(client);
+        let admin = self.admin_client(client);
         let call = match tool.call(self.level, arguments.clone()) {
-            Ok(call) => tool.check_retention(&arguments, session).await.map(|()| call),
+            Ok(call) => tool.check_retention(&arguments, admin).await.map(|()| call),
             refused => refused,
         };
         let call = match call {
@@ -128,7 +128,7 @@ impl Server {
         // Other calls end soon by themselves, and a change should not be left half done.
         let waits = arguments.contains_key("wait") && tool.returns_payloads();
         let reply = tokio::select! {
-            reply = call.run(session) => reply,
+            reply = call.run(admin) => reply,
             () = context.ct.cancelled(), if waits => {
                 Err(OpError::refused("the client stopped waiting"))
             }
@@ -329,8 +329,8 @@ impl ServerHandler for Server {
         page: Option<PaginatedRequestParams>,
         context: RequestContext<RoleServer>,
     ) -> Result<ListResourcesResult, ErrorData> {
-        let session = self.session(&client(&context));
-        resources::list(session, page.and_then(|page| page.cursor)).await.map_err(clean)
+        let admin = self.admin_client(&client(&context));
+        resources::list(admin, page.and_then(|page| page.cursor)).await.map_err(clean)
     }
 
     async fn list_resource_templates(
@@ -346,7 +346,7 @@ impl ServerHandler for Server {
         request: ReadResourceRequestParams,
         context: RequestContext<RoleServer>,
     ) -> Result<ReadResourceResponse, ErrorData> {
-        let session = self.session(&client(&context));
-        resources::read(session, &request.uri).await.map(Into::into).map_err(clean)
+        let admin = self.admin_client(&client(&context));
+        resources::read(admin, &request.uri).await.map(Into::into).map_err(clean)
     }
 }

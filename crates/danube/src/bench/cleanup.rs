@@ -4,7 +4,7 @@
 use danube_commands::channel::call;
 use danube_commands::eprint_line;
 use danube_core::TopicName;
-use danube_ops::{OpError, Session};
+use danube_ops::{AdminClient, OpError};
 use danube_wire::proto::danube_admin::TopicRequest;
 use danube_wire::proto::danube_schema::DeleteSchemaVersionRequest;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -42,13 +42,13 @@ impl CreatedResources {
     }
 
     /// Deletes all recorded topics and schema subjects.
-    pub async fn remove(&self, session: &Session) {
+    pub async fn remove(&self, admin: &AdminClient) {
         let created = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let (topics, subjects): (Vec<_>, Vec<_>) =
             created.into_iter().partition(|resource| matches!(resource, CreatedResource::Topic(_)));
         // Topics go first: a subject cannot be deleted while a topic uses it.
         for resources in [topics, subjects] {
-            let removing = stream::iter(&resources).map(|resource| resource.remove(session));
+            let removing = stream::iter(&resources).map(|resource| resource.remove(admin));
             let removed: Result<Vec<()>, _> =
                 removing.buffer_unordered(DELETE_CONCURRENCY).try_collect().await;
             if let Err(error) = removed {
@@ -62,18 +62,18 @@ impl CreatedResources {
 }
 
 impl CreatedResource {
-    async fn remove(&self, session: &Session) -> Result<(), OpError> {
+    async fn remove(&self, admin: &AdminClient) -> Result<(), OpError> {
         match self {
             CreatedResource::Subject(subject) => {
                 let request = DeleteSchemaVersionRequest { subject: subject.clone(), version: 1 };
-                let removed = call(session.schemas().await?.delete_schema_version(request)).await;
+                let removed = call(admin.schemas().await?.delete_schema_version(request)).await;
                 ignore_not_found(removed.map(|_| ()), subject)
             }
             CreatedResource::Topic(topic) => {
                 // Some intents also create a dead-letter topic.
                 for name in [topic.to_string(), topic.dead_letter()?.to_string()] {
                     let request = TopicRequest { name: name.clone() };
-                    let removed = call(session.topics().await?.delete_topic(request)).await;
+                    let removed = call(admin.topics().await?.delete_topic(request)).await;
                     ignore_not_found(removed.map(|_| ()), &name)?;
                 }
                 Ok(())

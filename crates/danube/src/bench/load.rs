@@ -8,7 +8,7 @@ use danube_commands::failure::Failure;
 use danube_commands::output::Format;
 use danube_commands::wire::Wire;
 use danube_core::{Intent, TopicName};
-use danube_ops::Session;
+use danube_ops::AdminClient;
 use danube_ops::args::topic_name;
 use danube_ops::flags::{self, Unit};
 use danube_wire::proto::control::CreateTopicRequest;
@@ -146,10 +146,10 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// Returns an admin session for the broker under test.
-    pub fn admin_session(&self) -> Result<Session, Failure> {
+    /// Returns an admin client for the broker under test.
+    pub fn admin_client(&self) -> Result<AdminClient, Failure> {
         let service_addr = self.endpoint.clone().or_else(|| self.broker.service_addr.clone());
-        Ok(Broker { service_addr, ..self.broker.clone() }.target()?.session())
+        Ok(Broker { service_addr, ..self.broker.clone() }.target()?.admin_client())
     }
 
     /// Returns `--topic` or a new unique name, and creates the topic if `--intent` is set.
@@ -163,7 +163,7 @@ impl Subject {
             }
         };
         if self.intent.is_some() {
-            self.make(&self.admin_session()?, topic.as_str()).await?;
+            self.make(&self.admin_client()?, topic.as_str()).await?;
         }
         Ok(topic)
     }
@@ -174,7 +174,7 @@ impl Subject {
     }
 
     /// Creates `topic` with the configured intent.
-    pub async fn make(&self, session: &Session, topic: &str) -> Result<(), Failure> {
+    pub async fn make(&self, admin: &AdminClient, topic: &str) -> Result<(), Failure> {
         if let Some(intent) = &self.intent {
             Intent::parse(intent)?;
         }
@@ -183,7 +183,7 @@ impl Subject {
             intent: self.intent.clone(),
             ..CreateTopicRequest::default()
         };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let made = channel::call(control.create_topic(request)).await;
         made.map(|_| ())
             .map_err(|status| channel::failure(&format!("cannot create topic `{topic}`"), &status))

@@ -78,7 +78,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         measured = measure(arguments.workload) => measured,
         signal = signals.next() => Err(Failure::refused(format!("stopped by {signal}"))),
     };
-    subject.created.remove(&subject.admin_session()?).await;
+    subject.created.remove(&subject.admin_client()?).await;
     measured
 }
 

@@ -133,7 +133,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         for run in 1..=runs {
             eprint_line!("{}: run {run} of {runs}", workload.name);
             reports.push(workload.measure(&subject).await?);
-            subject.created.remove(&subject.admin_session()?).await;
+            subject.created.remove(&subject.admin_client()?).await;
         }
         reports.sort_by(|one, other| one.rate().total_cmp(&other.rate()));
         rows.push(Row { name: workload.name, reports });

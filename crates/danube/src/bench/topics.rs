@@ -62,8 +62,8 @@ pub async fn make(subject: &Subject, base: &str, topics: u32) -> Result<Vec<Stri
         subject.created.topic(&TopicName::parse(name)?);
     }
     if subject.intent.is_some() {
-        let session = subject.admin_session()?;
-        let creating = stream::iter(&names).map(|name| subject.make(&session, name));
+        let admin = subject.admin_client()?;
+        let creating = stream::iter(&names).map(|name| subject.make(&admin, name));
         creating.buffer_unordered(SETUP_CONCURRENCY).try_collect::<Vec<()>>().await?;
     }
     Ok(names)

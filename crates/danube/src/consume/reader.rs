@@ -65,9 +65,9 @@ struct Partition {
 impl LogReader {
     /// Looks up the topic's partitions and positions the reader at `from`.
     pub async fn open(broker: &Target, topic: &str, from: Position) -> Result<LogReader, Failure> {
-        let session = broker.session();
+        let admin = broker.admin_client();
         let mut clients =
-            Clients { control: session.control().await?, queues: session.queues().await? };
+            Clients { control: admin.control().await?, queues: admin.queues().await? };
         let request = DescribeTopicRequest { name: topic.to_owned() };
         let described = call(clients.control.describe_topic(request)).await.map_err(|status| {
             channel::failure(&format!("topic `{topic}` cannot be read"), &status)

@@ -1,9 +1,9 @@
 //! `brokers activate`: lets a broker receive topics.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ActivateBrokerRequest;
 use schemars::JsonSchema;
@@ -35,11 +35,11 @@ impl Operation for Activate {
         example: "--broker-id 7 --reason new",
     };
 
-    async fn run(self, session: &Session) -> Result<Activated, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Activated, OpError> {
         let Activate { broker_id, reason } = self;
-        let mut brokers = session.brokers().await?;
+        let mut brokers = admin.brokers().await?;
         let request = ActivateBrokerRequest { broker_id: broker_id.to_string(), reason };
-        let done = call(brokers.activate_broker(session.request(request))).await;
+        let done = call(brokers.activate_broker(admin.request(request))).await;
         done.map_err(|status| channel::error("failed to activate the broker", &status))?;
         Ok(Activated { broker_id })
     }

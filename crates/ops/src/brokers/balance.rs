@@ -1,10 +1,10 @@
 //! `brokers balance`: shows the load distribution across brokers.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ClusterBalanceRequest;
@@ -51,13 +51,13 @@ impl Operation for Balance {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<LoadDistribution, OpError> {
-        let mut brokers = session.brokers().await?;
+    async fn run(self, admin: &AdminClient) -> Result<LoadDistribution, OpError> {
+        let mut brokers = admin.brokers().await?;
         let response = call(brokers.get_cluster_balance(ClusterBalanceRequest {})).await;
         let response = match response {
             Ok(response) => response,
             Err(status) if status.code() == Code::Unimplemented => {
-                return standalone_balance(session).await;
+                return standalone_balance(admin).await;
             }
             Err(status) => {
                 return Err(channel::error("failed to read the cluster balance", &status));
@@ -84,8 +84,8 @@ impl Operation for Balance {
 
 /// Builds the balance report for a standalone broker, which does not implement `GetClusterBalance`.
 /// It owns every topic, so the load is reported as even.
-async fn standalone_balance(session: &Session) -> Result<LoadDistribution, OpError> {
-    let only = describe(session).await?.members.pop().unwrap_or_default();
+async fn standalone_balance(admin: &AdminClient) -> Result<LoadDistribution, OpError> {
+    let only = describe(admin).await?.members.pop().unwrap_or_default();
     let broker_id = only.broker_id;
     let load = only.topics as f64;
     let topic_count = u32::try_from(only.topics).unwrap_or(u32::MAX);

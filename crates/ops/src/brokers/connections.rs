@@ -1,10 +1,10 @@
 //! `brokers connections`: lists the clients connected to a broker.
 
+use crate::admin_client::AdminClient;
 use crate::args::topic_name;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::{Table, one_line, time};
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{Connection, ListConnectionsRequest};
@@ -78,11 +78,11 @@ impl Operation for Connections {
         example: "--topic /default/jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<ConnectionList, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<ConnectionList, OpError> {
         let topic = self.topic.as_deref().map(topic_name).transpose()?;
         let topic = topic.map(|topic| topic.to_string());
         let request = ListConnectionsRequest { topic, limit: self.limit };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = call(control.list_connections(request)).await;
         let response =
             response.map_err(|status| channel::error("failed to list connections", &status))?;

@@ -1,11 +1,11 @@
 //! `brokers figures`: shows the last hour of metric history that a broker keeps in memory.
 
+use crate::admin_client::AdminClient;
 use crate::args::topic_name;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{GetMetricsSnapshotRequest, MetricPoint, MetricSeries};
@@ -92,7 +92,7 @@ impl Operation for Figures {
         example: "--window 600",
     };
 
-    async fn run(self, session: &Session) -> Result<MetricHistory, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<MetricHistory, OpError> {
         let metric_names = match &self.topic {
             Some(topic) => {
                 let topic = topic_name(topic)?;
@@ -102,7 +102,7 @@ impl Operation for Figures {
             None => self.metrics,
         };
         let request = GetMetricsSnapshotRequest { metric_names, window_seconds: self.window };
-        let mut brokers = session.brokers().await?;
+        let mut brokers = admin.brokers().await?;
         let response = call(brokers.get_metrics_snapshot(request)).await;
         let response =
             response.map_err(|status| channel::error("failed to read metrics", &status))?;

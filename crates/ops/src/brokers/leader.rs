@@ -1,9 +1,9 @@
 //! `brokers leader-broker`: shows the cluster leader.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::Empty;
 use schemars::JsonSchema;
@@ -28,8 +28,8 @@ impl Operation for Leader {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<LeaderInfo, OpError> {
-        let mut brokers = session.brokers().await?;
+    async fn run(self, admin: &AdminClient) -> Result<LeaderInfo, OpError> {
+        let mut brokers = admin.brokers().await?;
         let response = call(brokers.get_leader_broker(Empty {})).await;
         let response =
             response.map_err(|status| channel::error("failed to find the leader", &status))?;

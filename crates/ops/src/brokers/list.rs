@@ -1,9 +1,9 @@
 //! `brokers list`: lists the brokers of the cluster.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::Empty;
@@ -39,14 +39,14 @@ impl Operation for List {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Brokers, OpError> {
-        brokers(session).await.map(Brokers)
+    async fn run(self, admin: &AdminClient) -> Result<Brokers, OpError> {
+        brokers(admin).await.map(Brokers)
     }
 }
 
 /// Fetches the list of all brokers in the cluster.
-pub(crate) async fn brokers(session: &Session) -> Result<Vec<Broker>, OpError> {
-    let mut brokers = session.brokers().await?;
+pub(crate) async fn brokers(admin: &AdminClient) -> Result<Vec<Broker>, OpError> {
+    let mut brokers = admin.brokers().await?;
     let response = call(brokers.list_brokers(Empty {})).await;
     let response =
         response.map_err(|status| channel::error("brokers cannot be listed", &status))?;

@@ -1,10 +1,10 @@
 //! `brokers logs`: shows a broker's recent log lines.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_core::WallMs;
@@ -79,7 +79,7 @@ impl Operation for Logs {
         example: "--level warn --limit 20",
     };
 
-    async fn run(self, session: &Session) -> Result<BrokerLogRows, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<BrokerLogRows, OpError> {
         let since =
             self.since.as_deref().map(|text| input::time(text, Some(flags::now()))).transpose()?;
         let request = GetBrokerLogsRequest {
@@ -90,7 +90,7 @@ impl Operation for Logs {
             // Request one extra log line, which shows whether there are earlier ones.
             limit: self.limit.saturating_add(1),
         };
-        let mut brokers = session.brokers().await?;
+        let mut brokers = admin.brokers().await?;
         let response = call(brokers.get_broker_logs(request)).await;
         let response = response.map_err(|status| channel::error("cannot read the log", &status))?;
         super::check_broker_id(self.broker, response.broker_id)?;

@@ -1,9 +1,9 @@
 //! `brokers moves`: lists topic moves in progress.
 
+use crate::admin_client::AdminClient;
 use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_core::WallMs;
@@ -42,8 +42,8 @@ impl Operation for Moves {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<MovesInProgress, OpError> {
-        let cluster = describe(session).await?;
+    async fn run(self, admin: &AdminClient) -> Result<MovesInProgress, OpError> {
+        let cluster = describe(admin).await?;
         let convert = |TopicMove { topic, from, to, waits_for, since_ms }| PendingMove {
             topic,
             from,

@@ -1,9 +1,9 @@
 //! `brokers rebalance`: moves topics to even out the load.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::RebalanceRequest;
@@ -48,11 +48,11 @@ impl Operation for Rebalance {
         example: "--dry-run",
     };
 
-    async fn run(self, session: &Session) -> Result<Rebalanced, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Rebalanced, OpError> {
         let Rebalance { dry_run, max_moves } = self;
-        let mut brokers = session.brokers().await?;
+        let mut brokers = admin.brokers().await?;
         let request = RebalanceRequest { dry_run, max_moves };
-        let response = call(brokers.trigger_rebalance(session.request(request))).await;
+        let response = call(brokers.trigger_rebalance(admin.request(request))).await;
         let response = response.map_err(|status| channel::error("failed to rebalance", &status))?;
         let moves = response.proposed_moves.into_iter().map(|proposed| RebalanceMove {
             topic_name: proposed.topic_name,

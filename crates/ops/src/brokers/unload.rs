@@ -1,10 +1,10 @@
 //! `brokers unload`: drains a broker.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call_within};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::UnloadBrokerRequest;
 use schemars::JsonSchema;
@@ -67,9 +67,9 @@ impl Operation for Unload {
         example: "--broker-id 7 --dry-run",
     };
 
-    async fn run(self, session: &Session) -> Result<Unloaded, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Unloaded, OpError> {
         let broker_id = self.broker_id;
-        let mut brokers = session.brokers().await?;
+        let mut brokers = admin.brokers().await?;
         let request = UnloadBrokerRequest {
             broker_id: broker_id.to_string(),
             max_parallel: if self.all_at_once { u32::MAX } else { self.max_parallel },
@@ -79,7 +79,7 @@ impl Operation for Unload {
             timeout_seconds: self.timeout_seconds,
         };
         let limit = Duration::from_secs(self.timeout_seconds.into()) + RESPONSE_GRACE;
-        let response = call_within(limit, brokers.unload_broker(session.request(request))).await;
+        let response = call_within(limit, brokers.unload_broker(admin.request(request))).await;
         let response =
             response.map_err(|status| channel::error("failed to unload the broker", &status))?;
         Ok(Unloaded {

@@ -1,9 +1,9 @@
 //! `cluster add-node`: adds a broker to the cluster as a Raft learner.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::AddNodeRequest;
 use schemars::JsonSchema;
@@ -33,10 +33,10 @@ impl Operation for AddNode {
         example: "--node-addr broker-4:7650",
     };
 
-    async fn run(self, session: &Session) -> Result<Added, OpError> {
-        let mut cluster = session.cluster().await?;
+    async fn run(self, admin: &AdminClient) -> Result<Added, OpError> {
+        let mut cluster = admin.cluster().await?;
         let request = AddNodeRequest { addr: self.node_addr, node_id: 0 };
-        let added = call(cluster.add_node(session.request(request))).await;
+        let added = call(cluster.add_node(admin.request(request))).await;
         let added = added.map_err(|status| channel::error("failed to add the broker", &status))?;
         Ok(Added { node_id: added.node_id, message: added.message })
     }

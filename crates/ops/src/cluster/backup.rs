@@ -1,5 +1,6 @@
 //! `cluster backup`: takes a backup, sets or stops its schedule, or shows the last one.
 
+use crate::admin_client::AdminClient;
 use crate::args::pairs;
 use crate::backup_status::BackupStatus;
 use crate::channel::{self, call, call_within};
@@ -8,7 +9,6 @@ use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Spec};
 use crate::secret::{SecretOption, SecretUrl};
-use crate::session::Session;
 use danube_catalog::BACKUPS_KEPT_MAX;
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::Unit;
@@ -65,12 +65,12 @@ impl Operation for Backup {
         example: "--to file:///mnt/backups --every 3600",
     };
 
-    async fn run(self, session: &Session) -> Result<BackupStatus, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<BackupStatus, OpError> {
         let unsupported = || OpError::refused("the broker runs a version without backups");
         if self.to.is_none() && !self.disable {
-            return describe(session).await?.backup.map(Into::into).ok_or_else(unsupported);
+            return describe(admin).await?.backup.map(Into::into).ok_or_else(unsupported);
         }
-        let request = session.request(BackUpRequest {
+        let request = admin.request(BackUpRequest {
             url: self.to.map(|url| url.expose().to_owned()),
             options: pairs(&SecretOption::expose_all(&self.store_options)?)?,
             every_ms: self.every.map(|seconds| u64::from(seconds) * 1_000),
@@ -78,7 +78,7 @@ impl Operation for Backup {
             disable: self.disable,
             resume_expiry: self.resume_expiry,
         });
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = if self.disable {
             let response = call(control.back_up(request)).await;
             response.map_err(|status| channel::error("failed to stop the backups", &status))?

@@ -1,10 +1,10 @@
 //! `cluster export-config`: exports a broker's effective configuration.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ExportClusterConfigRequest;
 use schemars::JsonSchema;
@@ -45,9 +45,9 @@ impl Operation for ExportConfig {
         example: "--format json",
     };
 
-    async fn run(self, session: &Session) -> Result<ConfigFile, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<ConfigFile, OpError> {
         let request = ExportClusterConfigRequest { broker_id: self.broker_id, format: self.format };
-        let response = call(session.cluster().await?.export_cluster_config(request)).await;
+        let response = call(admin.cluster().await?.export_cluster_config(request)).await;
         let response = response
             .map_err(|status| channel::error("failed to export the configuration", &status))?;
         Ok(ConfigFile { format: response.format, content: response.content })

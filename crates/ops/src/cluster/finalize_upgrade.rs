@@ -1,10 +1,10 @@
 //! `cluster finalize-upgrade`: completes a rolling upgrade.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::replication_status::DISK_SPACE_NOTE;
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::FinalizeUpgradeRequest;
 use schemars::JsonSchema;
@@ -40,9 +40,9 @@ impl Operation for FinalizeUpgrade {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Finalized, OpError> {
-        let request = session.request(FinalizeUpgradeRequest {});
-        let response = call(session.control().await?.finalize_upgrade(request)).await;
+    async fn run(self, admin: &AdminClient) -> Result<Finalized, OpError> {
+        let request = admin.request(FinalizeUpgradeRequest {});
+        let response = call(admin.control().await?.finalize_upgrade(request)).await;
         let response =
             response.map_err(|status| channel::error("failed to finalize the upgrade", &status))?;
         Ok(Finalized { level: response.level, started_replication: response.started_replication })

@@ -1,11 +1,11 @@
 //! `cluster load-manager`: configures load measurement and automatic rebalancing.
 
 use super::EffectiveSettings;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::{PROFILES, STRATEGIES};
 use danube_wire::proto::danube_admin::ConfigureLoadManagerRequest;
@@ -82,8 +82,8 @@ impl Operation for LoadManager {
         example: "--rebalance true --profile conservative",
     };
 
-    async fn run(self, session: &Session) -> Result<EffectiveSettings, OpError> {
-        let request = session.request(ConfigureLoadManagerRequest {
+    async fn run(self, admin: &AdminClient) -> Result<EffectiveSettings, OpError> {
+        let request = admin.request(ConfigureLoadManagerRequest {
             assignment_strategy: self.assignment_strategy,
             load_report_interval_seconds: self.load_report_interval_seconds,
             rebalancing_enabled: self.rebalance.map(|word| word == "true"),
@@ -96,7 +96,7 @@ impl Operation for LoadManager {
             blacklist_topics: self.blacklist_topics,
             replace_blacklist: self.replace_blacklist,
         });
-        let response = call(session.cluster().await?.configure_load_manager(request)).await;
+        let response = call(admin.cluster().await?.configure_load_manager(request)).await;
         let response = response
             .map_err(|status| channel::error("failed to configure the load manager", &status))?;
         Ok(EffectiveSettings::from_message(&response.message))

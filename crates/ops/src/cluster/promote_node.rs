@@ -1,9 +1,9 @@
 //! `cluster promote-node`: turns a Raft learner into a voter.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::PromoteNodeRequest;
 use schemars::JsonSchema;
@@ -32,9 +32,9 @@ impl Operation for PromoteNode {
         example: "--node-id 7",
     };
 
-    async fn run(self, session: &Session) -> Result<NodePromoted, OpError> {
-        let mut cluster = session.cluster().await?;
-        let request = session.request(PromoteNodeRequest { node_id: self.node_id });
+    async fn run(self, admin: &AdminClient) -> Result<NodePromoted, OpError> {
+        let mut cluster = admin.cluster().await?;
+        let request = admin.request(PromoteNodeRequest { node_id: self.node_id });
         let done = call(cluster.promote_node(request)).await;
         let done =
             done.map_err(|status| channel::error("failed to promote the broker", &status))?;

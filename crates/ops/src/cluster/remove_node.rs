@@ -1,9 +1,9 @@
 //! `cluster remove-node`: removes a broker from the cluster.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::RemoveNodeRequest;
 use schemars::JsonSchema;
@@ -36,9 +36,9 @@ impl Operation for RemoveNode {
         Some(format!("broker {} will be removed from the cluster", self.node_id))
     }
 
-    async fn run(self, session: &Session) -> Result<NodeRemoved, OpError> {
-        let mut cluster = session.cluster().await?;
-        let request = session.request(RemoveNodeRequest { node_id: self.node_id });
+    async fn run(self, admin: &AdminClient) -> Result<NodeRemoved, OpError> {
+        let mut cluster = admin.cluster().await?;
+        let request = admin.request(RemoveNodeRequest { node_id: self.node_id });
         let done = call(cluster.remove_node(request)).await;
         let done = done.map_err(|status| channel::error("failed to remove the broker", &status))?;
         Ok(NodeRemoved { message: done.message })

@@ -1,11 +1,11 @@
 //! `cluster replication`: shows replication between brokers, or turns it on or off.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::replication_status::ClusterReplication;
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::ConfigureReplicationRequest;
 
@@ -39,17 +39,17 @@ impl Operation for Replication {
             .then(|| "all replicas will be deleted, which leaves one copy of each log".into())
     }
 
-    async fn run(self, session: &Session) -> Result<ClusterReplication, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<ClusterReplication, OpError> {
         let replication = if self.enable || self.disable {
             let request =
                 ConfigureReplicationRequest { enabled: Some(self.enable), force: self.force };
-            let mut control = session.control().await?;
-            let response = call(control.configure_replication(session.request(request))).await;
+            let mut control = admin.control().await?;
+            let response = call(control.configure_replication(admin.request(request))).await;
             response
                 .map_err(|status| channel::error("failed to configure replication", &status))?
                 .replication
         } else {
-            describe(session).await?.replication
+            describe(admin).await?.replication
         };
         let unsupported = || OpError::refused("the broker runs a version without replication");
         replication.map(Into::into).ok_or_else(unsupported)

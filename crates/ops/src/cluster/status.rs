@@ -1,5 +1,6 @@
 //! `cluster status`: shows health, members and the Raft leader, or that the broker is standalone.
 
+use crate::admin_client::AdminClient;
 use crate::backup_status::BackupStatus;
 use crate::brokers::{Broker, brokers};
 use crate::channel::{self, call};
@@ -7,7 +8,6 @@ use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::replication_status::ClusterReplication;
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{ClusterFinding, ClusterMember};
@@ -83,14 +83,11 @@ impl Operation for Status {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<ClusterStatusReport, OpError> {
-        let mut cluster = session.cluster().await?;
+    async fn run(self, admin: &AdminClient) -> Result<ClusterStatusReport, OpError> {
+        let mut cluster = admin.cluster().await?;
         // Send the three RPCs concurrently: without a leader, each of them waits for an election.
-        let (status, description, brokers) = tokio::join!(
-            call(cluster.cluster_status(Empty {})),
-            describe(session),
-            brokers(session)
-        );
+        let (status, description, brokers) =
+            tokio::join!(call(cluster.cluster_status(Empty {})), describe(admin), brokers(admin));
         let consensus = match status {
             Ok(status) => Some(Consensus {
                 self_node_id: status.self_node_id,

@@ -1,10 +1,10 @@
 //! `cluster upgrade-status`: shows the progress of a rolling upgrade.
 
+use crate::admin_client::AdminClient;
 use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::replication_status::DISK_SPACE_NOTE;
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -37,8 +37,8 @@ impl Operation for UpgradeStatus {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Upgrade, OpError> {
-        let cluster = describe(session).await?;
+    async fn run(self, admin: &AdminClient) -> Result<Upgrade, OpError> {
+        let cluster = describe(admin).await?;
         let newest_level =
             cluster.members.iter().map(|member| member.level).fold(cluster.level, u32::max);
         let older = cluster.members.iter().filter(|member| member.level < newest_level);

@@ -1,11 +1,11 @@
 //! `cluster wal`: configures local retention, rotation and fsync of the log.
 
 use super::EffectiveSettings;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureWalRetentionRequest;
 
@@ -82,8 +82,8 @@ impl Operation for Wal {
         example: "--retention-time-minutes 2880 --retention-size-mb 20480",
     };
 
-    async fn run(self, session: &Session) -> Result<EffectiveSettings, OpError> {
-        let request = session.request(ConfigureWalRetentionRequest {
+    async fn run(self, admin: &AdminClient) -> Result<EffectiveSettings, OpError> {
+        let request = admin.request(ConfigureWalRetentionRequest {
             retention_time_minutes: self.retention_time_minutes,
             retention_size_mb: self.retention_size_mb,
             check_interval_minutes: self.check_interval_minutes,
@@ -94,7 +94,7 @@ impl Operation for Wal {
             flush_max_batch_bytes: self.flush_max_batch_bytes,
             clear_retention: self.clear_retention,
         });
-        let response = call(session.cluster().await?.configure_wal_retention(request)).await;
+        let response = call(admin.cluster().await?.configure_wal_retention(request)).await;
         let response =
             response.map_err(|status| channel::error("failed to configure the log", &status))?;
         Ok(EffectiveSettings::from_message(&response.message))

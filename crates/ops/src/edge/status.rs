@@ -1,9 +1,9 @@
 //! `edge status`: shows the state of forwarding and of the MQTT listener.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::DescribeEdgeRequest;
@@ -62,8 +62,8 @@ impl Operation for Status {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<EdgeStatus, OpError> {
-        let mut control = session.control().await?;
+    async fn run(self, admin: &AdminClient) -> Result<EdgeStatus, OpError> {
+        let mut control = admin.control().await?;
         let response = call(control.describe_edge(DescribeEdgeRequest {})).await;
         let response =
             response.map_err(|status| channel::error("failed to get the edge status", &status))?;

@@ -1,9 +1,9 @@
 //! `lakehouse status`: shows the lag of each export, and the exporters that brokers run.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::{self, Table};
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::DescribeLakehouseRequest;
@@ -68,8 +68,8 @@ impl Operation for Status {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<LakehouseStatus, OpError> {
-        let mut control = session.control().await?;
+    async fn run(self, admin: &AdminClient) -> Result<LakehouseStatus, OpError> {
+        let mut control = admin.control().await?;
         let request = DescribeLakehouseRequest { limit: self.limit };
         let response = call(control.describe_lakehouse(request)).await;
         let response = response

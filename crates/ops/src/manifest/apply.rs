@@ -2,11 +2,11 @@
 
 use super::files::ManifestArgs;
 use super::plan::{APPLY_TIMEOUT_S, ApplyOptions, Plan, submit_manifest, validate};
+use crate::admin_client::AdminClient;
 use crate::args::topic_name;
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use clap::ArgGroup;
 use danube_catalog::OBJECT_KINDS;
 use danube_catalog::access::{self, Effect};
@@ -81,7 +81,7 @@ impl Operation for Apply {
         }
     }
 
-    async fn run(self, session: &Session) -> Result<Plan, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Plan, OpError> {
         if self.validate_only {
             return validate(&self.manifest);
         }
@@ -98,6 +98,6 @@ impl Operation for Apply {
             force: self.force,
             timeout: Duration::from_secs(self.timeout.into()),
         };
-        submit_manifest(&self.manifest, options, session).await
+        submit_manifest(&self.manifest, options, admin).await
     }
 }

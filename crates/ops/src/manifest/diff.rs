@@ -2,9 +2,9 @@
 
 use super::files::ManifestArgs;
 use super::plan::{ApplyOptions, Plan, submit_manifest};
+use crate::admin_client::AdminClient;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 
 /// Show how the cluster differs from a manifest; exits with code 1 if it differs
@@ -26,9 +26,9 @@ impl Operation for Diff {
         example: "-f cluster-topology.yaml",
     };
 
-    async fn run(self, session: &Session) -> Result<Plan, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Plan, OpError> {
         let options = ApplyOptions { dry_run: true, prune: self.prune, ..ApplyOptions::default() };
-        let mut plan = submit_manifest(&self.manifest, options, session).await?;
+        let mut plan = submit_manifest(&self.manifest, options, admin).await?;
         plan.is_diff = true;
         Ok(plan)
     }

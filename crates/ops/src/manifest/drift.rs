@@ -1,10 +1,10 @@
 //! `drift`: lists objects that no longer match the manifests that were applied.
 
 use super::FieldDiff;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::time;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::ListDriftRequest;
@@ -55,8 +55,8 @@ impl Operation for ListDrift {
         example: "--owner apply",
     };
 
-    async fn run(self, session: &Session) -> Result<Drifts, OpError> {
-        let mut control = session.control().await?;
+    async fn run(self, admin: &AdminClient) -> Result<Drifts, OpError> {
+        let mut control = admin.control().await?;
         let response = call(control.list_drift(ListDriftRequest { owner: self.owner })).await;
         let response =
             response.map_err(|status| channel::error("drift cannot be listed", &status))?;

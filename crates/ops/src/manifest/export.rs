@@ -1,9 +1,9 @@
 //! `export`: writes the current configuration as a manifest.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::ExportManifestRequest;
 use schemars::JsonSchema;
@@ -36,9 +36,9 @@ impl Operation for Export {
         example: "--namespace agents",
     };
 
-    async fn run(self, session: &Session) -> Result<Exported, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Exported, OpError> {
         let request = ExportManifestRequest { namespaces: self.namespace, owner: self.owner };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = call(control.export_manifest(request)).await;
         let response =
             response.map_err(|status| channel::error("failed to export a manifest", &status))?;

@@ -2,10 +2,10 @@
 
 use super::FieldDiff;
 use super::files::ManifestArgs;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call_within};
 use crate::error::OpError;
 use crate::operation::Output;
-use crate::session::Session;
 use danube_catalog::manifest::Manifest;
 use danube_wire::proto::control::{self, ApplyManifestRequest, ApplyManifestResponse};
 use schemars::JsonSchema;
@@ -105,7 +105,7 @@ struct PlanStep {
 pub(super) async fn submit_manifest(
     manifest: &ManifestArgs,
     options: ApplyOptions,
-    session: &Session,
+    admin: &AdminClient,
 ) -> Result<Plan, OpError> {
     let files = manifest.read()?;
     let request = ApplyManifestRequest {
@@ -119,8 +119,8 @@ pub(super) async fn submit_manifest(
         replace: options.replace,
         update_subscriptions: options.update_subscriptions,
     };
-    let mut control = session.control().await?;
-    let rpc = control.apply_manifest(session.request(request));
+    let mut control = admin.control().await?;
+    let rpc = control.apply_manifest(admin.request(request));
     let response = call_within(options.timeout, rpc).await;
     let response =
         response.map_err(|status| channel::error("the manifest cannot be applied", &status))?;

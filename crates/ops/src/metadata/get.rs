@@ -1,10 +1,10 @@
 //! `metadata get`: prints one catalog document.
 
 use super::parse_document;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::GetDocumentRequest;
 use schemars::JsonSchema;
@@ -32,10 +32,10 @@ impl Operation for Get {
         example: "/topics/default/agent-jobs/intent",
     };
 
-    async fn run(self, session: &Session) -> Result<Document, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Document, OpError> {
         let key = self.key;
         let context = format!("document `{}` cannot be read", key.escape_debug());
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = call(control.get_document(GetDocumentRequest { key })).await;
         let response = response.map_err(|status| channel::error(&context, &status))?;
         Ok(Document(parse_document(&response.document.unwrap_or_default().json)))

@@ -1,10 +1,10 @@
 //! `metadata list`: prints catalog documents by key prefix.
 
 use super::parse_document;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::ListDocumentsRequest;
 use schemars::JsonSchema;
@@ -34,10 +34,10 @@ impl Operation for List {
         example: "/topics/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<Documents, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Documents, OpError> {
         let prefix = self.prefix;
         let context = format!("documents under `{}` cannot be read", prefix.escape_debug());
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = call(control.list_documents(ListDocumentsRequest { prefix })).await;
         let response = response.map_err(|status| channel::error(&context, &status))?;
         let documents = response.documents.into_iter();

@@ -1,9 +1,9 @@
 //! `namespaces create`: creates a namespace.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::NamespaceName;
 use danube_wire::proto::danube_admin::NamespaceRequest;
@@ -40,11 +40,11 @@ impl Operation for Create {
         example: "agents",
     };
 
-    async fn run(self, session: &Session) -> Result<Created, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Created, OpError> {
         let name = NamespaceName::parse(&self.name)?;
-        let mut namespaces = session.namespaces().await?;
+        let mut namespaces = admin.namespaces().await?;
         let request = NamespaceRequest { name: name.to_string() };
-        let response = call(namespaces.create_namespace(session.request(request))).await;
+        let response = call(namespaces.create_namespace(admin.request(request))).await;
         let context = format!("namespace `{name}` cannot be created");
         let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
         Ok(Created { created: outcome.map(|_| name.clone()), namespace: name })

@@ -1,9 +1,9 @@
 //! `namespaces delete`: deletes an empty namespace.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::NamespaceName;
 use danube_wire::proto::danube_admin::NamespaceRequest;
@@ -38,11 +38,11 @@ impl Operation for Delete {
         Some(format!("namespace `{}` and its limits will be deleted", self.name.escape_debug()))
     }
 
-    async fn run(self, session: &Session) -> Result<Deleted, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Deleted, OpError> {
         let name = NamespaceName::parse(&self.name)?;
-        let mut namespaces = session.namespaces().await?;
+        let mut namespaces = admin.namespaces().await?;
         let request = NamespaceRequest { name: name.to_string() };
-        call(namespaces.delete_namespace(session.request(request))).await.map_err(|status| {
+        call(namespaces.delete_namespace(admin.request(request))).await.map_err(|status| {
             channel::error(&format!("namespace `{name}` cannot be deleted"), &status)
         })?;
         Ok(Deleted { deleted: name })

@@ -1,9 +1,9 @@
 //! `namespaces list`: lists namespace names.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::Empty;
 use schemars::JsonSchema;
@@ -27,8 +27,8 @@ impl Operation for List {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<NamespaceNames, OpError> {
-        names(session).await.map(NamespaceNames)
+    async fn run(self, admin: &AdminClient) -> Result<NamespaceNames, OpError> {
+        names(admin).await.map(NamespaceNames)
     }
 }
 
@@ -42,8 +42,8 @@ impl Output for NamespaceNames {
 ///
 /// # Errors
 /// If the broker rejects the request or cannot be reached.
-pub async fn names(session: &Session) -> Result<Vec<String>, OpError> {
-    let mut brokers = session.brokers().await?;
+pub async fn names(admin: &AdminClient) -> Result<Vec<String>, OpError> {
+    let mut brokers = admin.brokers().await?;
     let response = call(brokers.list_namespaces(Empty {})).await;
     let response =
         response.map_err(|status| channel::error("namespaces cannot be listed", &status))?;

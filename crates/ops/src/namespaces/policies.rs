@@ -1,9 +1,9 @@
 //! `namespaces policies`: shows the limits that apply to the topics of a namespace.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::topics::{Setting, settings_table};
 use danube_catalog::access::{self, Effect};
 use danube_core::NamespaceName;
@@ -45,9 +45,9 @@ impl Operation for Policies {
         example: "default",
     };
 
-    async fn run(self, session: &Session) -> Result<NamespaceLimits, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<NamespaceLimits, OpError> {
         let namespace = NamespaceName::parse(&self.namespace)?;
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let request = GetNamespacePoliciesRequest { namespace: namespace.to_string() };
         let response = call(control.get_namespace_policies(request)).await.map_err(|status| {
             channel::error(&format!("policies of namespace `{namespace}` cannot be read"), &status)

@@ -1,11 +1,11 @@
 //! `namespaces set-policies`: changes the limits of a namespace.
 
 use super::policies::NamespaceLimits;
+use crate::admin_client::AdminClient;
 use crate::args::{KeyValueArg, limits};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::NamespaceName;
 use danube_wire::proto::control::SetNamespacePoliciesRequest;
@@ -40,15 +40,15 @@ impl Operation for SetPolicies {
         example: "default --limit max_producers_per_topic=10 --unset max_publish_rate",
     };
 
-    async fn run(self, session: &Session) -> Result<NamespaceLimits, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<NamespaceLimits, OpError> {
         let namespace = NamespaceName::parse(&self.namespace)?;
         let request = SetNamespacePoliciesRequest {
             namespace: namespace.to_string(),
             set: limits(&self.change.limit)?,
             clear: self.change.unset,
         };
-        let mut control = session.control().await?;
-        let response = call(control.set_namespace_policies(session.request(request))).await;
+        let mut control = admin.control().await?;
+        let response = call(control.set_namespace_policies(admin.request(request))).await;
         let response = response.map_err(|status| {
             channel::error(&format!("policies of namespace `{namespace}` cannot be set"), &status)
         })?;

@@ -1,9 +1,9 @@
 //! `namespaces topics`: lists the topics of a namespace.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::NamespaceName;
 use danube_wire::proto::danube_admin::NamespaceRequest;
@@ -33,9 +33,9 @@ impl Operation for Topics {
         example: "default",
     };
 
-    async fn run(self, session: &Session) -> Result<NamespaceTopics, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<NamespaceTopics, OpError> {
         let namespace = NamespaceName::parse(&self.namespace)?;
-        let mut namespaces = session.namespaces().await?;
+        let mut namespaces = admin.namespaces().await?;
         let request = NamespaceRequest { name: namespace.to_string() };
         let response = call(namespaces.get_namespace_topics(request)).await.map_err(|status| {
             channel::error(&format!("topics of namespace `{namespace}` cannot be listed"), &status)

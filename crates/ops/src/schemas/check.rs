@@ -1,11 +1,11 @@
 //! `schemas check`: tests a definition for compatibility without registering it.
 
 use super::definition::{DefinitionArg, SubjectArg};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::schema_warnings;
@@ -86,7 +86,7 @@ impl Operation for Check {
         example: "order-events --schema-type avro --file order.avsc --mode full",
     };
 
-    async fn run(self, session: &Session) -> Result<CompatibilityReport, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<CompatibilityReport, OpError> {
         let subject = self.subject.name()?;
         let (schema_type, definition) = self.definition.read()?;
         let mode: Option<Compatibility> = self.mode.as_deref().map(str::parse).transpose()?;
@@ -101,7 +101,7 @@ impl Operation for Check {
             json_level: json.map(|level| level.to_string()),
             protobuf_level: protobuf.map(|level| level.to_string()),
         };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = call(control.check_schema(request)).await.map_err(|status| {
             channel::error(
                 &format!("subject `{subject}`: the definition cannot be checked"),

@@ -1,10 +1,10 @@
 //! `schemas delete`: deletes schema versions.
 
 use super::definition::SubjectArg;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::schema_warnings::unreadable_messages;
 use danube_wire::proto::control::{
@@ -61,13 +61,13 @@ impl Operation for Delete {
         example: "order-events --version 1 --confirm",
     };
 
-    async fn run(self, session: &Session) -> Result<Deleted, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Deleted, OpError> {
         let subject = self.subject.name()?;
         let context = format!("failed to delete from subject `{subject}`");
         let failed = |status| channel::error(&context, &status);
         let request =
             DescribeSubjectRequest { subject: subject.to_string(), with_storing_topics: true };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let described = match call(control.describe_subject(request)).await {
             // The deletion reports the error, and the audit log should name it if it is denied.
             Err(_) if self.confirm && !self.dry_run => DescribeSubjectResponse::default(),
@@ -95,14 +95,13 @@ impl Operation for Delete {
         let versions = match (self.what.version, self.what.all) {
             (Some(version), false) => {
                 let subject = subject.to_string();
-                let request = session.request(DeleteSchemaVersionRequest { subject, version });
-                let mut schemas = session.schemas().await?;
+                let request = admin.request(DeleteSchemaVersionRequest { subject, version });
+                let mut schemas = admin.schemas().await?;
                 call(schemas.delete_schema_version(request)).await.map_err(failed)?;
                 vec![version]
             }
             (None, true) => {
-                let request =
-                    session.request(DeleteSubjectRequest { subject: subject.to_string() });
+                let request = admin.request(DeleteSubjectRequest { subject: subject.to_string() });
                 call(control.delete_subject(request)).await.map_err(failed)?.versions
             }
             _ => return Err(OpError::usage("give either --version or --all")),

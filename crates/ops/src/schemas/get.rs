@@ -1,10 +1,10 @@
 //! `schemas get`: prints one schema version.
 
 use super::at_seconds;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_core::SubjectName;
@@ -62,8 +62,8 @@ impl Operation for Get {
         example: "--subject order-events --version 2",
     };
 
-    async fn run(self, session: &Session) -> Result<Version, OpError> {
-        let mut schemas = session.schemas().await?;
+    async fn run(self, admin: &AdminClient) -> Result<Version, OpError> {
+        let mut schemas = admin.schemas().await?;
         let description = match (&self.which.subject, self.which.id) {
             (Some(subject), None) => {
                 format!("schema of subject `{}`", SubjectName::parse(subject)?)

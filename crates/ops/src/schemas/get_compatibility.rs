@@ -1,10 +1,10 @@
 //! `schemas get-compatibility`: shows a subject's compatibility settings.
 
 use super::definition::SubjectArg;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::DescribeSubjectRequest;
 use schemars::JsonSchema;
@@ -39,9 +39,9 @@ impl Operation for GetCompatibility {
         example: "order-events",
     };
 
-    async fn run(self, session: &Session) -> Result<SubjectCompatibility, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<SubjectCompatibility, OpError> {
         let subject = self.subject.name()?;
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let request =
             DescribeSubjectRequest { subject: subject.to_string(), with_storing_topics: false };
         let wire = call(control.describe_subject(request)).await.map_err(|status| {

@@ -1,11 +1,11 @@
 //! `schemas history`: shows the change history of a subject or of a topic's schema settings.
 
 use super::or_dash;
+use crate::admin_client::AdminClient;
 use crate::args::topic_name;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::{Table, one_line};
 use danube_catalog::access::{self, Effect};
 use danube_core::position::Rfc3339;
@@ -53,14 +53,14 @@ impl Operation for History {
         example: "order-events",
     };
 
-    async fn run(self, session: &Session) -> Result<SchemaChanges, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<SchemaChanges, OpError> {
         let subject = self.subject.as_deref().map(SubjectName::parse).transpose()?;
         let topic = self.topic.as_deref().map(topic_name).transpose()?;
         let request = ListSchemaHistoryRequest {
             subject: subject.map(|name| name.to_string()),
             topic: topic.map(|name| name.to_string()),
         };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = call(control.list_schema_history(request)).await;
         let response =
             response.map_err(|status| channel::error("the history cannot be read", &status))?;

@@ -1,10 +1,10 @@
 //! `schemas list-subjects`: lists the subjects in the schema registry.
 
 use super::or_dash;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_schema::ListSubjectsRequest;
@@ -39,8 +39,8 @@ impl Operation for ListSubjects {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<SubjectList, OpError> {
-        let mut schemas = session.schemas().await?;
+    async fn run(self, admin: &AdminClient) -> Result<SubjectList, OpError> {
+        let mut schemas = admin.schemas().await?;
         let response = call(schemas.list_subjects(ListSubjectsRequest {})).await;
         let response =
             response.map_err(|status| channel::error("subjects cannot be listed", &status))?;

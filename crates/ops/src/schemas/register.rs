@@ -2,10 +2,10 @@
 
 use super::check::producer_warning;
 use super::definition::{DefinitionArg, SubjectArg};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{CheckSchemaRequest, SchemaWarning};
@@ -51,7 +51,7 @@ impl Operation for Register {
         example: "order-events --schema-type avro --file order.avsc --tags shop",
     };
 
-    async fn run(self, session: &Session) -> Result<Registered, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Registered, OpError> {
         let subject = self.subject.name()?;
         let (schema_type, definition) = self.definition.read()?;
         let check = CheckSchemaRequest {
@@ -60,7 +60,7 @@ impl Operation for Register {
             schema_definition: definition.clone(),
             ..CheckSchemaRequest::default()
         };
-        let request = session.request(RegisterSchemaRequest {
+        let request = admin.request(RegisterSchemaRequest {
             subject: subject.to_string(),
             schema_type: schema_type.to_string(),
             schema_definition: definition.into(),
@@ -68,11 +68,11 @@ impl Operation for Register {
             created_by: "danube-ctl".to_owned(),
             tags: self.tags,
         });
-        let mut schemas = session.schemas().await?;
+        let mut schemas = admin.schemas().await?;
         let response = call(schemas.register_schema(request)).await.map_err(|status| {
             channel::error(&format!("failed to register a version of subject `{subject}`"), &status)
         })?;
-        let warnings = fetch_warnings(session, check, response.is_new_version).await;
+        let warnings = fetch_warnings(admin, check, response.is_new_version).await;
         Ok(Registered {
             warnings: warnings.unwrap_or_else(|error| vec![format!("warning: {error}")]),
             subject: subject.to_string(),
@@ -87,12 +87,12 @@ impl Operation for Register {
 /// Checks the registered definition for risky changes and its effect on producers, which the
 /// response of the compatible API has no field for.
 async fn fetch_warnings(
-    session: &Session,
+    admin: &AdminClient,
     request: CheckSchemaRequest,
     is_new_version: bool,
 ) -> Result<Vec<String>, OpError> {
     let subject = request.subject.clone();
-    let mut control = session.control().await?;
+    let mut control = admin.control().await?;
     let checked = call(control.check_schema(request)).await.map_err(|status| {
         channel::error("the version's effect on producers cannot be checked", &status)
     })?;

@@ -2,11 +2,11 @@
 
 use super::definition::SubjectArg;
 use super::get_compatibility::with_level;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::{CompatibilitySettings, schema_warnings};
 use danube_core::schema::{JsonLevel, ProtobufLevel};
@@ -58,7 +58,7 @@ impl Operation for SetCompatibility {
         example: "order-events --mode full",
     };
 
-    async fn run(self, session: &Session) -> Result<CompatibilityUpdated, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<CompatibilityUpdated, OpError> {
         let subject = self.subject.name()?;
         let mode: Option<Compatibility> =
             self.change.mode.as_deref().map(str::parse).transpose()?;
@@ -66,13 +66,13 @@ impl Operation for SetCompatibility {
             self.change.json_level.as_deref().map(str::parse).transpose()?;
         let protobuf: Option<ProtobufLevel> =
             self.change.protobuf_level.as_deref().map(str::parse).transpose()?;
-        let request = session.request(SetCompatibilityRequest {
+        let request = admin.request(SetCompatibilityRequest {
             subject: subject.to_string(),
             compatibility_mode: mode.map(|mode| mode.to_string()),
             json_level: json.map(|level| level.to_string()),
             protobuf_level: protobuf.map(|level| level.to_string()),
         });
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let describe =
             DescribeSubjectRequest { subject: subject.to_string(), with_storing_topics: false };
         // If the subject cannot be described, the change reports the reason.

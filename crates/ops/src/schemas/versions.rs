@@ -2,10 +2,10 @@
 
 use super::definition::SubjectArg;
 use super::{at_seconds, or_dash};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_schema::ListVersionsRequest;
@@ -44,9 +44,9 @@ impl Operation for Versions {
         example: "order-events",
     };
 
-    async fn run(self, session: &Session) -> Result<VersionList, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<VersionList, OpError> {
         let subject = self.subject.name()?;
-        let mut schemas = session.schemas().await?;
+        let mut schemas = admin.schemas().await?;
         let request = ListVersionsRequest { subject: subject.to_string() };
         let response = call(schemas.list_versions(request)).await.map_err(|status| {
             channel::error(&format!("versions of `{subject}` cannot be listed"), &status)

@@ -1,11 +1,11 @@
 //! `security check`: explains an authorization decision.
 
 use super::{Grant, format_scope};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::CheckAccessRequest;
 use schemars::JsonSchema;
@@ -54,16 +54,16 @@ impl Operation for Check {
         example: "--principal user:ann --permission Produce --resource /agents/tasks",
     };
 
-    async fn run(self, session: &Session) -> Result<AccessDecision, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<AccessDecision, OpError> {
         let Check { principal, permission, resource } = self;
         let request = CheckAccessRequest {
             principal: principal.clone(),
             permission: permission.clone(),
             resource: resource.clone(),
         };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response =
-            call(control.check_access(session.request(request))).await.map_err(|status| {
+            call(control.check_access(admin.request(request))).await.map_err(|status| {
                 channel::error(
                     &format!("failed to check the permissions of `{principal}`"),
                     &status,

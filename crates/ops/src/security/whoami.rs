@@ -1,10 +1,10 @@
 //! `security whoami`: shows the caller's identity and permissions.
 
 use super::{Grant, format_scope};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::{self, Table};
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::WhoAmIRequest;
@@ -37,9 +37,9 @@ impl Operation for WhoAmI {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Identity, OpError> {
-        let mut control = session.control().await?;
-        let response = call(control.who_am_i(session.request(WhoAmIRequest {}))).await;
+    async fn run(self, admin: &AdminClient) -> Result<Identity, OpError> {
+        let mut control = admin.control().await?;
+        let response = call(control.who_am_i(admin.request(WhoAmIRequest {}))).await;
         let response = response
             .map_err(|status| channel::error("failed to look up the caller's identity", &status))?;
         Ok(Identity {

@@ -2,11 +2,11 @@
 //! longer matches their step logs.
 
 use super::{TaskArg, log_error};
+use crate::admin_client::AdminClient;
 use crate::args::topic_name;
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::AcceptChangeRequest;
@@ -58,7 +58,7 @@ impl Operation for Accept {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Accepted, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Accepted, OpError> {
         let task = self.task.map(|task| TaskArg { task }.parse()).transpose()?;
         let topic = self.topic.as_deref().map(topic_name).transpose()?;
         let topic = topic.map(|topic| topic.to_string()).unwrap_or_default();
@@ -68,7 +68,7 @@ impl Operation for Accept {
             reason: self.reason.unwrap_or_default(),
             subscription: self.subscription.unwrap_or_default(),
         };
-        let response = call(session.tasks().await?.accept_change(session.request(request))).await;
+        let response = call(admin.tasks().await?.accept_change(admin.request(request))).await;
         let response =
             response.map_err(|status| log_error("the change cannot be accepted", &status))?;
         if response.accepted == 0 {

@@ -3,10 +3,10 @@
 use super::{
     TaskArg, TaskId, TaskRef, TopicScopeArg, find, find_one, resolve_named_root, resolve_root,
 };
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view;
 use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
@@ -51,42 +51,37 @@ impl Operation for Cancel {
         Some(format!("all tasks of the tree `{}` will be cancelled", self.root))
     }
 
-    async fn run(mut self, session: &Session) -> Result<Cancelled, OpError> {
-        self.root =
-            resolve_named_root(session, Self::SPEC.access, &self.root, &self.within).await?;
-        if let Some(id) = self.unreadable_task(session).await? {
+    async fn run(mut self, admin: &AdminClient) -> Result<Cancelled, OpError> {
+        self.root = resolve_named_root(admin, Self::SPEC.access, &self.root, &self.within).await?;
+        if let Some(id) = self.unreadable_task(admin).await? {
             self.root = id.to_string();
             self.within.topic = Some(id.topic.base().to_string());
         }
-        self.root = resolve_root(session, &self.root, &self.within).await?;
+        self.root = resolve_root(admin, &self.root, &self.within).await?;
         let search =
             ListTasksRequest { root: self.root.clone(), limit: 1, ..self.within.request()? };
         let mut done = Cancelled { root: self.root.clone(), ..Cancelled::default() };
-        let first = self.first_of_chain(session).await;
+        let first = self.first_of_chain(admin).await;
         if TopicName::parse(&search.topic).is_ok() {
-            self.cancel_on(session, search.topic, &mut done).await?;
+            self.cancel_on(admin, search.topic, &mut done).await?;
             if self
                 .root
                 .parse::<TaskId>()
                 .is_ok_and(|id| done.topics.contains(id.topic.base().as_str()))
             {
-                done.add_queues_below(session, first.unwrap_or(self.root)).await;
+                done.add_queues_below(admin, first.unwrap_or(self.root)).await;
             }
             return Ok(done);
         }
         // Search until no new topic turns up: before it is interrupted, a task may submit a child
         // to a topic that had no task of this tree.
         loop {
-            let found = find(session, search.clone()).await?;
+            let found = find(admin, search.clone()).await?;
             let before = done.topics.len();
             done.add_gaps(found.gaps);
             for partition in found.topics {
-                self.cancel_on(
-                    session,
-                    TopicName::parse(&partition)?.base().to_string(),
-                    &mut done,
-                )
-                .await?;
+                self.cancel_on(admin, TopicName::parse(&partition)?.base().to_string(), &mut done)
+                    .await?;
             }
             match done.topics.len() {
                 0 => return Err(self.nothing_found(&done.gaps)),
@@ -95,7 +90,7 @@ impl Operation for Cancel {
             }
         }
         if let Some(first) = first {
-            done.add_queues_below(session, first).await;
+            done.add_queues_below(admin, first).await;
         }
         Ok(done)
     }
@@ -105,14 +100,14 @@ impl Cancel {
     /// Returns the task that the argument `root` names, if the caller lacks the permission to look
     /// it up. Cancelling it on its own queue needs only `Consume`, and the broker then finds its
     /// descendants.
-    async fn unreadable_task(&self, session: &Session) -> Result<Option<TaskId>, OpError> {
+    async fn unreadable_task(&self, admin: &AdminClient) -> Result<Option<TaskId>, OpError> {
         let task = TaskArg { task: self.root.clone() };
         let Ok(TaskRef::Id(id)) = task.parse() else { return Ok(None) };
         let topic = self.within.request()?.topic;
         if !["", id.topic.as_str(), id.topic.base().as_str()].contains(&topic.as_str()) {
             return Ok(None);
         }
-        let mut tasks = session.tasks().await?;
+        let mut tasks = admin.tasks().await?;
         let lookup = ListTasksRequest { task: id.to_string(), ..ListTasksRequest::default() };
         let found = call(tasks.list_tasks(lookup)).await;
         if !found.is_err_and(|status| status.code() == Code::PermissionDenied) {
@@ -122,14 +117,14 @@ impl Cancel {
         let tree =
             ListTasksRequest { root: self.root.clone(), limit: 1, topic, ..Default::default() };
         let is_tree = !self.root.starts_with('/')
-            && find(session, tree).await.is_ok_and(|found| !found.tasks.is_empty());
+            && find(admin, tree).await.is_ok_and(|found| !found.tasks.is_empty());
         Ok((!is_tree).then_some(id))
     }
 
     /// If the task to cancel continues an earlier task, returns the first task in that chain of
     /// continuations. The whole chain is cancelled with it.
-    async fn first_of_chain(&self, session: &Session) -> Option<String> {
-        let tasks = find_one(session, &self.root.parse().ok()?).await.ok()?;
+    async fn first_of_chain(&self, admin: &AdminClient) -> Option<String> {
+        let tasks = find_one(admin, &self.root.parse().ok()?).await.ok()?;
         tasks.into_iter().map(|task| task.first_task).find(|first| !first.is_empty())
     }
 
@@ -147,7 +142,7 @@ impl Cancel {
 
     async fn cancel_on(
         &self,
-        session: &Session,
+        admin: &AdminClient,
         topic: String,
         done: &mut Cancelled,
     ) -> Result<(), OpError> {
@@ -159,8 +154,7 @@ impl Cancel {
                 task_name: String::new(),
                 reason: self.reason.clone().unwrap_or_default(),
             };
-            let response =
-                call(session.tasks().await?.cancel_tasks(session.request(request))).await;
+            let response = call(admin.tasks().await?.cancel_tasks(admin.request(request))).await;
             let response = response.map_err(|status| channel::error(&context, &status))?;
             done.interrupted += response.interrupted;
             if response.is_incomplete {
@@ -188,7 +182,7 @@ pub struct Cancelled {
 
 impl Cancelled {
     /// Adds the readable queues on which the broker has cancelled descendants of `root`.
-    async fn add_queues_below(&mut self, session: &Session, root: String) {
+    async fn add_queues_below(&mut self, admin: &AdminClient, root: String) {
         let search = ListTasksRequest {
             root,
             state: TaskState::Cancelled.as_str().to_owned(),
@@ -197,7 +191,7 @@ impl Cancelled {
         };
         // Do not fail if the caller may not list tasks, because the cancellation itself has
         // succeeded.
-        let Ok(found) = find(session, search).await else {
+        let Ok(found) = find(admin, search).await else {
             self.is_truncated = true;
             return;
         };

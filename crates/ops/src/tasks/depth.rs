@@ -1,11 +1,11 @@
 //! `tasks depth`: counts the unfinished tasks by state.
 
 use super::TopicScopeArg;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::depth::Depth;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::GetDepthRequest;
 use schemars::JsonSchema;
@@ -44,11 +44,11 @@ impl Operation for GetDepth {
         example: "--topic /default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<QueueDepth, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<QueueDepth, OpError> {
         let topic = self.within.request()?.topic;
         let request =
             GetDepthRequest { topic, subscription: self.subscription.unwrap_or_default() };
-        let response = call(session.tasks().await?.get_depth(request)).await;
+        let response = call(admin.tasks().await?.get_depth(request)).await;
         let response =
             response.map_err(|status| channel::error("tasks cannot be counted", &status))?;
         let depth = response.depth.unwrap_or_default();

@@ -4,10 +4,10 @@
 
 use super::history::text;
 use super::{TaskArg, log_error};
+use crate::admin_client::AdminClient;
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::base64;
 use danube_catalog::access::{self, Effect};
 use danube_core::task::attribute;
@@ -115,11 +115,11 @@ impl Operation for Export {
         example: "/default/agent-jobs@0",
     };
 
-    async fn run(self, session: &Session) -> Result<TaskExport, OpError> {
-        let id = self.task.id(session, Self::SPEC.access).await?;
+    async fn run(self, admin: &AdminClient) -> Result<TaskExport, OpError> {
+        let id = self.task.id(admin, Self::SPEC.access).await?;
         let subscription = self.subscription.unwrap_or_default();
         let failed = |status| log_error("the task cannot be exported", &status);
-        let mut client = session.tasks().await?;
+        let mut client = admin.tasks().await?;
         let request = ExportTasksRequest {
             topic: id.topic.to_string(),
             subscription: subscription.clone(),

@@ -5,9 +5,9 @@ use super::history::{Attempt, TaskError, TaskResult, attempts_table};
 use super::steps::{self, Steps};
 use super::wait::answer_command;
 use super::{Task, TaskArg, find_one_with_gaps, user_frames};
+use crate::admin_client::AdminClient;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::{duration, one_line, time};
 use danube_catalog::access::{self, Effect};
 use danube_core::task::TaskState;
@@ -45,13 +45,13 @@ impl Operation for Get {
         example: "/default/agent-jobs@0",
     };
 
-    async fn run(self, session: &Session) -> Result<TaskDetails, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<TaskDetails, OpError> {
         let found =
-            find_one_with_gaps(session, &self.task.id(session, Self::SPEC.access).await?).await?;
+            find_one_with_gaps(admin, &self.task.id(admin, Self::SPEC.access).await?).await?;
         let mut tasks = Vec::new();
         for task in found.tasks {
             let steps = if task.steps > 0 && self.steps > 0 {
-                Some(steps::read(session, &task, self.steps).await)
+                Some(steps::read(admin, &task, self.steps).await)
             } else {
                 None
             };

@@ -1,10 +1,10 @@
 //! `tasks list`: lists tasks by state, key, name or awaited signal.
 
 use super::{TaskList, TopicScopeArg, find};
+use crate::admin_client::AdminClient;
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ListTasksRequest;
@@ -52,7 +52,7 @@ impl Operation for List {
         example: "--topic /default/agent-jobs --state running",
     };
 
-    async fn run(self, session: &Session) -> Result<TaskList, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<TaskList, OpError> {
         let is_by_key = self.key.is_some();
         let needs_paging = self.cursor.is_some()
             || self.signal.is_some()
@@ -68,7 +68,7 @@ impl Operation for List {
             limit: self.limit,
             ..self.within.request()?
         };
-        let mut found = find(session, request).await?;
+        let mut found = find(admin, request).await?;
         if !found.knows_paging {
             if needs_paging {
                 return Err(OpError::refused(

@@ -53,12 +53,12 @@ pub use tree::Tree;
 pub use unschedule::Unschedule;
 pub use wait::needs_input;
 
+use crate::admin_client::AdminClient;
 use crate::args::{topic_name, topic_pattern};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::holds::HoldReason;
 use crate::operation::Output;
-use crate::session::Session;
 use crate::view::{Table, duration, one_line, time};
 use chain::ChainLink;
 use danube_wire::proto::task::{self as wire, ListTasksRequest, ListTasksResponse};
@@ -369,15 +369,18 @@ impl Output for TaskStateChange {
 }
 
 /// Returns the task `id` in each subscription of its topic.
-async fn find_one(session: &Session, id: &TaskId) -> Result<Vec<wire::Task>, OpError> {
-    Ok(find_one_with_gaps(session, id).await?.tasks)
+async fn find_one(admin: &AdminClient, id: &TaskId) -> Result<Vec<wire::Task>, OpError> {
+    Ok(find_one_with_gaps(admin, id).await?.tasks)
 }
 
 /// Looks up one task like [`find_one`], and also returns the reasons why the result may be
 /// incomplete or outdated.
-async fn find_one_with_gaps(session: &Session, id: &TaskId) -> Result<ListTasksResponse, OpError> {
+async fn find_one_with_gaps(
+    admin: &AdminClient,
+    id: &TaskId,
+) -> Result<ListTasksResponse, OpError> {
     let request = ListTasksRequest { task: id.to_string(), ..ListTasksRequest::default() };
-    match find(session, request).await? {
+    match find(admin, request).await? {
         found if !found.tasks.is_empty() => Ok(found),
         ListTasksResponse { gaps, .. } if gaps.is_empty() => Err(no_such_task(id)),
         ListTasksResponse { gaps, .. } => {
@@ -401,7 +404,10 @@ fn log_error(context: &str, status: &Status) -> OpError {
     error.help("upgrade the broker, and in a cluster run `danube ctl cluster finalize-upgrade`")
 }
 
-async fn find(session: &Session, request: ListTasksRequest) -> Result<ListTasksResponse, OpError> {
-    let found = call(session.tasks().await?.list_tasks(request)).await;
+async fn find(
+    admin: &AdminClient,
+    request: ListTasksRequest,
+) -> Result<ListTasksResponse, OpError> {
+    let found = call(admin.tasks().await?.list_tasks(request)).await;
     found.map_err(|status| channel::error("tasks cannot be listed", &status))
 }

@@ -1,10 +1,10 @@
 //! `tasks park`: suspends a task.
 
 use super::{TaskArg, TaskStateChange};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::duration_ms;
 use danube_wire::proto::task::ParkTaskRequest;
@@ -40,8 +40,8 @@ impl Operation for Park {
         example: "/default/agent-jobs@0 --reason review --at-most 24h --default no",
     };
 
-    async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
-        let task = self.task.id(session, Self::SPEC.access).await?.to_string();
+    async fn run(self, admin: &AdminClient) -> Result<TaskStateChange, OpError> {
+        let task = self.task.id(admin, Self::SPEC.access).await?.to_string();
         let request = ParkTaskRequest {
             task: task.clone(),
             subscription: self.subscription.unwrap_or_default(),
@@ -50,7 +50,7 @@ impl Operation for Park {
             default_answer: self.default.unwrap_or_default().into(),
             yes_or_no: self.yes_or_no,
         };
-        let response = call(session.tasks().await?.park_task(session.request(request))).await;
+        let response = call(admin.tasks().await?.park_task(admin.request(request))).await;
         let response =
             response.map_err(|status| channel::error("the task cannot be parked", &status))?;
         if self.yes_or_no && !response.yes_or_no {

@@ -4,10 +4,10 @@ use super::chain::ChainLink;
 use super::history::{TaskError, TaskResult, at, text};
 use super::wait::{Wait, needs_input};
 use super::{TaskArg, no_such_task};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::finite_duration_ms;
@@ -55,11 +55,11 @@ impl Operation for GetResult {
         example: "/default/agent-jobs@0 --wait 1s",
     };
 
-    async fn run(self, session: &Session) -> Result<TaskOutcome, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<TaskOutcome, OpError> {
         self.wait
             .outcome(
-                session,
-                &self.task.id(session, Self::SPEC.access).await?,
+                admin,
+                &self.task.id(admin, Self::SPEC.access).await?,
                 self.subscription.unwrap_or_default(),
             )
             .await
@@ -74,12 +74,12 @@ impl WaitArg {
     /// Returns the task as it is when the wait ends. Retries transient errors until then.
     pub(super) async fn outcome(
         &self,
-        session: &Session,
+        admin: &AdminClient,
         id: &TaskId,
         subscription: String,
     ) -> Result<TaskOutcome, OpError> {
         let limit = self.limit()?.unwrap_or_default();
-        let mut tasks = session.tasks().await?;
+        let mut tasks = admin.tasks().await?;
         let mut request = GetResultsRequest {
             topic: id.topic.to_string(),
             offsets: vec![id.offset.0],

@@ -2,10 +2,10 @@
 
 use super::wait::{Wait, answer_command};
 use super::{TaskArg, TaskStateChange, find_one};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
 use danube_core::task::{TaskId, answer};
@@ -37,8 +37,8 @@ impl Operation for Resume {
         example: "/default/agent-jobs@0 --answer yes",
     };
 
-    async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
-        let id = self.task.id(session, Self::SPEC.access).await?;
+    async fn run(self, admin: &AdminClient) -> Result<TaskStateChange, OpError> {
+        let id = self.task.id(admin, Self::SPEC.access).await?;
         let task = id.to_string();
         let request = ResumeTaskRequest {
             task: task.clone(),
@@ -46,7 +46,7 @@ impl Operation for Resume {
             answer: self.answer.clone().unwrap_or_default().into(),
             wait_id: self.wait_id.clone().unwrap_or_default(),
         };
-        match call(session.tasks().await?.resume_task(session.request(request))).await {
+        match call(admin.tasks().await?.resume_task(admin.request(request))).await {
             Ok(changed) => Ok(TaskStateChange {
                 task,
                 change: "resumed",
@@ -57,7 +57,7 @@ impl Operation for Resume {
                 if status.code() != Code::FailedPrecondition {
                     return Err(error);
                 }
-                Err(self.explain_question(session, &id).await.unwrap_or(error))
+                Err(self.explain_question(admin, &id).await.unwrap_or(error))
             }
         }
     }
@@ -65,10 +65,10 @@ impl Operation for Resume {
 
 impl Resume {
     /// Returns an error with the right command, if the answer was meant for an open question.
-    async fn explain_question(&self, session: &Session, id: &TaskId) -> Option<OpError> {
+    async fn explain_question(&self, admin: &AdminClient, id: &TaskId) -> Option<OpError> {
         let given = self.answer.as_ref()?;
         // The caller may be allowed to resume the task, but not to read it.
-        let mut tasks = find_one(session, id).await.ok()?;
+        let mut tasks = find_one(admin, id).await.ok()?;
         tasks.retain(|task| {
             self.subscription.as_ref().is_none_or(|name| *name == task.subscription)
                 && self.wait_id.as_ref().is_none_or(|wait| *wait == task.wait_id)

@@ -1,12 +1,12 @@
 //! `tasks retry`: unblocks one task, or replays its dead letter.
 
 use super::{TaskArg, find_one_with_gaps};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::retry_steps::{RetriedSteps, RetryStepsArgs, needs_upgrade};
-use crate::session::Session;
 use crate::topics::other_subscriptions_note;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{ReplayDeadLettersRequest, ReplayDeadLettersResponse};
@@ -67,13 +67,13 @@ impl Operation for Retry {
         example: "/default/agent-jobs@0",
     };
 
-    async fn run(self, session: &Session) -> Result<Retried, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Retried, OpError> {
         // The first call with the ID reads the task.
-        let id = self.task.id(session, access::of("/danube.task.v1.Tasks/ListTasks")).await?;
+        let id = self.task.id(admin, access::of("/danube.task.v1.Tasks/ListTasks")).await?;
         if self.only_failed_subscription {
-            require_order_level(session, "--only-failed-subscription").await?;
+            require_order_level(admin, "--only-failed-subscription").await?;
         }
-        let found = find_one_with_gaps(session, &id).await?;
+        let found = find_one_with_gaps(admin, &id).await?;
         let request = RetryTaskRequest {
             task: id.to_string(),
             subscription: self.subscription,
@@ -84,7 +84,7 @@ impl Operation for Retry {
             only_failed_subscription: self.only_failed_subscription,
             take_name: self.take_name,
         };
-        let calls = SessionRpcs { session, failure: format!("task `{id}` cannot be retried") };
+        let calls = AdminRpcs { admin, failure: format!("task `{id}` cannot be retried") };
         let retried = task_retry::retry(&calls, &id, found, request).await?;
         Ok(Retried {
             task: id.to_string(),
@@ -98,18 +98,18 @@ impl Operation for Retry {
     }
 }
 
-struct SessionRpcs<'a> {
-    session: &'a Session,
+struct AdminRpcs<'a> {
+    admin: &'a AdminClient,
     /// The beginning of each error message.
     failure: String,
 }
 
-impl RetryCalls for SessionRpcs<'_> {
+impl RetryCalls for AdminRpcs<'_> {
     type Error = OpError;
 
     async fn unblock(&self, request: UnblockTaskRequest) -> Result<Changed, OpError> {
-        let mut tasks = self.session.tasks().await?;
-        let response = call(tasks.unblock_task(self.session.request(request))).await;
+        let mut tasks = self.admin.tasks().await?;
+        let response = call(tasks.unblock_task(self.admin.request(request))).await;
         response.map_err(|status| channel::error(&self.failure, &status))
     }
 
@@ -117,8 +117,8 @@ impl RetryCalls for SessionRpcs<'_> {
         &self,
         request: ReplayDeadLettersRequest,
     ) -> Result<ReplayDeadLettersResponse, OpError> {
-        let mut control = self.session.control().await?;
-        let response = call(control.replay_dead_letters(self.session.request(request))).await;
+        let mut control = self.admin.control().await?;
+        let response = call(control.replay_dead_letters(self.admin.request(request))).await;
         response.map_err(|status| channel::error(&self.failure, &status))
     }
 

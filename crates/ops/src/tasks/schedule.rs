@@ -1,11 +1,11 @@
 //! `tasks schedule`: creates or replaces a recurring schedule.
 
+use crate::admin_client::AdminClient;
 use crate::args::{KeyValueArg, TopicArg, pairs};
 use crate::attributes;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::topics::describe_topic;
 use crate::view::time;
 use danube_catalog::access::{self, Effect};
@@ -51,20 +51,20 @@ impl Operation for Schedule {
         example: "/default/agent-jobs sweep --every 5m -m sweep",
     };
 
-    async fn run(self, session: &Session) -> Result<Scheduled, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Scheduled, OpError> {
         let Schedule { topic, name, cron, every, timezone, message, key, attribute } = self;
         let message = message.unwrap_or_default();
         let attributes = pairs(&attribute)?;
         let schedule = wire::Schedule { cron, every, timezone, message, key, attributes };
-        let mut scheduled = set_schedule(session, &topic, name, Some(schedule)).await?;
-        scheduled.warnings.extend(schema_warning(&topic.name()?, session).await);
+        let mut scheduled = set_schedule(admin, &topic, name, Some(schedule)).await?;
+        scheduled.warnings.extend(schema_warning(&topic.name()?, admin).await);
         Ok(scheduled)
     }
 }
 
 /// Warns if `topic` enforces a schema, which a scheduled message cannot name.
-async fn schema_warning(topic: &TopicName, session: &Session) -> Option<String> {
-    let described = describe_topic(topic, session).await.ok()?;
+async fn schema_warning(topic: &TopicName, admin: &AdminClient) -> Option<String> {
+    let described = describe_topic(topic, admin).await.ok()?;
     let is_enforced = described.validation_policy.as_deref() == Some("enforce");
     let subject = described.schema_subject.filter(|_| is_enforced)?;
     Some(format!(
@@ -75,7 +75,7 @@ async fn schema_warning(topic: &TopicName, session: &Session) -> Option<String> 
 
 /// Creates or replaces a schedule, or removes it if `schedule` is `None`.
 pub(super) async fn set_schedule(
-    session: &Session,
+    admin: &AdminClient,
     topic: &TopicArg,
     name: String,
     schedule: Option<wire::Schedule>,
@@ -83,8 +83,8 @@ pub(super) async fn set_schedule(
     let topic = topic.name()?.to_string();
     let warnings = attributes::warnings(schedule.iter().flat_map(|schedule| &schedule.attributes));
     let request =
-        session.request(SetScheduleRequest { topic: topic.clone(), name: name.clone(), schedule });
-    let response = call(session.tasks().await?.set_schedule(request)).await;
+        admin.request(SetScheduleRequest { topic: topic.clone(), name: name.clone(), schedule });
+    let response = call(admin.tasks().await?.set_schedule(request)).await;
     let response = response.map_err(|status| {
         channel::error(&format!("the schedules of `{topic}` cannot be changed"), &status)
     })?;

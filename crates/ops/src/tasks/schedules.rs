@@ -1,9 +1,9 @@
 //! `tasks schedules`: lists the schedules of one topic or of all.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::{Table, time};
 use danube_catalog::DEFAULT_NAMESPACE;
 use danube_catalog::access::{self, Effect};
@@ -40,13 +40,13 @@ impl Operation for Schedules {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<ScheduleList, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<ScheduleList, OpError> {
         let namespace = NamespaceName::parse(&self.namespace)?;
         let topics = match &self.topic {
             Some(topic) => vec![TopicName::parse(&qualified_topic(topic, namespace.as_str()))?],
-            None => visible_topics(session, &namespace).await?,
+            None => visible_topics(admin, &namespace).await?,
         };
-        let client = session.tasks().await?;
+        let client = admin.tasks().await?;
         let mut list = ScheduleList::default();
         for batch in topics.chunks(CONCURRENT_REQUESTS) {
             let requests = batch.iter().map(|topic| {
@@ -83,10 +83,10 @@ impl Operation for Schedules {
 /// Returns the topics that the caller may look up, without partition suffixes. A namespace other
 /// than the flag's default restricts them.
 async fn visible_topics(
-    session: &Session,
+    admin: &AdminClient,
     namespace: &NamespaceName,
 ) -> Result<Vec<TopicName>, OpError> {
-    let mut control = session.control().await?;
+    let mut control = admin.control().await?;
     let mut request = ListTopicsRequest::default();
     if namespace.as_str() != DEFAULT_NAMESPACE {
         request.namespace = namespace.to_string();

@@ -2,11 +2,11 @@
 
 use super::submit::{random_id, start};
 use super::{TaskArg, TaskRef, log_error};
+use crate::admin_client::AdminClient;
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::questions::is_answer;
-use crate::session::Session;
 use crate::topics::Publish;
 use crate::view::one_line;
 use clap::builder::NonEmptyStringValueParser;
@@ -68,7 +68,7 @@ impl Operation for Signal {
         example: "/default/agent-jobs@0 approval yes",
     };
 
-    async fn run(self, session: &Session) -> Result<SentSignal, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<SentSignal, OpError> {
         let task = self.task.parse()?;
         let id = self.id.or_else(|| matches!(task, TaskRef::Name(_)).then(random_id));
         let value = self.value.as_deref().map(encode).transpose()?;
@@ -92,7 +92,7 @@ impl Operation for Signal {
                 ..Default::default()
             };
             let (started, warnings) =
-                start(session, Publish::plain(&named.queue, payload), request).await?;
+                start(admin, Publish::plain(&named.queue, payload), request).await?;
             return Ok(SentSignal {
                 task: started.task,
                 signal: self.name,
@@ -103,7 +103,7 @@ impl Operation for Signal {
         }
         let task = task.to_string();
         let request = SignalTaskRequest { task: task.clone(), ..signal };
-        let response = call(session.tasks().await?.signal_task(session.request(request))).await;
+        let response = call(admin.tasks().await?.signal_task(admin.request(request))).await;
         let response =
             response.map_err(|status| log_error("the signal cannot be sent", &status))?;
         Ok(SentSignal {

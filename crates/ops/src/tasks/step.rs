@@ -2,11 +2,11 @@
 
 use super::history::{TaskError, TaskResult};
 use super::{TaskArg, log_error};
+use crate::admin_client::AdminClient;
 use crate::channel::call;
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::base64;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::{ReadStepsRequest, StepEntry};
@@ -45,15 +45,15 @@ impl Operation for GetStep {
         example: "/default/agent-jobs@0 1",
     };
 
-    async fn run(self, session: &Session) -> Result<StepValue, OpError> {
-        let task = self.task.id(session, Self::SPEC.access).await?.to_string();
+    async fn run(self, admin: &AdminClient) -> Result<StepValue, OpError> {
+        let task = self.task.id(admin, Self::SPEC.access).await?.to_string();
         let request = ReadStepsRequest {
             task: task.clone(),
             subscription: self.subscription.unwrap_or_default(),
             after: self.position - 1,
             value_bytes_max: 0,
         };
-        let page = call(session.tasks().await?.read_steps(request)).await;
+        let page = call(admin.tasks().await?.read_steps(request)).await;
         let page = page.map_err(|status| log_error("the step cannot be read", &status))?;
         let Some(entry) = page.entries.into_iter().next() else {
             let message = if page.is_expired {

@@ -2,12 +2,12 @@
 
 use super::log_error;
 use super::result::{TaskOutcome, WaitArg};
+use crate::admin_client::AdminClient;
 use crate::args::{KeyValueArg, pairs};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use crate::topics::{Destination, Publish};
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::finite_duration_ms;
@@ -49,7 +49,7 @@ impl Operation for Submit {
         example: "/default/agent-jobs -m hello --attribute x-danube-priority=high",
     };
 
-    async fn run(self, session: &Session) -> Result<TaskOutcome, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<TaskOutcome, OpError> {
         let Submit { mut publish, expires, task_name, restart, wait } = self;
         // Parse the arguments first, so that a typo creates no queue.
         let topic = publish.check()?;
@@ -57,21 +57,21 @@ impl Operation for Submit {
         task_name.as_deref().map(TaskName::parse).transpose()?;
         if let Some(expires) = expires {
             let value = expiry_time(&expires)?.0.to_string();
-            check_enforces_expires(session, &topic).await?;
+            check_enforces_expires(admin, &topic).await?;
             publish.attribute.retain(|pair| pair.key != attribute::EXPIRES_AT);
             publish.attribute.push(KeyValueArg { key: attribute::EXPIRES_AT.into(), value });
         }
         let mut is_new = None;
         let (id, warnings) = if let Some(task_name) = task_name {
             let request = StartTaskRequest { task_name, restart, ..Default::default() };
-            let (started, warnings) = start(session, publish, request).await?;
+            let (started, warnings) = start(admin, publish, request).await?;
             is_new = Some(started.is_new);
             (started.task.parse()?, warnings)
         } else {
-            send(session, publish).await?
+            send(admin, publish).await?
         };
         let mut outcome = if waits {
-            wait.outcome(session, &id, String::new())
+            wait.outcome(admin, &id, String::new())
                 .await
                 .unwrap_or_else(|error| TaskOutcome::submitted(&id, Some(error.message)))
         } else {
@@ -84,11 +84,11 @@ impl Operation for Submit {
 }
 
 /// Creates the queue if it is missing, and gives the message its routing key and content type.
-async fn prepare(session: &Session, publish: &mut Publish) -> Result<Destination, OpError> {
+async fn prepare(admin: &AdminClient, publish: &mut Publish) -> Result<Destination, OpError> {
     let topic = publish.check()?;
     let mut attributes = pairs(&publish.attribute)?;
-    create_queue(session, &topic).await?;
-    let queue = Destination::find(&topic, session).await?;
+    create_queue(admin, &topic).await?;
+    let queue = Destination::find(&topic, admin).await?;
     if queue.is_volatile {
         return Err(keeps_nothing(&topic));
     }
@@ -108,10 +108,10 @@ async fn prepare(session: &Session, publish: &mut Publish) -> Result<Destination
 }
 
 /// Publishes a task without a name. Returns its id, and the warnings about its message.
-async fn send(session: &Session, mut publish: Publish) -> Result<(TaskId, Vec<String>), OpError> {
+async fn send(admin: &AdminClient, mut publish: Publish) -> Result<(TaskId, Vec<String>), OpError> {
     let topic = publish.check()?;
-    let queue = prepare(session, &mut publish).await?;
-    let published = publish.send(queue, session).await?;
+    let queue = prepare(admin, &mut publish).await?;
+    let published = publish.send(queue, admin).await?;
     match published.task {
         Some(task) => Ok((task.parse()?, published.warnings)),
         None if published.survives == crate::topics::SURVIVES_NOTHING => Err(keeps_nothing(&topic)),
@@ -125,12 +125,12 @@ async fn send(session: &Session, mut publish: Publish) -> Result<(TaskId, Vec<St
 /// Sends the `StartTask` request for a named task, with the topic and the message of `publish`.
 /// Returns the response, and the warnings about the message.
 pub(super) async fn start(
-    session: &Session,
+    admin: &AdminClient,
     mut publish: Publish,
     request: StartTaskRequest,
 ) -> Result<(StartTaskResponse, Vec<String>), OpError> {
     let topic = publish.check()?;
-    let queue = prepare(session, &mut publish).await?;
+    let queue = prepare(admin, &mut publish).await?;
     let encoded = publish.encode(&queue).await?;
     let request = StartTaskRequest {
         topic: topic.to_string(),
@@ -138,7 +138,7 @@ pub(super) async fn start(
         request_id: random_id(),
         ..request
     };
-    let started = call(session.tasks().await?.start_task(session.request(request))).await;
+    let started = call(admin.tasks().await?.start_task(admin.request(request))).await;
     let context = format!("no named task can start on `{topic}`");
     Ok((started.map_err(|status| log_error(&context, &status))?, encoded.warnings))
 }
@@ -161,10 +161,10 @@ fn expiry_time(text: &str) -> Result<WallMs, OpError> {
 }
 
 /// Fails if the broker would store the expiry time and ignore it.
-async fn check_enforces_expires(session: &Session, topic: &TopicName) -> Result<(), OpError> {
+async fn check_enforces_expires(admin: &AdminClient, topic: &TopicName) -> Result<(), OpError> {
     let context = format!("the task cannot be submitted to `{topic}`");
-    let request = session.request(ProbeTaskRequest { topic: topic.to_string(), offset: None });
-    let probe = call(session.tasks().await?.probe_task(request)).await;
+    let request = admin.request(ProbeTaskRequest { topic: topic.to_string(), offset: None });
+    let probe = call(admin.tasks().await?.probe_task(request)).await;
     if probe.map_err(|status| channel::error(&context, &status))?.enforces_expires {
         return Ok(());
     }
@@ -173,10 +173,10 @@ async fn check_enforces_expires(session: &Session, topic: &TopicName) -> Result<
 }
 
 /// Creates the queue if it is missing.
-async fn create_queue(session: &Session, topic: &TopicName) -> Result<(), OpError> {
+async fn create_queue(admin: &AdminClient, topic: &TopicName) -> Result<(), OpError> {
     let context = format!("the task cannot be submitted to `{topic}`");
-    let request = session.request(CreateQueueRequest { topic: topic.to_string() });
-    let created = call(session.tasks().await?.create_queue(request)).await;
+    let request = admin.request(CreateQueueRequest { topic: topic.to_string() });
+    let created = call(admin.tasks().await?.create_queue(request)).await;
     created.map(drop).map_err(|status| channel::error(&context, &status))
 }
 

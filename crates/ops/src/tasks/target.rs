@@ -1,10 +1,10 @@
 //! Finds the task or the tree that an argument names.
 
 use super::{TopicScopeArg, find, find_one, log_error};
+use crate::admin_client::AdminClient;
 use crate::args::topic_name;
 use crate::channel::call;
 use crate::error::OpError;
-use crate::session::Session;
 use danube_catalog::access::Access;
 use danube_core::task::{TaskId, TaskRef};
 use danube_wire::proto::task::{ListTasksRequest, ResolveTaskRequest};
@@ -28,7 +28,7 @@ impl TaskArg {
 
     /// Returns the given ID, or that of the task which has the given name now. A denial names the
     /// permission of `access`, the call that the ID is for.
-    pub(super) async fn id(&self, session: &Session, access: Access) -> Result<TaskId, OpError> {
+    pub(super) async fn id(&self, admin: &AdminClient, access: Access) -> Result<TaskId, OpError> {
         let task = self.parse()?;
         if let TaskRef::Id(id) = task {
             return Ok(id);
@@ -38,7 +38,7 @@ impl TaskArg {
             with_first_task: false,
             for_permission: access.permission.as_str().to_owned(),
         };
-        let found = call(session.tasks().await?.resolve_task(request)).await;
+        let found = call(admin.tasks().await?.resolve_task(request)).await;
         let found = found.map_err(|status| log_error("the name cannot be resolved", &status))?;
         Ok(found.task.parse()?)
     }
@@ -48,7 +48,7 @@ impl TaskArg {
 /// task's ID. A root may also be free text, so it is returned unchanged if it matches a tree but no
 /// task.
 pub(super) async fn resolve_named_root(
-    session: &Session,
+    admin: &AdminClient,
     access: Access,
     root: &str,
     within: &TopicScopeArg,
@@ -57,31 +57,31 @@ pub(super) async fn resolve_named_root(
     if !matches!(task.parse(), Ok(TaskRef::Name(_))) {
         return Ok(root.to_owned());
     }
-    match task.id(session, access).await {
+    match task.id(admin, access).await {
         Ok(id) => Ok(id.to_string()),
-        Err(_) if is_tree(session, root, within).await.unwrap_or(false) => Ok(root.to_owned()),
+        Err(_) if is_tree(admin, root, within).await.unwrap_or(false) => Ok(root.to_owned()),
         Err(error) => Err(error),
     }
 }
 
 /// Expands a root such as `jobs@17` to the ID of that task, unless a tree has that very name.
 pub(super) async fn resolve_root(
-    session: &Session,
+    admin: &AdminClient,
     root: &str,
     within: &TopicScopeArg,
 ) -> Result<String, OpError> {
     let task = TaskArg { task: root.to_owned() };
     if let Ok(TaskRef::Id(id)) = task.parse()
         && !root.starts_with('/')
-        && find_one(session, &id).await.is_ok()
-        && !is_tree(session, root, within).await?
+        && find_one(admin, &id).await.is_ok()
+        && !is_tree(admin, root, within).await?
     {
         return Ok(id.to_string());
     }
     Ok(root.to_owned())
 }
 
-async fn is_tree(session: &Session, root: &str, within: &TopicScopeArg) -> Result<bool, OpError> {
+async fn is_tree(admin: &AdminClient, root: &str, within: &TopicScopeArg) -> Result<bool, OpError> {
     let request = ListTasksRequest { root: root.to_owned(), limit: 1, ..within.request()? };
-    Ok(!find(session, request).await?.tasks.is_empty())
+    Ok(!find(admin, request).await?.tasks.is_empty())
 }

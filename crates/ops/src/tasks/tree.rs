@@ -3,9 +3,9 @@
 use super::{
     Task, TaskId, TaskList, TopicScopeArg, find, find_one, resolve_named_root, resolve_root,
 };
+use crate::admin_client::AdminClient;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse};
@@ -33,18 +33,18 @@ impl Operation for Tree {
         example: "run-7",
     };
 
-    async fn run(self, session: &Session) -> Result<TaskList, OpError> {
-        let root = resolve_named_root(session, Self::SPEC.access, &self.root, &self.within).await?;
-        let root = resolve_root(session, &root, &self.within).await?;
+    async fn run(self, admin: &AdminClient) -> Result<TaskList, OpError> {
+        let root = resolve_named_root(admin, Self::SPEC.access, &self.root, &self.within).await?;
+        let root = resolve_root(admin, &root, &self.within).await?;
         let request = ListTasksRequest { root, limit: u32::MAX, ..self.within.request()? };
-        let mut found = find(session, request.clone()).await?;
+        let mut found = find(admin, request.clone()).await?;
         // If the root task retries or continues an earlier task, show the earlier task's subtasks
         // in the tree too.
         if let Some(retry) = found.tasks.iter().find(|task| task.id == request.root)
             && let Ok(failed) = retry.first_task.parse().or(retry.retry_of.parse::<TaskId>())
         {
-            let root = first_failed(session, failed).await.to_string();
-            let whole = find(session, ListTasksRequest { root, ..request.clone() }).await.ok();
+            let root = first_failed(admin, failed).await.to_string();
+            let whole = find(admin, ListTasksRequest { root, ..request.clone() }).await.ok();
             let has_retry =
                 |whole: &ListTasksResponse| whole.tasks.iter().any(|task| task.id == request.root);
             found = whole.filter(has_retry).unwrap_or(found);
@@ -64,9 +64,9 @@ impl Operation for Tree {
 }
 
 /// Follows `retry_of` back from `id`, as far as the tasks can be read.
-async fn first_failed(session: &Session, mut id: TaskId) -> TaskId {
+async fn first_failed(admin: &AdminClient, mut id: TaskId) -> TaskId {
     for _ in 0..RETRIES_FOLLOWED {
-        let tasks = find_one(session, &id).await.unwrap_or_default();
+        let tasks = find_one(admin, &id).await.unwrap_or_default();
         let Some(earlier) = tasks.iter().find_map(|task| task.retry_of.parse().ok()) else { break };
         id = earlier;
     }

@@ -1,10 +1,10 @@
 //! `tasks unschedule`: removes a schedule.
 
 use super::schedule::{Scheduled, set_schedule};
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 
 /// Remove a schedule; messages that it has published are kept
@@ -26,7 +26,7 @@ impl Operation for Unschedule {
         example: "/default/agent-jobs sweep",
     };
 
-    async fn run(self, session: &Session) -> Result<Scheduled, OpError> {
-        set_schedule(session, &self.topic, self.name, None).await
+    async fn run(self, admin: &AdminClient) -> Result<Scheduled, OpError> {
+        set_schedule(admin, &self.topic, self.name, None).await
     }
 }

@@ -1,10 +1,10 @@
 //! `templates delete`: deletes a topic template.
 
+use crate::admin_client::AdminClient;
 use crate::args::topic_pattern;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::schema_warnings::deleted_template;
 use danube_core::{TopicPattern, ValidationPolicy};
@@ -48,14 +48,14 @@ impl Operation for Delete {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Deleted, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Deleted, OpError> {
         let pattern = topic_pattern(&self.pattern)?;
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let list = ListTemplatesRequest { pattern: Some(pattern.to_string()) };
         // If the template cannot be read, the deletion reports the reason.
         let listed = call(control.list_templates(list)).await.ok();
         let request = DeleteTemplateRequest { pattern: pattern.to_string() };
-        call(control.delete_template(session.request(request))).await.map_err(|status| {
+        call(control.delete_template(admin.request(request))).await.map_err(|status| {
             channel::error(&format!("template `{pattern}` cannot be deleted"), &status)
         })?;
         Ok(Deleted { deleted: pattern, policy: listed.as_ref().and_then(validation_policy) })

@@ -1,10 +1,10 @@
 //! `templates get`: shows one topic template.
 
 use super::{Template, templates};
+use crate::admin_client::AdminClient;
 use crate::args::topic_pattern;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 
@@ -25,9 +25,9 @@ impl Operation for Get {
         example: "/agents/**",
     };
 
-    async fn run(self, session: &Session) -> Result<Template, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Template, OpError> {
         let pattern = topic_pattern(&self.pattern)?;
-        let found = templates(session, Some(&pattern)).await?.pop();
+        let found = templates(admin, Some(&pattern)).await?.pop();
         found.ok_or_else(|| {
             OpError::refused(format!("the broker's response does not contain template `{pattern}`"))
         })

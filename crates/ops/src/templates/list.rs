@@ -1,9 +1,9 @@
 //! `templates list`: lists topic templates.
 
 use super::{Template, templates};
+use crate::admin_client::AdminClient;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use schemars::JsonSchema;
@@ -27,8 +27,8 @@ impl Operation for List {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Templates, OpError> {
-        templates(session, None).await.map(Templates)
+    async fn run(self, admin: &AdminClient) -> Result<Templates, OpError> {
+        templates(admin, None).await.map(Templates)
     }
 }
 

@@ -9,9 +9,9 @@ pub use delete::Delete;
 pub use get::Get;
 pub use list::List;
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
-use crate::session::Session;
 use danube_core::TopicPattern;
 use danube_wire::proto::control::{self, ListTemplatesRequest};
 use schemars::JsonSchema;
@@ -51,10 +51,10 @@ impl Template {
 
 /// Fetches all templates, or only the one with `pattern`.
 async fn templates(
-    session: &Session,
+    admin: &AdminClient,
     pattern: Option<&TopicPattern>,
 ) -> Result<Vec<Template>, OpError> {
-    let mut control = session.control().await?;
+    let mut control = admin.control().await?;
     let request = ListTemplatesRequest { pattern: pattern.map(ToString::to_string) };
     let response = call(control.list_templates(request)).await;
     let response =

@@ -1,9 +1,9 @@
 //! `tier cost`: estimates the daily use of remote storage.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{DescribeStorageRequest, DescribeStorageResponse};
@@ -57,8 +57,8 @@ impl Operation for Cost {
         example: "--limit 5",
     };
 
-    async fn run(self, session: &Session) -> Result<DailyStorageCost, OpError> {
-        let mut control = session.control().await?;
+    async fn run(self, admin: &AdminClient) -> Result<DailyStorageCost, OpError> {
+        let mut control = admin.control().await?;
         let request = DescribeStorageRequest { costs: self.limit + 1 };
         let response = call(control.describe_storage(request)).await;
         let response = response

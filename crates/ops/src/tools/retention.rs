@@ -5,11 +5,11 @@
 //! the retention of another topic.
 
 use super::{CONFIRM, Tool};
+use crate::admin_client::AdminClient;
 use crate::args::{setting_name, topic_name};
 use crate::channel::{self, call};
 use crate::command_line::cli_arguments;
 use crate::error::OpError;
-use crate::session::Session;
 use danube_catalog::{DEFAULT_NAMESPACE, KEPT_BY_DEFAULT_MS};
 use danube_core::input::qualified_topic;
 use danube_core::quantity::{duration_ms, finite_duration_ms, size};
@@ -48,20 +48,20 @@ impl Tool {
     pub async fn check_retention(
         &self,
         arguments: &Map<String, Value>,
-        session: &Session,
+        admin: &AdminClient,
     ) -> Result<(), OpError> {
         let is_confirmed =
             CONFIRM.iter().any(|name| arguments.get(*name) == Some(&Value::Bool(true)));
         let changes = match self.op.spec.path {
             CONFIGURE if !is_confirmed => self.configured_retention(arguments)?,
-            APPLY if !is_confirmed => self.planned_retention(arguments, session).await?,
+            APPLY if !is_confirmed => self.planned_retention(arguments, admin).await?,
             SUBSCRIBE if !is_confirmed && self.may_replace_filter(arguments) => {
                 return Err(self.unconfirmed_filter());
             }
             _ => Vec::new(),
         };
         for change in changes {
-            if change.may_delete_messages(session).await? {
+            if change.may_delete_messages(admin).await? {
                 let RetentionChange { topic, setting, .. } = change;
                 return Err(OpError::usage(format!(
                     "`{}` lowers or resets {setting} of `{topic}`, which can delete its messages \
@@ -134,13 +134,13 @@ impl Tool {
     async fn planned_retention(
         &self,
         arguments: &Map<String, Value>,
-        session: &Session,
+        admin: &AdminClient,
     ) -> Result<Vec<RetentionChange>, OpError> {
         let mut dry_run = arguments.clone();
         if dry_run.insert("dry_run".to_owned(), true.into()) == Some(Value::Bool(true)) {
             return Ok(Vec::new());
         }
-        let plan = self.op.read_as(&dry_run, self.renamed)?.run(session).await?.data;
+        let plan = self.op.read_as(&dry_run, self.renamed)?.run(admin).await?.data;
         let steps = plan["items"].as_array().into_iter().flatten();
         let sets_filter = |field: &Value| {
             field["field"] == "filter"
@@ -174,10 +174,10 @@ fn finished_ms(text: &str) -> Result<u64, OpError> {
 }
 
 impl RetentionChange {
-    async fn may_delete_messages(&self, session: &Session) -> Result<bool, OpError> {
+    async fn may_delete_messages(&self, admin: &AdminClient) -> Result<bool, OpError> {
         let name = self.topic.to_string();
         let context = format!("the retention of `{name}` cannot be checked");
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let explained =
             call(control.explain_topic(ExplainTopicRequest { name: name.clone() })).await;
         let explained = explained.map_err(|status| channel::error(&context, &status))?;
@@ -188,7 +188,7 @@ impl RetentionChange {
             present.is_none() && self.limit.is_some_and(|ms| ms < KEPT_BY_DEFAULT_MS);
         if self.setting == FINISHED
             && (lowers || lowers_default)
-            && self.may_have_results(session).await?
+            && self.may_have_results(admin).await?
         {
             return Ok(true);
         }
@@ -200,8 +200,8 @@ impl RetentionChange {
         Ok(described.partitions.iter().any(|part| part.start_offset < part.next_offset))
     }
 
-    async fn may_have_results(&self, session: &Session) -> Result<bool, OpError> {
-        let mut tasks = session.tasks().await?;
+    async fn may_have_results(&self, admin: &AdminClient) -> Result<bool, OpError> {
+        let mut tasks = admin.tasks().await?;
         for filter in [StateFilter::Only(TaskState::Done), StateFilter::Failed] {
             let topic = self.topic.to_string();
             let state = filter.as_str().to_owned();

@@ -1,12 +1,12 @@
 //! `topics branch`: creates a topic that starts with the messages of another.
 
 use super::describe_topic;
+use crate::admin_client::AdminClient;
 use crate::args::{TopicArg, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::{Position, TopicName, WallMs};
 use danube_wire::proto::danube_admin::BranchTopicRequest;
@@ -85,8 +85,8 @@ pub struct Branched {
 
 /// Warns if a branch of `source` may share continued tasks with it. The branch exists already, so a
 /// failure to find that out is no error.
-async fn chain_warning(source: &TopicName, session: &Session) -> Option<String> {
-    let described = describe_topic(source, session).await.ok()?;
+async fn chain_warning(source: &TopicName, admin: &AdminClient) -> Option<String> {
+    let described = describe_topic(source, admin).await.ok()?;
     (described.has_names || !described.chain_ends.is_empty()).then(|| {
         format!(
             "`{source}` may have chains of continued tasks, and a worker that runs the shared \
@@ -105,7 +105,7 @@ impl Operation for Branch {
         example: "/default/agent-jobs /default/agent-jobs-again --at time:2026-11-30T12:00:00Z",
     };
 
-    async fn run(self, session: &Session) -> Result<Branched, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Branched, OpError> {
         let source = self.source.name()?;
         let target = topic_name(&self.target)?;
         let (at_offset, at_timestamp_ns) = self.until.to_request_fields()?;
@@ -115,8 +115,8 @@ impl Operation for Branch {
             at_offset,
             at_timestamp_ns,
         };
-        let mut topics = session.topics().await?;
-        let response = call(topics.branch_topic(session.request(request))).await;
+        let mut topics = admin.topics().await?;
+        let response = call(topics.branch_topic(admin.request(request))).await;
         let response = response.map_err(|status| {
             channel::error(&format!("topic `{source}` cannot be branched"), &status)
         })?;
@@ -126,7 +126,7 @@ impl Operation for Branch {
             last_offset: response.branched_up_to_offset,
             segments: response.copied_segments,
             messages: response.copied_local_messages,
-            warnings: chain_warning(&source, session).await.into_iter().collect(),
+            warnings: chain_warning(&source, admin).await.into_iter().collect(),
         })
     }
 }

@@ -1,9 +1,9 @@
 //! Encodes and decodes payloads with a registered schema, for the operations that publish or show
 //! messages.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
-use crate::session::Session;
 use danube_catalog::access::Permission;
 use danube_core::SchemaType;
 use danube_schema::{AvroJson, PayloadLimits, Schema};
@@ -31,18 +31,18 @@ impl ClientPort {
     /// messages.
     pub(super) async fn connect(
         topic: &DescribeTopicResponse,
-        session: &Session,
+        admin: &AdminClient,
         context: &str,
     ) -> Result<ClientPort, OpError> {
-        if session.lacks_everywhere(Permission::ManageBroker).await {
-            return ClientPort::of_session(session).await;
+        if admin.lacks_everywhere(Permission::ManageBroker).await {
+            return ClientPort::of_admin_client(admin).await;
         }
         let owner = topic.partitions.first().map(|first| &first.broker_id);
-        let mut brokers = session.brokers().await?;
+        let mut brokers = admin.brokers().await?;
         let list = call(brokers.list_brokers(Empty {})).await;
         let list = match list {
             Err(status) if status.code() == Code::PermissionDenied => {
-                return ClientPort::of_session(session).await;
+                return ClientPort::of_admin_client(admin).await;
             }
             list => list.map_err(|status| channel::error(context, &status))?,
         };
@@ -51,16 +51,16 @@ impl ClientPort {
         // If one port serves both clients and administration, the connected broker forwards calls
         // to the owner.
         let channel = match owner.filter(|broker| broker.broker_addr != broker.admin_addr) {
-            Some(owner) => session.channel_to(&owner.broker_addr).await?,
-            None => session.channel().await?,
+            Some(owner) => admin.channel_to(&owner.broker_addr).await?,
+            None => admin.channel().await?,
         };
         Ok(ClientPort { channel, address })
     }
 
-    /// Reuses the session's connection, for a caller without permission to look up the topic's
+    /// Reuses the admin client's connection, for a caller without permission to look up the topic's
     /// owner. The connected broker forwards calls to the owner, except on an admin-only port.
-    pub(super) async fn of_session(session: &Session) -> Result<ClientPort, OpError> {
-        Ok(ClientPort { channel: session.channel().await?, address: String::new() })
+    pub(super) async fn of_admin_client(admin: &AdminClient) -> Result<ClientPort, OpError> {
+        Ok(ClientPort { channel: admin.channel().await?, address: String::new() })
     }
 
     /// Fetches a schema version, or the latest if `version` is `None`, and builds a codec for it.

@@ -1,13 +1,13 @@
 //! `topics configure`: changes the durability, retention, limits, labels and partition count of a
 //! topic.
 
+use crate::admin_client::AdminClient;
 use crate::args::{KeyValueArg, TopicArg, limits, pairs, queue_settings, setting_name, topic_name};
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::manifest::{duration_ms, size};
 use danube_wire::proto::control::ConfigureTopicRequest;
@@ -91,7 +91,7 @@ impl Operation for Configure {
         example: "/default/agent-jobs --retention-time 7d --limit max_publish_rate=500",
     };
 
-    async fn run(self, session: &Session) -> Result<TopicConfigured, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<TopicConfigured, OpError> {
         let topic = self.topic.name()?;
         let change = self.change;
         let dead_letter_topic = change.dead_letter_topic.as_deref().map(topic_name).transpose()?;
@@ -110,10 +110,10 @@ impl Operation for Configure {
             ordered: change.ordered,
         };
         if change.ordered {
-            require_order_level(session, "--ordered").await?;
+            require_order_level(admin, "--ordered").await?;
         }
-        let mut control = session.control().await?;
-        let response = call(control.configure_topic(session.request(request))).await;
+        let mut control = admin.control().await?;
+        let response = call(control.configure_topic(admin.request(request))).await;
         let response = response.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be configured"), &status)
         })?;
@@ -134,7 +134,7 @@ impl Operation for Configure {
         };
         let mut order_note = None;
         if change.ordered {
-            order_note = super::failover_order::warning(&topic, session).await;
+            order_note = super::failover_order::warning(&topic, admin).await;
         }
         Ok(TopicConfigured {
             configured: response.topics,

@@ -2,12 +2,12 @@
 
 use super::get_schema_config::ValidationPolicyArg;
 use super::schema_change::TopicSchemaChange;
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::SubjectName;
 use danube_wire::proto::danube_schema::ConfigureTopicSchemaRequest;
@@ -42,22 +42,22 @@ impl Operation for ConfigureSchema {
         example: "/default/orders --subject orders-value --validation-policy enforce",
     };
 
-    async fn run(self, session: &Session) -> Result<TopicSchemaChange, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<TopicSchemaChange, OpError> {
         let topic = self.topic.name()?;
         let subject = SubjectName::parse(&self.subject)?;
-        let request = session.request(ConfigureTopicSchemaRequest {
+        let request = admin.request(ConfigureTopicSchemaRequest {
             topic_name: topic.to_string(),
             schema_subject: subject.to_string(),
             validation_policy: self.validation_policy.as_str().to_owned(),
             enable_payload_validation: self.enable_payload_validation,
         });
-        let mut schemas = session.schemas().await?;
+        let mut schemas = admin.schemas().await?;
         let change = async {
             call(schemas.configure_topic_schema(request)).await.map_err(|status| {
                 channel::error(&format!("schema of topic `{topic}` cannot be set"), &status)
             })?;
             Ok(())
         };
-        TopicSchemaChange::of(&topic, session, change).await
+        TopicSchemaChange::of(&topic, admin, change).await
     }
 }

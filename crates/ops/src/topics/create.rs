@@ -1,5 +1,6 @@
 //! `topics create`: creates a topic with an intent or a delivery mode, and optional partitions.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::choices;
@@ -7,7 +8,6 @@ use crate::error::OpError;
 use crate::flags;
 use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::{Delivery, Intent};
 use danube_wire::proto::control::{CreateTopicRequest, DescribeTopicResponse};
@@ -90,7 +90,7 @@ impl Operation for Create {
         example: "/default/agent-jobs --intent task_queue --partitions 3",
     };
 
-    async fn run(self, session: &Session) -> Result<Created, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Created, OpError> {
         let topic = self.topic.name()?;
         let delivery = self.dispatch_strategy.map(DispatchStrategy::delivery);
         let request = CreateTopicRequest {
@@ -103,20 +103,20 @@ impl Operation for Create {
             ordered: self.ordered,
         };
         if self.ordered {
-            require_order_level(session, "--ordered").await?;
+            require_order_level(admin, "--ordered").await?;
         }
-        let mut control = session.control().await?;
-        let response = call(control.create_topic(session.request(request))).await;
+        let mut control = admin.control().await?;
+        let response = call(control.create_topic(admin.request(request))).await;
         let context = format!("topic `{topic}` cannot be created");
         let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
         // The broker's defaults decide what the flags leave open. The topic exists by now, so a
         // failure to describe it is not an error.
         let described = match outcome {
-            Some(_) => super::describe_topic(&topic, session).await.ok(),
+            Some(_) => super::describe_topic(&topic, admin).await.ok(),
             None => None,
         };
         let order_note = match &described {
-            Some(_) if self.ordered => super::failover_order::warning(&topic, session).await,
+            Some(_) if self.ordered => super::failover_order::warning(&topic, admin).await,
             described => described.as_ref().and_then(order_note),
         };
         let response = outcome.unwrap_or_default();

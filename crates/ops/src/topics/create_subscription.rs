@@ -2,6 +2,7 @@
 //! order and filter.
 
 use super::set_webhook::{PushArgs, explain_unimplemented};
+use crate::admin_client::AdminClient;
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::choices;
@@ -9,7 +10,6 @@ use crate::error::OpError;
 use crate::flags;
 use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::text::message;
 use danube_core::{AttributeFilter, Position, SubscriptionType};
@@ -109,7 +109,7 @@ impl Operation for CreateSubscription {
         example: "/default/agent-jobs -s worker-pool --type shared --start earliest",
     };
 
-    async fn run(self, session: &Session) -> Result<Created, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Created, OpError> {
         let (topic, subscription) = self.subscription.names()?;
         let r#type = self.r#type;
         let position = self.start.map(String::from);
@@ -118,10 +118,10 @@ impl Operation for CreateSubscription {
         let wants_order = self.update.ordered || kind == Some(SubscriptionType::KeyShared);
         let set = self.update.parse()?;
         if set.is_some() {
-            require_order_level(session, "a subscription's order or filter").await?;
+            require_order_level(admin, "a subscription's order or filter").await?;
         }
         let update_existing = set.is_some() && !self.if_not_exists && self.push.is_empty();
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = if self.push.is_empty() {
             let request = CreateSubscriptionRequest {
                 topic: topic.to_string(),
@@ -131,12 +131,12 @@ impl Operation for CreateSubscription {
                 set,
                 update_existing,
             };
-            call(control.create_subscription(session.request(request))).await
+            call(control.create_subscription(admin.request(request))).await
         } else {
             // An older broker refuses this RPC, whereas it would ignore new fields of the other.
             let create = Some(NewSubscription { r#type, position, set });
             let request = SetWebhookRequest { create, ..self.push.request(&self.subscription)? };
-            let response = call(control.set_webhook(session.request(request))).await;
+            let response = call(control.set_webhook(admin.request(request))).await;
             let topics = response.map_err(explain_unimplemented).map(|created| created.topics);
             topics.map(|topics| CreateSubscriptionResponse { topics, ..Default::default() })
         };
@@ -164,7 +164,7 @@ impl Operation for CreateSubscription {
             ));
         }
         if wants_order && (changed.is_some() || !topics.is_empty()) {
-            warnings.extend(super::failover_order::warning(&topic, session).await);
+            warnings.extend(super::failover_order::warning(&topic, admin).await);
         }
         Ok(Created { subscription: subscription.to_string(), topics, changed, warnings })
     }

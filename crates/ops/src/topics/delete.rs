@@ -1,11 +1,11 @@
 //! `topics delete`: deletes a topic.
 
 use super::describe_topic;
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::TopicName;
 use danube_wire::proto::control::{DescribeTopicResponse, ForceDeleteTopicRequest};
@@ -49,22 +49,22 @@ impl Operation for Delete {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Deleted, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Deleted, OpError> {
         let topic = self.topic.name()?;
         let name = topic.to_string();
         let deleted = if self.drop_deferred {
-            let request = session.request(ForceDeleteTopicRequest { name });
-            call(session.control().await?.force_delete_topic(request)).await.map(drop)
+            let request = admin.request(ForceDeleteTopicRequest { name });
+            call(admin.control().await?.force_delete_topic(request)).await.map(drop)
         } else {
-            let request = session.request(TopicRequest { name });
-            call(session.topics().await?.delete_topic(request)).await.map(drop)
+            let request = admin.request(TopicRequest { name });
+            call(admin.topics().await?.delete_topic(request)).await.map(drop)
         };
         deleted.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be deleted"), &status)
         })?;
         // Ignore errors: the dead-letter topic may not exist.
         let dlq_description = match topic.dead_letter() {
-            Ok(dlq) => describe_topic(&dlq, session).await.ok(),
+            Ok(dlq) => describe_topic(&dlq, admin).await.ok(),
             Err(_) => None,
         };
         let has_messages = |described: &DescribeTopicResponse| {

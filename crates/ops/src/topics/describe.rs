@@ -3,11 +3,11 @@
 
 use super::describe_topic;
 use super::pause::Pauses;
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::error::OpError;
 use crate::operation::{self, Operation, Spec};
 use crate::replication_status::TopicReplication;
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::NAMES_LIMIT_ENDS;
 use danube_catalog::access::{self, Effect};
@@ -33,10 +33,10 @@ impl Operation for Describe {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<DescribedTopic, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<DescribedTopic, OpError> {
         let name = self.topic.name()?;
-        let described = describe_topic(&name, session).await?;
-        let replication = TopicReplication::fetch(&name, session).await?;
+        let described = describe_topic(&name, admin).await?;
+        let replication = TopicReplication::fetch(&name, admin).await?;
         Ok(DescribedTopic { replication, ..described.into() })
     }
 }

@@ -1,10 +1,10 @@
 //! `topics discard`: discards a dead letter so that it is not replayed.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::TopicName;
 use danube_wire::proto::control::ReplayDeadLettersRequest;
@@ -48,7 +48,7 @@ impl Operation for Discard {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Discarded, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Discarded, OpError> {
         let topic = self.topic.name()?;
         let offset = self.offset;
         let request = ReplayDeadLettersRequest {
@@ -57,7 +57,7 @@ impl Operation for Discard {
             discard: true,
             ..ReplayDeadLettersRequest::default()
         };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = call(control.replay_dead_letters(request)).await.map_err(|status| {
             let context = format!("dead letter {offset} of `{topic}` cannot be discarded");
             channel::error(&context, &status)

@@ -1,10 +1,10 @@
 //! `topics explain`: shows every effective setting, its origin and the resulting guarantees.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{self, ExplainTopicRequest};
@@ -73,9 +73,9 @@ impl Operation for Explain {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<Explanation, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Explanation, OpError> {
         let topic = self.topic.name()?;
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let request = ExplainTopicRequest { name: topic.to_string() };
         let response = call(control.explain_topic(request)).await.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be explained"), &status)

@@ -1,7 +1,7 @@
 //! Warns that a failover can break the order which a command has just asked for.
 
+use crate::admin_client::AdminClient;
 use crate::channel::call;
-use crate::session::Session;
 use danube_core::intent::Persistence;
 use danube_core::{NodeId, TopicName};
 use danube_wire::proto::control::{
@@ -10,10 +10,10 @@ use danube_wire::proto::control::{
 
 /// Returns the warning for `topic`, if it needs one. The command has succeeded by now, so a failure
 /// to describe the topic is not an error.
-pub(super) async fn warning(topic: &TopicName, session: &Session) -> Option<String> {
-    let described = super::describe_topic(topic, session).await.ok()?;
+pub(super) async fn warning(topic: &TopicName, admin: &AdminClient) -> Option<String> {
+    let described = super::describe_topic(topic, admin).await.ok()?;
     let request = DescribeTopicReplicationRequest { name: topic.to_string() };
-    let mut control = session.control().await.ok()?;
+    let mut control = admin.control().await.ok()?;
     let replication = call(control.describe_topic_replication(request)).await.ok()?;
     may_reorder(&described, &replication).then(|| {
         format!(

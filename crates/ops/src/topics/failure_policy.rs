@@ -1,9 +1,9 @@
 //! Fetches and renders a subscription's failure policy, for the get and set operations.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::Output;
-use crate::session::Session;
 use danube_core::{Backoff, FailurePolicy, SubscriptionName, TopicName};
 use danube_wire::convert;
 use danube_wire::proto::control;
@@ -138,10 +138,10 @@ pub(super) struct PolicyLookup {
 pub(super) async fn explain(
     topic: &TopicName,
     subscription: &SubscriptionName,
-    session: &Session,
+    admin: &AdminClient,
     context: &str,
 ) -> Result<PolicyLookup, OpError> {
-    let mut control = session.control().await?;
+    let mut control = admin.control().await?;
     let request = control::ExplainFailurePolicyRequest {
         topic: topic.to_string(),
         subscription: subscription.to_string(),

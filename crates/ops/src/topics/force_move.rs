@@ -1,10 +1,10 @@
 //! `topics force-move`: reassigns the topics of a dead broker, accepting data loss.
 
+use crate::admin_client::AdminClient;
 use crate::args::topic_name;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::ForceMoveRequest;
 use schemars::JsonSchema;
@@ -49,7 +49,7 @@ impl Operation for ForceMove {
         self.accept_loss.then(|| "messages that only that broker's disk has will be missing".into())
     }
 
-    async fn run(self, session: &Session) -> Result<ForceMoved, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<ForceMoved, OpError> {
         if !self.accept_loss {
             return Err(OpError::usage(
                 "nothing was moved: a forced move may lose acknowledged messages",
@@ -57,8 +57,8 @@ impl Operation for ForceMove {
             .help("bring the broker back if you can; otherwise pass --accept-loss"));
         }
         let topic = self.topic.as_deref().map(topic_name).transpose()?.map(|name| name.to_string());
-        let request = session.request(ForceMoveRequest { topic, broker_id: self.broker_id });
-        let response = call(session.control().await?.force_move(request)).await;
+        let request = admin.request(ForceMoveRequest { topic, broker_id: self.broker_id });
+        let response = call(admin.control().await?.force_move(request)).await;
         let response = response.map_err(|status| channel::error("nothing was moved", &status))?;
         Ok(ForceMoved {
             broker_id: response.broker_id,

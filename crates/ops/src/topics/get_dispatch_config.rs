@@ -1,10 +1,10 @@
 //! `topics get-dispatch-config`: shows a subscription's in-flight limit.
 
+use crate::admin_client::AdminClient;
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::{SubscriptionName, TopicName};
 use danube_wire::proto::danube_admin::GetSubscriptionDispatchConfigRequest;
@@ -37,9 +37,9 @@ impl Operation for GetDispatchConfig {
         example: "/default/agent-jobs -s worker-pool",
     };
 
-    async fn run(self, session: &Session) -> Result<DispatchConfig, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<DispatchConfig, OpError> {
         let (topic, subscription) = self.subscription.names()?;
-        let mut topics = session.topics().await?;
+        let mut topics = admin.topics().await?;
         let request = GetSubscriptionDispatchConfigRequest {
             topic: topic.to_string(),
             subscription: subscription.to_string(),

@@ -1,10 +1,10 @@
 //! `topics get-failure-policy`: shows a subscription's failure policy.
 
 use super::failure_policy::{SubscriptionFailurePolicyView, explain};
+use crate::admin_client::AdminClient;
 use crate::args::SubscriptionArg;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::{SubscriptionName, TopicName};
 use schemars::JsonSchema;
@@ -35,10 +35,10 @@ impl Operation for GetFailurePolicy {
         example: "/default/agent-jobs -s worker-pool",
     };
 
-    async fn run(self, session: &Session) -> Result<OptionalFailurePolicy, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<OptionalFailurePolicy, OpError> {
         let (topic, subscription) = self.subscription.names()?;
         let context = format!("failure policy of `{subscription}` on `{topic}` cannot be read");
-        let found = explain(&topic, &subscription, session, &context).await?;
+        let found = explain(&topic, &subscription, admin, &context).await?;
         if found.policy.is_none() && found.inherited.is_some() {
             return Err(OpError::refused(format!(
                 "topic `{topic}` has no subscription `{subscription}` and no policy was set for one"

@@ -1,11 +1,11 @@
 //! `topics get-schema-config`, and the types that it shares with the operations that change a
 //! topic's schema settings.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::TopicName;
 use danube_wire::proto::danube_schema::GetTopicSchemaConfigRequest;
@@ -62,17 +62,17 @@ impl Operation for GetSchemaConfig {
         example: "/default/orders",
     };
 
-    async fn run(self, session: &Session) -> Result<TopicSchemaSettings, OpError> {
-        fetch_schema_settings(&self.topic.name()?, session).await
+    async fn run(self, admin: &AdminClient) -> Result<TopicSchemaSettings, OpError> {
+        fetch_schema_settings(&self.topic.name()?, admin).await
     }
 }
 
 /// Fetches a topic's current schema settings.
 pub(super) async fn fetch_schema_settings(
     topic: &TopicName,
-    session: &Session,
+    admin: &AdminClient,
 ) -> Result<TopicSchemaSettings, OpError> {
-    let mut schemas = session.schemas().await?;
+    let mut schemas = admin.schemas().await?;
     let request = GetTopicSchemaConfigRequest { topic_name: topic.to_string() };
     let found = call(schemas.get_topic_schema_config(request)).await.map_err(|status| {
         channel::error(&format!("schema of topic `{topic}` cannot be read"), &status)

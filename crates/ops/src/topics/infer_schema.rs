@@ -1,10 +1,10 @@
 //! `topics infer-schema`: derives a JSON Schema from a sample of messages.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::InferTopicSchemaRequest;
 use schemars::JsonSchema;
@@ -50,11 +50,11 @@ impl Operation for InferSchema {
         example: "/default/agent-jobs --sample-size 200",
     };
 
-    async fn run(self, session: &Session) -> Result<Inferred, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Inferred, OpError> {
         let topic = self.topic.name()?;
         let request =
             InferTopicSchemaRequest { topic: topic.to_string(), sample_size: self.sample_size };
-        let mut topics = session.topics().await?;
+        let mut topics = admin.topics().await?;
         let response = call(topics.infer_topic_schema(request)).await.map_err(|status| {
             channel::error(&format!("no schema of topic `{topic}` can be inferred"), &status)
         })?;

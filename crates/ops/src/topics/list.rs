@@ -1,9 +1,9 @@
 //! `topics list`: lists topics with their backlog and publish rate.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_core::NamespaceName;
@@ -52,11 +52,11 @@ impl Operation for List {
         example: "--namespace default",
     };
 
-    async fn run(self, session: &Session) -> Result<Topics, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Topics, OpError> {
         let namespace = self.namespace.as_deref().map(NamespaceName::parse).transpose()?;
         let namespace = namespace.map(|name| name.to_string()).unwrap_or_default();
         let broker_id = self.broker.map(|id| id.to_string()).unwrap_or_default();
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let mut topics: Vec<TopicSummary> = Vec::new();
         loop {
             let after = topics.last().map(|last| last.topic.clone()).unwrap_or_default();

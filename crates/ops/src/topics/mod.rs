@@ -71,9 +71,9 @@ pub use unload::Unload;
 pub use unsubscribe::Unsubscribe;
 pub use why::Why;
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
-use crate::session::Session;
 use danube_core::intent::Persistence;
 use danube_core::{TopicName, WalSyncMode};
 use danube_wire::proto::control::{DescribeTopicRequest, DescribeTopicResponse};
@@ -93,9 +93,9 @@ fn survives(topic: &DescribeTopicResponse) -> String {
 /// Fetches a topic's full description from the broker.
 pub(crate) async fn describe_topic(
     topic: &TopicName,
-    session: &Session,
+    admin: &AdminClient,
 ) -> Result<DescribeTopicResponse, OpError> {
-    let mut control = session.control().await?;
+    let mut control = admin.control().await?;
     let request = DescribeTopicRequest { name: topic.to_string() };
     call(control.describe_topic(request))
         .await

@@ -1,10 +1,10 @@
 //! `topics pause` and `topics resume`: stop and continue delivery.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::position::Rfc3339;
 use danube_core::text::shell_flag;
@@ -64,8 +64,8 @@ impl Operation for Pause {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<PauseChanged, OpError> {
-        self.target.set_paused(true, session).await
+    async fn run(self, admin: &AdminClient) -> Result<PauseChanged, OpError> {
+        self.target.set_paused(true, admin).await
     }
 }
 
@@ -78,19 +78,23 @@ impl Operation for Resume {
         example: "/default/agent-jobs -s worker-pool",
     };
 
-    async fn run(self, session: &Session) -> Result<PauseChanged, OpError> {
-        self.target.set_paused(false, session).await
+    async fn run(self, admin: &AdminClient) -> Result<PauseChanged, OpError> {
+        self.target.set_paused(false, admin).await
     }
 }
 
 impl Target {
-    async fn set_paused(self, is_paused: bool, session: &Session) -> Result<PauseChanged, OpError> {
+    async fn set_paused(
+        self,
+        is_paused: bool,
+        admin: &AdminClient,
+    ) -> Result<PauseChanged, OpError> {
         let topic = self.topic.name()?.to_string();
         let subscription = self.subscription.as_deref().map(SubscriptionName::parse).transpose()?;
         let subscription = subscription.map(|name| name.to_string());
         let request = SetPausedRequest { topic: topic.clone(), subscription, is_paused };
-        let mut control = session.control().await?;
-        let response = call(control.set_paused(session.request(request))).await;
+        let mut control = admin.control().await?;
+        let response = call(control.set_paused(admin.request(request))).await;
         let response = response.map_err(|status| {
             let verb = if is_paused { "pause" } else { "resume" };
             let status = match status.code() {

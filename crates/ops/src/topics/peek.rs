@@ -1,13 +1,13 @@
 //! `topics peek`: reads messages without consuming them.
 
 use super::codec::{ClientPort, avro_json};
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::{self, Table, one_line};
 use danube_catalog::access::{self, Effect};
 use danube_core::position::Rfc3339;
@@ -101,7 +101,7 @@ impl Operation for Peek {
         example: "/default/agent-jobs-dlq --from earliest -n 5",
     };
 
-    async fn run(self, session: &Session) -> Result<Messages, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Messages, OpError> {
         let topic = self.topic.name()?;
         let subscription = self.subscription.as_deref().map(SubscriptionName::parse).transpose()?;
         let start = self.start_offset.map(|offset| Position::Offset(Offset(offset)));
@@ -111,13 +111,13 @@ impl Operation for Peek {
             subscription: subscription.map(|name| name.to_string()),
             limit: self.count,
         };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let mut response = call(control.peek_messages(request)).await.map_err(|status| {
             channel::error(&format!("cannot peek at topic `{topic}`"), &status)
         })?;
         let form = avro_json(self.avro_json.as_deref())?;
         if form != AvroJson::Natural {
-            decode_again(&mut response.messages, form, &topic, session).await?;
+            decode_again(&mut response.messages, form, &topic, admin).await?;
         }
         let is_full = response.messages.len() >= self.count as usize;
         let messages = response.messages.into_iter().map(MessageView::from).collect();
@@ -131,7 +131,7 @@ async fn decode_again(
     messages: &mut [PeekedMessage],
     form: AvroJson,
     topic: &TopicName,
-    session: &Session,
+    admin: &AdminClient,
 ) -> Result<(), OpError> {
     let version_of = |message: &PeekedMessage| {
         let is_avro = message.schema_type.as_deref() == Some("avro");
@@ -143,8 +143,7 @@ async fn decode_again(
     }
     let context = format!("schemas of topic `{topic}` cannot be fetched");
     let port =
-        ClientPort::connect(&super::describe_topic(topic, session).await?, session, &context)
-            .await?;
+        ClientPort::connect(&super::describe_topic(topic, admin).await?, admin, &context).await?;
     for (id, version) in versions {
         let codec = port.codec(Which::SchemaId(id), version).await?;
         for message in

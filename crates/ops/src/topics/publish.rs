@@ -4,11 +4,11 @@
 //! what the message survives.
 
 use super::codec::{ClientPort, Codec, avro_json};
+use crate::admin_client::AdminClient;
 use crate::args::{KeyValueArg, TopicArg, pairs};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::{attributes, choices, flags, topic_subject};
 use danube_catalog::access::{self, Effect, Permission};
 use danube_core::quantity::finite_duration_ms;
@@ -95,9 +95,9 @@ impl Operation for Publish {
         example: "/default/agent-jobs -m hello --attribute source=docs",
     };
 
-    async fn run(self, session: &Session) -> Result<Published, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Published, OpError> {
         let topic = self.check()?;
-        self.send(Destination::find(&topic, session).await?, session).await
+        self.send(Destination::find(&topic, admin).await?, admin).await
     }
 }
 
@@ -181,7 +181,7 @@ impl Publish {
     pub(crate) async fn send(
         self,
         destination: Destination,
-        session: &Session,
+        admin: &AdminClient,
     ) -> Result<Published, OpError> {
         let topic = self.topic.name()?;
         let context = error_context(&topic);
@@ -216,7 +216,7 @@ impl Publish {
             routing_key: encoded.routing_key,
             ..StreamMessage::default()
         };
-        let mut request = session.request(message);
+        let mut request = admin.request(message);
         request.metadata_mut().insert(receipt::HEADER, AsciiMetadataValue::from_static("1"));
         // `call` unwraps one `Response`, and the receipt is in the headers of this one.
         let sent = call(async { producers.send_message(request).await.map(Response::new) }).await;
@@ -250,23 +250,26 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
-    pub(crate) async fn find(topic: &TopicName, session: &Session) -> Result<Destination, OpError> {
+    pub(crate) async fn find(
+        topic: &TopicName,
+        admin: &AdminClient,
+    ) -> Result<Destination, OpError> {
         let context = &error_context(topic);
-        if session.lacks_everywhere(Permission::ManageTopic).await {
-            return Destination::discover(topic, session, context).await;
+        if admin.lacks_everywhere(Permission::ManageTopic).await {
+            return Destination::discover(topic, admin, context).await;
         }
         let request = DescribeTopicRequest { name: topic.to_string() };
-        let described = match call(session.control().await?.describe_topic(request)).await {
+        let described = match call(admin.control().await?.describe_topic(request)).await {
             Err(status)
                 if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) =>
             {
-                return Destination::discover(topic, session, context).await;
+                return Destination::discover(topic, admin, context).await;
             }
             described => described.map_err(|status| channel::error(context, &status))?,
         };
         let enforces = described.validation_policy.as_deref() == Some("enforce");
         Ok(Destination {
-            port: ClientPort::connect(&described, session, context).await?,
+            port: ClientPort::connect(&described, admin, context).await?,
             is_volatile: described.delivery != "Reliable",
             survives: super::survives(&described),
             partitions: described.partitions.into_iter().map(|partition| partition.name).collect(),
@@ -277,12 +280,12 @@ impl Destination {
     /// Finds the topic as a client does, without the admin API.
     async fn discover(
         topic: &TopicName,
-        session: &Session,
+        admin: &AdminClient,
         context: &str,
     ) -> Result<Destination, OpError> {
-        let port = ClientPort::of_session(session).await?;
+        let port = ClientPort::of_admin_client(admin).await?;
         let mut request =
-            session.request(TopicLookupRequest { request_id: 0, topic: topic.to_string() });
+            admin.request(TopicLookupRequest { request_id: 0, topic: topic.to_string() });
         request.metadata_mut().insert(receipt::HEADER, AsciiMetadataValue::from_static("1"));
         let mut discovery = DiscoveryClient::new(port.channel.clone());
         let found =

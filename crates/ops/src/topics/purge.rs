@@ -1,11 +1,11 @@
 //! `topics purge`: deletes messages and keeps the topic.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::Position;
 use danube_wire::proto::control::PurgeTopicRequest;
@@ -72,14 +72,14 @@ impl Operation for Purge {
         })
     }
 
-    async fn run(self, session: &Session) -> Result<Purged, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Purged, OpError> {
         let topic = self.topic.name()?;
         let request = PurgeTopicRequest {
             name: topic.to_string(),
             position: self.up_to.map(String::from),
             dry_run: self.dry_run,
         };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let context = format!("topic `{topic}` cannot be purged");
         let response = call(control.purge_topic(request)).await;
         let response = response.map_err(|status| channel::error(&context, &status))?;

@@ -5,6 +5,7 @@
 //! interrupted replay resumes when it is run again. A replay stops at the offset where the
 //! dead-letter topic ended when it began, so messages that fail again are not replayed in a loop.
 
+use crate::admin_client::AdminClient;
 use crate::args::{KeyValueArg, TopicArg, pairs, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -12,7 +13,6 @@ use crate::flags::{self, Unit};
 use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::retry_steps::{RetryStepsArgs, needs_upgrade};
-use crate::session::Session;
 use crate::view::{Table, one_line};
 use danube_catalog::access::{self, Effect};
 use danube_core::{SubscriptionName, TopicName};
@@ -168,27 +168,27 @@ impl Operation for ReplayDlq {
         })
     }
 
-    async fn run(self, session: &Session) -> Result<ReplayReport, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<ReplayReport, OpError> {
         let topic = self.topic.name()?;
         let mut request = self.request(&topic)?;
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let mut replay = ReplayReport {
             topic: topic.to_string(),
             dry_run: self.dry_run,
             ..ReplayReport::default()
         };
         if self.steps.names_steps() {
-            check_retry_options(session, &mut control, &request).await?;
+            check_retry_options(admin, &mut control, &request).await?;
         }
         if self.only_failed_subscription {
-            require_order_level(session, "--only-failed-subscription").await?;
+            require_order_level(admin, "--only-failed-subscription").await?;
         }
         let started = Instant::now();
         loop {
             let done = replay.replayed;
             let remaining = self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(done));
             request.limit = batch_len(self.rate, remaining);
-            let response = match send_batch(session, &mut control, &request).await {
+            let response = match send_batch(admin, &mut control, &request).await {
                 Ok(response) => response,
                 Err(status) => {
                     let context = format!("dead letters of `{topic}` cannot be replayed");
@@ -205,7 +205,7 @@ impl Operation for ReplayDlq {
             // early even if all are refused.
             let refused = if self.dry_run { replay.failed } else { 0 };
             if self.limit.is_some_and(|limit| replay.replayed >= limit || refused > limit) {
-                close(session, &mut control, request).await;
+                close(admin, &mut control, request).await;
                 replay.is_limited = true;
                 return replay.complete();
             }
@@ -247,12 +247,12 @@ impl ReplayDlq {
 /// Checks with a dry run that the broker supports the step options in `request`. An older broker
 /// would ignore them.
 async fn check_retry_options(
-    session: &Session,
+    admin: &AdminClient,
     control: &mut ControlClient,
     request: &ReplayDeadLettersRequest,
 ) -> Result<(), OpError> {
     let probe = ReplayDeadLettersRequest { dry_run: true, end: Some(0), ..request.clone() };
-    let response = send_batch(session, control, &probe).await.map_err(|status| {
+    let response = send_batch(admin, control, &probe).await.map_err(|status| {
         channel::error(&format!("dead letters of `{}` cannot be replayed", request.name), &status)
     })?;
     if response.knows_retry_options { Ok(()) } else { Err(needs_upgrade()) }
@@ -266,13 +266,13 @@ fn batch_len(rate: Option<u32>, remaining: u64) -> u32 {
 
 /// Sends one replay request. Retries while the broker is unavailable or another replay is running.
 async fn send_batch(
-    session: &Session,
+    admin: &AdminClient,
     control: &mut ControlClient,
     request: &ReplayDeadLettersRequest,
 ) -> Result<ReplayDeadLettersResponse, Status> {
     let mut failures = 0;
     loop {
-        match call(control.replay_dead_letters(session.request(request.clone()))).await {
+        match call(control.replay_dead_letters(admin.request(request.clone()))).await {
             Err(status) if channel::is_retryable(&status) && failures < RETRIES_MAX => {
                 failures += 1;
                 tokio::time::sleep(RETRY_BACKOFF).await;
@@ -284,10 +284,14 @@ async fn send_batch(
 
 /// Marks the replay as finished after it has reached `--limit`. If this call fails, the next replay
 /// resumes this one and reports that it did.
-async fn close(session: &Session, control: &mut ControlClient, request: ReplayDeadLettersRequest) {
+async fn close(
+    admin: &AdminClient,
+    control: &mut ControlClient,
+    request: ReplayDeadLettersRequest,
+) {
     let request = ReplayDeadLettersRequest { close: !request.dry_run, ..request };
     if request.close {
-        let _ = send_batch(session, control, &request).await;
+        let _ = send_batch(admin, control, &request).await;
     }
 }
 

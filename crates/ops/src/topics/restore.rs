@@ -1,11 +1,11 @@
 //! `topics restore`: restores one topic from a backup into a running broker or cluster.
 
+use crate::admin_client::AdminClient;
 use crate::args::{TopicArg, pairs};
 use crate::channel::{self, call_within};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::secret::{SecretOption, SecretUrl};
-use crate::session::Session;
 use crate::view::{Table, time};
 use danube_catalog::access::{self, Effect};
 use danube_core::TopicName;
@@ -116,9 +116,9 @@ impl Operation for Restore {
         }
     }
 
-    async fn run(self, session: &Session) -> Result<Restored, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Restored, OpError> {
         let topic = self.topic.name()?;
-        let request = session.request(RestoreTopicRequest {
+        let request = admin.request(RestoreTopicRequest {
             topic: topic.to_string(),
             url: self.from.expose().to_owned(),
             options: pairs(&SecretOption::expose_all(&self.store_options)?)?,
@@ -126,7 +126,7 @@ impl Operation for Restore {
             target: Some(self.target()?.to_string()),
             replace: self.replace,
         });
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response = call_within(RESTORE_TIMEOUT, control.restore_topic(request)).await;
         let response = response.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be restored"), &status)

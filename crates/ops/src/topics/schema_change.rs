@@ -1,9 +1,9 @@
 //! The result of the operations that change a topic's schema settings.
 
 use super::get_schema_config::{TopicSchemaSettings, fetch_schema_settings, on_or_off};
+use crate::admin_client::AdminClient;
 use crate::error::OpError;
 use crate::operation::Output;
-use crate::session::Session;
 use danube_catalog::{SchemaConfig, schema_warnings};
 use danube_core::TopicName;
 use danube_core::text::shell_operand;
@@ -23,17 +23,17 @@ impl TopicSchemaChange {
     /// Runs `change`, and fetches the topic's settings before and after it.
     pub(super) async fn of(
         topic: &TopicName,
-        session: &Session,
+        admin: &AdminClient,
         change: impl Future<Output = Result<(), OpError>>,
     ) -> Result<TopicSchemaChange, OpError> {
-        let previous = match fetch_schema_settings(topic, session).await {
+        let previous = match fetch_schema_settings(topic, admin).await {
             Ok(settings) => Some(settings),
             // A caller that is denied is also denied the change, which the audit log should name.
             Err(error) if error.not_found || error.is_denied => None,
             Err(error) => return Err(error),
         };
         change.await?;
-        Ok(TopicSchemaChange { current: fetch_schema_settings(topic, session).await?, previous })
+        Ok(TopicSchemaChange { current: fetch_schema_settings(topic, admin).await?, previous })
     }
 
     /// Returns the warning for a replaced subject.

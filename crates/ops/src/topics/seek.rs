@@ -1,11 +1,11 @@
 //! `topics seek`: moves a subscription's cursor.
 
+use crate::admin_client::AdminClient;
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_core::{Offset, Position, WallMs};
@@ -99,7 +99,7 @@ impl Operation for Seek {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<SeekReport, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<SeekReport, OpError> {
         let (topic, subscription) = self.subscription.names()?;
         let position = self.target.position()?;
         let request = SeekSubscriptionRequest {
@@ -109,7 +109,7 @@ impl Operation for Seek {
             dry_run: self.dry_run,
             clamp: self.clamp,
         };
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let context = format!("subscription `{subscription}` of topic `{topic}` cannot seek");
         let response = call(control.seek_subscription(request))
             .await

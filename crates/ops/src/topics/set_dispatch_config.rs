@@ -1,11 +1,11 @@
 //! `topics set-dispatch-config`: sets a subscription's in-flight limit.
 
 use super::get_dispatch_config::DispatchConfig;
+use crate::admin_client::AdminClient;
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::change::UNACKED_MESSAGES_MAX;
 use danube_wire::proto::danube_admin::{
@@ -35,16 +35,16 @@ impl Operation for SetDispatchConfig {
         example: "/default/agent-jobs -s worker-pool --max-unacked-messages 256",
     };
 
-    async fn run(self, session: &Session) -> Result<DispatchConfig, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<DispatchConfig, OpError> {
         let (topic, subscription) = self.subscription.names()?;
         let max_unacked_messages = self.max_unacked_messages;
-        let mut topics = session.topics().await?;
+        let mut topics = admin.topics().await?;
         let request = SetSubscriptionDispatchConfigRequest {
             topic: topic.to_string(),
             subscription: subscription.to_string(),
             dispatch_config: Some(SubscriptionDispatchConfig { max_unacked_messages }),
         };
-        call(topics.set_subscription_dispatch_config(session.request(request))).await.map_err(
+        call(topics.set_subscription_dispatch_config(admin.request(request))).await.map_err(
             |status| {
                 let context =
                     format!("dispatch config of `{subscription}` on `{topic}` cannot be set");

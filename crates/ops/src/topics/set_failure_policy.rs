@@ -5,12 +5,12 @@
 //! topic.
 
 use super::failure_policy::{SubscriptionFailurePolicyView, explain};
+use crate::admin_client::AdminClient;
 use crate::args::{SubscriptionArg, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::{FailurePolicy, PoisonPolicy, TopicName};
 use danube_wire::convert;
@@ -88,19 +88,19 @@ impl Operation for SetFailurePolicy {
         example: "/default/agent-jobs -s worker-pool --max-redelivery-count 8",
     };
 
-    async fn run(self, session: &Session) -> Result<SubscriptionFailurePolicyView, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<SubscriptionFailurePolicyView, OpError> {
         let (topic, subscription) = self.subscription.names()?;
         let context = format!("failure policy of `{subscription}` on `{topic}` cannot be set");
-        let found = explain(&topic, &subscription, session, &context).await?;
+        let found = explain(&topic, &subscription, admin, &context).await?;
         let before = found.policy.or(found.inherited).unwrap_or_default();
         let policy = self.change.apply(before, &topic)?;
-        let mut topics = session.topics().await?;
+        let mut topics = admin.topics().await?;
         let request = SetSubscriptionFailurePolicyRequest {
             topic: topic.to_string(),
             subscription: subscription.to_string(),
             failure_policy: Some(convert::to_admin_failure_policy(&policy)?),
         };
-        let response = call(topics.set_subscription_failure_policy(session.request(request))).await;
+        let response = call(topics.set_subscription_failure_policy(admin.request(request))).await;
         response.map_err(|status| channel::error(&context, &status))?;
         Ok(SubscriptionFailurePolicyView::new(
             &topic,

@@ -2,12 +2,12 @@
 
 use super::get_schema_config::ValidationPolicyArg;
 use super::schema_change::TopicSchemaChange;
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_schema::UpdateTopicValidationPolicyRequest;
 
@@ -33,14 +33,14 @@ impl Operation for SetValidationPolicy {
         example: "/default/orders --policy warn --enable-payload-validation",
     };
 
-    async fn run(self, session: &Session) -> Result<TopicSchemaChange, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<TopicSchemaChange, OpError> {
         let topic = self.topic.name()?;
-        let request = session.request(UpdateTopicValidationPolicyRequest {
+        let request = admin.request(UpdateTopicValidationPolicyRequest {
             topic_name: topic.to_string(),
             validation_policy: self.policy.as_str().to_owned(),
             enable_payload_validation: self.enable_payload_validation,
         });
-        let mut schemas = session.schemas().await?;
+        let mut schemas = admin.schemas().await?;
         let change = async {
             call(schemas.update_topic_validation_policy(request)).await.map_err(|status| {
                 channel::error(
@@ -50,6 +50,6 @@ impl Operation for SetValidationPolicy {
             })?;
             Ok(())
         };
-        TopicSchemaChange::of(&topic, session, change).await
+        TopicSchemaChange::of(&topic, admin, change).await
     }
 }

@@ -1,11 +1,11 @@
 //! `topics set-webhook`: sets, changes or removes the webhook of an existing subscription.
 
+use crate::admin_client::AdminClient;
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::secret::SecretUrl;
-use crate::session::Session;
 use crate::text_file;
 use danube_catalog::access::{self, Effect};
 use danube_core::Secret;
@@ -96,7 +96,7 @@ impl Operation for SetWebhook {
         example: "/default/agent-jobs -s worker-pool --push-url https://hooks.example.com/jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<WebhookSet, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<WebhookSet, OpError> {
         if self.push.is_empty() && !self.remove {
             return Err(OpError::usage(
                 "nothing to change; give --push-url, --push-secret-file or --remove",
@@ -106,9 +106,9 @@ impl Operation for SetWebhook {
             SetWebhookRequest { remove: self.remove, ..self.push.request(&self.subscription)? };
         let topic = request.topic.clone();
         let subscription = request.subscription.clone();
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let response =
-            call(control.set_webhook(session.request(request))).await.map_err(|status| {
+            call(control.set_webhook(admin.request(request))).await.map_err(|status| {
                 let context = format!("webhook of `{subscription}` on `{topic}` cannot be set");
                 channel::error(&context, &explain_unimplemented(status))
             })?;

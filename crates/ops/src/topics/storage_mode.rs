@@ -1,12 +1,12 @@
 //! `topics storage-mode`: sets a topic's persistence level by the upstream Danube project's mode
 //! names.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::UpdateTopicStorageModeRequest;
 use schemars::JsonSchema;
@@ -43,19 +43,17 @@ impl Operation for StorageMode {
         example: "/default/agent-jobs --mode cloud_tiered",
     };
 
-    async fn run(self, session: &Session) -> Result<StorageModeSet, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<StorageModeSet, OpError> {
         let topic = self.topic.name()?.to_string();
         let request = UpdateTopicStorageModeRequest {
             topic_name: topic.clone(),
             storage_mode: self.mode.clone(),
             force: self.force,
         };
-        let mut topics = session.topics().await?;
-        call(topics.update_topic_storage_mode(session.request(request))).await.map_err(
-            |status| {
-                channel::error(&format!("storage mode of topic `{topic}` cannot be set"), &status)
-            },
-        )?;
+        let mut topics = admin.topics().await?;
+        call(topics.update_topic_storage_mode(admin.request(request))).await.map_err(|status| {
+            channel::error(&format!("storage mode of topic `{topic}` cannot be set"), &status)
+        })?;
         Ok(StorageModeSet { topic, storage_mode: self.mode })
     }
 }

@@ -1,10 +1,10 @@
 //! `topics subscriptions`: lists a topic's subscriptions.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::TopicRequest;
 use schemars::JsonSchema;
@@ -31,9 +31,9 @@ impl Operation for Subscriptions {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<SubscriptionNames, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<SubscriptionNames, OpError> {
         let topic = self.topic.name()?;
-        let mut topics = session.topics().await?;
+        let mut topics = admin.topics().await?;
         let request = TopicRequest { name: topic.to_string() };
         let response = call(topics.list_subscriptions(request)).await.map_err(|status| {
             channel::error(&format!("subscriptions of topic `{topic}` cannot be listed"), &status)

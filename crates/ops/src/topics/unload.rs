@@ -1,10 +1,10 @@
 //! `topics unload`: unloads a topic from its broker.
 
+use crate::admin_client::AdminClient;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::TopicRequest;
 use schemars::JsonSchema;
@@ -33,10 +33,10 @@ impl Operation for Unload {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<Unloaded, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Unloaded, OpError> {
         let topic = self.topic.name()?;
-        let mut topics = session.topics().await?;
-        let request = session.request(TopicRequest { name: topic.to_string() });
+        let mut topics = admin.topics().await?;
+        let request = admin.request(TopicRequest { name: topic.to_string() });
         call(topics.unload_topic(request)).await.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be unloaded"), &status)
         })?;

@@ -1,10 +1,10 @@
 //! `topics unsubscribe`: deletes a subscription.
 
+use crate::admin_client::AdminClient;
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::{SubscriptionName, TopicName};
 use danube_wire::proto::danube_admin::SubscriptionRequest;
@@ -44,14 +44,14 @@ impl Operation for Unsubscribe {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Unsubscribed, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Unsubscribed, OpError> {
         let (topic, subscription) = self.subscription.names()?;
-        let mut topics = session.topics().await?;
+        let mut topics = admin.topics().await?;
         let request = SubscriptionRequest {
             topic: topic.to_string(),
             subscription: subscription.to_string(),
         };
-        call(topics.unsubscribe(session.request(request))).await.map_err(|status| {
+        call(topics.unsubscribe(admin.request(request))).await.map_err(|status| {
             let context =
                 format!("subscription `{subscription}` of topic `{topic}` cannot be deleted");
             channel::error(&context, &status)

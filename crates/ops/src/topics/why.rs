@@ -1,11 +1,11 @@
 //! `topics why`: explains why a subscription is stalled.
 
 use super::describe_topic;
+use crate::admin_client::AdminClient;
 use crate::args::{TopicArg, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::{SubscriptionName, TopicName, TopicPattern};
 use danube_wire::proto::control::{Figures, OverviewRequest, TopicFigures};
@@ -60,13 +60,13 @@ impl Operation for Why {
         example: "/default/agent-jobs -s worker-pool",
     };
 
-    async fn run(self, session: &Session) -> Result<StallReasons, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<StallReasons, OpError> {
         let pattern = self.topic.pattern()?;
         let only = self.subscription.as_deref().map(SubscriptionName::parse).transpose()?;
         let Some(topic) = pattern.as_literal() else {
-            return reasons_for_pattern(&pattern, only.as_ref(), session).await;
+            return reasons_for_pattern(&pattern, only.as_ref(), admin).await;
         };
-        let reasons = reasons(&topic, only.as_ref(), session).await?;
+        let reasons = reasons(&topic, only.as_ref(), admin).await?;
         if let Some(name) = only.filter(|_| reasons.is_empty()) {
             return Err(OpError::refused(format!("topic `{topic}` has no subscription `{name}`"))
                 .help(format!("list its subscriptions: danube ctl topics subscriptions {topic}")));
@@ -78,12 +78,12 @@ impl Operation for Why {
 async fn reasons(
     topic: &TopicName,
     only: Option<&SubscriptionName>,
-    session: &Session,
+    admin: &AdminClient,
 ) -> Result<Vec<StallReason>, OpError> {
-    let response = describe_topic(topic, session).await?;
+    let response = describe_topic(topic, admin).await?;
     if only.is_none() && response.subscriptions.is_empty() {
         let is_paused = response.pause.is_some_and(|pause| pause.since.is_some());
-        return Ok(vec![without_subscription(topic, is_paused, session).await]);
+        return Ok(vec![without_subscription(topic, is_paused, admin).await]);
     }
     let mut reasons = Vec::new();
     for found in response.subscriptions {
@@ -108,20 +108,20 @@ async fn reasons(
 async fn without_subscription(
     topic: &TopicName,
     is_paused: bool,
-    session: &Session,
+    admin: &AdminClient,
 ) -> StallReason {
     let mut why = "it has no subscription: start a worker or a consumer, or check the topic's name"
         .to_owned();
     if is_paused {
         why += "; it is also paused until `danube ctl topics resume`";
     }
-    let backlog = count_unfinished(topic, session).await.unwrap_or(0);
+    let backlog = count_unfinished(topic, admin).await.unwrap_or(0);
     StallReason { topic: topic.to_string(), why, backlog, ..StallReason::default() }
 }
 
-async fn count_unfinished(topic: &TopicName, session: &Session) -> Option<u64> {
+async fn count_unfinished(topic: &TopicName, admin: &AdminClient) -> Option<u64> {
     let request = GetDepthRequest { topic: topic.to_string(), ..GetDepthRequest::default() };
-    let depth = call(session.tasks().await.ok()?.get_depth(request)).await.ok()?.depth?;
+    let depth = call(admin.tasks().await.ok()?.get_depth(request)).await.ok()?.depth?;
     Some(depth.ready + depth.delayed + depth.paused)
 }
 
@@ -130,7 +130,7 @@ async fn count_unfinished(topic: &TopicName, session: &Session) -> Option<u64> {
 async fn reasons_for_pattern(
     pattern: &TopicPattern,
     only: Option<&SubscriptionName>,
-    session: &Session,
+    admin: &AdminClient,
 ) -> Result<StallReasons, OpError> {
     let request = OverviewRequest {
         search: pattern.to_string(),
@@ -138,7 +138,7 @@ async fn reasons_for_pattern(
         limit: TOPICS_MAX,
         ..OverviewRequest::default()
     };
-    let mut control = session.control().await?;
+    let mut control = admin.control().await?;
     let response = call(control.overview(request)).await;
     let response = response.map_err(|status| {
         channel::error(&format!("failed to read the topics that match `{pattern}`"), &status)
@@ -149,7 +149,7 @@ async fn reasons_for_pattern(
     let mut found = Vec::new();
     let has_backlog = |row: &TopicFigures| row.figures.is_some_and(|figures| figures.backlog > 0);
     for row in response.rows.into_iter().filter(has_backlog) {
-        found.extend(reasons(&topic_name(&row.name)?, only, session).await?);
+        found.extend(reasons(&topic_name(&row.name)?, only, admin).await?);
     }
     let Figures { backlog, in_flight, consumers, unknown_partitions, .. } =
         totals.figures.unwrap_or_default();

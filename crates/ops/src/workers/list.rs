@@ -1,10 +1,10 @@
 //! `workers list`: lists the live processes that consume from topics.
 
+use crate::admin_client::AdminClient;
 use crate::args::topic_pattern;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::{Table, duration};
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{self, ListWorkersRequest};
@@ -90,10 +90,10 @@ impl Operation for List {
         example: "--topic /default/jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<WorkerList, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<WorkerList, OpError> {
         let queue = self.topic.as_deref().map(topic_pattern).transpose()?;
         let queue = queue.map(|queue| queue.to_string()).unwrap_or_default();
-        let mut control = session.control().await?;
+        let mut control = admin.control().await?;
         let request = ListWorkersRequest { queue, limit: self.limit };
         let response = call(control.list_workers(request)).await;
         let response =

@@ -3,7 +3,7 @@
 
 use crate::harness::{ENV, Node, Run, address, command, danube};
 use danube_ops::tools::{ToolAccess, tools};
-use danube_ops::{Credentials, OPS, Op, OpError, Reply, Session};
+use danube_ops::{AdminClient, Credentials, OPS, Op, OpError, Reply};
 use danube_wire::connect::Token;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, VecDeque};
@@ -70,7 +70,7 @@ fn security_flags(node: &Node) -> Vec<String> {
 }
 
 /// Runs operations in the test process, which avoids the cost of spawning `danube ctl` for each.
-pub struct Direct(pub Session);
+pub struct Direct(pub AdminClient);
 
 impl Direct {
     pub fn connect(node: &Node) -> Direct {
@@ -81,7 +81,7 @@ impl Direct {
             token: read("bootstrap_admin.token").map(|token| Token::fixed(token.trim())),
             ..Credentials::default()
         };
-        Direct(Session::new(node.addresses().admin.clone(), credentials))
+        Direct(AdminClient::new(node.addresses().admin.clone(), credentials))
     }
 
     pub async fn run(&self, op: &'static Op, arguments: &Arguments) -> Result<Reply, OpError> {

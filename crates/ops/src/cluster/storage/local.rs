@@ -1,9 +1,9 @@
 //! `cluster storage local`: turns remote storage off.
 
 use super::{StorageConfigured, configure};
+use crate::admin_client::AdminClient;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
@@ -25,10 +25,10 @@ impl Operation for Local {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<StorageConfigured, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<StorageConfigured, OpError> {
         let mode = "local".to_owned();
         let request =
             ConfigureClusterStorageRequest { mode, force: self.force, ..Default::default() };
-        configure(session, request).await
+        configure(admin, request).await
     }
 }

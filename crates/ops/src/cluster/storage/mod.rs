@@ -11,10 +11,10 @@ pub use object_store::ObjectStore;
 pub use shared_fs::SharedFs;
 pub use status::Status;
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call_within};
 use crate::error::OpError;
 use crate::operation::Output;
-use crate::session::Session;
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -46,11 +46,11 @@ fn persistence_option(persistence: Option<String>) -> impl Iterator<Item = (Stri
 }
 
 async fn configure(
-    session: &Session,
+    admin: &AdminClient,
     request: ConfigureClusterStorageRequest,
 ) -> Result<StorageConfigured, OpError> {
-    let mut cluster = session.cluster().await?;
-    let rpc = cluster.configure_cluster_storage(session.request(request));
+    let mut cluster = admin.cluster().await?;
+    let rpc = cluster.configure_cluster_storage(admin.request(request));
     let response = call_within(CONFIGURE_TIMEOUT, rpc).await;
     let response = response
         .map_err(|status| channel::error("storage of the cluster cannot be configured", &status))?;

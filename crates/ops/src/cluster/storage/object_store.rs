@@ -1,12 +1,12 @@
 //! `cluster storage object-store`: configures an object store as remote storage.
 
 use super::{StorageConfigured, configure, persistence_option};
+use crate::admin_client::AdminClient;
 use crate::args::pairs;
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::secret::SecretOption;
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
@@ -40,7 +40,7 @@ impl Operation for ObjectStore {
         example: "--backend s3 --root logs/danube --option region=eu-central-1",
     };
 
-    async fn run(self, session: &Session) -> Result<StorageConfigured, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<StorageConfigured, OpError> {
         let options = pairs(&SecretOption::expose_all(&self.options)?)?;
         let request = ConfigureClusterStorageRequest {
             mode: "object_store".to_owned(),
@@ -49,6 +49,6 @@ impl Operation for ObjectStore {
             options: options.into_iter().chain(persistence_option(self.persistence)).collect(),
             force: self.force,
         };
-        configure(session, request).await
+        configure(admin, request).await
     }
 }

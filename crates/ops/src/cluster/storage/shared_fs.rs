@@ -1,10 +1,10 @@
 //! `cluster storage shared-fs`: configures a shared directory as remote storage.
 
 use super::{StorageConfigured, configure, persistence_option};
+use crate::admin_client::AdminClient;
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
@@ -31,7 +31,7 @@ impl Operation for SharedFs {
         example: "--root /mnt/shared/danube",
     };
 
-    async fn run(self, session: &Session) -> Result<StorageConfigured, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<StorageConfigured, OpError> {
         let request = ConfigureClusterStorageRequest {
             mode: "shared_fs".to_owned(),
             root: self.root,
@@ -39,6 +39,6 @@ impl Operation for SharedFs {
             options: persistence_option(self.persistence).collect(),
             ..Default::default()
         };
-        configure(session, request).await
+        configure(admin, request).await
     }
 }

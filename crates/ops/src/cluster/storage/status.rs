@@ -1,10 +1,10 @@
 //! `cluster storage status`: shows the state of uploads to remote storage.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::replication_status::ClusterReplication;
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{DescribeStorageRequest, DescribeStorageResponse};
 use schemars::JsonSchema;
@@ -51,8 +51,8 @@ impl Operation for Status {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<RemoteStorageStatus, OpError> {
-        let mut control = session.control().await?;
+    async fn run(self, admin: &AdminClient) -> Result<RemoteStorageStatus, OpError> {
+        let mut control = admin.control().await?;
         let response = call(control.describe_storage(DescribeStorageRequest { costs: 0 })).await;
         let response = response
             .map_err(|status| channel::error("storage of the cluster cannot be read", &status))?;

@@ -1,9 +1,9 @@
 //! `cluster write-buffer disable`: turns the write buffer off.
 
 use super::{WriteBufferConfigured, configure};
+use crate::admin_client::AdminClient;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
 
@@ -20,7 +20,7 @@ impl Operation for Disable {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<WriteBufferConfigured, OpError> {
-        configure(session, ConfigureWriteBufferRequest::default()).await
+    async fn run(self, admin: &AdminClient) -> Result<WriteBufferConfigured, OpError> {
+        configure(admin, ConfigureWriteBufferRequest::default()).await
     }
 }

@@ -1,11 +1,11 @@
 //! `cluster write-buffer enable`: turns the write buffer on or changes its settings.
 
 use super::{WriteBufferConfigured, configure};
+use crate::admin_client::AdminClient;
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
 use crate::secret::SecretUrl;
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
 
@@ -47,7 +47,7 @@ impl Operation for Enable {
         example: "--endpoints redis://buffer.example:6379 --profile ha",
     };
 
-    async fn run(self, session: &Session) -> Result<WriteBufferConfigured, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<WriteBufferConfigured, OpError> {
         let request = ConfigureWriteBufferRequest {
             enabled: true,
             endpoints: self.endpoints.iter().map(|url| url.expose().to_owned()).collect(),
@@ -57,6 +57,6 @@ impl Operation for Enable {
             on_wait_timeout: self.on_wait_timeout,
             max_cached_closed_segments: self.max_cached_segments,
         };
-        configure(session, request).await
+        configure(admin, request).await
     }
 }

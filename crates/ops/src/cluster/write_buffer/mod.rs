@@ -9,10 +9,10 @@ pub use disable::Disable;
 pub use enable::Enable;
 pub use status::Status;
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call_within};
 use crate::error::OpError;
 use crate::operation::Output;
-use crate::session::Session;
 use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -38,11 +38,11 @@ impl Output for WriteBufferConfigured {
 }
 
 async fn configure(
-    session: &Session,
+    admin: &AdminClient,
     request: ConfigureWriteBufferRequest,
 ) -> Result<WriteBufferConfigured, OpError> {
-    let mut cluster = session.cluster().await?;
-    let rpc = cluster.configure_write_buffer(session.request(request));
+    let mut cluster = admin.cluster().await?;
+    let rpc = cluster.configure_write_buffer(admin.request(request));
     let response = call_within(CONFIGURE_TIMEOUT, rpc).await;
     let response = response
         .map_err(|status| channel::error("the write buffer cannot be configured", &status))?;

@@ -1,9 +1,9 @@
 //! `cluster write-buffer status`: shows the state of the write buffer.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::DescribeStorageRequest;
 use schemars::JsonSchema;
@@ -33,8 +33,8 @@ impl Operation for Status {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<WriteBufferReport, OpError> {
-        let mut control = session.control().await?;
+    async fn run(self, admin: &AdminClient) -> Result<WriteBufferReport, OpError> {
+        let mut control = admin.control().await?;
         let response = call(control.describe_storage(DescribeStorageRequest { costs: 0 })).await;
         let response = response
             .map_err(|status| channel::error("the write buffer cannot be read", &status))?;

@@ -6,9 +6,9 @@ mod verify;
 pub use tail::Tail;
 pub use verify::Verify;
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
-use crate::session::Session;
 use danube_catalog::audit_topic;
 use danube_core::NodeId;
 use danube_wire::proto::danube_admin::Empty;
@@ -19,12 +19,12 @@ const EMPTY_LOG: &str = "the audit log is empty; a broker records every change w
     is on: `danube start --auth-mode auto-tls`";
 
 /// Returns the name of the topic that holds a broker's audit log. Defaults to the connected broker.
-async fn audit_log_topic(session: &Session, broker: Option<u64>) -> Result<String, OpError> {
+async fn audit_log_topic(admin: &AdminClient, broker: Option<u64>) -> Result<String, OpError> {
     let broker = match broker {
         Some(broker) => broker,
         // `ClusterStatus` fails on a standalone broker, and for a caller who may only read the
         // audit log. Assume a standalone broker in both cases.
-        None => match call(session.cluster().await?.cluster_status(Empty {})).await {
+        None => match call(admin.cluster().await?.cluster_status(Empty {})).await {
             Ok(status) => status.self_node_id,
             Err(_) => NodeId::STANDALONE.0,
         },

@@ -1,10 +1,10 @@
 //! `security audit tail`: shows the latest audit log entries.
 
 use super::{EMPTY_LOG, audit_log_topic, response_if_exists};
+use crate::admin_client::AdminClient;
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::{self, Table, one_line};
 use danube_catalog::access::{self, Effect};
 use danube_keys::AuditLine;
@@ -69,10 +69,10 @@ impl Operation for Tail {
         example: "-n 50",
     };
 
-    async fn run(self, session: &Session) -> Result<AuditRows, OpError> {
-        let topic = audit_log_topic(session, self.broker_id).await?;
+    async fn run(self, admin: &AdminClient) -> Result<AuditRows, OpError> {
+        let topic = audit_log_topic(admin, self.broker_id).await?;
         let request = SampleTopicJsonRequest { topic, count: self.count };
-        let mut topics = session.topics().await?;
+        let mut topics = admin.topics().await?;
         let response = response_if_exists(call(topics.sample_topic_json(request)).await)?;
         let samples = response.map(|response| response.json_samples).unwrap_or_default();
         let lines = samples.iter().map(|text| {

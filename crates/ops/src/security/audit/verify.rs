@@ -1,10 +1,10 @@
 //! `security audit verify`: checks the audit log's hash chain.
 
 use super::{EMPTY_LOG, audit_log_topic, response_if_exists};
+use crate::admin_client::AdminClient;
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::{Offset, Position};
 use danube_keys::{AuditChain, AuditChainError};
@@ -129,9 +129,9 @@ impl Operation for Verify {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<AuditVerification, OpError> {
-        let mut control = session.control().await?;
-        let topic = audit_log_topic(session, self.broker_id).await?;
+    async fn run(self, admin: &AdminClient) -> Result<AuditVerification, OpError> {
+        let mut control = admin.control().await?;
+        let topic = audit_log_topic(admin, self.broker_id).await?;
         let mut reader = ChainVerifier { expected_seal: self.seal, ..ChainVerifier::default() };
         let mut from = Offset(0);
         loop {

@@ -1,11 +1,11 @@
 //! `security bindings create`: grants roles to a principal.
 
 use super::{Binding, BindingArg};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{BindingDefinition, CreateBindingRequest};
 
@@ -35,7 +35,7 @@ impl Operation for Create {
             producer --scope topic --resource /shop/**",
     };
 
-    async fn run(self, session: &Session) -> Result<Binding, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Binding, OpError> {
         let BindingArg { id, scope, resource } = self.binding;
         let binding = BindingDefinition {
             id,
@@ -46,8 +46,8 @@ impl Operation for Create {
             resource_name: resource,
         };
         let request = CreateBindingRequest { binding: Some(binding.clone()) };
-        let mut security = session.security().await?;
-        let response = call(security.create_binding(session.request(request))).await;
+        let mut security = admin.security().await?;
+        let response = call(security.create_binding(admin.request(request))).await;
         response.map_err(|status| {
             channel::error(&format!("binding `{}` cannot be created", binding.id), &status)
         })?;

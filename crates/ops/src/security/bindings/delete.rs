@@ -1,10 +1,10 @@
 //! `security bindings delete`: deletes a role binding.
 
 use super::BindingArg;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::DeleteBindingRequest;
 use schemars::JsonSchema;
@@ -39,12 +39,12 @@ impl Operation for Delete {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Deleted, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Deleted, OpError> {
         let BindingArg { id, scope, resource } = self.binding;
         let request =
             DeleteBindingRequest { scope, resource_name: resource, binding_id: id.clone() };
-        let mut security = session.security().await?;
-        call(security.delete_binding(session.request(request))).await.map_err(|status| {
+        let mut security = admin.security().await?;
+        call(security.delete_binding(admin.request(request))).await.map_err(|status| {
             channel::error(&format!("binding `{id}` cannot be deleted"), &status)
         })?;
         Ok(Deleted { deleted: id })

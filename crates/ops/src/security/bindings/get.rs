@@ -1,10 +1,10 @@
 //! `security bindings get`: shows one role binding.
 
 use super::{Binding, BindingArg};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::GetBindingRequest;
 
@@ -24,12 +24,12 @@ impl Operation for Get {
         example: "shop-writes --scope topic --resource /shop/**",
     };
 
-    async fn run(self, session: &Session) -> Result<Binding, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Binding, OpError> {
         let BindingArg { id, scope, resource } = self.binding;
         let context = format!("binding `{id}` cannot be read");
         let request = GetBindingRequest { scope, resource_name: resource, binding_id: id };
-        let mut security = session.security().await?;
-        let response = call(security.get_binding(session.request(request))).await;
+        let mut security = admin.security().await?;
+        let response = call(security.get_binding(admin.request(request))).await;
         let response = response.map_err(|status| channel::error(&context, &status))?;
         let binding = response.binding;
         let binding = binding.ok_or_else(|| {

@@ -1,12 +1,12 @@
 //! `security bindings list`: lists role bindings.
 
 use super::Binding;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::security::format_scope;
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::security::{OwnedTarget, Scope};
@@ -45,15 +45,15 @@ impl Operation for List {
         example: "--scope cluster",
     };
 
-    async fn run(self, session: &Session) -> Result<Bindings, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Bindings, OpError> {
         let on = self.on.as_deref().map(OwnedTarget::parse).transpose()?;
-        let mut security = session.security().await?;
+        let mut security = admin.security().await?;
         let response = match self.scope {
             Some(scope) => {
                 let request = ListBindingsRequest { scope, resource_name: self.resource };
-                call(security.list_bindings(session.request(request))).await
+                call(security.list_bindings(admin.request(request))).await
             }
-            None => call(security.list_all_bindings(session.request(Empty {}))).await,
+            None => call(security.list_all_bindings(admin.request(Empty {}))).await,
         };
         let response =
             response.map_err(|status| channel::error("bindings cannot be read", &status))?;

@@ -1,11 +1,11 @@
 //! `security roles create`: creates or replaces a role.
 
 use super::Role;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{CreateRoleRequest, RoleDefinition};
 
@@ -35,12 +35,12 @@ impl Operation for Create {
         example: "support --permissions Lookup,ReadPayload",
     };
 
-    async fn run(self, session: &Session) -> Result<Role, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Role, OpError> {
         let Create { name, permissions } = self;
         let role = RoleDefinition { name, permissions, system: false };
         let request = CreateRoleRequest { role: Some(role.clone()) };
-        let mut security = session.security().await?;
-        let response = call(security.create_role(session.request(request))).await;
+        let mut security = admin.security().await?;
+        let response = call(security.create_role(admin.request(request))).await;
         response.map_err(|status| {
             channel::error(&format!("role `{}` cannot be created", role.name), &status)
         })?;

@@ -1,9 +1,9 @@
 //! `security roles delete`: deletes a role.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::DeleteRoleRequest;
 use schemars::JsonSchema;
@@ -36,10 +36,10 @@ impl Operation for Delete {
         Some(format!("role `{}` will be deleted", self.name.escape_debug()))
     }
 
-    async fn run(self, session: &Session) -> Result<Deleted, OpError> {
-        let mut security = session.security().await?;
+    async fn run(self, admin: &AdminClient) -> Result<Deleted, OpError> {
+        let mut security = admin.security().await?;
         let request = DeleteRoleRequest { name: self.name.clone() };
-        call(security.delete_role(session.request(request))).await.map_err(|status| {
+        call(security.delete_role(admin.request(request))).await.map_err(|status| {
             channel::error(&format!("role `{}` cannot be deleted", self.name), &status)
         })?;
         Ok(Deleted { deleted: self.name })

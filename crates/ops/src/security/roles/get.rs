@@ -1,10 +1,10 @@
 //! `security roles get`: shows one role.
 
 use super::Role;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::GetRoleRequest;
 
@@ -25,10 +25,10 @@ impl Operation for Get {
         example: "producer",
     };
 
-    async fn run(self, session: &Session) -> Result<Role, OpError> {
-        let mut security = session.security().await?;
+    async fn run(self, admin: &AdminClient) -> Result<Role, OpError> {
+        let mut security = admin.security().await?;
         let context = format!("role `{}` cannot be read", self.name);
-        let response = call(security.get_role(session.request(GetRoleRequest { name: self.name })));
+        let response = call(security.get_role(admin.request(GetRoleRequest { name: self.name })));
         let response = response.await.map_err(|status| channel::error(&context, &status))?;
         let role = response.role.ok_or_else(|| {
             OpError::refused(format!("{context}: the broker's response is empty"))

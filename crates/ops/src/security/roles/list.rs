@@ -1,10 +1,10 @@
 //! `security roles list`: lists roles.
 
 use super::Role;
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::Empty;
@@ -29,9 +29,9 @@ impl Operation for List {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Roles, OpError> {
-        let mut security = session.security().await?;
-        let response = call(security.list_roles(session.request(Empty {}))).await;
+    async fn run(self, admin: &AdminClient) -> Result<Roles, OpError> {
+        let mut security = admin.security().await?;
+        let response = call(security.list_roles(admin.request(Empty {}))).await;
         let response =
             response.map_err(|status| channel::error("roles cannot be read", &status))?;
         Ok(Roles(response.roles.into_iter().map(Role::from).collect()))

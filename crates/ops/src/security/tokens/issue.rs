@@ -1,9 +1,9 @@
 //! `security tokens issue`: issues an authentication token.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::{choices, view};
 use danube_catalog::access::{self, Effect};
 use danube_catalog::manifest::lifetime_s;
@@ -60,16 +60,15 @@ impl Operation for Issue {
         example: "--subject shop --ttl 30d",
     };
 
-    async fn run(self, session: &Session) -> Result<Issued, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<Issued, OpError> {
         let ttl_seconds = lifetime_s(&self.ttl)?;
         let Issue { subject, r#type: principal_type, compact, .. } = self;
         let context = format!("failed to issue a token for `{subject}`");
-        let mut request =
-            session.request(IssueTokenRequest { subject, principal_type, ttl_seconds });
+        let mut request = admin.request(IssueTokenRequest { subject, principal_type, ttl_seconds });
         if compact {
             request.metadata_mut().insert(COMPACT_TOKEN_HEADER, MetadataValue::from_static("1"));
         }
-        let mut security = session.security().await?;
+        let mut security = admin.security().await?;
         let issued = call(security.issue_token(request)).await;
         let issued = issued.map_err(|status| channel::error(&context, &status))?;
         if compact && !issued.token.starts_with(COMPACT_TOKEN_PREFIX) {

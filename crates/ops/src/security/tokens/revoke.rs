@@ -1,9 +1,9 @@
 //! `security tokens revoke`: revokes a subject's tokens.
 
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::RevokeTokenRequest;
 use schemars::JsonSchema;
@@ -40,10 +40,10 @@ impl Operation for Revoke {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Revoked, OpError> {
-        let mut security = session.security().await?;
+    async fn run(self, admin: &AdminClient) -> Result<Revoked, OpError> {
+        let mut security = admin.security().await?;
         let request = RevokeTokenRequest { subject: self.subject.clone() };
-        call(security.revoke_token(session.request(request))).await.map_err(|status| {
+        call(security.revoke_token(admin.request(request))).await.map_err(|status| {
             channel::error(&format!("tokens of `{}` cannot be revoked", self.subject), &status)
         })?;
         Ok(Revoked { revoked: self.subject })

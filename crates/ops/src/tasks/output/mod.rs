@@ -8,12 +8,12 @@ pub use parts::TaskOutput;
 pub use transcript::Transcript;
 
 use super::{TaskArg, log_error};
+use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
-use crate::session::Session;
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::finite_duration_ms;
@@ -74,9 +74,9 @@ impl Operation for GetOutput {
         example: "/default/agent-jobs@0",
     };
 
-    async fn run(self, session: &Session) -> Result<TaskOutput, OpError> {
+    async fn run(self, admin: &AdminClient) -> Result<TaskOutput, OpError> {
         let wait_ms = self.wait.as_deref().map_or(Ok(0), finite_duration_ms)?;
-        self.read(session, Duration::from_millis(wait_ms)).await
+        self.read(admin, Duration::from_millis(wait_ms)).await
     }
 }
 
@@ -96,27 +96,27 @@ impl GetOutput {
     ///
     /// # Errors
     /// As [`Operation::run`]. Transient errors are retried for a minute.
-    pub async fn next(&mut self, session: &Session) -> Result<TaskOutput, OpError> {
+    pub async fn next(&mut self, admin: &AdminClient) -> Result<TaskOutput, OpError> {
         if self.tail.is_some() {
             // `--tail` applies to all the output so far, so the first read does not wait for more.
-            let output = self.read(session, Duration::ZERO).await?;
+            let output = self.read(admin, Duration::ZERO).await?;
             self.tail = None;
             self.after = Some(output.last_event.clone());
             return Ok(output);
         }
-        let output = self.read(session, Duration::MAX).await?;
+        let output = self.read(admin, Duration::MAX).await?;
         self.after = Some(output.last_event.clone());
         Ok(output)
     }
 
     /// Reads the stored output, and waits up to `wait` if there is none.
-    async fn read(&self, session: &Session, wait: Duration) -> Result<TaskOutput, OpError> {
+    async fn read(&self, admin: &AdminClient, wait: Duration) -> Result<TaskOutput, OpError> {
         let task = self.task.parse()?.to_string();
         if self.include_previous && self.after.is_none() {
-            require_order_level(session, "--include-previous").await?;
+            require_order_level(admin, "--include-previous").await?;
         }
         let mut collector = Collector::new(task.clone(), self.after.clone().unwrap_or_default());
-        let mut client = session.tasks().await?;
+        let mut client = admin.tasks().await?;
         let catch_up = if wait.is_zero() { CATCH_UP } else { Duration::ZERO };
         let started = Instant::now();
         let mut failing_since = None;

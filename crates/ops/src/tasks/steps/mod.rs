@@ -10,9 +10,9 @@ mod timeline;
 pub(super) use timeline::Steps;
 
 use super::{Wait, find_one, log_error};
+use crate::admin_client::AdminClient;
 use crate::channel::call;
 use crate::error::OpError;
-use crate::session::Session;
 use danube_wire::proto::task::{self as wire, ReadStepsRequest};
 use timeline::Timeline;
 
@@ -29,14 +29,14 @@ const PAGES_MAX: usize = 4;
 const LOOKUPS_MAX: usize = 10;
 
 /// Returns the last `shown` steps of `task`. If they cannot be read, the result says why.
-pub(super) async fn read(session: &Session, task: &wire::Task, shown: u32) -> Steps {
+pub(super) async fn read(admin: &AdminClient, task: &wire::Task, shown: u32) -> Steps {
     let mut timeline = Timeline::new(task.steps);
-    let failure = read_log(session, task, shown, &mut timeline).await.err();
+    let failure = read_log(admin, task, shown, &mut timeline).await.err();
     let mut steps = timeline.finish(task, shown as usize, failure.map(|error| error.message));
     for child in steps.unfinished_children().take(LOOKUPS_MAX) {
         let Some(id) = child.task.as_ref().and_then(|id| id.parse().ok()) else { continue };
         // The caller may have no permission on the child's topic.
-        let found = find_one(session, &id).await.unwrap_or_default();
+        let found = find_one(admin, &id).await.unwrap_or_default();
         if let Some(first) = found.into_iter().next() {
             child.wait = Wait::of(&first);
             child.state = first.state;
@@ -46,12 +46,12 @@ pub(super) async fn read(session: &Session, task: &wire::Task, shown: u32) -> St
 }
 
 async fn read_log(
-    session: &Session,
+    admin: &AdminClient,
     task: &wire::Task,
     shown: u32,
     timeline: &mut Timeline,
 ) -> Result<(), OpError> {
-    let mut client = session.tasks().await?;
+    let mut client = admin.tasks().await?;
     let reads_all = shown > SHOWN_BY_DEFAULT;
     let mut after = 0;
     for pages in 1.. {

@@ -30,12 +30,12 @@ const ACTOR_HEADER: &str = "x-danube-actor";
 
 /// A lazily opened connection to a broker's admin endpoint.
 #[derive(Debug, Default)]
-pub struct Session {
-    /// The broker's address; `None` for an in-process session.
+pub struct AdminClient {
+    /// The broker's address; `None` for an in-process client.
     endpoint: Option<String>,
     /// The address to try if `endpoint` does not serve administration.
     fallback: Option<String>,
-    /// The fallback address, set once the session has connected to it instead of `endpoint`.
+    /// The fallback address, set once the client has connected to it instead of `endpoint`.
     fallback_in_use: OnceLock<String>,
     credentials: Credentials,
     /// Name of the user or tool that the broker records in its change histories.
@@ -43,25 +43,25 @@ pub struct Session {
     channel: OnceCell<Channel>,
 }
 
-impl Session {
-    /// Creates a session for the broker at `endpoint`, without connecting yet.
-    pub fn new(endpoint: String, credentials: Credentials) -> Session {
-        Session { endpoint: Some(endpoint), credentials, ..Session::default() }
+impl AdminClient {
+    /// Creates a client for the broker at `endpoint`, without connecting yet.
+    pub fn new(endpoint: String, credentials: Credentials) -> AdminClient {
+        AdminClient { endpoint: Some(endpoint), credentials, ..AdminClient::default() }
     }
 
-    /// Creates a session over an in-process `channel`, authenticated with `token`.
-    pub fn in_process(channel: transport::Channel, token: Option<&str>) -> Session {
+    /// Creates a client over an in-process `channel`, authenticated with `token`.
+    pub fn in_process(channel: transport::Channel, token: Option<&str>) -> AdminClient {
         let channel = connect::over(channel, token.map(Token::fixed));
-        Session { channel: OnceCell::new_with(Some(channel)), ..Session::default() }
+        AdminClient { channel: OnceCell::new_with(Some(channel)), ..AdminClient::default() }
     }
 
     /// Sets an address to connect to if the endpoint is unreachable or has no admin API.
     #[must_use]
-    pub fn with_fallback(self, fallback: &str) -> Session {
-        Session { fallback: Some(fallback.to_owned()), ..self }
+    pub fn with_fallback(self, fallback: &str) -> AdminClient {
+        AdminClient { fallback: Some(fallback.to_owned()), ..self }
     }
 
-    /// Returns the fallback address if the session is connected to it.
+    /// Returns the fallback address if the client is connected to it.
     pub fn fallback_in_use(&self) -> Option<&str> {
         self.fallback_in_use.get().map(String::as_str)
     }
@@ -69,8 +69,8 @@ impl Session {
     /// Sets the actor name that the broker records for changes. An empty name, or one that is not a
     /// valid header value, is ignored.
     #[must_use]
-    pub fn acting_as(self, name: &str) -> Session {
-        Session { actor: name.parse().ok().filter(|_| !name.is_empty()), ..self }
+    pub fn acting_as(self, name: &str) -> AdminClient {
+        AdminClient { actor: name.parse().ok().filter(|_| !name.is_empty()), ..self }
     }
 
     /// Wraps `message` in a request that carries the actor header.
@@ -109,7 +109,7 @@ impl Session {
     }
 
     /// Connects to another broker of the same cluster at its advertised `url`. An in-process
-    /// session returns its own channel instead.
+    /// client returns its own channel instead.
     pub(crate) async fn channel_to(&self, url: &str) -> Result<Channel, OpError> {
         match &self.endpoint {
             Some(endpoint) => {
