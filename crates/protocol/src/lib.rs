@@ -17,13 +17,13 @@ pub mod evacuation;
 pub mod incoming;
 pub mod outgoing;
 pub mod replica_group;
-pub mod session;
 pub mod space;
 pub mod startup;
 pub mod suffix;
 pub mod takeover;
 #[cfg(test)]
 mod takeover_tests;
+pub mod upload;
 pub mod watchdog;
 
 #[cfg(test)]

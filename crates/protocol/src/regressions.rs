@@ -1,7 +1,7 @@
 //! Regression tests for bugs around topic moves that the cluster simulation found.
 
-use crate::session::affects_topics_of;
 use crate::takeover::{self, Assignment, FailoverTopic, RestoredLog, Takeover};
+use crate::upload::affects_topics_of;
 use danube_catalog::change::{AssignTopic, Change, Command, CreateTopic, ReleaseTopic};
 use danube_catalog::{Catalog, Failover};
 use danube_core::{Delivery, Epoch, Incarnation, NodeId, TopicId, TopicName, WallMs};

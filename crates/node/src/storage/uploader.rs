@@ -1,5 +1,5 @@
 //! The task that uploads this broker's log to the remote storage that the catalog names. It carries
-//! out the effects of `danube_protocol::session`.
+//! out the effects of `danube_protocol::upload`.
 
 mod catalog_source;
 mod replicas;
@@ -15,7 +15,7 @@ use danube_core::Fault;
 use danube_meta::Meta;
 use danube_protocol::admission::{Displacement, UploadPhase};
 use danube_protocol::claim::Claimant;
-use danube_protocol::session::{Effect, Failure, FailureKind, Interruption, UploadSession};
+use danube_protocol::upload::{Effect, Failure, FailureKind, Interruption, UploadLifecycle};
 use danube_protocol::watchdog::Verdict;
 use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
@@ -97,7 +97,7 @@ struct StorageClaim {
     claimant: Claimant,
 }
 
-const NOT_OPEN: &str = "the session opens remote storage first";
+const NOT_OPEN: &str = "the lifecycle opens remote storage first";
 
 /// The task that uploads a broker's log to remote storage.
 pub struct UploadSupervisor {
@@ -139,13 +139,13 @@ impl UploadSupervisor {
             self.shared.set(UploadState::Opening(None));
             tokio::select! {
                 () = changed => {}
-                () = self.run_session(&destination, &store) => return,
+                () = self.run_upload(&destination, &store) => return,
             }
         }
     }
 
     /// Uploads to `destination`. Returns only when the local log is closed.
-    async fn run_session(
+    async fn run_upload(
         &self,
         destination: &Destination,
         readers: &impl Fn() -> Option<LogReaders>,
@@ -161,20 +161,20 @@ impl UploadSupervisor {
         if *destination == Destination::Replicas(None) {
             return std::future::pending().await;
         }
-        let (mut session, mut effects) = UploadSession::start(node);
+        let (mut lifecycle, mut effects) = UploadLifecycle::start(node);
         loop {
             tokio::select! {
-                () = self.drive(session, effects, destination, readers) => return,
+                () = self.drive(lifecycle, effects, destination, readers) => return,
                 () = self.until_isolated(), if matches!(destination, Destination::Replicas(_)) => {}
             }
-            (session, effects) = UploadSession::cut_off(node, &self.meta.view());
+            (lifecycle, effects) = UploadLifecycle::cut_off(node, &self.meta.view());
         }
     }
 
-    /// Carries out a session's effects. Returns only when the local log is closed.
+    /// Carries out the effects of `lifecycle`. Returns only when the local log is closed.
     async fn drive(
         &self,
-        mut session: UploadSession,
+        mut lifecycle: UploadLifecycle,
         mut effects: Vec<Effect>,
         destination: &Destination,
         readers: &impl Fn() -> Option<LogReaders>,
@@ -222,7 +222,7 @@ impl UploadSupervisor {
                 kind: error.kind(),
                 why: destination.redact(&error.to_string()),
             });
-            effects = session.on(result, &self.meta.view());
+            effects = lifecycle.on(result, &self.meta.view());
         }
     }
 

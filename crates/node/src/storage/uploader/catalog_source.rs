@@ -6,7 +6,7 @@ mod tests;
 use danube_catalog::Catalog;
 use danube_core::NodeId;
 use danube_meta::Meta;
-use danube_protocol::session::affects_topics_of;
+use danube_protocol::upload::affects_topics_of;
 use danube_tier::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
 use parking_lot::Mutex;
 use std::collections::VecDeque;

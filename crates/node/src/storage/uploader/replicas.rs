@@ -5,7 +5,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::change::UpdateReplication;
 use danube_catalog::{Catalog, ReplicaSet};
 use danube_protocol::admission::UploadPhase;
-use danube_protocol::session::Interruption;
+use danube_protocol::upload::Interruption;
 use danube_tier::{RemoteStore, SegmentLinker, UploadError, UploadProgress};
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -43,7 +43,7 @@ impl Broker {
         }
         self.world.note("started", format_args!("{} with {} frames", self.name(), self.log_end()));
         self.machine.refusal.set(None);
-        self.spawn(self.clone().upload_session());
+        self.spawn(self.clone().run_upload());
         self.spawn(self.clone().detect_failures());
         self.spawn(self.clone().evacuate());
         self.spawn(self.clone().reunite_groups());

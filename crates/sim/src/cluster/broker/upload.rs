@@ -1,4 +1,4 @@
-//! Drives `danube_protocol::session`, and uploads the log with the real upload tracker.
+//! Drives `danube_protocol::upload`, and uploads the log with the real upload tracker.
 
 use super::Broker;
 use super::storage::StoreError;
@@ -11,8 +11,8 @@ use danube_catalog::Catalog;
 use danube_core::upload::{ObjectRequest, UploadStop, UploadTracker, WriteId};
 use danube_protocol::admission::{Displacement, UPLOAD_LAG_MAX, UploadPhase};
 use danube_protocol::claim::{self, Claimant};
-use danube_protocol::session::{
-    Effect, Failure, FailureKind, Interruption, UploadSession, affects_topics_of,
+use danube_protocol::upload::{
+    Effect, Failure, FailureKind, Interruption, UploadLifecycle, affects_topics_of,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -125,10 +125,10 @@ impl Broker {
         self.upload.failures.set(self.upload.failures.get() + 1);
     }
 
-    pub(super) async fn upload_session(self: Rc<Self>) {
+    pub(super) async fn run_upload(self: Rc<Self>) {
         let resumed_at = self.machine.disk.borrow().ownership.resumed_at;
         self.upload.is_log_current.set(resumed_at.is_none());
-        let (mut session, mut effects) = UploadSession::start(self.node);
+        let (mut lifecycle, mut effects) = UploadLifecycle::start(self.node);
         let mut claimant = None;
         let mut generation = 0;
         let skips_register =
@@ -170,7 +170,7 @@ impl Broker {
                 }
             }
             let result = result.map_err(|kind| Failure { kind, why: String::new() });
-            effects = session.on(result, &self.view());
+            effects = lifecycle.on(result, &self.view());
         }
     }
 

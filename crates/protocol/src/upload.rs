@@ -40,7 +40,7 @@ pub enum Effect {
     Upload,
     /// Catch up with the catalog leader.
     CatchUp,
-    /// End the session.
+    /// Stop uploading for good.
     Halt,
 }
 
@@ -96,24 +96,24 @@ pub fn affects_topics_of(node: NodeId, before: &Catalog, after: &Catalog) -> boo
 
 /// One broker's upload to one storage location.
 #[derive(Debug)]
-pub struct UploadSession {
+pub struct UploadLifecycle {
     node: NodeId,
     step: Step,
 }
 
-impl UploadSession {
-    /// Returns a new session and its first effects.
-    pub fn start(node: NodeId) -> (UploadSession, Vec<Effect>) {
-        (UploadSession { node, step: Step::Open }, vec![Effect::Open])
+impl UploadLifecycle {
+    /// Returns a new lifecycle and its first effects.
+    pub fn start(node: NodeId) -> (UploadLifecycle, Vec<Effect>) {
+        (UploadLifecycle { node, step: Step::Open }, vec![Effect::Open])
     }
 
-    /// Returns a new upload session for a broker that can reach neither its replicas nor the
+    /// Returns a new lifecycle for a broker that can reach neither its replicas nor the
     /// catalog leader. It must assume that its log was fenced, because it cannot check.
-    pub fn cut_off(node: NodeId, view: &Catalog) -> (UploadSession, Vec<Effect>) {
-        let mut session = UploadSession { node, step: Step::CatchUp };
+    pub fn cut_off(node: NodeId, view: &Catalog) -> (UploadLifecycle, Vec<Effect>) {
+        let mut lifecycle = UploadLifecycle { node, step: Step::CatchUp };
         let effects =
-            session.on(Err(Failure { kind: FailureKind::Transient, why: String::new() }), view);
-        (session, effects)
+            lifecycle.on(Err(Failure { kind: FailureKind::Transient, why: String::new() }), view);
+        (lifecycle, effects)
     }
 
     /// Handles the result of the last effect.
