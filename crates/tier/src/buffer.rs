@@ -1,9 +1,9 @@
 //! The write buffer: Valkey servers that hold journal writes until they reach the object store.
 //!
 //! The [`writer`] appends WAL chunks to a Valkey stream as soon as they are written, each after the
-//! catalog snapshot that it depends on. Before it acknowledges any, it records its [`session`] in
+//! catalog snapshot that it depends on. Before it acknowledges any, it records its [`period`] in
 //! the object store. In a [`recovery`], a successor sets a fence key to block the former owner and
-//! replays the streams. The session tells it an empty buffer from one that has lost its data.
+//! replays the streams. The period tells it an empty buffer from one that has lost its data.
 //!
 //! Invariant: a write reported as durable is in the object store, or on the Valkey primary and the
 //! required number of replicas.
@@ -12,9 +12,9 @@ mod check;
 mod commands;
 mod connection;
 mod keys;
+mod period;
 mod recovery;
 mod recovery_plan;
-mod session;
 mod writer;
 
 pub use writer::ValkeyWriter;
@@ -82,7 +82,7 @@ pub enum WriteBufferError {
     #[error("this log's keys were evicted or deleted from the write buffer")]
     KeysRemoved,
     #[error("failed to access the write buffer's session record in remote storage: {0}")]
-    SessionRecord(String),
+    PeriodRecord(String),
     #[error(
         "the write buffer has lost this log's data ({servers}), so messages acknowledged after \
          the last upload, from frame {from} on, may be missing. A server was restarted, flushed \

@@ -1,7 +1,7 @@
 //! Tests a write buffer before it is accepted, by running the real commands on trial keys.
 
 use super::connection::{PrimarySearch, Server, UNKNOWN_POLICY, require_no_eviction};
-use super::keys::{STREAM_NUMBER, SessionMarker, ValkeyKeys};
+use super::keys::{PeriodMarker, STREAM_NUMBER, ValkeyKeys};
 use super::{ValkeyBuffer, WriteBufferError};
 use crate::catalog_update::CatalogUpdate;
 use crate::objects::random_write_id;
@@ -45,7 +45,7 @@ impl ValkeyBuffer {
 }
 
 async fn run_trial(server: &mut Server, keys: &ValkeyKeys) -> Result<(), WriteBufferError> {
-    let marker = SessionMarker { session: 1, id: 0, end: 1 };
+    let marker = PeriodMarker { period: 1, id: 0, end: 1 };
     server.open_stream(keys, marker, 0).await?;
     server.update_catalog(keys, &CatalogUpdate::Snapshot(b"trial".to_vec())).await?;
     server.update_catalog(keys, &CatalogUpdate::Delta(b"trial".to_vec())).await?;

@@ -7,7 +7,7 @@
 use super::WriteBufferError;
 use super::connection::Server;
 use super::keys::{
-    STREAM_NUMBER, SessionMarker, ValkeyKeys, entry_id, first_entry_id_from, parse_entry_id,
+    PeriodMarker, STREAM_NUMBER, ValkeyKeys, entry_id, first_entry_id_from, parse_entry_id,
 };
 use crate::catalog_update::CatalogUpdate;
 use bytes::Bytes;
@@ -38,7 +38,7 @@ if redis.call('EXISTS', fence) == 1 then
   return redis.error_reply('FENCED another broker has taken over this log')
 end
 ";
-/// Keeps the stream if it belongs to this session and otherwise creates an empty one. Returns the
+/// Keeps the stream if it belongs to this period and otherwise creates an empty one. Returns the
 /// id of its last entry.
 const OPEN: &str = "
 redis.call('XTRIM', stream, 'MINID', ARGV[2])
@@ -98,12 +98,12 @@ fn writer_script(keys: &ValkeyKeys, parts: &[&str]) -> Cmd {
 }
 
 impl Server {
-    /// Opens the session's stream, even on a full server, and returns the log sequence number at
+    /// Opens the period's stream, even on a full server, and returns the log sequence number at
     /// which to continue it. The object store must have all frames below `uploaded_end`.
     pub async fn open_stream(
         &mut self,
         keys: &ValkeyKeys,
-        marker: SessionMarker,
+        marker: PeriodMarker,
         uploaded_end: u64,
     ) -> Result<u64, WriteBufferError> {
         let mut open = writer_script(keys, &[OPEN]);
@@ -131,7 +131,7 @@ impl Server {
     pub async fn append_chunk(
         &mut self,
         keys: &ValkeyKeys,
-        marker: SessionMarker,
+        marker: PeriodMarker,
         end: u64,
         chunk: &[u8],
     ) -> Result<(), WriteBufferError> {

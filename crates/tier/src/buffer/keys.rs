@@ -57,34 +57,30 @@ impl ValkeyKeys {
     }
 }
 
-/// Shows that a server has received a session's writes, and how far the log must reach.
+/// Shows that a server has received a period's writes, and how far the log must reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct SessionMarker {
-    /// Number of the session within its generation.
-    pub session: u64,
-    /// A random number. Generation and session numbers repeat if a storage location is emptied.
+pub(super) struct PeriodMarker {
+    /// Number of the period within its generation.
+    pub period: u64,
+    /// A random number. Generation and period numbers repeat if a storage location is emptied.
     pub id: u64,
     /// No frame at or beyond this log sequence number was acknowledged when the marker was set.
     pub end: u64,
 }
 
-impl SessionMarker {
-    /// Returns the part of the encoded marker that is constant during a session.
+impl PeriodMarker {
+    /// Returns the part of the encoded marker that is constant during a period.
     pub fn prefix(&self) -> String {
-        format!("{} {} ", self.session, self.id)
+        format!("{} {} ", self.period, self.id)
     }
 
     pub fn encode(&self) -> String {
         format!("{}{}", self.prefix(), self.end)
     }
 
-    pub fn decode(text: &str) -> Option<SessionMarker> {
+    pub fn decode(text: &str) -> Option<PeriodMarker> {
         let mut numbers = text.split(' ').map(|word| word.parse().ok());
-        Some(SessionMarker {
-            session: numbers.next()??,
-            id: numbers.next()??,
-            end: numbers.next()??,
-        })
+        Some(PeriodMarker { period: numbers.next()??, id: numbers.next()??, end: numbers.next()?? })
     }
 }
 
@@ -121,11 +117,11 @@ mod tests {
 
     #[test]
     fn marker_round_trips_and_damage_is_rejected() {
-        let marker = SessionMarker { session: 2, id: u64::MAX, end: 90 };
+        let marker = PeriodMarker { period: 2, id: u64::MAX, end: 90 };
         assert_eq!(marker.encode(), "2 18446744073709551615 90");
-        assert_eq!(SessionMarker::decode(&marker.encode()), Some(marker));
+        assert_eq!(PeriodMarker::decode(&marker.encode()), Some(marker));
         for damaged in ["", "2 7", "2 7 ", "2 x 90"] {
-            assert_eq!(SessionMarker::decode(damaged), None, "{damaged}");
+            assert_eq!(PeriodMarker::decode(damaged), None, "{damaged}");
         }
     }
 }

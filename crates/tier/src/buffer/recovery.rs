@@ -4,9 +4,9 @@
 //! cannot acknowledge a write there that the recovery misses.
 
 use super::connection::{Role, Server, UnreachableServer};
-use super::keys::{SessionMarker, ValkeyKeys};
+use super::keys::{PeriodMarker, ValkeyKeys};
+use super::period::{discard_periods, fence_periods, newest_period};
 use super::recovery_plan::{BufferSurvey, RecoveryPlan, ServerContent};
-use super::session::{discard_sessions, fence_sessions, newest_session};
 use super::{ValkeyBuffer, WriteBufferError};
 use crate::remote_store::RemoteStore;
 use bytes::Bytes;
@@ -104,7 +104,7 @@ impl ValkeyBuffer {
     }
 
     /// Returns whether `generation` may have acknowledged frames at or beyond `end` from a write
-    /// buffer, according to its session records in `store`.
+    /// buffer, according to its period records in `store`.
     ///
     /// # Errors
     /// Fails if the records cannot be read.
@@ -113,17 +113,17 @@ impl ValkeyBuffer {
         generation: u64,
         end: u64,
     ) -> Result<bool, WriteBufferError> {
-        let session = newest_session(store, generation).await?;
-        Ok(session.is_some_and(|session| !session.is_covered_by(end)))
+        let period = newest_period(store, generation).await?;
+        Ok(period.is_some_and(|period| !period.is_covered_by(end)))
     }
 
     /// Gives up the frames of `generation` that only the write buffer has, so that later recoveries
     /// succeed without the buffer.
     ///
     /// # Errors
-    /// Fails if the session records in `store` cannot be written.
+    /// Fails if the period records in `store` cannot be written.
     pub async fn discard(store: &RemoteStore, generation: u64) -> Result<(), WriteBufferError> {
-        discard_sessions(store, generation).await
+        discard_periods(store, generation).await
     }
 
     /// Fences a generation and plans its recovery. Returns `None` if the object store, which has
@@ -137,15 +137,15 @@ impl ValkeyBuffer {
         Box::pin(async move {
             let mut connections = self.connect_all(keys).await;
             let fenced = self.fence_primaries(&mut connections.servers, keys).await;
-            fence_sessions(store, keys.generation).await?;
-            // Read the record after fencing, so that no later session can begin unnoticed.
-            let session = newest_session(store, keys.generation).await?;
-            if session.is_some_and(|session| session.is_covered_by(uploaded_end)) {
+            fence_periods(store, keys.generation).await?;
+            // Read the record after fencing, so that no later period can begin unnoticed.
+            let period = newest_period(store, keys.generation).await?;
+            if period.is_some_and(|period| period.is_covered_by(uploaded_end)) {
                 return Ok(None);
             }
             fenced?;
             let (servers, survey) = connections.survey(keys).await?;
-            let plan = survey.plan(self, session, uploaded_end)?;
+            let plan = survey.plan(self, period, uploaded_end)?;
             Ok(Some(FencedGeneration { servers, survey, plan }))
         })
     }
@@ -232,7 +232,7 @@ async fn read_content(
     // Read the fence first: on a replica, it vouches only for what is read after it.
     let is_fenced = server.get(keys.fence()).await?.is_some();
     let marker = server.get(keys.marker()).await?;
-    let marker = marker.and_then(|bytes| SessionMarker::decode(str::from_utf8(&bytes).ok()?));
+    let marker = marker.and_then(|bytes| PeriodMarker::decode(str::from_utf8(&bytes).ok()?));
     let streams = server.list_streams(keys).await?;
     let mut end = None;
     for stream in &streams {

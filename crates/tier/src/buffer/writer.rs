@@ -6,7 +6,7 @@
 
 use super::connection::{PrimarySearch, Server, UNKNOWN_POLICY, require_no_eviction};
 use super::keys::ValkeyKeys;
-use super::session::Session;
+use super::period::BufferPeriod;
 use super::{ValkeyBuffer, WriteBufferError};
 use crate::catalog_update::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
 use crate::objects::random_write_id;
@@ -25,9 +25,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// How often entries that have reached the object store are trimmed from the stream.
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the buffer may fail before its session is ended, so that a recovery does not depend on
-/// it. A shorter failure keeps the session, because beginning another needs the object store.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the buffer may fail before its period is ended, so that a recovery does not depend on
+/// it. A shorter failure keeps the period, because beginning another needs the object store.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Streams journal writes to the Valkey write buffer and trims them once the object store has them.
 pub struct ValkeyWriter {
@@ -40,7 +40,7 @@ pub struct ValkeyWriter {
     has_warned_of_eviction: AtomicBool,
 }
 
-/// A primary on which the session's stream is open.
+/// A primary on which the period's stream is open.
 struct OpenStream {
     server: Server,
     /// Log sequence number of the first frame that neither the stream nor the object store has.
@@ -88,16 +88,16 @@ impl ValkeyWriter {
         if self.progress.wait_for(is_uploaded).await.is_err() {
             return WriteBufferError::Closed;
         }
-        let mut session = None;
+        let mut period = None;
         let mut failing_since = started_at;
         loop {
-            let opened = self.open(&mut session).await;
+            let opened = self.open(&mut period).await;
             let from = opened.as_ref().map_or_else(|_| self.uploaded_end(), |stream| stream.end);
             let Some(wal_reader) = wal_reader(from) else { return WriteBufferError::Closed };
             let (wal_reader, error) = match opened {
                 Ok(stream) => {
-                    let session = session.as_mut().expect("an open stream has a session");
-                    self.stream_chunks(stream, session, wal_reader).await
+                    let period = period.as_mut().expect("an open stream has a period");
+                    self.stream_chunks(stream, period, wal_reader).await
                 }
                 Err(error) => (wal_reader, error),
             };
@@ -116,8 +116,8 @@ impl ValkeyWriter {
             if previous.is_none() {
                 failing_since = Instant::now();
             }
-            if failing_since.elapsed() >= SESSION_TIMEOUT && self.is_store_current() {
-                session.take_if(|session| session.acknowledged_end() <= self.uploaded_end());
+            if failing_since.elapsed() >= OUTAGE_TIMEOUT && self.is_store_current() {
+                period.take_if(|period| period.acknowledged_end() <= self.uploaded_end());
             }
             tokio::time::sleep(RECONNECT_DELAY).await;
         }
@@ -128,16 +128,19 @@ impl ValkeyWriter {
     }
 
     fn is_store_current(&self) -> bool {
-        self.progress.borrow().safe_at.is_some_and(|at| at.elapsed() < SESSION_TIMEOUT)
+        self.progress.borrow().safe_at.is_some_and(|at| at.elapsed() < OUTAGE_TIMEOUT)
     }
 
-    /// Opens the stream on the first usable primary, and begins a session if there is none.
-    async fn open(&self, session: &mut Option<Session>) -> Result<OpenStream, WriteBufferError> {
+    /// Opens the stream on the first usable primary, and begins a period if there is none.
+    async fn open(
+        &self,
+        period: &mut Option<BufferPeriod>,
+    ) -> Result<OpenStream, WriteBufferError> {
         let mut primaries = PrimarySearch::new(&self.buffer, &self.keys);
         while let Some(mut server) = primaries.next().await {
-            match self.open_on(&mut server, session).await {
+            match self.open_on(&mut server, period).await {
                 Ok(end) => return Ok(OpenStream { server, end }),
-                Err(error @ (WriteBufferError::Fenced | WriteBufferError::SessionRecord(_))) => {
+                Err(error @ (WriteBufferError::Fenced | WriteBufferError::PeriodRecord(_))) => {
                     return Err(error);
                 }
                 Err(error) => primaries.reject(error),
@@ -149,7 +152,7 @@ impl ValkeyWriter {
     async fn open_on(
         &self,
         server: &mut Server,
-        session: &mut Option<Session>,
+        period: &mut Option<BufferPeriod>,
     ) -> Result<u64, WriteBufferError> {
         // Free memory first: a full server still accepts removals.
         server.delete_earlier_generations(&self.keys).await?;
@@ -157,13 +160,15 @@ impl ValkeyWriter {
         self.check_eviction_policy(server).await?;
         // Leave no marker on a primary that cannot be used. A recovery would trust it.
         server.require_replicas(&self.buffer).await?;
-        let session = match session {
-            Some(session) => session,
-            None => session.insert(Session::next(self.store.clone(), self.keys.generation).await?),
+        let period = match period {
+            Some(period) => period,
+            None => {
+                period.insert(BufferPeriod::next(self.store.clone(), self.keys.generation).await?)
+            }
         };
-        let end = server.open_stream(&self.keys, session.marker(0), self.uploaded_end()).await?;
+        let end = server.open_stream(&self.keys, period.marker(0), self.uploaded_end()).await?;
         server.require_replicas(&self.buffer).await?;
-        session.record().await?;
+        period.record().await?;
         Ok(end)
     }
 
@@ -186,10 +191,10 @@ impl ValkeyWriter {
     async fn stream_chunks(
         &self,
         OpenStream { mut server, end }: OpenStream,
-        session: &mut Session,
+        period: &mut BufferPeriod,
         mut wal_reader: WalReader,
     ) -> (WalReader, WriteBufferError) {
-        session.acknowledge(end);
+        period.acknowledge(end);
         wal_reader.mark_restorable(end);
         let flush_requested = Arc::new(Notify::new());
         let notifier = Arc::clone(&flush_requested);
@@ -214,10 +219,10 @@ impl ValkeyWriter {
             let (returned_reader, chunk, catalog_snapshot) =
                 read.await.expect("the WAL reader task does not panic");
             wal_reader = returned_reader;
-            match self.send(&mut server, session, catalog_snapshot, chunk).await {
+            match self.send(&mut server, period, catalog_snapshot, chunk).await {
                 Ok(Some(end)) => {
                     number += 1;
-                    session.acknowledge(end);
+                    period.acknowledge(end);
                     wal_reader.mark_restorable(end);
                 }
                 Ok(None) if !is_caught_up => {
@@ -244,7 +249,7 @@ impl ValkeyWriter {
     async fn send(
         &self,
         server: &mut Server,
-        session: &Session,
+        period: &BufferPeriod,
         catalog_snapshot: Option<CatalogUpdate>,
         chunk: Result<Option<WalChunk>, MaintenanceError>,
     ) -> Result<Option<u64>, WriteBufferError> {
@@ -252,7 +257,7 @@ impl ValkeyWriter {
             server.update_catalog(&self.keys, &catalog_snapshot).await?;
         }
         let Some(WalChunk { bytes, end, .. }) = chunk? else { return Ok(None) };
-        server.append_chunk(&self.keys, session.marker(end), end, &bytes).await?;
+        server.append_chunk(&self.keys, period.marker(end), end, &bytes).await?;
         server.require_replicas(&self.buffer).await?;
         Ok(Some(end))
     }
