@@ -181,7 +181,7 @@ pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &Page
                 }
                 footer {
                     p { "Danube " (env!("CARGO_PKG_VERSION")) " · times are UTC · "
-                        // The session cookie does not authenticate a request for the metrics.
+                        // The sign-in cookie does not authenticate a request for the metrics.
                         @if !shared.requires_sign_in { a href="/metrics" { "metrics" } " · " }
                         a href="/healthz" { "health" } }
                     (themes(shared, request, theme))
@@ -238,7 +238,7 @@ fn header(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> M
 
 /// Renders the name of the signed-in user and the sign-out button.
 fn user_badge(shared: &ConsoleState, request: &PageRequest) -> Option<Markup> {
-    let name = crate::session::name(request).filter(|_| shared.requires_sign_in)?;
+    let name = crate::cookies::name(request).filter(|_| shared.requires_sign_in)?;
     Some(html! {
         form.user method="post" action="/sign-out" {
             (crate::form::csrf_field(shared))

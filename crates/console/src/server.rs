@@ -5,13 +5,13 @@
 
 use crate::access::{Access, RandomToken, check_form};
 use crate::admin::OpClient;
+use crate::cookies;
 use crate::held_secrets::HeldSecrets;
 use crate::layout::{self, ConsolePage, THEMES};
 use crate::live;
 use crate::outcome::FormOutcomes;
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, local_target, pairs};
-use crate::session;
 use crate::sign_in;
 use crate::state::ConsoleState;
 use crate::submit::{self, FormResponse};
@@ -107,7 +107,7 @@ async fn handle(
         request.headers.insert(header::HOST, host);
     }
     let is_asset = request.parts.first().is_some_and(|first| first == "assets");
-    let shared = match session::token(&request).filter(|_| shared.requires_sign_in && !is_asset) {
+    let shared = match cookies::token(&request).filter(|_| shared.requires_sign_in && !is_asset) {
         Some(token) => Arc::new(shared.for_user(Some(token)).identified().await),
         None => shared,
     };

@@ -6,10 +6,10 @@
 
 use crate::access::check_form;
 use crate::admin::OpResult;
+use crate::cookies::{NAME_COOKIE, TOKEN_COOKIE};
 use crate::layout::{self, ConsolePage};
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, local_target, with_query};
-use crate::session::{NAME_COOKIE, TOKEN_COOKIE};
 use crate::state::ConsoleState;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -67,7 +67,7 @@ pub(crate) fn page(
     ConsolePage { title: "Sign in".to_owned(), body, ..ConsolePage::default() }
 }
 
-/// Verifies the submitted token with the broker, sets the session cookies and redirects.
+/// Verifies the submitted token with the broker, sets the sign-in cookies and redirects.
 ///
 /// # Errors
 /// Fails if the form does not pass the CSRF check, or if the token is malformed or the broker
@@ -94,7 +94,7 @@ pub(crate) async fn submit(
     Ok((headers(cookies), Redirect::to(then)).into_response())
 }
 
-/// Clears the session cookies and redirects to the sign-in page.
+/// Clears the sign-in cookies and redirects to the sign-in page.
 ///
 /// # Errors
 /// Fails if the form does not pass the CSRF check.
