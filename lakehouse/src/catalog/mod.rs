@@ -3,13 +3,14 @@
 //! The `iceberg` library's own client drops the `storage-credentials` of a table, and can send only
 //! commits that the library has built, so only its types are used.
 
-mod session;
+mod connection;
 mod sigv4;
 
 use crate::config::{CatalogConfig, Config};
 use crate::error::{Error, Result};
 use crate::storage::{Store, Vended};
 use async_trait::async_trait;
+use connection::{Connection, Response};
 use iceberg::io::FileIOBuilder;
 use iceberg::table::Table;
 use iceberg::{Runtime, TableCreation, TableIdent, TableRequirement, TableUpdate};
@@ -20,7 +21,6 @@ use iceberg_catalog_rest::{
 use parking_lot::Mutex;
 use reqwest_catalog::{Method, StatusCode};
 use serde::Serialize;
-use session::{Response, Session};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -49,9 +49,9 @@ pub struct Rest {
     config: CatalogConfig,
     ident: TableIdent,
     store: Arc<Store>,
-    /// The HTTP session. It is dropped after a failure, so that the next request gets a new OAuth
+    /// The connection. It is dropped after a failure, so that the next request gets a new OAuth
     /// token.
-    session: Mutex<Option<Arc<Session>>>,
+    connection: Mutex<Option<Arc<Connection>>>,
 }
 
 impl Rest {
@@ -64,7 +64,7 @@ impl Rest {
             catalog.properties.insert(delegation.into(), "vended-credentials".into());
         }
         let store = Arc::new(Store::new(config.storage.clone()));
-        Rest { config: catalog, ident, store, session: Mutex::default() }
+        Rest { config: catalog, ident, store, connection: Mutex::default() }
     }
 
     /// Reloads the table whenever the storage credentials that the catalog sent with it have used
@@ -88,26 +88,26 @@ impl Rest {
         format!("{}/tables/{}", self.namespace_path(), self.ident.name())
     }
 
-    async fn session(&self) -> Result<Arc<Session>> {
-        if let Some(session) = self.session.lock().clone() {
-            return Ok(session);
+    async fn connection(&self) -> Result<Arc<Connection>> {
+        if let Some(connection) = self.connection.lock().clone() {
+            return Ok(connection);
         }
-        let session = Arc::new(Session::open(&self.config).await?);
-        *self.session.lock() = Some(Arc::clone(&session));
-        Ok(session)
+        let connection = Arc::new(Connection::open(&self.config).await?);
+        *self.connection.lock() = Some(Arc::clone(&connection));
+        Ok(connection)
     }
 
     async fn call(
         &self,
-        session: &Session,
+        connection: &Connection,
         method: Method,
         path: &str,
         body: Option<Vec<u8>>,
     ) -> Result<Response> {
-        let response = session.call(method, path, body).await;
+        let response = connection.call(method, path, body).await;
         let status = response.as_ref().map(|response| response.status);
         if !status.is_ok_and(|status| status.is_success() || status == StatusCode::CONFLICT) {
-            *self.session.lock() = None;
+            *self.connection.lock() = None;
         }
         response
     }
@@ -115,17 +115,17 @@ impl Rest {
     async fn post(&self, path: &str, body: &(impl Serialize + Sync)) -> Result<Response> {
         let body = serde_json::to_vec(body)
             .map_err(|error| Error::Refused(format!("cannot encode a request: {error}")))?;
-        self.call(&*self.session().await?, Method::POST, path, Some(body)).await
+        self.call(&*self.connection().await?, Method::POST, path, Some(body)).await
     }
 
     async fn load_once(&self) -> Result<Option<Table>> {
-        let session = self.session().await?;
-        let response = self.call(&session, Method::GET, &self.table_path(), None).await?;
+        let connection = self.connection().await?;
+        let response = self.call(&connection, Method::GET, &self.table_path(), None).await?;
         if response.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
         let loaded: LoadTableResult = response.json()?;
-        let mut properties = session.properties.clone();
+        let mut properties = connection.properties.clone();
         properties.extend(loaded.config);
         properties.extend(self.config.properties.clone());
         let credentials = loaded.storage_credentials.unwrap_or_default();
@@ -143,8 +143,8 @@ impl Rest {
 
     /// Creates the table's namespace if it is missing. Returns its location, if it has one.
     async fn ensure_namespace(&self) -> Result<Option<String>> {
-        let session = self.session().await?;
-        let found = self.call(&session, Method::GET, &self.namespace_path(), None).await?;
+        let connection = self.connection().await?;
+        let found = self.call(&connection, Method::GET, &self.namespace_path(), None).await?;
         if found.status != StatusCode::NOT_FOUND {
             found.check()?;
             let namespace = found.json::<NamespaceResponse>().ok();
@@ -163,10 +163,10 @@ impl Rest {
 #[async_trait]
 impl Catalog for Rest {
     async fn load(&self) -> Result<Option<Table>> {
-        let had_session = self.session.lock().is_some();
+        let had_connection = self.connection.lock().is_some();
         match self.load_once().await {
             // The token may have expired.
-            Err(_) if had_session => self.load_once().await,
+            Err(_) if had_connection => self.load_once().await,
             loaded => loaded,
         }
     }

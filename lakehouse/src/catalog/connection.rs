@@ -1,4 +1,4 @@
-//! An authenticated HTTP session with a REST catalog: the OAuth token, the settings that the
+//! An authenticated connection to a REST catalog: the OAuth token, the settings that the
 //! catalog returns from `/v1/config`, and the errors in its responses.
 
 use super::sigv4::Signer;
@@ -18,7 +18,7 @@ const USER_AGENT: &str = concat!("danube-lakehouse/", env!("CARGO_PKG_VERSION"))
 /// The version of the REST specification that requests declare.
 const SPECIFICATION: &str = "0.14.1";
 
-pub struct Session {
+pub struct Connection {
     client: Client,
     uri: String,
     /// The catalog's defaults, the configured properties and the catalog's overrides, merged.
@@ -38,10 +38,10 @@ struct Grant {
     access_token: String,
 }
 
-impl Session {
-    pub async fn open(config: &CatalogConfig) -> Result<Session> {
+impl Connection {
+    pub async fn open(config: &CatalogConfig) -> Result<Connection> {
         let client = Client::builder().timeout(REQUEST_TIMEOUT).user_agent(USER_AGENT).build()?;
-        let mut session = Session {
+        let mut connection = Connection {
             client,
             uri: config.uri.clone(),
             properties: config.properties.clone(),
@@ -49,24 +49,25 @@ impl Session {
             signer: config.signing.as_ref().map(Signer::new).transpose()?,
         };
         if config.uses_oauth {
-            session.authenticate().await?;
+            connection.authenticate().await?;
         }
-        let mut request = session.request(Method::GET, format!("{}/v1/config", session.uri))?;
-        if let Some(warehouse) = session.properties.get("warehouse") {
+        let mut request =
+            connection.request(Method::GET, format!("{}/v1/config", connection.uri))?;
+        if let Some(warehouse) = connection.properties.get("warehouse") {
             request = request.query(&[("warehouse", warehouse)]);
         }
-        let settings: ServerSettings = session.send(request.build()?).await?.json()?;
+        let settings: ServerSettings = connection.send(request.build()?).await?.json()?;
         let mut overrides = settings.overrides.unwrap_or_default();
         if let Some(uri) = overrides.remove("uri") {
-            session.uri = uri;
+            connection.uri = uri;
         }
-        session.properties = settings.defaults.unwrap_or_default();
-        session.properties.extend(config.properties.clone());
-        session.properties.extend(overrides);
+        connection.properties = settings.defaults.unwrap_or_default();
+        connection.properties.extend(config.properties.clone());
+        connection.properties.extend(overrides);
         if config.uses_oauth {
-            session.authenticate().await?;
+            connection.authenticate().await?;
         }
-        Ok(session)
+        Ok(connection)
     }
 
     /// Sends a request to `path`, which is relative to the catalog's prefix.
@@ -115,7 +116,7 @@ impl Session {
         Ok(())
     }
 
-    /// Starts a request with the session's headers. Those in `header.*` properties win.
+    /// Starts a request with the connection's headers. Those in `header.*` properties win.
     fn request(&self, method: Method, url: String) -> Result<RequestBuilder> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
