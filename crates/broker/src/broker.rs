@@ -304,7 +304,7 @@ impl Broker {
 
     /// Moves this broker's topics to other cluster members, waiting at most 30 seconds. The broker
     /// accepts no new topics until it restarts. A standalone broker returns immediately.
-    pub async fn hand_over(&self) {
+    pub async fn drain(&self) {
         if self.parts.catalog.in_cluster() {
             self.parts.store.postpone_compaction();
         }

@@ -220,10 +220,10 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     tracing::info!(signal = name, "draining; a second signal exits immediately");
     let stop = async {
         let exporter_stopped = exporter.map(|exporter| exporter.stop());
-        // After SIGTERM the broker may not return, so hand its topics over. Ctrl-C implies a quick
+        // After SIGTERM the broker may not return, so move its topics away. Ctrl-C implies a quick
         // restart.
         if name == "SIGTERM" {
-            broker.hand_over().await;
+            broker.drain().await;
         }
         // The exporter reports its last commit to the broker.
         if let Some(stopped) = exporter_stopped

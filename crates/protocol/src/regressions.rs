@@ -41,7 +41,7 @@ fn the_target_of_a_move_uploads_the_catalog_before_the_topics_frames() {
 #[test]
 fn a_topic_is_not_taken_from_a_log_whose_catalog_has_moved_it_away() {
     let view = with_topic();
-    let release = ReleaseTopic { topic: TOPIC, epoch: Epoch(1), to: Some(TARGET), handover: None };
+    let release = ReleaseTopic { topic: TOPIC, epoch: Epoch(1), to: Some(TARGET), move_id: None };
     let moved = after(&after(&view, MOVE), release);
     let topic = view.topic_by_id(TOPIC).unwrap().1.clone();
     let failover = Failover { successor: NodeId(8), attempt: 1, accepts_loss: false };

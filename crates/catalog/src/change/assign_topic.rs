@@ -71,7 +71,7 @@ impl AssignTopic {
         for id in members {
             let topic = catalog.topics.by_id_mut(id).expect("the unit listed it");
             changed += u32::from(topic.eventual_owner() != self.to);
-            if level < super::HANDOVER_LEVEL {
+            if level < super::MOVE_ID_LEVEL {
                 topic.moving_to = Some(self.to).filter(|to| *to != topic.owner);
                 topic.assigned_at = (level >= super::TASKS_LEVEL).then_some(stamp.at);
             } else if topic.moving_to != Some(self.to) {

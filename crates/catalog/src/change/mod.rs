@@ -119,7 +119,7 @@ pub use record_lost_offsets::{LOST_OFFSETS_LEVEL, RecordLostOffsets};
 pub use record_queue_ends::{QueueEnd, RecordQueueEnds};
 pub use register_broker::RegisterBroker;
 pub use register_schema::{DESCRIPTION_LEN_MAX, LABEL_LEN_MAX, RegisterSchema, TAGS_MAX};
-pub use release_topic::{HANDOVER_LEVEL, Handover, ReleaseTopic};
+pub use release_topic::{MOVE_ID_LEVEL, MoveId, ReleaseTopic};
 pub use release_topics::{ReleaseTopics, ReleasedTopic};
 pub use remove_broker::RemoveBroker;
 pub use restore_topics::{RestoreTopics, RestoredContent};
@@ -453,7 +453,7 @@ impl Change {
             Change::ApplySteps(change) => change.level(),
             Change::AcceptLog(AcceptLog { is_complete: true, .. }) => UPLOADED_END_LEVEL,
             Change::OpenLog(_) | Change::AcceptLog(_) => 5,
-            Change::ReleaseTopic(ReleaseTopic { handover: Some(_), .. }) => HANDOVER_LEVEL,
+            Change::ReleaseTopic(ReleaseTopic { move_id: Some(_), .. }) => MOVE_ID_LEVEL,
             Change::AssignTopic(_) | Change::ReleaseTopic(ReleaseTopic { to: None, .. }) => 5,
             Change::SetTemplate(change) if change.template.overrides.persistence.is_some() => {
                 level_of(change.template.overrides.persistence)

@@ -25,7 +25,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// # use danube_catalog::{Catalog, change::*};
 /// # use danube_core::{Epoch, FaultKind, NodeId, TopicId, WallMs};
 /// let release =
-///     ReleaseTopic { topic: TopicId(1), epoch: Epoch(1), to: Some(NodeId(2)), handover: None };
+///     ReleaseTopic { topic: TopicId(1), epoch: Epoch(1), to: Some(NodeId(2)), move_id: None };
 /// let command = Command::new(release.into(), WallMs(5));
 /// let fault = Catalog::default().apply(&command).expect_err("no such topic");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
@@ -41,18 +41,18 @@ pub struct ReleaseTopic {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<NodeId>,
     /// Identifies the move for which the log was transferred.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub handover: Option<Handover>,
+    #[serde(rename = "handover", default, skip_serializing_if = "Option::is_none")]
+    pub move_id: Option<MoveId>,
 }
 
 /// First format level at which a topic release identifies its move.
-pub const HANDOVER_LEVEL: u32 = 14;
+pub const MOVE_ID_LEVEL: u32 = 14;
 
 /// Distinguishes a topic move from a later one to the same broker. In between, the target may have
 /// dropped its copy and the owner may have acknowledged more writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Handover {
+pub struct MoveId {
     /// The topic's assignment time when its log was transferred.
     pub assigned_at: Option<WallMs>,
     /// The owner's incarnation.
@@ -69,9 +69,9 @@ impl ReleaseTopic {
                  broker first"
             )));
         };
-        let pending = Handover { assigned_at: topic.assigned_at, incarnation };
+        let pending = MoveId { assigned_at: topic.assigned_at, incarnation };
         if self.to.is_some_and(|target| target != to)
-            || self.handover.is_some_and(|handover| handover != pending)
+            || self.move_id.is_some_and(|move_id| move_id != pending)
         {
             return Err(Fault::retry(format!(
                 "topic `{name}` cannot be released: its move now targets broker {to}, which does \
@@ -80,5 +80,19 @@ impl ReleaseTopic {
         }
         catalog.transfer_ownership(self.topic, to);
         Ok(assigned(catalog, self.topic))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_move_id_is_stored_under_the_key_handover() {
+        let stored = r#"{"topic":1,"epoch":7,"handover":{"assigned_at":5,"incarnation":3}}"#;
+        let move_id = Some(MoveId { assigned_at: Some(WallMs(5)), incarnation: Incarnation(3) });
+        let release = ReleaseTopic { topic: TopicId(1), epoch: Epoch(7), to: None, move_id };
+        assert_eq!(serde_json::to_string(&release).expect("encodes"), stored);
+        assert_eq!(serde_json::from_str::<ReleaseTopic>(stored).expect("decodes"), release);
     }
 }

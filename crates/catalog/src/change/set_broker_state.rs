@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["set", "too long: invalid", "unknown broker: not_found"];
 
-/// Sets whether a broker accepts topics. A draining broker then hands its topics over one by one.
+/// Sets whether a broker accepts topics. A draining broker then moves its topics away one by one.
 ///
 /// ```
 /// # use danube_catalog::{BrokerState, Catalog, change::*};

@@ -536,7 +536,7 @@ fn assign(to: u64) -> AssignTopic {
 }
 
 fn release(epoch: u32) -> ReleaseTopic {
-    ReleaseTopic { topic: TopicId(1), epoch: Epoch(epoch), to: Some(NodeId(2)), handover: None }
+    ReleaseTopic { topic: TopicId(1), epoch: Epoch(epoch), to: Some(NodeId(2)), move_id: None }
 }
 
 fn owner_rows() -> Vec<Row> {

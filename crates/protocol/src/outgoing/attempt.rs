@@ -5,7 +5,7 @@ use super::queue::JobKind;
 use crate::admission::UploadPhase;
 use danube_catalog::Catalog;
 use danube_catalog::change::{
-    AssignTopics, Change, HANDOVER_LEVEL, Handover, ReleaseTopic, ReleaseTopics, ReleasedTopic,
+    AssignTopics, Change, MOVE_ID_LEVEL, MoveId, ReleaseTopic, ReleaseTopics, ReleasedTopic,
 };
 use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId};
 use std::collections::BTreeMap;
@@ -262,7 +262,7 @@ impl OutgoingMove {
     }
 
     /// Drops from this attempt each large placement group whose sealed segments the target broker
-    /// lacks. The next attempt hands them over again as whole segments, instead of copying their
+    /// lacks. The next attempt transfers them again as whole segments, instead of copying their
     /// messages.
     fn leave_out_unadopted(&mut self) {
         for group in self.groups.iter_mut().filter(|group| group.failure.is_none()) {
@@ -354,9 +354,9 @@ impl OutgoingMove {
             Release::Groups(ReleaseTopics { to, incarnation, groups: groups.collect() })
         } else {
             let MovingTopic { id, epoch, assigned_at, .. } = first.members[0];
-            let handover = Handover { assigned_at, incarnation };
-            let handover = (view.level() >= HANDOVER_LEVEL).then_some(handover);
-            Release::Topic(ReleaseTopic { topic: id, epoch, to: Some(to), handover })
+            let move_id = MoveId { assigned_at, incarnation };
+            let move_id = (view.level() >= MOVE_ID_LEVEL).then_some(move_id);
+            Release::Topic(ReleaseTopic { topic: id, epoch, to: Some(to), move_id })
         };
         Effect::Release { release, retried }
     }

@@ -50,7 +50,7 @@ spec:
       automountServiceAccountToken: false
       # The broker would read service link variables such as DANUBE_PORT as configuration.
       enableServiceLinks: false
-      # On shutdown, a broker hands over its topics for up to 35 s, then stops within 5 s.
+      # On shutdown, a broker moves its topics away for up to 35 s, then stops within 5 s.
       terminationGracePeriodSeconds: 50
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:

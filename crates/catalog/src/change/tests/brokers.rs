@@ -210,7 +210,7 @@ fn balance(catalog: &mut Catalog, moves_max: usize) -> usize {
             !plan(catalog, 99).iter().any(|next| next.topic == topic),
             "a topic that is moving is not planned again"
         );
-        apply_from(catalog, 7, ReleaseTopic { topic, epoch, to: Some(to), handover: None });
+        apply_from(catalog, 7, ReleaseTopic { topic, epoch, to: Some(to), move_id: None });
     }
     planned.len()
 }

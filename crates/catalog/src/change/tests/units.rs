@@ -252,8 +252,8 @@ fn topics_move_separately_until_the_upgrade_unites_their_moves() {
         catalog.check_level(&Command::new(change, WallMs(1))).expect_err("the level is too low");
     }
     let assigned_at = record(&catalog, QUEUE).assigned_at;
-    let handover = Some(Handover { assigned_at, incarnation: Incarnation(0) });
-    let single = ReleaseTopic { to: Some(NodeId(8)), handover, ..release(1) };
+    let move_id = Some(MoveId { assigned_at, incarnation: Incarnation(0) });
+    let single = ReleaseTopic { to: Some(NodeId(8)), move_id, ..release(1) };
 
     commit(&mut catalog, 7, FinalizeUpgrade {});
     let late = Command::new(single.into(), WallMs(2)).from_node(NodeId(7));

@@ -1,5 +1,5 @@
 //! What clients and operators are told while the cluster is not healthy, and that a broker with
-//! many topics hands them all over before it stops.
+//! many topics moves them all away before it stops.
 
 use super::faults::{Fault, Faults};
 use super::{Cluster, TIMEOUT, pause_between_polls};

@@ -195,7 +195,7 @@ impl Broker {
         if self.world.has(if is_alone { Bug::ReleasesAnyMove } else { Bug::ReleasesOnlyQueue }) {
             let MovingTopic { id, epoch, .. } = group.members[0];
             let to = Some(attempt.to);
-            release = Release::Topic(ReleaseTopic { topic: id, epoch, to, handover: None });
+            release = Release::Topic(ReleaseTopic { topic: id, epoch, to, move_id: None });
         }
         if self.ambush_release(group, release.clone().into()) {
             return Err(Fault::retry("the request timed out"));
