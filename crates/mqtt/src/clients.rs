@@ -25,8 +25,8 @@ pub(crate) type ClientKey = (Box<str>, Arc<str>);
 /// The reason why a connection's task must give up its MQTT session.
 enum Interrupt {
     /// A new connection has the same client id. The new connection waits until the old task sends
-    /// the session's state through `handover`, or drops that sender.
-    Takeover { resumes: bool, handover: oneshot::Sender<PacketIds> },
+    /// the session's state through `reply`, or drops that sender.
+    Takeover { resumes: bool, reply: oneshot::Sender<PacketIds> },
     /// The listener is stopping, or the session was evicted because too many are offline.
     End,
 }
@@ -114,7 +114,7 @@ impl Clients {
         resumes: bool,
     ) -> Result<(Registration, Option<PacketIds>), Refusal> {
         let (sender, receiver) = oneshot::channel();
-        let (handover, previous) = oneshot::channel();
+        let (reply, previous) = oneshot::channel();
         let account = self.connections.account(&holder);
         let number = self.change(|table| {
             if table.is_stopped {
@@ -126,7 +126,7 @@ impl Clients {
                 None => account.try_take(1).map_err(Refusal::exhausted)?,
             };
             if let Some(previous) = table.remove(&key) {
-                let _ = previous.task.send(Interrupt::Takeover { resumes, handover });
+                let _ = previous.task.send(Interrupt::Takeover { resumes, reply });
             }
             table.last_number += 1;
             let number = table.last_number;
@@ -200,9 +200,9 @@ impl Registration {
     }
 
     /// Passes the session to the connection that resumes it, if there is one.
-    pub(crate) fn hand_over(mut self, unreleased: PacketIds) {
-        if let Some(Interrupt::Takeover { resumes: true, handover }) = self.interrupt.take() {
-            let _ = handover.send(unreleased);
+    pub(crate) fn pass_on(mut self, unreleased: PacketIds) {
+        if let Some(Interrupt::Takeover { resumes: true, reply }) = self.interrupt.take() {
+            let _ = reply.send(unreleased);
         }
     }
 }

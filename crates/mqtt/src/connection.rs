@@ -389,7 +389,7 @@ impl Client {
         drop(will_memory);
         let revoked = token_revoked(token.as_ref(), shared);
         if expiry_s > 0 && is_resumed_by(&mut registration, after(expiry_s), revoked).await {
-            registration.hand_over(unreleased);
+            registration.pass_on(unreleased);
         }
     }
 }

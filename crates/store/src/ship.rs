@@ -135,7 +135,7 @@ impl WalReader {
 
     /// Discards this reader without failing the writes that wait for an upload. The next reader
     /// completes them, or fails them when it is dropped.
-    pub fn hand_over(mut self) {
+    pub fn detach(mut self) {
         // Generations start at 1, so `drop` treats this reader as superseded.
         self.generation = 0;
     }

@@ -238,7 +238,7 @@ impl LogUploader {
             self.scrub_if_due();
             if let Err(error) = self.handle_next_event(&wal_reader, &mut state).await {
                 if matches!(error, UploadError::Fenced(_) | UploadError::Lost(_)) {
-                    wal_reader.hand_over();
+                    wal_reader.detach();
                 }
                 return Err(error);
             }

@@ -13,7 +13,7 @@ CONSTANTS = {
         "_consumer.PLACEHOLDER_S": LONG_S,
         "_transport.grpc.SILENT_PINGS_MAX": LONG_S,
         "_transport.session_stream.DRAIN_S": LONG_S,
-        "_transport.session_stream.HANDOVER_S": LONG_S,
+        "_transport.session_stream.BEFORE_END_S": LONG_S,
         "_workers.dispatcher.CONFIRM_S": LONG_S,
         "_workers.slots.WITHDRAW_S": LONG_S,
     },

@@ -193,7 +193,7 @@ const handlers = {
     };
   },
 
-  async hand_over(ctx) {
+  async follow_up(ctx) {
     await ctx.submitWithAck(PARTS, ctx.attempt);
     if (ctx.attempt === 1) throw new Error("before the ack");
   },

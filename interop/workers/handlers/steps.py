@@ -224,7 +224,7 @@ async def misuse(ctx):
     }
 
 
-async def hand_over(ctx):
+async def follow_up(ctx):
     await ctx.submit_with_ack(PARTS, ctx.attempt)
     if ctx.attempt == 1:
         raise ValueError("before the ack")

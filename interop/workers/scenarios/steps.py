@@ -338,7 +338,7 @@ async def _misuse_is_refused(lab):
 
 
 async def _only_a_successful_attempt_submits_with_its_ack(lab):
-    task = await _submit(lab, "hand_over")
+    task = await _submit(lab, "follow_up")
     await _result(lab, task)
     lab.test.assertEqual(await _recorded(lab, task), [("submit", "submit_with_ack")])
     async with asyncio.timeout(PATIENCE_S):

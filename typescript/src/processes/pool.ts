@@ -1,6 +1,6 @@
 // The child processes of `--processes`: keeps them running, and hands tasks to them.
 //
-// Invariant: a task loses an attempt only in a child that has taken it, or after `HANDOVERS_MAX` children have died
+// Invariant: a task loses an attempt only in a child that has taken it, or after `DISPATCHES_MAX` children have died
 // before taking it.
 
 import { asError } from "../errors.js";
@@ -23,7 +23,7 @@ const BACKOFF_MS_MAX = 10_000;
 const START_MS = 30_000;
 const START_FACTOR = 5;
 /** If this many children die before they take a task, the task itself is the likely cause. */
-const HANDOVERS_MAX = 5;
+const DISPATCHES_MAX = 5;
 /**
  * A task that finishes within this time waits for the tasks that started with it, so that one request can acknowledge
  * them all, and one can fetch their replacements.
@@ -33,7 +33,7 @@ const GATHER_MS = 3;
 interface Entry {
   job: Job;
   verdict: Deferred<Verdict | undefined>;
-  handovers: number;
+  dispatches: number;
 }
 
 interface Slot {
@@ -79,7 +79,7 @@ export class Pool implements Executor {
   }
 
   run(job: Job): Promise<Verdict | undefined> {
-    const entry: Entry = { job, verdict: new Deferred(), handovers: 0 };
+    const entry: Entry = { job, verdict: new Deferred(), dispatches: 0 };
     const dropIfWaiting = () => {
       if (this.#waiting.delete(entry)) entry.verdict.resolve(undefined);
     };
@@ -214,7 +214,7 @@ export class Pool implements Executor {
       await child.retire();
       verdict.resolve(undefined);
     } else if (ending.type === "done") verdict.resolve(ending.verdict);
-    else if (!ending.wasTaken && ++entry.handovers < HANDOVERS_MAX) this.#enqueue(entry);
+    else if (!ending.wasTaken && ++entry.dispatches < DISPATCHES_MAX) this.#enqueue(entry);
     else {
       reportFailure(this.logger, job.ctx, ending.failure);
       verdict.resolve({ failure: ending.failure });

@@ -104,7 +104,7 @@ impl ValkeyWriter {
             if matches!(error, WriteBufferError::Fenced) {
                 // Acknowledge nothing, even with `fails_closed` off: the topic may now belong to
                 // another broker.
-                wal_reader.hand_over();
+                wal_reader.detach();
                 return error;
             }
             let why = error.to_string();

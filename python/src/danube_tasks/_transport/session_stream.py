@@ -20,7 +20,7 @@ HEARTBEAT_S = 15.0
 # How long the broker may take to answer the last frames of a stream that has reached the proxy's size limit, in seconds.
 DRAIN_S = 5.0
 # How long a stream that has reached the proxy's size limit stays open for the `before_end` callbacks, in seconds.
-HANDOVER_S = 5.0
+BEFORE_END_S = 5.0
 # A stream probes the proxy's request size limit only if it sends more than this many bytes.
 _UNMEASURED_LEN = 16 << 10
 _LAST_FRAME_LEN = 1 << 10
@@ -66,7 +66,7 @@ class SessionStream:
 
     async def _half_close(self) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(HANDOVER_S):
+            async with asyncio.timeout(BEFORE_END_S):
                 await asyncio.gather(*(prepare() for prepare in self.before_end.values()), return_exceptions=True)
         if not self.call.ended.done():
             self.call.send(self.last_frame(), is_last=True)

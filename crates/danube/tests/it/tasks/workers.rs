@@ -42,11 +42,11 @@ async fn run_suspects() {
         let builder = client.worker(JOBS, "workers").concurrency(4);
         builder.retries(1).backoff(Duration::from_millis(10))
     };
-    let (hand_over, mut started) = tokio::sync::mpsc::channel(8);
+    let (report_start, mut started) = tokio::sync::mpsc::channel(8);
     let hanging = builder().start(move |task: Task| {
-        let hand_over = hand_over.clone();
+        let report_start = report_start.clone();
         async move {
-            hand_over.send(task).await?;
+            report_start.send(task).await?;
             std::future::pending().await
         }
     });

@@ -106,7 +106,7 @@ impl PrefetchBuffer {
         if let Some(taken) = state.take(Instant::now()) {
             state.in_hand.set(&taken.message);
             drop(state);
-            return Poll::Ready(Some(Ok(taken.hand_over())));
+            return Poll::Ready(Some(Ok(taken.deliver())));
         }
         state.in_hand.range = None;
         if state.chunks.is_empty() {
@@ -140,7 +140,7 @@ impl PrefetchBuffer {
             state.in_hand.range = None;
             drop(state);
             into.reserve(available.min(max - into.len()));
-            into.push(taken.hand_over());
+            into.push(taken.deliver());
         }
     }
 
@@ -309,7 +309,7 @@ struct TakenMessage {
 }
 
 impl TakenMessage {
-    fn hand_over(self) -> Message {
+    fn deliver(self) -> Message {
         let TakenMessage { message, credit, is_start_confirmed } = self;
         if message.is_leased && !is_start_confirmed {
             message.queue.started(message.range());
