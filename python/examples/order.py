@@ -79,6 +79,8 @@ async def fulfil(ctx: Context[Order]) -> str:
     receipt = await ctx.step("charge", charge, ctx, ctx.data)
     await ctx.step("pack", pack, ctx.data)
     parcel = await ctx.wait("shipped", timeout="14d")
+    # The order has shipped, so a later failure or cancellation must not refund it.
+    await ctx.withdraw_deferred("refund")
     return f"{receipt}, {parcel}"
 
 
