@@ -426,7 +426,7 @@ class Channel:
         raise Foreign(f"broker at {self._url}: {answer}; if that lasts, check the address")
 
     async def greet(self, metadata: list[tuple[str, str]]) -> dict[bytes, bytes]:
-        """Probes the server by opening and cancelling a native stream. Returns the response headers, even of a proxy's HTTP 413."""
+        """Opens and cancels a native stream as a probe. Returns the response headers, even of a proxy's HTTP 413."""
         try:
             async with asyncio.timeout(PROBE_S):
                 stream = await self.open(SESSION, metadata)
