@@ -199,7 +199,7 @@ mod tests {
         let park = EngineEvent::Parked { offset: Offset(2), attempt: None, park: Box::default() };
         engine.step(Tick(0), park, &mut Vec::new());
         let depth = engine.depth(Tick(5), &mut survey, Offset(3)).depth;
-        assert_eq!(depth, Depth { delayed: 2, parked: 1, ..Depth::default() });
+        assert_eq!(depth, Depth { delayed: 2, parked: 1, needs_answer: 1, ..Depth::default() });
 
         engine.set_clock(Tick(WEEK_MS - 30), WallMs(STORED.0 + WEEK_MS - 30));
         let resume = EngineEvent::Resumed { offset: Offset(2), answer: [].into() };
