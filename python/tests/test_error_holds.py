@@ -6,7 +6,7 @@ import unittest
 from contextlib import suppress
 from dataclasses import replace
 
-from danube_tasks import InvalidPayload, PermanentError, StepFailed, worker, workflow
+from danube_tasks import InvalidPayload, PermanentError, StepFailed, StepRefused, step, worker, workflow
 from danube_tasks.testing import Held, Parked, TestContext
 
 REASON = "would fail with KeyError: 'customer'"
@@ -77,6 +77,47 @@ class ErrorHolds(unittest.IsolatedAsyncioTestCase):
             return {}["customer"]
 
         self.assertEqual((await self.held(fulfil)).reason, REASON)
+
+    async def test_a_refusal_holds_the_task_until_a_fix_or_an_acceptance(self):
+        refused = order(lambda ctx: ctx.step("", number))
+        self.ctx = TestContext()
+        self.assertRegex((await self.held(refused)).reason, "^would fail with StepRefused: .* a name has")
+        self.assertEqual(await self.ctx.run(order(fix)), "shipped")
+        self.ctx = TestContext()
+        self.ctx.accept((await self.held(refused)).reason)
+        await self.assert_fails(refused, StepRefused)
+
+    async def test_a_step_with_a_refusal_inside_runs_again_only_after_a_fix(self):
+        fee = step(strict=True)(number)
+        runs = []
+
+        def indirect():
+            runs.append("indirect")
+            return fee()
+
+        def blocking(function):
+            @workflow("orders", on_error="hold")
+            def fulfil(ctx):
+                ctx.step("charge", text)
+                return ctx.step("fee", function)
+
+            return fulfil
+
+        for flow in (blocking, lambda function: order(lambda ctx: ctx.step("fee", function))):
+            self.ctx = TestContext()
+            runs.clear()
+            for _ in range(3):
+                self.assertRegex((await self.held(flow(indirect), replay=True)).reason, "StepRefused: .* indirectly")
+            self.assertEqual((await self.ctx.run(flow(fee)), runs, self.ctx.submitted), (12, ["indirect"], []))
+
+    async def test_a_refusal_inside_a_strict_step_holds_the_task_and_is_final(self):
+        @step(strict=True)
+        async def nesting(ctx):
+            await ctx.sleep("inner", 1)
+
+        await self.held(order(lambda ctx: ctx.step("fee", nesting, ctx)))
+        held = await self.held(order(lambda ctx: ctx.step("fee", step(strict=True)(lambda ctx: 12), ctx)))
+        self.assertRegex(held.reason, "^would fail with StepFailed: .*StepRefused")
 
     async def test_the_default_fails_the_task(self):
         await self.assert_fails(order(bug, on_error="fail"), KeyError)

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { InvalidPayload, PermanentError, StepFailed, worker, workflow } from "danube-tasks";
+import { InvalidPayload, PermanentError, StepFailed, StepRefused, worker, workflow } from "danube-tasks";
 import { Held, Parked, TestContext } from "danube-tasks/testing";
 
 const REASON = "would fail with TypeError: no customer";
@@ -50,6 +50,34 @@ describe("holds on errors", { concurrency: true }, () => {
     assert.equal(await task.run(order(fix)), "shipped");
     assert.deepEqual(task.submitted, []);
   });
+
+  test("a refusal holds the task until a fix or an acceptance", async () => {
+    const refused = order((ctx) => ctx.step("", fix));
+    const fixed = new TestContext();
+    assert.match((await held(fixed, refused)).reason, /^would fail with StepRefused: .* a name has/);
+    assert.equal(await fixed.run(order(fix)), "shipped");
+    const accepted = new TestContext();
+    accepted.accept((await held(accepted, refused)).reason);
+    await assertFails(accepted, refused, StepRefused);
+  });
+
+  for (const strict of [false, true]) {
+    test(`a step with a refusal inside ${strict ? "is final if it is strict" : "runs again after a fix"}`, async () => {
+      const task = new TestContext();
+      let runs = 0;
+      const nesting = (ctx) => {
+        runs++;
+        return ctx.sleep("inner", "1s");
+      };
+      const flow = (fn) => order((ctx) => ctx.step("fee", fn, { args: [ctx], strict }));
+      const { reason } = await held(task, flow(nesting), { replay: true });
+      assert.match(reason, /StepRefused: step "inner" was refused: Invalid: it is inside/);
+      assert.equal((await held(task, flow(nesting))).reason, reason);
+      if (strict) await held(task, flow(fix));
+      else assert.equal(await task.run(flow(fix)), "shipped");
+      assert.equal(runs, 1);
+    });
+  }
 
   test("the default fails the task", () => assertFails(lastAttempt(), order(bug, { onError: "fail" }), TypeError));
 

@@ -8,7 +8,7 @@ import { byteLength, type DataType } from "../values/codec.js";
 import { checkNames, type Optional, type Options, PREFIX } from "../values/options.js";
 import { reasonOf } from "../workers/outcome.js";
 import type { Call } from "./call.js";
-import { isUseOf } from "./deferrals.js";
+import { isUseOf, unsupportedWithdrawal } from "./deferrals.js";
 import { fingerprintOf, fingerprintOfItems, hashIn } from "./fingerprint.js";
 import { storedFailure } from "./function.js";
 import { REQUEST_LEN_MAX } from "./log.js";
@@ -163,7 +163,16 @@ export class Children {
         const withdraws = this.#deferredAs(name, call.mark);
         if (!withdraws.length)
           host.warn(`task ${owner.id} withdraws \`${name}\`, but has no deferred task of that name`);
-        await calls.record(call, { tag: "withdraw", withdraws });
+        try {
+          await calls.record(call, { tag: "withdraw", withdraws });
+        } catch (error) {
+          // To fail the task could publish the very task that it withdraws.
+          if (owner.workflow() && error instanceof StepRefused && error.type === "Unsupported") {
+            call.objection = unsupportedWithdrawal(name);
+            await calls.admit(call);
+          }
+          throw error;
+        }
       }
       await calls.takeTurn(call, log.endOf("withdraw", call.name));
       return true;

@@ -3,7 +3,7 @@
 // A hold is recorded with a *marker*. Like any entry, that renews the task's retries, so a crash in a later delivery
 // does not end the task. While the marker is the last entry, the retries count as used up for errors of the handler.
 
-import { Held, isPermanent, StepRefused } from "../errors.js";
+import { Held, isPermanent, StepFailed, StepRefused } from "../errors.js";
 import { encode, shortened } from "../values/codec.js";
 import { failureOf } from "../workers/outcome.js";
 import type { StepRun } from "./branches.js";
@@ -27,7 +27,11 @@ export function asMisfit(error: Error): Error {
 /** Returns whether the error is a fault of the code, as opposed to a failure that is meant to end the task. */
 export function canBeFixed(thrown: unknown): boolean {
   if (thrown instanceof AggregateError) return (thrown.errors as unknown[]).every(canBeFixed);
-  return !isPermanent(thrown) || misfits.has(thrown as Error);
+  return !isPermanent(thrown) || misfits.has(thrown as Error) || isRefusal(thrown);
+}
+
+function isRefusal(thrown: unknown): boolean {
+  return thrown instanceof StepRefused || (thrown instanceof StepFailed && thrown.type === "StepRefused");
 }
 
 /**

@@ -13,6 +13,7 @@ import { type Call, throwIfCancelled } from "./call.js";
 import { fingerprintOf, hashIn, hasName, isContext, targetOf } from "./fingerprint.js";
 import { hiddenIn, Lookalikes, REFUSAL } from "./lookalikes.js";
 import { warningOfLostType } from "./lost-types.js";
+import { refusalIn, refusedTry } from "./refused-tries.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { fieldsOf } from "./replay.js";
 import { INTERRUPTED, START_VALUE } from "./strict.js";
@@ -175,6 +176,8 @@ export class StepFunctions {
     const recordsStart = isStrict || (run.log.path.hasStart(call) && !!run.owner.workflow());
     for (;;) {
       const previous = run.log.find("try", call.name);
+      const refusal = previous && run.owner.workflow()?.holdsOnError && refusalIn(previous, call.fingerprint);
+      if (refusal) throw refusal;
       // `danube-tasks check` skips the backoff, to find out now whether the step's next try would diverge from the step
       // log.
       if (previous && !run.host.dryRun) await run.until(() => run.log.decideBackoff(call.name), call);
@@ -219,6 +222,13 @@ export class StepFunctions {
       }
       // If the task's attempt was interrupted, throw here, so that the error does not use up one of the step's tries.
       run.check();
+      if (cause instanceof StepRefused && run.owner.workflow()?.holdsOnError && !run.log.path.hasStart(call)) {
+        run.host.warn(
+          `step ${JSON.stringify(name)} of task ${run.owner.id} runs again once a deploy gives it another function ` +
+            `or other arguments: ${JSON.stringify(reasonOf(failure))}`,
+        );
+        return { entry: refusedTry(number, cause), cause };
+      }
       return { entry: this.#failedTry(call, failure, policy, number), cause };
     }
   }

@@ -43,7 +43,8 @@ export class Gate {
    */
   async pass(move: Move): Promise<void> {
     const { log, owner } = this.run;
-    if (!log.path.replayLength && !log.path.renames.arePossible && !log.path.hasUnfitState) return;
+    const hasObjection = move.action === "run" && !!move.call.objection;
+    if (!log.path.replayLength && !log.path.renames.arePossible && !log.path.hasUnfitState && !hasObjection) return;
     const workflow = owner.workflow();
     if (!workflow) {
       if (move.action === "run" && log.path.divergence(move)) await this.run.takeTurnAfterReplay();

@@ -22,7 +22,7 @@ from .branches import Branches, OpenCall
 from .child_schemas import ChildSchemas
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
 from .continuing import CONTINUE, Continuing, nearly_full
-from .deferrals import NO_WITHDRAWALS, is_use_of
+from .deferrals import NO_WITHDRAWALS, is_use_of, unsupported_withdrawal
 from .entries import check_name, failure_step, json_step
 from .error_holds import ErrorHolds, as_misfit
 from .fingerprint import fingerprint_of, fingerprint_of_items, hash_in
@@ -38,6 +38,7 @@ from .path import WITH_ACK, Call, has_written_name
 from .policy import StepPolicy
 from .questions import is_answer
 from .race import Races
+from .refused_tries import refusal_in
 from .replay import Need, SignalKey
 from .store import StepStore
 from .strict import INTERRUPTED, INTERRUPTED_MESSAGE, START_VALUE
@@ -76,6 +77,7 @@ class Steps:
         """Whether a cancelled `ctx.wait` leaves its signal for the next `ctx.wait` to receive."""
         self._task = task
         self._policy = policy
+        self._holds_on_error = policy is not None and policy.holds_on_error
         self._store, self._replay, self._lock = store, self.log.replay, self.log.lock
         self._branches = Branches(task, self.log, main_branch, LateBranches(task, self.path, store, self.is_workflow), store)
         self._gate = Gate(task, self.log, self._branches, self.is_workflow, store, attempt)
@@ -393,13 +395,14 @@ class Steps:
                     break
                 call = await self._ask("withdraw", name, fingerprint)
             if not entry:
-                if not self._store.knows_withdrawals:
-                    raise StepRefused(call.name, "Unsupported", NO_WITHDRAWALS)
-                await self._gate.admit(call)
-                names = self._deferred_as(name, call.mark)
-                if not names and not self._store.dry_run:
-                    log.warning("task %s withdraws `%s`, but has no deferred task of that name", self._task, name)
-                await self._record(Step(tag="withdraw", name=call.name, withdraws=names), call)
+                try:
+                    await self._withdraw(name, call)
+                except StepRefused as refused:
+                    # To fail the task could publish the very task that it withdraws.
+                    if self.is_workflow and refused.type == "Unsupported":
+                        call.objection = unsupported_withdrawal(name)
+                        await self._gate.admit(call)
+                    raise
             await self._races.take_turn(call, self._replay.end_of("withdraw", call.name))
 
     async def join(self, children: Sequence[Child[Any]], return_errors: bool, kind: Any) -> list[Any]:
@@ -508,7 +511,7 @@ class Steps:
             if not is_interrupted:
                 await self.log.drain(has_running_calls=self._branches.running > 0)
                 self._gate.close()
-            if error is not None and self._policy and self._policy.holds_on_error and not self._branches.is_parked:
+            if error is not None and self._holds_on_error and not self._branches.is_parked:
                 await self.error_holds.hold_for(error, is_final)
             if self.is_workflow and isinstance(error, Exception) and not self._branches.is_parked:
                 await self._record_end(of_exception(error), is_final)
@@ -591,6 +594,15 @@ class Steps:
     def _has_result(self, call: Call) -> bool:
         return self._replay.find(call.kind, call.name) is not None
 
+    async def _withdraw(self, name: str, call: Call) -> None:
+        if not self._store.knows_withdrawals:
+            raise StepRefused(call.name, "Unsupported", NO_WITHDRAWALS)
+        await self._gate.admit(call)
+        names = self._deferred_as(name, call.mark)
+        if not names and not self._store.dry_run:
+            log.warning("task %s withdraws `%s`, but has no deferred task of that name", self._task, name)
+        await self._record(Step(tag="withdraw", name=call.name, withdraws=names), call)
+
     def _deferred_as(self, name: str, mark: int) -> list[str]:
         """Returns the names of the entries that a withdrawal at `mark` applies to.
 
@@ -657,6 +669,8 @@ class Steps:
     ) -> Exception | None:
         if self._replay.tries(call.name):
             call.is_new = False
+            if self._holds_on_error and (refusal := refusal_in(self._replay.find("try", call.name), call.stored_fingerprint)):
+                raise self._raised_by("step", call.name, refusal, is_recorded=False)
             # A deploy check skips the backoff, to find out now whether the step's next try would diverge from the step log.
             if not self._store.dry_run:
                 await self._branches.until(lambda: self._replay.need_of_backoff(call.name))
@@ -672,7 +686,7 @@ class Steps:
         if is_strict:
             await self.log.record(json_step("again", call.name, START_VALUE), call)
         try:
-            cause = await self._tries.run(call, function, policy)
+            cause = await self._tries.run(call, function, policy, outlasts_refusal=self._holds_on_error and not is_strict)
         except Exception as error:
             self._raised_by("step", call.name, error, is_recorded=False)
             raise

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from .._errors import DanubeError
+from .._step_errors import StepFailed, StepRefused
 from .._workers.outcome import Failure, HeldOnError, StepWait, of_exception, permanent_errors
 from .branches import Branches, running_task
 from .entries import json_step
@@ -32,7 +33,11 @@ def as_misfit(error: Exception) -> Exception:
 
 def can_be_fixed(error: BaseException) -> bool:
     """Returns whether the error is a fault of the code, as opposed to a failure that the handler means to end its task."""
-    return all(_MISFIT in vars(permanent) for permanent in permanent_errors(error))
+    return all(_MISFIT in vars(permanent) or _is_refusal(permanent) for permanent in permanent_errors(error))
+
+
+def _is_refusal(error: BaseException) -> bool:
+    return isinstance(error, StepRefused) or (isinstance(error, StepFailed) and error.type == StepRefused.__name__)
 
 
 class ErrorHolds:

@@ -16,6 +16,7 @@ from .function import call_within
 from .log import OutputLost, StepLog
 from .path import Call
 from .policy import StepPolicy
+from .refused_tries import refused_try
 from .store import StepStore
 
 
@@ -67,10 +68,13 @@ class Tries:
         if call in self._calls and not self._log.replay.path.has_entries(call):
             await self._log.record(json_step("again", call.name, {"tag": "step"}), call)
 
-    async def run(self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None) -> Exception | None:
+    async def run(
+        self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None, outlasts_refusal: bool
+    ) -> Exception | None:
         """Runs a step's function once, and records the outcome in the step log. Returns the recorded error, if any.
 
-        Without a retry `policy`, a transient error is raised instead of recorded.
+        Without a retry `policy`, a transient error is raised instead of recorded. With `outlasts_refusal`, a `StepRefused` fails
+        only this try.
         """
         self._calls.add(call)
         if self._is_shutting_down:
@@ -92,7 +96,13 @@ class Tries:
                     self.unrecorded[call.name] = None
                 raise
             running.has_failed = policy is not None
-            step = self.entry_of(call, failure, policy)
+            if outlasts_refusal and isinstance(error, StepRefused):
+                text = 'step "%s" of task %s runs again once a deploy gives it another function or other arguments: %r'
+                log.warning(text, call.name, self._task, failure.reason)
+                self._log.restart_output(call.name)
+                step = refused_try(call.name, self._log.replay.tries(call.name) + 1, error, failure)
+            else:
+                step = self.entry_of(call, failure, policy)
             cause = error
         except asyncio.CancelledError:
             running.has_failed = policy is not None
