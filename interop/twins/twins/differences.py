@@ -105,6 +105,9 @@ class Comparison:
             kind = "idempotency" if "idempotency" in field else field
             is_same = self.on_cluster.setdefault((kind, str(expected)), str(found)) == str(found)
             return is_same and self.on_standalone.setdefault((kind, str(found)), str(expected)) == str(expected)
+        if expected and found and field == "wait_id":
+            # It derives from a time, so two tasks may share one. It must not change while the task waits.
+            return bool(self.times.setdefault((subject, field, expected), found) == found)
         if expected and found and (field in TIMES or ".pause.subscriptions." in path):
             earlier = self.times.setdefault((subject, path, expected), found)
             if not str(found).isdigit():

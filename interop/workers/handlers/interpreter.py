@@ -82,7 +82,8 @@ class Interpreter:
 
     def enter(self, node: Node) -> str:
         """Returns the key of a step in `latest`. Strict steps in a loop are refused if they capture different values."""
-        key = f"{node['place']} {node['name']}"
+        # The programs of released logs have no places.
+        key = f"{node.get('place', id(node))} {node['name']}"
         self.latest[key] = node
         return key
 
