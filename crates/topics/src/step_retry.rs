@@ -9,11 +9,14 @@ mod entries;
 mod report;
 mod rewrite;
 mod signals;
+mod strict;
+mod taken_name;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use cut::{Cut, Ending};
 pub(crate) use entries::is_workflow;
+pub(crate) use taken_name::LaterTask;
 
 use danube_catalog::{Companion, DEAD_LETTERS_KEPT_MS, Topic, finished_kept_ms};
 use danube_core::delivery::task_log::LogHead;

@@ -48,6 +48,11 @@ pub fn retry_key(failed: Offset) -> KeyHash {
     KeyHash(hash_fields(["retry", &failed.to_string()]))
 }
 
+/// Returns the name table's key for the later task from which `retry` has taken its name back.
+pub fn replaced_key(retry: Offset) -> KeyHash {
+    KeyHash(hash_fields(["replaced", &retry.to_string()]))
+}
+
 fn short_hash(fields: [&str; 2]) -> u64 {
     (u128::from_be_bytes(hash_fields(fields)) >> 64) as u64
 }

@@ -4,6 +4,8 @@
 use super::entries::{
     Call, Cause, calls, fan_out, has_own_index, is_workflow, runs_on_failure, withdrawn_indexes,
 };
+use super::strict::strict_steps;
+use super::taken_name::LaterTask;
 use danube_core::Fault;
 use danube_core::text::shell_word;
 use danube_wire::proto::task::StepEntry;
@@ -38,6 +40,8 @@ pub(crate) struct Cut {
     pub(super) from_start: bool,
     pub(super) is_repeat: bool,
     pub(super) is_in_session: bool,
+    /// The task from which the retry takes its name back.
+    pub(super) later: Option<LaterTask>,
     /// The indexes of the entries whose deferred tasks the failed task has withdrawn.
     withdrawn: BTreeSet<u32>,
     ending: Ending,
@@ -72,6 +76,11 @@ impl Cut {
         Cut { is_in_session, ..self }
     }
 
+    /// Sets the task from which the retry takes its name back, if there is one.
+    pub(crate) fn after(self, later: Option<LaterTask>) -> Cut {
+        Cut { later, ..self }
+    }
+
     /// Decides which entries a retry drops, from the step log and the options, without the task's
     /// message.
     ///
@@ -95,7 +104,8 @@ impl Cut {
             from_start: options.from_start,
             is_repeat: options.is_repeat,
             is_in_session: false,
-            withdrawn: withdrawn_indexes(log),
+            later: None,
+            withdrawn: withdrawn_indexes(log.iter()),
             ending,
         };
         for name in &options.new_keys {
@@ -124,6 +134,7 @@ impl Cut {
             from_start: true,
             is_repeat: options.is_repeat,
             is_in_session: false,
+            later: None,
             withdrawn: BTreeSet::new(),
             ending: Ending::DeadLettered,
         })
@@ -137,7 +148,7 @@ impl Cut {
         let entries: Vec<&StepEntry> = named.map(|(_, entry)| entry).collect();
         let has_key =
             log.iter().any(|step| tag::of(&step.entry) == tag::KEY && step.entry.name == name);
-        if entries.is_empty() && !has_key {
+        if entries.is_empty() && !has_key && !strict_steps(log).contains_key(name) {
             let known = calls(log).map(|(call, _)| call).filter(|call| call.has_key());
             return Err(unknown_step("--new-key", name, known));
         }
@@ -226,7 +237,7 @@ fn check_no_deferred_task_ran(
     ending: Ending,
     failure: Option<Call<'_>>,
 ) -> Result<(), Fault> {
-    let withdrawn = withdrawn_indexes(log);
+    let withdrawn = withdrawn_indexes(log.iter());
     let deferred =
         calls(log).filter(|(_, entry)| runs_on_failure(entry) && !withdrawn.contains(&entry.index));
     let names: Vec<String> = deferred.map(|(call, _)| call.name.to_owned()).collect();

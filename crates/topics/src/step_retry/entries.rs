@@ -78,10 +78,12 @@ pub(super) fn runs_on_failure(entry: &StepEntry) -> bool {
 }
 
 /// Returns the indexes of the entries whose deferred tasks a later entry has withdrawn.
-pub(super) fn withdrawn_indexes(log: &[StoredStep]) -> BTreeSet<u32> {
+pub(super) fn withdrawn_indexes<'a>(
+    log: impl DoubleEndedIterator<Item = &'a StoredStep>,
+) -> BTreeSet<u32> {
     let mut digests = BTreeSet::new();
     let mut indexes = BTreeSet::new();
-    for step in log.iter().rev() {
+    for step in log.rev() {
         digests.extend(step.withdrawn());
         if !digests.is_empty() && step.deferral().is_some_and(|one| digests.contains(&one.digest)) {
             indexes.insert(step.entry.index);

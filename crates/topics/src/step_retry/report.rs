@@ -1,7 +1,7 @@
 //! Tells an operator what a retry does.
 
 use super::cut::{Cut, labels, listed};
-use super::entries::{Call, Cause, calls, fan_out, is_workflow};
+use super::entries::{Call, Cause, calls, fan_out, is_workflow, withdrawn_indexes};
 use super::signals::{missing_names, repeated_names};
 use danube_core::task::attribute::DEDUP_KEY;
 use danube_wire::proto::stream::Message;
@@ -63,9 +63,15 @@ impl Cut {
             deduplicated.map(|step| step.entry.name.clone()).collect(),
             "has a dedup key, and does not run again within that key's window",
         );
+        warn(
+            self.armed_again(log),
+            "was withdrawn, and is armed until the retry withdraws it again",
+        );
+        warnings.extend(self.later.iter().flat_map(|later| later.warnings(log)));
         if self.from_start && is_workflow(log) {
             warnings.push(
-                "--from-start holds no changed code, so a renamed step has its effect again"
+                "--from-start holds no changed code, so a renamed step has its effect again, and \
+                 so does an agent's tool call, which gets another name and key"
                     .to_owned(),
             );
         }
@@ -73,6 +79,20 @@ impl Cut {
             warnings.push("this copy lacks the steps and new keys of earlier retries".to_owned());
         }
         warnings
+    }
+
+    /// Returns the names of the deferred tasks that the retry keeps without their withdrawal.
+    fn armed_again(&self, log: &[StoredStep]) -> Vec<String> {
+        let kept = log.iter().filter(|step| match Call::of(&step.entry) {
+            Some(_) => !self.drops(&step.entry),
+            None => self.is_inherited(step, log),
+        });
+        let still_withdrawn = withdrawn_indexes(kept.clone());
+        let entries = kept.map(|step| &step.entry);
+        entries
+            .filter(|entry| self.is_withdrawn(entry) && !still_withdrawn.contains(&entry.index))
+            .map(|entry| entry.name.clone())
+            .collect()
     }
 
     fn may_repeat_undone_steps(&self, log: &[StoredStep]) -> bool {

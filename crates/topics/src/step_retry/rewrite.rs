@@ -7,6 +7,7 @@ use super::cut::Cut;
 use super::entries::{Cause, calls, fan_out, has_own_index, is_workflow};
 use super::is_watched_again;
 use super::signals::{UsedSignals, forgotten_from_start};
+use super::strict::{USED_KEY, marks_used_key, strict_steps};
 use danube_core::Offset;
 use danube_core::delivery::task_log::LogHead;
 use danube_wire::proto::task::StepEntry;
@@ -15,6 +16,20 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 const JSON: &str = "application/json";
+
+/// The content of an `again` entry that replaces an entry of the failed task.
+struct Marker {
+    value: Vec<u8>,
+    fingerprint: String,
+}
+
+/// The `again` entries of a retry.
+#[derive(Default)]
+struct Markers {
+    by_index: BTreeMap<u32, Marker>,
+    /// The entries for strict steps that the retry need not reach. They follow all kept entries.
+    used_keys: Vec<StepEntry>,
+}
 
 impl Cut {
     /// Turns the failed task's step `log`, which ends at `head`, into that of its retry `task`. The
@@ -29,8 +44,12 @@ impl Cut {
     ) {
         let is_workflow = is_workflow(log);
         let joins = FailedJoins::of(log, self);
-        let keys = self.keys(log, head, task);
-        let mut remains = self.remains(log);
+        let Markers { by_index, used_keys } = self.markers(log);
+        let keys = [used_keys, self.keys(log, head, task)].concat();
+        let mut remains = self.remains(log, by_index);
+        if let Some(later) = &self.later {
+            later.remove_repeats(log);
+        }
         if self.from_start {
             let mut is_forgotten = forgotten_from_start(log, self).into_iter();
             log.retain(|_| is_forgotten.next() == Some(false));
@@ -90,8 +109,11 @@ impl Cut {
     /// Returns the step log entries that replace dropped ones, by index: `again` markers for what
     /// must run again, and deferred tasks that have not run. Those are kept because the retry may
     /// end before it defers them again.
-    fn remains(&self, log: &[StoredStep]) -> BTreeMap<u32, StoredStep> {
-        let mut markers = self.markers(log);
+    fn remains(
+        &self,
+        log: &[StoredStep],
+        mut markers: BTreeMap<u32, Marker>,
+    ) -> BTreeMap<u32, StoredStep> {
         let mut remains = BTreeMap::new();
         for step in log.iter().filter(|step| has_own_index(&step.entry)) {
             let old = &step.entry;
@@ -111,10 +133,11 @@ impl Cut {
                 is_inserted: old.is_inserted,
                 ..broker_entry(tag::VOID)
             };
-            if let Some(value) = marker {
+            if let Some(Marker { value, fingerprint }) = marker {
                 tag::AGAIN.clone_into(&mut entry.tag);
                 JSON.clone_into(&mut entry.content_type);
                 entry.value = value;
+                entry.fingerprint = fingerprint;
                 entry.is_workflow = true;
             }
             let remaining = if is_owed {
@@ -131,13 +154,13 @@ impl Cut {
         remains
     }
 
-    /// Returns, by index, the values of the `again` entries that mark the steps which a workflow's
-    /// retry runs again. Such a step may already have had its effect, so the task must be put on
-    /// hold if changed code no longer reaches it.
-    fn markers(&self, log: &[StoredStep]) -> BTreeMap<u32, Vec<u8>> {
+    /// Returns the `again` entries that mark the steps which a workflow's retry runs again. Such a
+    /// step may already have had its effect, so the task must be put on hold if changed code no
+    /// longer reaches it.
+    fn markers(&self, log: &[StoredStep]) -> Markers {
         const MARKED: [&str; 5] = [tag::STEP, kind::SPAWN, tag::WAIT, tag::SLEEP, tag::DEFER];
-        if self.from_start || !is_workflow(log) {
-            return BTreeMap::new();
+        if !is_workflow(log) {
+            return Markers::default();
         }
         let dropped = || calls(log).filter(|(_, entry)| self.drops(entry));
         // Do not require the retry to repeat the steps that handled the failure, because it never
@@ -146,22 +169,61 @@ impl Cut {
             Some(cause) => cause.is_continued.then_some(cause.index),
             None => dropped().rfind(|(_, entry)| entry.is_failure).map(|(_, entry)| entry.index),
         };
-        let is_reached = |entry: &StepEntry| last.is_none_or(|last| entry.index <= last);
-        let mut indexes = BTreeMap::new();
+        let is_reached =
+            |entry: &StepEntry| !self.from_start && last.is_none_or(|last| entry.index <= last);
+        let mut marked = BTreeMap::new();
         for (call, entry) in dropped() {
             if MARKED.contains(&call.tag) && is_reached(entry) {
                 let value = json!({"tag": call.tag}).to_string().into_bytes();
-                indexes.insert((&entry.name, value), entry.index);
+                marked.insert((&entry.name, value), entry);
             }
         }
         // A call can have several `again` entries, which mark it to be rerun, because a worker also
         // writes them at shutdown. Keep the first.
         for entry in log.iter().rev().map(|step| &step.entry) {
-            if tag::of(entry) == tag::AGAIN && is_reached(entry) {
-                indexes.insert((&entry.name, entry.value.clone()), entry.index);
+            if tag::of(entry) == tag::AGAIN && is_reached(entry) && !marks_used_key(entry) {
+                marked.insert((&entry.name, entry.value.clone()), entry);
             }
         }
-        indexes.into_iter().map(|((_, value), index)| (index, value)).collect()
+        let mut markers = Markers::default();
+        for ((_, value), entry) in marked {
+            let fingerprint = entry.fingerprint.clone();
+            markers.by_index.insert(entry.index, Marker { value, fingerprint });
+        }
+        self.mark_strict_steps(log, is_reached, &mut markers);
+        markers
+    }
+
+    /// Adds one entry for each strict step that keeps its key: a start if the retry must reach the
+    /// step, and otherwise [`USED_KEY`].
+    fn mark_strict_steps(
+        &self,
+        log: &[StoredStep],
+        is_reached: impl Fn(&StepEntry) -> bool,
+        markers: &mut Markers,
+    ) {
+        let kept = calls(log).filter(|(_, entry)| entry.tag == tag::STEP && !self.drops(entry));
+        let with_result: BTreeSet<&str> = kept.map(|(call, _)| call.name).collect();
+        for (name, step) in strict_steps(log) {
+            if self.new_keys.contains(name) {
+                continue;
+            }
+            let fingerprint = step.fingerprint.to_owned();
+            match step.first_start.filter(|start| is_reached(start) || with_result.contains(name)) {
+                Some(start) => {
+                    let value = start.value.clone();
+                    markers.by_index.insert(start.index, Marker { value, fingerprint });
+                }
+                None => markers.used_keys.push(StepEntry {
+                    name: name.to_owned(),
+                    fingerprint,
+                    value: USED_KEY.to_vec(),
+                    content_type: JSON.to_owned(),
+                    is_workflow: true,
+                    ..broker_entry(tag::AGAIN)
+                }),
+            }
+        }
     }
 
     /// Returns the step log entries that give steps new idempotency keys, from this retry and

@@ -1,5 +1,8 @@
 //! Tests of what a retry keeps, reports and refuses.
 
+mod strict;
+mod taken_name;
+
 use super::*;
 use danube_core::{Fault, ProducerId};
 use danube_wire::proto::danube::StreamMessage;
@@ -189,7 +192,11 @@ fn a_withdrawn_task_has_not_run_and_is_not_owed() {
     assert_eq!(retry(&mut log.clone(), "").unwrap().deferred_again, [""; 0]);
 
     let mut before_withdrawal = log.clone();
-    retry(&mut before_withdrawal, "ship").unwrap();
+    let armed = "was withdrawn, and is armed until the retry withdraws it again: `undo`";
+    assert_eq!(retry(&mut before_withdrawal, "ship").unwrap().warnings, [armed]);
+    for how in ["mail", "undo"] {
+        assert_eq!(retry(&mut log.clone(), how).unwrap().warnings, [""; 0], "{how}");
+    }
     assert!(before_withdrawal[0].defers());
     assert!(before_withdrawal.iter().all(|step| step.withdrawn_digests.is_empty()));
 

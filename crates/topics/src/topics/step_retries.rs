@@ -1,8 +1,9 @@
 //! Reads the step log of a failed task, and plans or writes that of its retry.
 
+use super::session_copies::Placement;
 use super::{CopyKind, Topics};
 use crate::scan;
-use crate::step_retry::{Cut, DeadLog, Ending, inherited_log, retry_wait};
+use crate::step_retry::{Cut, DeadLog, Ending, LaterTask, inherited_log, retry_wait};
 use crate::task_logs::{LogReader, steps_lost};
 use crate::topic::{TaskSelector, TopicHandle};
 use bytes::Bytes;
@@ -60,8 +61,12 @@ impl Topics {
         Box::pin(async move {
             let message =
                 Record::parse(message).map_err(|error| Fault::invalid(error.to_string()))?;
-            if message.is_in_session() {
-                self.place_copy(queue, &message, CopyKind::Retry).await?;
+            let mut replaced = None;
+            if message.is_in_session()
+                && let Placement::After { copied, previous: Some(holder) } =
+                    self.place_copy(queue, &message, CopyKind::Retry).await?
+            {
+                replaced = Some(holder.task).filter(|holder| copied < *holder);
             }
             let options = RetryOptions::of(&message);
             let view = self.deps.catalog.view();
@@ -76,11 +81,23 @@ impl Topics {
                 }
                 return Cut::of_retry(None, &message, &options).map(|_| None);
             };
+            let later = self.later_task(queue, replaced).await?;
             let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
             let log = self.read_failed_log(identity.id, dead, &options).await?;
-            let cut = Cut::of_retry(log.as_deref(), &message, &options)?;
+            let cut = Cut::of_retry(log.as_deref(), &message, &options)?.after(later);
             Ok(log.map(|log| cut.report(&log)))
         })
+    }
+
+    /// Reads what a retry needs to know of the task `replaced`, from which it takes its name back.
+    async fn later_task(
+        &self,
+        queue: &TopicHandle,
+        replaced: Option<Offset>,
+    ) -> Result<Option<LaterTask>, Fault> {
+        let Some(offset) = replaced else { return Ok(None) };
+        let taken = Box::pin(self.recent_signals(queue, offset)).await?.into_iter().collect();
+        Ok(Some(LaterTask { id: TaskId { topic: queue.identity().name.clone(), offset }, taken }))
     }
 
     /// Copies a failed task's recorded steps to its retry, `task`, if that has not been done yet.
@@ -154,6 +171,7 @@ impl Topics {
             let Some((subscription, dead)) = found else { return Ok(Inheritance::Complete) };
             let queue_log = self.log_of(&identity.name, topic)?;
             let is_due = || may_inherit(&queue_log, subscription, task);
+            let later = self.later_task(queue, queue.replaced_by(task)).await?;
             let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
             // A concurrent call may have copied the step log while this one waited for its permit.
             if !is_due() {
@@ -165,7 +183,7 @@ impl Topics {
             let log = self.read_failed_log(identity.id, dead, options).await?;
             let is_complete = log.is_some() || options.from_start;
             if is_due() {
-                let cut = Cut::of_retry(log.as_deref(), message, options)?;
+                let cut = Cut::of_retry(log.as_deref(), message, options)?.after(later);
                 let mut log = log.unwrap_or_default();
                 cut.apply(&mut log, dead.head, task, retry_wait(topic, Clock::wall()));
                 queue.replace_steps(subscription.id, task, None, log).await?;

@@ -99,6 +99,33 @@ async fn a_failed_successor_takes_its_name_back_with_its_waiting_signal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_signal_that_was_sent_again_to_the_later_task_is_handled_once() {
+    let mut tasks = NamedTasks::new().await;
+    let client = tasks.client.clone();
+    let send = async |task: &str, id: &'static str| {
+        client.signal(task, "message", TaskResult::bytes(id), Some(id)).await.expect("stored");
+    };
+    let failed = tasks.restart().await;
+    send(&failed, "resent").await;
+    send(&failed, "waiting").await;
+    tasks.fail_next().await;
+
+    let later = tasks.restart().await;
+    let (task, end) = tasks.worker.next().await;
+    send(&later, "resent").await;
+    let taken = TaskResult::bytes(r#"{"signal": "message", "number": 1}"#);
+    task.record(0, Step::new("message", taken).tag("wait")).await.expect("recorded");
+    end.send(Outcome::Done).expect("the handler is running");
+    wait_for_state(&client, &later, "done").await;
+
+    let run = ctl(&tasks.node, &format!("tasks retry {failed} --take-name"));
+    assert!(run.stderr.contains(&format!("`{later}` has taken: `resent`")), "{run:?}");
+    let (retry, _end) = tasks.worker.next().await;
+    let signals = retry.steps().await.expect("inherited").signals();
+    assert_eq!(Vec::from_iter(signals.iter().map(|signal| signal.value.payload())), ["waiting"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_retry_finds_its_task_after_the_name_has_passed_on() {
     let mut tasks = NamedTasks::new().await;
     tasks.restart().await;

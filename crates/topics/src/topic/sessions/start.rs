@@ -25,7 +25,7 @@ use danube_store::{
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::encode_trusted;
 use danube_wire::record::header::TASK_NAME;
-use danube_wire::session::{chain_key, first_task, name_key, retry_key};
+use danube_wire::session::{chain_key, first_task, name_key, replaced_key, retry_key};
 use danube_wire::task_log::StoredStep;
 use futures::future::BoxFuture;
 use std::time::Duration;
@@ -64,14 +64,25 @@ pub struct Start<'a> {
     pub log: Vec<StoredStep>,
 }
 
-fn placed(keys: Vec<KeyHash>, request: Option<u64>, first: Option<FirstLog>) -> PlacedProgress {
+/// Returns the records to journal with a new task. `later` is the task from which it takes its name
+/// back, if it does.
+fn placed(
+    keys: Vec<KeyHash>,
+    request: Option<u64>,
+    first: Option<FirstLog>,
+    later: Option<Offset>,
+) -> PlacedProgress {
     Box::new(move |task| {
         let entry = Some(NameEntry { task, request, ended_at: None });
         let first = first.iter().map(|first| ProgressRecord {
             subscription: SubscriptionId::NAMES,
             step: TaskStep::Beginning(task, Some(Box::new(first.clone()))).into(),
         });
-        keys.iter().map(|key| NameEntry::record(*key, entry)).chain(first).collect()
+        let replaced = later.map(|later| {
+            let entry = NameEntry { task: later, request: None, ended_at: None };
+            NameEntry::record(replaced_key(task), Some(entry))
+        });
+        keys.iter().map(|key| NameEntry::record(*key, entry)).chain(replaced).chain(first).collect()
     })
 }
 
@@ -123,7 +134,9 @@ impl TopicHandle {
             let has_log = steps.write_steps(&mut rewrite, entries).await?.is_some();
             let first = (has_log || predecessor.is_some()).then(|| rewrite.into_first(predecessor));
             let record = encode_trusted(ProducerId::derive(topic.id, ""), &message);
-            self.append_claimed(by, record, placed(keys, request, first), claim).await.map(Some)
+            let later = replaces.filter(|holder| retry_of.is_some_and(|failed| failed < *holder));
+            let progress = placed(keys, request, first, later);
+            self.append_claimed(by, record, progress, claim).await.map(Some)
         })
     }
 

@@ -10,7 +10,7 @@ use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, WalSyncMode};
 use danube_store::TopicLog;
 use danube_wire::record::Record;
 use danube_wire::record::header::{FIRST_TASK, TASK_NAME};
-use danube_wire::session::{chain_key, name_key, retry_key};
+use danube_wire::session::{chain_key, name_key, replaced_key, retry_key};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -90,6 +90,12 @@ impl TopicHandle {
     /// retry is unfinished or within `keep_finished`.
     pub(crate) fn retry_of_first(&self, failed: Offset) -> Option<Offset> {
         entry(self.0.log.as_ref()?, retry_key(failed)).map(|entry| entry.task)
+    }
+
+    /// Returns the later task from which `retry` has taken its name back, as long as that task is
+    /// within `keep_finished`.
+    pub fn replaced_by(&self, retry: Offset) -> Option<Offset> {
+        entry(self.0.log.as_ref()?, replaced_key(retry)).map(|entry| entry.task)
     }
 
     /// Returns the subscription that runs the queue's sessions.
