@@ -122,7 +122,34 @@ class Chains(OutputCase):
         self.end_with(take(self.api, self.topic), "later")
         self.api.call(f"/tasks{failing['id']}:retry", take_name=True)
         self.end_with(take(self.api, self.topic), "b")
-        self.assertEqual(list(self.with_previous()), [more("a"), more("b"), DONE])
+        self.assertEqual(list(self.with_previous()), [more("a"), more("later"), more("b"), DONE])
+
+    def test_a_reader_gets_the_tasks_between_a_failed_successor_and_its_retry(self) -> None:
+        _, failing = self.chain("a")
+        apply(self.api, emit=[chunks(failing, 0, "b")])
+        fail(self.api, failing)
+        assert_becomes(lambda: self.api.task(failing["id"])["state"], "dead_lettered")
+        self.say("anyone?")
+        self.end_with(continued(self.api, self.topic, take(self.api, self.topic), "c"), "d")
+        self.api.call(f"/tasks{failing['id']}:retry", take_name=True)
+        self.end_with(take(self.api, self.topic), "e")
+        reader, expected = self.with_previous(), [*map(more, "bcde"), DONE]
+        self.assertEqual(list(reader), expected)
+        for index, after in enumerate(reader.ids[:-1]):
+            self.assertEqual(list(self.with_previous(after=after)), expected[index + 1 :])
+        self.assertEqual(list(self.follow(failing["id"])), [more("b"), more("e"), DONE])
+
+    def test_a_reader_resumes_after_the_end_of_a_session(self) -> None:
+        self.say("one")
+        self.end_with(take(self.api, self.topic), "a")
+        old, plain = self.with_previous(), self.follow(named(self.topic))
+        self.assertEqual((list(old), list(plain), plain.ids[-1]), ([more("a"), DONE], [more("a"), DONE], "end"))
+        resume = f"/tasks{named(self.topic)}:output?after={old.ids[-1]}"
+        self.assertEqual(self.api.get(f"{resume}&include_previous=true").status_code, 204)
+        self.say("two")
+        self.end_with(take(self.api, self.topic), "b")
+        self.assertEqual(list(self.with_previous(after=old.ids[-1])), [more("b"), DONE])
+        self.assertEqual(self.api.get(resume).status_code, 204)
 
     def test_the_expired_output_of_a_predecessor_is_a_gap(self) -> None:
         _, last = self.chain("a")

@@ -4,7 +4,8 @@
 //! An event's id consists of its record's position in the task's output and the record's offset.
 //! Offsets are never reused, so the id of a record lost in a failover cannot match a later record.
 //! A copied record keeps its id. When a reader follows a task's successors, the id is prefixed with
-//! the task's offset.
+//! the task's offset. With `include_previous`, the id of `end` is the reader's position with a
+//! suffix, because the name may get another task.
 
 use danube_broker_topics::task_logs::{LogPage, PagedEntry};
 use danube_core::delivery::task_log::LogHead;
@@ -15,6 +16,7 @@ use std::fmt;
 use std::str::FromStr;
 
 const DEFAULT_PART: &str = "main";
+const ENDED_SUFFIX: &str = "-end";
 
 /// The last event that a reader has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,25 +58,30 @@ pub(super) struct Cursor {
     /// The task in the chain to which the event belongs. `None` stands for the requested task.
     pub(super) link: Option<Offset>,
     pub(super) event: EventId,
+    /// Whether the reader has got `end` at this position.
+    pub(super) has_ended: bool,
 }
 
 impl Cursor {
     /// The position of a reader that has passed no event id.
-    pub(super) const START: Cursor = Cursor { link: None, event: EventId::Start };
+    pub(super) const START: Cursor = Cursor { link: None, event: EventId::Start, has_ended: false };
 
     fn parse(text: &str) -> Option<Cursor> {
         let (link, event) = match text.split_once('_') {
             Some((link, event)) => (Some(Offset(link.parse().ok()?)), event),
             None => (None, text),
         };
-        Some(Cursor { link, event: EventId::parse(event)? })
+        let ended = event.strip_suffix(ENDED_SUFFIX).filter(|_| link.is_some());
+        let event = EventId::parse(ended.unwrap_or(event))?;
+        Some(Cursor { link, event, has_ended: ended.is_some() })
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let suffix = if self.has_ended { ENDED_SUFFIX } else { "" };
         match self.link {
-            Some(link) => write!(f, "{link}_{}", self.event),
+            Some(link) => write!(f, "{link}_{}{suffix}", self.event),
             None => self.event.fmt(f),
         }
     }
@@ -267,6 +274,15 @@ mod tests {
         assert_eq!(follow("1-4", &[4, 9], 2), ["2-gap"]);
         assert_eq!(EventId::Start.next(None, true), Next::Lost);
         assert_eq!(EventId::Gap { skipped: 0 }.next(None, true), Next::Nothing);
+    }
+
+    #[test]
+    fn the_id_of_an_end_keeps_the_readers_position() {
+        for position in ["7_", "7_2-9", "7_0-gap"] {
+            let ended = Cursor { has_ended: true, ..position.parse().unwrap() };
+            assert_eq!(ended.to_string().parse::<Cursor>().unwrap(), ended);
+        }
+        assert!("2-9-end".parse::<Cursor>().is_err());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Follows the output of a task through its successors. A *link* is one task of such a chain.
 
 use super::events::{self, Cursor, EventId};
-use super::{Progress, Read, end_of};
+use super::{Progress, Read, after_end, end_of};
 use crate::tasks::chain::{self, offset_of};
 use crate::tasks::token;
 use danube_broker_telemetry::Clock;
@@ -58,11 +58,11 @@ impl ChainRead<'_> {
                 Progress::Ended { row, logs } => (row, logs),
             };
             let mut next = Box::pin(self.next_link(&row, &logs)).await?;
-            if next.is_none() && self.include_previous {
-                next = Box::pin(self.next_chain()).await?;
+            if self.include_previous {
+                next = Box::pin(self.next_of_name(&row, next)).await?;
             }
             match next {
-                None => return Ok(end_of(*row)),
+                None => return Ok(self.end(*row, after)),
                 Some(NextLink::AfterGap(link)) => {
                     self.read.task.offset = link;
                     return self.gap().await;
@@ -84,7 +84,20 @@ impl ChainRead<'_> {
     fn cursor(&self, event: EventId) -> Cursor {
         let names_link =
             self.name.is_some() || self.include_previous || self.read.task != self.requested;
-        Cursor { link: names_link.then_some(self.read.task.offset), event }
+        Cursor { link: names_link.then_some(self.read.task.offset), event, has_ended: false }
+    }
+
+    /// Returns the `end` event, unless `after` is its id.
+    fn end(&self, row: Task, after: Cursor) -> ReadOutputResponse {
+        let mut response = end_of(row);
+        if self.include_previous {
+            let ended = Cursor { has_ended: true, ..self.cursor(self.read.after) };
+            if ended == after {
+                return after_end();
+            }
+            response.events.iter_mut().for_each(|event| event.id = ended.to_string());
+        }
+        response
     }
 
     fn response(&self, mut events: Vec<OutputEvent>) -> ReadOutputResponse {

@@ -63,8 +63,8 @@ pub(super) async fn read(
     let name = chain::named(&task)?;
     let subscription = parse_subscription(&subscription)?;
     let after: Cursor = after.parse()?;
-    if after.event == EventId::End {
-        return Ok(ReadOutputResponse { has_ended: true, ..ReadOutputResponse::default() });
+    if after.event == EventId::End || (after.has_ended && !include_previous) {
+        return Ok(after_end());
     }
     let task = token::resolve(deps, &caller, &METHOD, &task).await?;
     let read = Read {
@@ -277,6 +277,11 @@ impl Read<'_> {
 /// Returns the first record of the output of an unfinished workflow.
 fn first_kept(logs: &TaskLogs) -> Option<Offset> {
     Some(logs.log.as_ref()?.kept(LogKind::Output)?.oldest)
+}
+
+/// Returns the response for a reader that already has `end`.
+fn after_end() -> ReadOutputResponse {
+    ReadOutputResponse { has_ended: true, ..ReadOutputResponse::default() }
 }
 
 fn end_of(task: Task) -> ReadOutputResponse {

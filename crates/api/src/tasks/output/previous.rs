@@ -5,11 +5,12 @@
 
 use super::Read;
 use super::links::{ChainRead, LINKS_AFTER_GAP_MAX, NextLink};
+use crate::tasks::chain::offset_of;
 use crate::tasks::results::{self, Awaited};
 use crate::tasks::{names, token};
 use danube_core::task::TaskId;
 use danube_core::{Fault, Offset};
-use danube_wire::proto::task::GetResultsRequest;
+use danube_wire::proto::task::{GetResultsRequest, Task};
 use std::collections::BTreeMap;
 
 /// The task that came before another one.
@@ -49,31 +50,60 @@ impl ChainRead<'_> {
         Ok(is_predecessor.then_some(earlier.task()))
     }
 
-    /// Decides which task to read after the current one, which is the last of its chain.
-    pub(super) async fn next_chain(&self) -> Result<Option<NextLink>, Fault> {
-        let Read { deps, caller, task, .. } = &self.read;
-        if token::scope_of(caller).is_some() {
-            return Ok(None);
+    /// Decides which task to read after the current one, given its final state `row` and the task
+    /// that follows it `in_chain`.
+    pub(super) async fn next_of_name(
+        &self,
+        row: &Task,
+        in_chain: Option<NextLink>,
+    ) -> Result<Option<NextLink>, Fault> {
+        if token::scope_of(&self.read.caller).is_some() {
+            return Ok(in_chain);
         }
+        match in_chain {
+            None => self.next_chain().await,
+            // Other tasks may have had the name between a failure and its retry.
+            Some(NextLink::Adjacent(link))
+                if self.name.is_some() && offset_of(&row.retried_as).is_some() =>
+            {
+                self.first_on_way_to(link).await.map(Some)
+            }
+            next => Ok(next),
+        }
+    }
+
+    /// Decides which task to read after the current one, which is the last of its chain.
+    async fn next_chain(&self) -> Result<Option<NextLink>, Fault> {
+        let Read { deps, caller, task, .. } = &self.read;
         // Look the name up again, because the end of the current task may have started the next.
         let holder = match &self.name {
             Some(named) => names::holder(deps, caller, &named.queue, &named.name).await?,
             None => None,
         };
-        let mut link = holder.map_or(self.requested.offset, |holder| holder.task);
+        let link = holder.map_or(self.requested.offset, |holder| holder.task);
         if link <= task.offset {
             return Ok(None);
         }
+        self.first_on_way_to(link).await.map(Some)
+    }
+
+    /// Walks back from the later task `link`, and returns the one that follows the current task.
+    async fn first_on_way_to(&self, mut link: Offset) -> Result<NextLink, Fault> {
+        let Read { deps, task, .. } = &self.read;
+        let queue = deps.topics.get(&task.topic).await?;
         for _ in 0..LINKS_AFTER_GAP_MAX {
-            match self.earlier_than(link).await?.map(Earlier::task) {
-                Some(earlier) if earlier == task.offset => {
-                    return Ok(Some(NextLink::Adjacent(link)));
-                }
+            // A reader by name gets the tasks in the order in which they have had the name.
+            let earlier = match queue.replaced_by(link).filter(|_| self.name.is_some()) {
+                Some(replaced) => Some(replaced),
+                None => self.earlier_than(link).await?.map(Earlier::task),
+            };
+            match earlier {
+                Some(earlier) if earlier == task.offset => return Ok(NextLink::Adjacent(link)),
                 Some(earlier) if task.offset < earlier => link = earlier,
                 _ => break,
             }
         }
-        Ok(Some(NextLink::AfterGap(link)))
+        Ok(NextLink::AfterGap(link))
     }
 
     async fn earlier_than(&self, link: Offset) -> Result<Option<Earlier>, Fault> {
