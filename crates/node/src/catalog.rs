@@ -5,7 +5,9 @@ use crate::change_turns::ChangeTurns;
 use crate::proposal::{self, Hold};
 use crate::shared_read::SharedRead;
 use danube_broker_telemetry::Clock;
-use danube_catalog::change::{Change, Command, FENCE_LEVEL, Fence, Outcome, TASKS_LEVEL};
+use danube_catalog::change::{
+    Change, Command, FENCE_LEVEL, Fence, Outcome, RecordQueueEnds, TASKS_LEVEL,
+};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
 use danube_catalog::{Catalog, STEPS_LEVEL, TASK_EVENTS_LEVEL, Topic, WORKFLOWS_LEVEL};
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
@@ -298,6 +300,19 @@ impl CatalogClient {
             "deferred tasks can be withdrawn only once the cluster's upgrade is complete: danube \
              ctl cluster finalize-upgrade",
         ))
+    }
+
+    /// Raises the format level of a standalone broker to `level`, so that earlier releases refuse
+    /// its directory. A cluster stays at the level that its operator has chosen.
+    ///
+    /// # Errors
+    /// As [`Meta::propose`].
+    pub async fn raise_standalone_level(&self, level: u32) -> Result<(), Fault> {
+        if self.in_cluster() || self.view().level() >= level {
+            return Ok(());
+        }
+        let empty = Command::new(RecordQueueEnds { ends: Vec::new() }.into(), Clock::wall());
+        self.commit_command(Command { level: level.max(empty.level), ..empty }).await.map(drop)
     }
 
     /// Catches up with the catalog leader if the topic is not in the local replica, since another
