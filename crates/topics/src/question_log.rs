@@ -2,7 +2,9 @@
 //! are those that the libraries write for `ask`; see `docs/design/steps.md`.
 
 use danube_core::WallMs;
+use danube_core::delivery::task_log::ANSWER_PREFIX;
 use danube_wire::proto::task::StepEntry;
+use danube_wire::task_log::abandoned::AbandonedQuestions;
 use danube_wire::task_log::{kind, tag};
 use serde_json::Value;
 
@@ -13,6 +15,9 @@ pub(crate) enum QuestionState {
     Unknown,
     /// The question takes an answer, if need be by this time.
     Open { until: Option<WallMs> },
+    /// Its `notify` step has failed, or it has lost a race. Only changed code or a retry can wait
+    /// for its answer again.
+    Abandoned { until: Option<WallMs> },
     /// The log has this very answer, by its id.
     HasThisAnswer,
     /// The question has another answer, or has timed out.
@@ -26,6 +31,7 @@ pub(crate) struct QuestionLog<'a> {
     is_closed: bool,
     has_this_answer: bool,
     until: Option<WallMs>,
+    abandoned: AbandonedQuestions,
 }
 
 impl<'a> QuestionLog<'a> {
@@ -36,6 +42,7 @@ impl<'a> QuestionLog<'a> {
             is_closed: false,
             has_this_answer: false,
             until: None,
+            abandoned: AbandonedQuestions::default(),
         }
     }
 
@@ -45,6 +52,7 @@ impl<'a> QuestionLog<'a> {
         let value = || serde_json::from_slice::<Value>(&entry.value).unwrap_or_default();
         // A wait for several signals has all their names in its own.
         let is_its_wait = entry.name.contains(signal);
+        self.abandoned.add(entry);
         match (entry.kind.as_str(), entry.tag.as_str()) {
             (kind::SIGNAL, "") if entry.name == signal => {
                 self.is_closed = true;
@@ -52,6 +60,22 @@ impl<'a> QuestionLog<'a> {
             }
             (kind::STEP, tag::STEP) if !self.is_asked && mentions(&entry.value, signal) => {
                 self.is_asked = value()["signal"] == signal;
+                if self.is_asked {
+                    self.abandoned.add_question(&entry.name, signal);
+                }
+            }
+            // The failed `notify` step of a later question of the same name is not this one's.
+            (kind::STEP, tag::STEP) if self.is_asked && mentions(&entry.value, ANSWER_PREFIX) => {
+                if let Some(other) = value()["signal"].as_str().filter(|other| *other != signal) {
+                    self.abandoned.add_question(&entry.name, other);
+                }
+            }
+            (kind::STEP, tag::RACE) if self.is_asked && entry.is_workflow => {
+                let result = value();
+                let labels = |field: &str| -> Vec<String> {
+                    serde_json::from_value(result[field].clone()).unwrap_or_default()
+                };
+                self.abandoned.add_race(&labels("returned"), &labels("cancelled"));
             }
             // A timer without a length voids the earlier one, so that a retry waits again.
             (kind::STEP, tag::TIMER) if is_its_wait => {
@@ -69,6 +93,8 @@ impl<'a> QuestionLog<'a> {
             QuestionState::Unknown
         } else if self.is_closed || self.until.is_some_and(|until| until < now) {
             QuestionState::Closed
+        } else if self.abandoned.iter().any(|(signal, _)| signal == self.answer.name) {
+            QuestionState::Abandoned { until: self.until }
         } else {
             QuestionState::Open { until: self.until }
         }
@@ -93,6 +119,7 @@ mod tests {
             name: name.into(),
             value: value.into(),
             at: 100,
+            is_workflow: true,
             ..StepEntry::default()
         }
     }
@@ -104,13 +131,19 @@ mod tests {
 
     #[test]
     fn a_question_is_open_from_its_entry_until_its_answer_or_timeout() {
-        use QuestionState::{Closed, HasThisAnswer, Open, Unknown};
+        use QuestionState::{Abandoned, Closed, HasThisAnswer, Open, Unknown};
         let asked = step(tag::STEP, "refund", r#"{"signal": "x-danube-ask-1", "question": "?"}"#);
         let other = step(tag::STEP, "refund", r#"{"signal": "x-danube-ask-12"}"#);
         let timer = |ms: u64| step(tag::TIMER, SIGNAL, &format!(r#"{{"ms": {ms}}}"#));
         let expired = step(tag::TIMER, SIGNAL, r#"{"expired": true}"#);
         let by_other_name = step(tag::WAIT, "old name|x-danube-ask-1", "{}");
+        let unsent = StepEntry { is_failure: true, ..step(tag::STEP, "refund/notify", "{}") };
+        let next = step(tag::STEP, "refund#2", r#"{"signal": "x-danube-ask-2"}"#);
+        let lost = step(tag::RACE, "race", r#"{"cancelled": ["wait refund/x-danube-ask-1"]}"#);
         for (log, expected) in [
+            (vec![asked.clone(), unsent.clone()], Abandoned { until: None }),
+            (vec![asked.clone(), next, unsent], Open { until: None }),
+            (vec![asked.clone(), lost], Abandoned { until: None }),
             (vec![other], Unknown),
             (vec![asked.clone()], Open { until: None }),
             (vec![asked.clone(), timer(50)], Open { until: Some(WallMs(150)) }),

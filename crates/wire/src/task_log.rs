@@ -1,5 +1,6 @@
 //! The stored form of the step logs and the output of tasks. See `docs/formats/task-log.md`.
 
+pub mod abandoned;
 pub mod inheritance;
 
 use crate::proto::danube::StreamMessage;

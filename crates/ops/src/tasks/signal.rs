@@ -1,7 +1,8 @@
 //! `tasks signal`: sends a signal to a task.
 
 use super::submit::{random_id, start};
-use super::{TaskArg, TaskRef, log_error};
+use super::wait::{Wait, answer_command};
+use super::{TaskArg, TaskRef, find_one, log_error};
 use crate::admin_client::AdminClient;
 use crate::channel::call;
 use crate::error::OpError;
@@ -16,6 +17,7 @@ use danube_wire::proto::task::{SignalTaskRequest, StartTaskRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 
 /// Signal values that a person means as "no", but that are truthy strings in Python and JavaScript.
 const TRUTHY_REFUSALS: [&str; 4] = ["no", "No", "false", "False"];
@@ -70,8 +72,21 @@ impl Operation for Signal {
 
     async fn run(self, admin: &AdminClient) -> Result<SentSignal, OpError> {
         let task = self.task.parse()?;
+        let typed = self.value.as_deref();
+        let is_for_question = is_answer(&self.name);
+        let value = if is_for_question {
+            Some(encode_answer(typed.unwrap_or_default())?)
+        } else {
+            typed.map(encode).transpose()?
+        };
+        let yes_or_no = value.as_deref().and_then(answer::decode);
+        let is_approval = is_for_question.then_some(yes_or_no == Some(true));
+        // Look before sending, because any signal ends the park that shows the questions.
+        let warnings = match yes_or_no.filter(|_| !is_for_question && self.start.is_none()) {
+            Some(is_yes) => self.missed_questions(admin, is_yes).await.unwrap_or_default(),
+            None => Vec::new(),
+        };
         let id = self.id.or_else(|| matches!(task, TaskRef::Name(_)).then(random_id));
-        let value = self.value.as_deref().map(encode).transpose()?;
         let signal = SignalTaskRequest {
             task: String::new(),
             subscription: self.subscription.unwrap_or_default(),
@@ -98,6 +113,7 @@ impl Operation for Signal {
                 signal: self.name,
                 is_new: started.is_new,
                 is_dropped: false,
+                is_approval,
                 warnings,
             });
         }
@@ -111,8 +127,50 @@ impl Operation for Signal {
             signal: self.name,
             is_new: false,
             is_dropped: response.is_dropped,
-            warnings: Vec::new(),
+            is_approval,
+            warnings,
         })
+    }
+}
+
+impl Signal {
+    /// Returns a warning for each open question of the task, unless it waits for this signal.
+    /// Returns `None` if the task cannot be read, which a sender need not be allowed to do.
+    async fn missed_questions(&self, admin: &AdminClient, is_yes: bool) -> Option<Vec<String>> {
+        let id = self.task.id(admin, Self::SPEC.access).await.ok()?;
+        let mut tasks = find_one(admin, &id).await.ok()?;
+        tasks.retain(|task| {
+            self.subscription.as_ref().is_none_or(|name| *name == task.subscription)
+        });
+        let waits = tasks.iter().map(Wait::of).filter(|wait| !wait.signals.contains(&self.name));
+        let value = if is_yes { "yes" } else { "no" };
+        let warnings = waits.flat_map(|wait| wait.questions).map(|question| {
+            format!(
+                "this signal does not answer {}; to answer it, run {}",
+                question.quoted(),
+                answer_command(&id.to_string(), &question, value)
+            )
+        });
+        Some(warnings.collect())
+    }
+}
+
+/// Returns the JSON that answers a question: a boolean, or the text of a rejection. A worker would
+/// take any other value for a rejection too, and the question cannot be answered again.
+fn encode_answer(typed: &str) -> Result<Vec<u8>, OpError> {
+    let typed = typed.trim();
+    let text = match serde_json::from_str(typed) {
+        Ok(Value::String(text)) => Some(text),
+        _ => None,
+    };
+    // Send the words as booleans, because `ask` takes the text "yes" for an approval, and an agent
+    // for the reason of a rejection.
+    let word = text.as_deref().unwrap_or(typed).trim().to_lowercase();
+    match answer::parse(word.as_bytes()) {
+        Ok(is_yes) => Ok(answer::encode(is_yes).to_vec()),
+        Err(_) if text.is_some() => Ok(typed.into()),
+        Err(_) => Err(OpError::usage("a question takes only yes, no or text; nothing was sent")
+            .help(r#"send yes, no, or the reason for a rejection in double quotes: "too much""#)),
     }
 }
 
@@ -146,6 +204,8 @@ pub struct SentSignal {
     /// Whether it was dropped, because it answers a question that is not open.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_dropped: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    is_approval: Option<bool>,
     #[serde(skip)]
     warnings: Vec<String>,
 }
@@ -155,8 +215,9 @@ impl Output for SentSignal {
         if self.is_dropped {
             return "nothing was changed".to_owned();
         }
-        if is_answer(&self.signal) {
-            return format!("answered the question of {}", one_line(&self.task));
+        if let Some(is_approval) = self.is_approval {
+            let what = if is_approval { "an approval" } else { "a rejection" };
+            return format!("answered the question of {} with {what}", one_line(&self.task));
         }
         let new = if self.is_new { "the new task " } else { "" };
         format!("sent signal `{}` to {new}{}", one_line(&self.signal), one_line(&self.task))
@@ -170,7 +231,7 @@ impl Output for SentSignal {
         self.is_dropped.then(|| {
             format!(
                 "the answer was dropped: task `{}` has no such open question; it may have been \
-                 answered already, or have timed out",
+                 answered already, have timed out, or have been abandoned",
                 one_line(&self.task)
             )
         })
@@ -180,6 +241,22 @@ impl Output for SentSignal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_question_gets_only_a_boolean_or_text() {
+        for (typed, sent) in [
+            ("yes", "true"),
+            (r#""Yes ""#, "true"),
+            ("false", "false"),
+            (r#""no""#, "false"),
+            (r#""too much""#, r#""too much""#),
+        ] {
+            assert_eq!(encode_answer(typed).expect(typed), sent.as_bytes());
+        }
+        for typed in ["", "1", "null", "y", "[true]", r#"{"approved":true}"#] {
+            assert!(encode_answer(typed).is_err(), "{typed}");
+        }
+    }
 
     #[test]
     fn a_refusal_is_never_sent_as_a_value_that_counts_as_true() {

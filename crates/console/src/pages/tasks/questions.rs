@@ -1,6 +1,6 @@
 //! The open questions of a workflow, with the buttons that answer them.
 //!
-//! Invariant: no question can be approved on a page that does not show its text.
+//! Invariant: no question can be approved on a page that does not show its whole text.
 
 use super::actions::selector;
 use crate::admin::expect_op;
@@ -37,7 +37,10 @@ pub(super) fn in_full(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
             div.question {
                 (text(question))
                 @if question.is_cut {
-                    p.quiet { "The whole question could not be read from the task's steps." }
+                    p.quiet {
+                        "The whole question could not be read from the task's steps, "
+                        "so it cannot be approved here."
+                    }
                 }
                 div.actions { (buttons(shared, task, question, here)) }
             }
@@ -61,7 +64,7 @@ fn buttons(shared: &ConsoleState, task: &Task, question: &Question, here: &str) 
         button(shared, expect_op(("tasks", "signal")), &fields, here, label)
     };
     html! {
-        @if !question.text.trim().is_empty() { (answer("true", "Approve")) }
+        @if !question.is_cut && !question.text.trim().is_empty() { (answer("true", "Approve")) }
         (answer("false", "Reject"))
     }
 }

@@ -39,14 +39,14 @@ async fn record_question(task: &Task, number: usize, text: &str) -> Result<(), d
     task.record(number as u32, Step::new("refund", value).tag("step")).await
 }
 
-/// Parks with a shortened question, one without its text, and one that the log does not have.
+/// Parks with a shortened question, one without its text, and a shortened one that the log lacks.
 async fn ask_too_much(task: &Task) -> Handled {
     if task.steps().await?.next_index() == 0 {
         record_question(task, 0, &format!("Refund 20 EUR {XSS_PROBE} and 9000 more?")).await?;
         record_question(task, 1, "Close the account?").await?;
     }
-    let names = [0, 1, 2].map(|question| format!("{:?}", signal_of(question))).join(" or ");
-    let reason = format!("waiting for signal {names}; asks \"Refund 20 EUR…\"");
+    let names = [0, 2, 1].map(|question| format!("{:?}", signal_of(question))).join(" or ");
+    let reason = format!("waiting for signal {names}; asks \"Refund 20 EUR…\", \"Pay 5…\"");
     Ok(Outcome::Park(Park::for_steps(reason, task.steps().await?.seen())))
 }
 
@@ -303,6 +303,23 @@ async fn a_question_is_approved_once_and_a_spare_answer_is_reported() {
         assert!(text.contains("approved") && text.contains("rejected"), "{timeline}");
         assert!(timeline.contains(QUESTIONS[0]) && !text.contains("x-danube-ask"), "{timeline}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_says_what_an_answer_means_and_refuses_an_unclear_one() {
+    let scene = Scene::start().await;
+    let (task, wait) = scene.parked("ask").await;
+    let answer = |question, value| format!("tasks signal {task} {} {value}", signal_of(question));
+    for unclear in ["", "1", r#"{"approved":true}"#] {
+        assert_has(&scene.run(&answer(0, unclear)).stderr, "nothing was sent");
+    }
+    let by_name = scene.run(&format!("tasks signal {task} refund yes"));
+    assert_has(&by_name.stderr, &format!("run danube ctl {}", answer(0, "yes")));
+    let wait = scene.next_wait(&task, &wait).await;
+    assert_has(&scene.run(&answer(0, r#""yes""#)).stdout, "with an approval");
+    scene.next_wait(&task, &wait).await;
+    assert_has(&scene.run(&answer(1, r#""costly""#)).stdout, "with a rejection");
+    assert_eq!(scene.signals(&task).await, ["true", "true", r#""costly""#]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -64,6 +64,18 @@ fn a_question_that_has_timed_out_says_so() {
 }
 
 #[test]
+fn an_abandoned_question_is_closed_and_its_answer_is_not_taken() {
+    let answer = StepEntry { kind: kind::SIGNAL.to_owned(), ..entry("", SIGNAL, &json!(true)) };
+    let unsent = StepEntry { is_failure: true, ..entry(tag::STEP, "refund/notify", &json!({})) };
+    let lost = entry(tag::RACE, "race", &json!({"returned": ["step refund"], "cancelled": []}));
+    for (end, why) in [(unsent, "its notify step has failed"), (lost, "it has lost a race")] {
+        let rows = rows(vec![question("A?"), answer.clone(), end]);
+        assert_eq!(rows[0], json!(["ask", "refund", format!("A? (closed: {why})")]));
+        assert_eq!(rows[1], json!(["answer", "refund", "approved, but not taken"]));
+    }
+}
+
+#[test]
 fn an_open_question_gets_its_whole_text() {
     let text = "long ".repeat(1_000);
     let cut =

@@ -3,11 +3,14 @@
 
 use super::Signal;
 use crate::question_log::{QuestionLog, QuestionState};
-use crate::topic::TopicHandle;
 use crate::topic::task_logs::SignalGuard;
+use crate::topic::{TaskSelector, TopicHandle};
 use danube_broker_telemetry::Clock;
-use danube_core::delivery::task_log::LogHead;
+use danube_core::delivery::TaskPhase;
+use danube_core::delivery::task_log::{LogHead, SignalNames};
 use danube_core::{Fault, FaultKind, Offset, SubscriptionName};
+use danube_wire::session::signal_hash;
+use danube_wire::task_log::kind;
 
 /// How often a log is read again because a signal has overtaken the answer.
 const READS_MAX: usize = 8;
@@ -66,6 +69,12 @@ impl TopicHandle {
             let until = match question.state(Clock::wall()) {
                 QuestionState::Unknown => continue,
                 QuestionState::Open { until } => until,
+                QuestionState::Abandoned { until } => {
+                    if !self.is_parked_for(task, &subscription, &signal.0.entry.name).await? {
+                        return Ok(SignalOutcome::Dropped);
+                    }
+                    until
+                }
                 QuestionState::HasThisAnswer => return Ok(SignalOutcome::Stored),
                 QuestionState::Closed => return Ok(SignalOutcome::Dropped),
             };
@@ -76,6 +85,40 @@ impl TopicHandle {
         }
         let is_repeat = signal.is_among(&self.inherited_ids(task).await?);
         Ok(if is_repeat { SignalOutcome::Stored } else { SignalOutcome::Dropped })
+    }
+
+    /// Returns whether `task` is parked, and names `signal` among those that it waits for.
+    async fn is_parked_for(
+        &self,
+        task: Offset,
+        subscription: &SubscriptionName,
+        signal: &str,
+    ) -> Result<bool, Fault> {
+        let rows = self.inspect_tasks(TaskSelector::At(vec![task])).await?.tasks;
+        let row = rows.iter().find(|row| row.subscription.as_ref() == Some(subscription));
+        let Some(TaskPhase::Parked(park)) = row.map(|row| &row.status.phase) else {
+            return Ok(false);
+        };
+        Ok(SignalNames::parse(&park.reason).names.iter().any(|name| name == signal))
+    }
+
+    /// Returns whether the unfinished `task` has a signal with the name and the id of `signal`.
+    pub(super) async fn has_signal(
+        &self,
+        task: Offset,
+        only: Option<&SubscriptionName>,
+        signal: &Signal,
+    ) -> Result<bool, Fault> {
+        let Some(id) = signal_hash(&signal.0.entry) else { return Ok(false) };
+        self.barrier().await?;
+        let mut is_found = false;
+        for log in self.subscribed_logs(task, only)? {
+            self.visit_step_log(log.head, |step| {
+                is_found |= step.entry.kind == kind::SIGNAL && signal_hash(&step.entry) == Some(id);
+            })
+            .await?;
+        }
+        Ok(is_found)
     }
 
     /// Returns the step logs of `task` in the subscriptions that have not finished it.

@@ -5,9 +5,8 @@ use crate::task_logs::LogReader;
 use crate::topic::task_logs::{OutsideEntries, SignalGuard};
 use crate::topic::{TopicHandle, log_entries};
 use danube_broker_telemetry::Clock;
-use danube_core::Fault;
 use danube_core::delivery::task_log::{ENTRY_BYTES_MAX, LogHead, LogKind, WaitId, is_answer};
-use danube_core::{Offset, SubscriptionName};
+use danube_core::{Fault, FaultKind, Offset, SubscriptionName};
 use danube_wire::proto::stream;
 use danube_wire::proto::task::StepEntry;
 use danube_wire::session::signal_hash;
@@ -77,7 +76,8 @@ impl TopicHandle {
         self.append_signal(task, subscription, signal, SignalGuard::None).await
     }
 
-    /// Signals a task only if it is still in `wait`, and that is a wait for this signal.
+    /// Signals a task only if it is still in `wait`, and that is a wait for this signal. A repeat
+    /// of a stored signal succeeds, although that signal has ended the wait.
     ///
     /// # Errors
     /// `Precondition` if it is not, and otherwise as for [`TopicHandle::try_signal`].
@@ -88,7 +88,14 @@ impl TopicHandle {
         signal: Signal,
         wait: WaitId,
     ) -> Result<bool, Fault> {
-        self.append_signal(task, subscription, signal, SignalGuard::Wait(wait)).await
+        let guard = SignalGuard::Wait(wait);
+        let sent = self.append_signal(task, subscription.clone(), signal.clone(), guard).await;
+        // Look for the id only now, because a concurrent repeat would pass an earlier search.
+        let is_refused = sent.as_ref().is_err_and(|fault| fault.kind == FaultKind::Precondition);
+        if is_refused && self.has_signal(task, subscription.as_ref(), &signal).await? {
+            return Ok(true);
+        }
+        sent
     }
 
     pub(super) async fn append_signal(

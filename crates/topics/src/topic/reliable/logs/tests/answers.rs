@@ -17,6 +17,14 @@ fn signal_of(name: &str, id: &str) -> Signal {
         .unwrap()
 }
 
+fn park_for(signal: &str, seen: u32) -> Park {
+    Park {
+        reason: format!("waiting for signal {signal:?}"),
+        wait: Some(StepWait { seen, outcomes: 0 }),
+        ..Park::default()
+    }
+}
+
 impl Broker {
     async fn answer(&self, name: &str, id: &str) -> SignalOutcome {
         self.queue.answer(Offset(0), None, &signal_of(name, id)).await.unwrap()
@@ -79,11 +87,7 @@ async fn a_resume_that_names_its_wait_answers_no_later_one() {
 #[tokio::test]
 async fn a_signal_that_names_its_wait_reaches_only_that_wait() {
     let broker = Broker::with_tasks(1).await;
-    let for_approval = |seen| Park {
-        reason: r#"waiting for signal "approval""#.into(),
-        wait: Some(StepWait { seen, outcomes: 0 }),
-        ..Park::default()
-    };
+    let for_approval = |seen| park_for("approval", seen);
     let send = async |name, wait| {
         let sent = broker.queue.signal_wait(Offset(0), None, signal_of(name, ""), wait);
         sent.await.map_err(|fault| fault.kind)
@@ -95,5 +99,39 @@ async fn a_signal_that_names_its_wait_reaches_only_that_wait() {
     broker.park_next(for_approval(1)).await;
     assert_eq!(send("approval", first).await, Err(FaultKind::Precondition));
     assert_eq!(broker.names(0, 0).await, ["approval"]);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_repeat_of_the_signal_that_has_ended_a_wait_succeeds() {
+    let broker = Broker::with_tasks(1).await;
+    let wait = broker.park_next(park_for("approval", 0)).await;
+    let send = async |id| {
+        let sent = broker.queue.signal_wait(Offset(0), None, signal_of("approval", id), wait);
+        sent.await.map_err(|fault| fault.kind)
+    };
+    assert_eq!(join_all([send("click"), send("click")]).await, [Ok(true), Ok(true)]);
+    broker.park_next(park_for("approval", 1)).await;
+    assert_eq!(send("click").await, Ok(true));
+    assert_eq!(send("another").await, Err(FaultKind::Precondition));
+    assert_eq!(broker.names(0, 0).await, ["approval"]);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn an_abandoned_question_takes_an_answer_only_if_its_task_waits_for_it_again() {
+    let broker = Broker::with_tasks(1).await;
+    let task = broker.pull().await;
+    let unsent = Step {
+        index: 1,
+        name: "refund/notify".into(),
+        tag: "step".into(),
+        is_failure: true,
+        ..Step::default()
+    };
+    assert_eq!(broker.settle(&task, vec![question(0, FIRST), record(unsent, "")]).await, ["ok"; 2]);
+    assert_eq!(broker.answer(FIRST, "").await, Dropped);
+    assert_eq!(broker.settle(&task, vec![park(park_for(FIRST, 2), "")]).await, ["ok"]);
+    assert_eq!(broker.answer(FIRST, "").await, Stored);
     broker.topics.stop_all().await;
 }
