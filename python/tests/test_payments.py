@@ -1,5 +1,6 @@
 """Deploys and crashes that would repeat a payment or change its amount, and the strict steps that guard against them."""
 
+import threading
 import unittest
 from contextlib import suppress
 from functools import partial
@@ -16,6 +17,7 @@ from test_holding import Crash, quiet_for, skipping
 
 OTHER_ARGUMENTS = "would call the strict step `pay` with other arguments than it has recorded"
 TAKEN_OVER = "would call the strict step `pay` with another function than it has recorded"
+LOOKALIKE = "would repeat the strict step `pay` with equal arguments .* add an id to its arguments"
 OTHER_FUNCTION = "would replay `quote` with another function, and no longer asks for the patch `cents`"
 
 
@@ -37,6 +39,16 @@ class Person:
 
     def greet(self, *arguments):
         return self.name
+
+    @step(strict=True)
+    def pay(self, euros):
+        return euros
+
+
+class Connection:
+    def __init__(self, name):
+        self.name = name
+        self.lock = threading.Lock()
 
 
 class Deploying(unittest.IsolatedAsyncioTestCase):
@@ -337,13 +349,14 @@ class CallsWithOneName(Deploying):
         self.assertIn("would confuse the calls of `pay`", await self.deploy(paying("b"), paying("a")))
         self.assertEqual(len(self.paid), 1)
 
-    async def test_strict_calls_that_a_replay_cannot_tell_apart_are_refused(self):
+    async def test_strict_calls_that_a_replay_cannot_tell_apart_are_held(self):
         strict = step(strict=True)
         calls = {
-            "argument": lambda person: (strict(note), person, 12),
-            "nested": lambda person: (strict(note), {"to": [person], "euros": 12}),
+            "argument": lambda person: (strict(note), Connection(person.name), 12),
+            "nested": lambda person: (strict(note), {"to": [Connection(person.name)], "euros": 12}),
             "receiver": lambda person: (strict(person.greet), 12),
-            "partial": lambda person: (partial(strict(note), person), 12),
+            "declared method": lambda person: (person.pay, 12),
+            "partial": lambda person: (partial(strict(note), Connection(person.name)), 12),
             "closure": lambda person: (strict(lambda: note(person)),),
         }
         for label, call in calls.items():
@@ -358,15 +371,51 @@ class CallsWithOneName(Deploying):
 
             for handler in (fulfil, fulfil_blocking):
                 ctx = TestContext()
-                with self.subTest(label), self.assertRaisesRegex(StepRefused, "pay#2.*pass an id as an argument"):
-                    await ctx.run(workflow("orders")(handler), replay=True)
-                self.assertNotIn("pay#2", [entry.name for entry in ctx.steps if entry.tag != "failed"])
+                with self.subTest(label), self.assertRaisesRegex(Held, LOOKALIKE):
+                    await ctx.run(workflow("orders")(handler))
+                self.assertNotIn("pay#2", [entry.name for entry in ctx.steps])
 
     async def test_a_changed_order_pays_nobody_twice(self):
-        self.assertIsNone(await self.deploy(self.strict(Person("a"), 12)))
-        with self.assertRaises(StepRefused):
-            await self.deploy(self.strict(Person("b"), 12), self.strict(Person("a"), 12))
+        self.assertIsNone(await self.deploy(self.strict(Connection("a"), 12)))
+        self.assertRegex(await self.deploy(self.strict(Connection("b"), 12), self.strict(Connection("a"), 12)), LOOKALIKE)
         self.assertEqual(self.paid, [12])
+
+    def closures(self, *amounts, name="pay"):
+        def paying(order, euros):
+            return lambda ctx: ctx.step(name, step(strict=True)(lambda euros: self.pay(order, euros)), euros)
+
+        return [paying(order, euros) for order, euros in enumerate(amounts)]
+
+    async def test_a_named_function_continues_a_lookalike_with_or_without_an_id(self):
+        for ids in ([(), (), ()], [("a",), ("b",), ("c",)]):
+            self.begin()
+            self.assertRegex(await self.deploy(*self.closures(20, 30, 20)), LOOKALIKE)
+            self.assertEqual(await self.deploy(self.strict("a", 21), self.strict("b", 30), other), OTHER_ARGUMENTS)
+            fixed = [self.strict(*order, euros) for order, euros in zip(ids, (20, 30, 20), strict=True)]
+            await self.deploy(*fixed, "go")
+            self.ctx.signal("go")
+            self.assertEqual(await self.deploy(*fixed[:2], self.strict("more", *ids[2], 20), "go"), OTHER_ARGUMENTS)
+            self.assertIsNone(await self.deploy(*fixed, "go"))
+            self.assertEqual(self.paid, [20, 30, 20])
+
+    async def test_an_acceptance_runs_one_lookalike(self):
+        calls = self.closures(20, 20, 20)
+        for paid in ([20], [20, 20]):
+            reason = await self.deploy(*calls)
+            entries = len(self.ctx.steps)
+            self.assertEqual((await self.deploy(*calls), len(self.ctx.steps), self.paid), (reason, entries, paid))
+            self.ctx.accept(reason)
+        self.assertIsNone(await self.deploy(*calls))
+        self.assertEqual(self.paid, [20, 20, 20])
+
+    async def test_another_closure_gets_one_warning_although_the_arguments_differ(self):
+        with self.assertNoLogs("danube_tasks"):
+            await self.deploy(*(self.strict(Person(name), euros, name="tip") for name, euros in ("a1", "b2")))
+        self.begin()
+        with self.assertLogs("danube_tasks") as logs:
+            self.assertIsNone(await self.deploy(*self.closures(20, 30, 40, name="tip")))
+        self.assertEqual(len(logs.output), 1)
+        self.assertIn('"tip" is repeated with another closure', logs.output[0])
 
     async def test_strict_calls_may_share_a_client_or_differ_in_data_or_name(self):
         strict = step(strict=True)
@@ -378,6 +427,7 @@ class CallsWithOneName(Deploying):
                 await ctx.step("equal", strict(client.greet), ctx, client, {"euros": [12.5]})
                 await ctx.step("data", strict(Person(name).greet), Person(name), name)
                 await ctx.step("attributes", strict(note), Person(name))
+                await ctx.step("equal data", strict(Person("same").greet), Person("same"), 12)
                 await ctx.step(f"name {name}", strict(Person(name).greet), 12)
             return "paid"
 

@@ -8,6 +8,7 @@ import { Held, Parked, TestContext } from "danube-tasks/testing";
 
 const runs = (call, recorded) => `would run \`${call}\`, but has not reached its recorded \`${recorded}\``;
 const OTHER_ARGUMENTS = "would call the strict step `pay` with other arguments than it has recorded";
+const LOOKALIKE = /^would repeat the strict step `pay` with equal arguments .* add an id to its arguments$/;
 const OTHER_FUNCTION = "would replay `quote` with another function, and no longer asks for the patch `cents`";
 
 const quote = (euros) => euros;
@@ -225,17 +226,50 @@ describe("calls with one name", { concurrency: true }, () => {
     "a receiver": (person) => [person.greet.bind(person), [12]],
     "a captured variable": (person) => [() => person.greet(), []],
   })) {
-    test(`strict calls that differ only in ${place} are refused`, async () => {
+    test(`strict calls that differ only in ${place} are held`, async () => {
       const order = new Order();
       const paying = (name) => (ctx) => {
         const [fn, args] = callOf(new Person(name));
         return ctx.step("pay", fn, { args, strict: true });
       };
       await order.deploy(paying("a"));
-      await assert.rejects(order.deploy(paying("b"), paying("a")), /pay#2.*pass an id in `args`/);
-      assert.ok(!order.task.steps.some(({ tag, name }) => name === "pay#2" && tag !== "failed"));
+      assert.match(await order.deploy(paying("b"), paying("a")), LOOKALIKE);
+      assert.ok(!order.task.steps.some(({ name }) => name === "pay#2"));
     });
   }
+
+  const closures = (order, amounts) =>
+    amounts.map((amount) => (ctx) => ctx.step("pay", (euros) => order.pay(euros), { args: [amount], strict: true }));
+
+  for (const ids of [
+    [[], [], []],
+    [["a"], ["b"], ["c"]],
+  ]) {
+    test(`a named function continues a lookalike ${ids[0].length ? "with" : "without"} an id`, async () => {
+      const order = new Order();
+      assert.match(await order.deploy(...closures(order, [20, 30, 20])), LOOKALIKE);
+      assert.equal(await order.deploy(order.strict("a", 21), order.strict("b", 30), other), OTHER_ARGUMENTS);
+      const fixed = [20, 30, 20].map((euros, at) => order.strict(...ids[at], euros));
+      await order.waitAfter(...fixed);
+      const extended = order.strict("more", ...ids[2], 20);
+      assert.equal(await order.deploy(fixed[0], fixed[1], extended, "go"), OTHER_ARGUMENTS);
+      assert.equal(await order.deploy(...fixed, "go"), undefined);
+      assert.deepEqual(order.paid, [20, 30, 20]);
+    });
+  }
+
+  test("an acceptance runs one lookalike", async () => {
+    const order = new Order();
+    const calls = closures(order, [20, 20, 20]);
+    for (const paid of [[20], [20, 20]]) {
+      const reason = await order.deploy(...calls);
+      const entries = order.task.steps.length;
+      assert.deepEqual([await order.deploy(...calls), order.task.steps.length, order.paid], [reason, entries, paid]);
+      order.task.accept(reason);
+    }
+    assert.equal(await order.deploy(...calls), undefined);
+    assert.deepEqual(order.paid, [20, 20, 20]);
+  });
 
   test("strict calls may share a client, or differ in data or name", async () => {
     const client = new Person("shared");

@@ -42,8 +42,7 @@ from ._steps.calls import NO_DEFAULT, Steps
 from ._steps.children import checked_endings, child_message
 from ._steps.continuing import CONTINUE
 from ._steps.fingerprint import hash_in, is_context
-from ._steps.function import call_step_function, fingerprint_for, policy_for, return_type
-from ._steps.lookalikes import inputs_of
+from ._steps.function import call_step_function, fingerprint_for, identity_for, policy_for, return_type
 from ._steps.lost_options import CalledStep, called_step
 from ._steps.policy import StepPolicy
 from ._steps.store import BrokerStore, StepStore
@@ -319,9 +318,9 @@ class Context(MessageFields, Generic[T]):
         fingerprint = fingerprint_for(fn, args, kwargs)
         if not hash_in(fingerprint) and not all(map(is_context, (*args, *kwargs.values()))):
             steps.note_opaque_arguments(name)
-        inputs = partial(inputs_of, fn, args, kwargs)
+        identify = partial(identity_for, fn, args, kwargs)
         value: R = await steps.step(
-            name, kind, call, fingerprint, policy, has_named_function=partial(has_name, fn), trial=trial, inputs=inputs
+            name, kind, call, fingerprint, policy, has_named_function=partial(has_name, fn), trial=trial, identify=identify
         )
         return value
 

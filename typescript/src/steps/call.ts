@@ -7,6 +7,9 @@ export class Abandoned extends Error {}
 
 export interface Call extends RacingCall {
   mark: number;
+  fingerprint: string;
+  /** Returns the fingerprint to use instead, once the step log has been read. */
+  chooseFingerprint?: ((call: Call) => string) | undefined;
   /** Frees the call's numbered name, such as `fetch#2`, for the next call with that name. */
   release?: () => void;
   /** This call's number among the durable calls of its delivery, in start order and counted from 1. */

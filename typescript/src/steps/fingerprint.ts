@@ -45,7 +45,10 @@ export function isContext(value: unknown): boolean {
  * `target`, the function or queue.
  */
 export function fingerprintOf(args: readonly unknown[], target = ""): string {
-  const texts = textsOf(args);
+  return fingerprintOfTexts(textsOf(args), target);
+}
+
+export function fingerprintOfTexts(texts: string[], target: string): string {
   return stored(hashOf(texts), target, texts);
 }
 
@@ -99,6 +102,12 @@ export function isAlike(a: string, b: string): boolean {
   return includes(partsIn(a), partsIn(b)) || includes(partsIn(b), partsIn(a));
 }
 
+export function hasGainedArguments(old: string, now: string): boolean {
+  const before = new Set(partsIn(old));
+  const after = new Set(partsIn(now));
+  return before.size < after.size && [...before].every((part) => after.has(part));
+}
+
 function targetIn(fingerprint: string): string {
   return /@(\w+)/.exec(fingerprint)?.[1] ?? "";
 }
@@ -128,7 +137,7 @@ function hashOfTarget(target: string): string {
   return hash;
 }
 
-export function sha256(text: string): string {
+export function sha256(text: string | Uint8Array): string {
   return process.getBuiltinModule("node:crypto").createHash("sha256").update(text).digest("hex");
 }
 
@@ -168,7 +177,7 @@ function canonical(value: unknown, depth: number): string {
   }
 }
 
-function canonicalObject(entries: [unknown, unknown][], textOf: (item: unknown) => string): string {
+export function canonicalObject(entries: [unknown, unknown][], textOf: (item: unknown) => string): string {
   const members = entries
     .filter(([, item]) => item !== undefined)
     .map(([key, item]) => ({ key: typeof key === "string" ? key : textOf(key), text: textOf(item) }))

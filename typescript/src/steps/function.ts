@@ -11,12 +11,13 @@ import { valueLenMax } from "../values/sizes.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
 import { fingerprintOf, hashIn, hasName, isContext, targetOf } from "./fingerprint.js";
-import { hiddenIn, Lookalikes, REFUSAL } from "./lookalikes.js";
+import { identityOf } from "./lookalikes.js";
 import { warningOfLostType } from "./lost-types.js";
 import { refusalIn, refusedTry } from "./refused-tries.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { fieldsOf } from "./replay.js";
 import { INTERRUPTED, START_VALUE } from "./strict.js";
+import { StrictCalls } from "./strict-calls.js";
 import type { CallTracker } from "./tracker.js";
 import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries.js";
 
@@ -39,7 +40,7 @@ export type StepOptions<R = unknown> = Optional<{
   /**
    * For a workflow's step that must not be repeated, such as a payment. It is recorded before each try, an interruption
    * uses one of its tries, and the task is held unless each replay reaches it with the same arguments. Calls with one
-   * name must differ in their `args`, and not only in an object or a captured variable.
+   * name must differ in their `args`, and not only in a client or a captured variable.
    */
   strict: boolean;
 }>;
@@ -68,11 +69,13 @@ export class StepFunctions {
   unrecorded: string | undefined;
   /** The steps whose functions are running. */
   readonly #running = new Set<Call>();
-  readonly #lookalikes = new Lookalikes();
+  readonly #strictCalls: StrictCalls;
   #isShuttingDown = false;
   #namesRecorded: Promise<void> | undefined;
 
-  constructor(private readonly calls: CallTracker) {}
+  constructor(private readonly calls: CallTracker) {
+    this.#strictCalls = new StrictCalls(calls);
+  }
 
   /** `identity` is the function that the fingerprint names, if `fn` only wraps it. */
   step<R>(
@@ -93,17 +96,20 @@ export class StepFunctions {
     if (typeof isStrict !== "boolean") throw new TypeError("`strict` is true or false");
     if (isStrict && !owner.workflow())
       throw new StepRefused(name, "Invalid", "a strict step needs a workflow; use workflow() instead of worker()");
-    // The notification of `ask` wraps its function, and is told from others by the question that precedes it.
-    const hidden = isStrict && identity === fn ? hiddenIn([fn, ...args]) : [];
-    return calls.named("step", name, fingerprintOf(args, targetOf(identity)), async (call) => {
+    const identify = () => identityOf(identity, args);
+    // The steps of `ask` wrap their functions, and are told from others by their question.
+    const strict = isStrict && identity === fn ? identify() : undefined;
+    const choose = (call: Call) => this.#strictCalls.fingerprintOf(name, call, strict, identify);
+    const work = async (call: Call): Promise<R> => {
       if (call.name !== name && !hashIn(call.fingerprint) && !args.every(isContext)) this.#warnOfOpaqueArguments(name);
       if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(identity) });
       const found = log.find("step", call.name);
-      const isAmbiguous = isStrict && this.#lookalikes.add(name, call, hidden);
-      if (isAmbiguous && !found) throw new StepRefused(call.name, "Invalid", REFUSAL);
+      const marking = strict && this.#strictCalls.check(name, call, strict);
+      if (marking) await marking;
+      const afterTry = () => strict && this.#strictCalls.warnOfChangedArguments(name, strict, identify());
       const { entry, cause, result }: Omit<Ending, "entry"> & { entry: Stored } = found
         ? { entry: found }
-        : await this.#tryUntilEnd(call, () => fn(...args), policy, isStrict);
+        : await this.#tryUntilEnd(call, () => fn(...args), policy, isStrict, afterTry);
       if (!found && !entry.is_failure && !options.resultType) this.#warnOfLostType(name, fn, result);
       await calls.takeTurn(call, log.endOf("step", call.name));
       if (!entry.is_failure) return calls.typed("step", call.name, entry.value, options.resultType);
@@ -112,7 +118,8 @@ export class StepFunctions {
       const details = { traceback: typeof traceback === "string" ? traceback : "", tries: Number(tries) || 1 };
       const failed = new StepFailed(call.name, String(type), String(message), cause, details);
       throw calls.noteFailure(failed, "step", call.name);
-    });
+    };
+    return calls.named("step", name, fingerprintOf(args, targetOf(identity)), work, choose);
   }
 
   /**
@@ -170,7 +177,13 @@ export class StepFunctions {
     );
   }
 
-  async #tryUntilEnd(call: Call, fn: () => unknown, policy: TryPolicy | undefined, isStrict: boolean): Promise<Ending> {
+  async #tryUntilEnd(
+    call: Call,
+    fn: () => unknown,
+    policy: TryPolicy | undefined,
+    isStrict: boolean,
+    afterTry: () => void,
+  ): Promise<Ending> {
     const { run } = this.calls;
     // The log carries the rule, so it also applies to code that has lost the option.
     const recordsStart = isStrict || (run.log.path.hasStart(call) && !!run.owner.workflow());
@@ -199,6 +212,7 @@ export class StepFunctions {
       this.#running.add(call);
       const ending = await this.#try(call, fn, policy, number).finally(() => this.#running.delete(call));
       ending.entry.ran_ms = Math.round(performance.now() - began);
+      afterTry();
       const recorded = await this.#record(call, ending);
       if (recorded.entry.tag === "step") return recorded;
     }

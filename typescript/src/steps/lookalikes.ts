@@ -1,32 +1,64 @@
-// Detects strict steps that have the same name and fingerprint, but are different calls. It does no I/O.
+// Detects *lookalikes*: strict steps that have the same name and fingerprint, but are different calls. It does no I/O.
 //
-// A fingerprint leaves out what a function has bound or captured, and the private fields of an instance. If two calls
+// A fingerprint leaves out what a function has bound or captured, opaque objects, and private fields. If two calls
 // differ only in those, a replay in another order would give one the result of the other, and run that one again.
 
-import { isContext, isRecord } from "./fingerprint.js";
-import type { PathCall } from "./path.js";
+import { exactFingerprintOf } from "./exact.js";
+import { hasOtherTarget, isContext, isRecord, targetOf } from "./fingerprint.js";
 
-export const REFUSAL =
-  "it is strict, and differs from an earlier call of this name only in an object or a captured variable, which a " +
-  "replay cannot compare; pass an id in `args`, or put one in the name";
+/** The exact fingerprint of a call, and what that leaves out. */
+export interface Identity {
+  fingerprint: string;
+  hidden: unknown[];
+}
+
+/** How a strict call compares with the earlier ones of its name. */
+export interface Likeness {
+  /** The numbered name of the latest of them, or an empty string. */
+  previous: string;
+  /** Whether that call has the same target but other hidden inputs, so that equal arguments would make a lookalike. */
+  hasOtherInputs: boolean;
+  isLookalike: boolean;
+}
+
+interface Seen extends Identity {
+  numbered: string;
+}
 
 export class Lookalikes {
-  readonly #first = new Map<string, { numbered: string; hidden: unknown[] }>();
+  readonly #first = new Map<string, Seen>();
+  readonly #latest = new Map<string, Seen>();
   readonly #ambiguous = new Set<string>();
 
-  /** Notes a strict call, and returns whether a replay could confuse it with an earlier one. */
-  add(name: string, call: PathCall, hidden: unknown[]): boolean {
-    const key = `${call.fingerprint} ${name}`;
-    const first = this.#first.get(key) ?? { numbered: call.name, hidden };
+  /** Notes a strict call. */
+  add(name: string, numbered: string, identity: Identity): Likeness {
+    const key = `${identity.fingerprint} ${name}`;
+    const call = { ...identity, numbered };
+    const first = this.#first.get(key) ?? call;
     this.#first.set(key, first);
-    const isSame = first.hidden.length === hidden.length && first.hidden.every((value, at) => value === hidden[at]);
-    if (first.numbered !== call.name && !isSame) this.#ambiguous.add(key);
-    return this.#ambiguous.has(key);
+    if (differ(first, call)) this.#ambiguous.add(key);
+    const latest = this.#latest.get(name);
+    this.#latest.set(name, call);
+    return {
+      previous: latest?.numbered ?? "",
+      hasOtherInputs: !!latest && !hasOtherTarget(latest.fingerprint, call.fingerprint) && differ(latest, call),
+      isLookalike: this.#ambiguous.has(key),
+    };
   }
 }
 
+export function identityOf(fn: (...args: never[]) => unknown, args: readonly unknown[]): Identity {
+  const { fingerprint, opaque } = exactFingerprintOf(args, targetOf(fn));
+  return { fingerprint, hidden: hiddenIn([fn, ...opaque]) };
+}
+
+function differ(a: Seen, b: Seen): boolean {
+  const isSame = a.hidden.length === b.hidden.length && a.hidden.every((value, at) => value === b.hidden[at]);
+  return a.numbered !== b.numbered && !isSame;
+}
+
 /** Returns the functions, symbols and instances in these values, whose fingerprint may not show all of their state. */
-export function hiddenIn(values: readonly unknown[]): unknown[] {
+function hiddenIn(values: readonly unknown[]): unknown[] {
   const hidden: unknown[] = [];
   // Iterating a set also visits the members that are added meanwhile.
   const found = new Set(values);

@@ -92,7 +92,7 @@ export class CallTracker {
   }
 
   /** Makes a durable call. Repeated uses of its name are numbered: `fetch`, `fetch#2`, and so on. */
-  named<T>(tag: Tag, name: string, fingerprint: string, work: Work<T>): Promise<T> {
+  named<T>(tag: Tag, name: string, fingerprint: string, work: Work<T>, choose?: Call["chooseFingerprint"]): Promise<T> {
     checkName(name);
     this.checkOutsideStep(name);
     if (currentContestant(this)?.hasLost) return never();
@@ -101,6 +101,7 @@ export class CallTracker {
     if (previous && this.open.has(previous)) this.#replace(previous, name);
     const call = this.#begin(tag, this.names.next(tag, name), fingerprint);
     call.label = `${tag} ${call.name}`;
+    call.chooseFingerprint = choose;
     call.release = () => this.names.takeBack(tag, name, call.name);
     this.#byName.set(key, call);
     return this.#perform(call, work);
@@ -267,6 +268,7 @@ export class CallTracker {
       const value = await this.run.call(call.name, async () => {
         const mayHaveLost = call.branch && this.run.owner.hasLog;
         if (mayHaveLost) await this.#enterRaces(call);
+        if (call.chooseFingerprint) call.fingerprint = call.chooseFingerprint(call);
         path.ask(call);
         if (path.hasEntries(call)) this.#lastRecorded = Math.max(this.#lastRecorded, call.sequence);
         if (mayHaveLost) await blockLoser(this.run, call, wasCancelled);

@@ -31,7 +31,7 @@ from .gate import Gate
 from .graph_nodes import GraphNodes
 from .late import LateBranches
 from .log import StepLog, check_size
-from .lookalikes import REFUSAL, Lookalikes
+from .lookalikes import Identity
 from .origins import Origin, Origins
 from .output_buffer import encode_chunk
 from .path import WITH_ACK, Call, has_written_name
@@ -42,6 +42,7 @@ from .refused_tries import refusal_in
 from .replay import Need, SignalKey
 from .store import StepStore
 from .strict import INTERRUPTED, INTERRUPTED_MESSAGE, START_VALUE
+from .strict_calls import StrictCalls, warn_of_changed_arguments
 from .tries import Tries
 from .values import Trial
 from .waits import Waits, misfit_of, timeout_of
@@ -88,7 +89,7 @@ class Steps:
         self.schemas = ChildSchemas(store)
         self._unwaits: list[Any] = []
         self._origins = Origins()
-        self._lookalikes = Lookalikes()
+        self._strict_calls = StrictCalls(self.log, self.is_dry_run)
         self._races = Races(task, self.log, self._branches, self._gate, self._origins, store)
         self._patches: dict[str, bool] = {}
         self._with_ack: dict[str, list[Any]] = {}
@@ -179,27 +180,33 @@ class Steps:
         mark: int | None = None,
         has_named_function: Callable[[], bool] = bool,
         trial: Trial | None = None,
-        inputs: Callable[[], list[Any]] = list,
+        identify: Callable[[], Identity] | None = None,
     ) -> Any:
         """Runs a step, or returns its recorded value.
 
         Without a `policy`, an error that is not permanent is raised without being recorded. With `may_insert`, the step runs even
-        if it diverges from the step log. `has_named_function` is called only if the step differs from its entry, and `inputs`
-        only if it is strict.
+        if it diverges from the step log. `has_named_function` is called only if the step differs from its entry, and `identify`
+        only if it is strict or was recorded as such.
         """
         cause = None
         is_strict = policy is not None and policy.is_strict
         if is_strict and not self.is_workflow:
             raise StepRefused(name, "Invalid", "a strict step needs a workflow; use @workflow instead of @worker")
+        identity = identify() if identify and is_strict else None
+        choose = partial(self._strict_calls.fingerprint_of, name, fingerprint, identity, identify) if identify else None
         async with self._open("step", name):
-            call = await self._ask("step", name, fingerprint, mark)
-            if is_strict and not call.is_repeat:
-                self._refuse_lookalike(name, call, inputs())
+            call = await self._ask("step", name, fingerprint, mark, choose)
+            if identity and not call.is_repeat:
+                await self._strict_calls.check(name, call, identity)
             if not (call.is_new or call.is_repeat):
                 with self._lock:
                     self.path.compare(call, is_strict, has_named_function)
             while not (entry := self._replay.find("step", call.name)):
-                cause = await self._try(call, function, policy, may_insert)
+                try:
+                    cause = await self._try(call, function, policy, may_insert)
+                finally:
+                    if identify and identity:
+                        warn_of_changed_arguments(name, identity, identify())
             await self._races.take_turn(call, self._replay.end_of("step", call.name))
             if entry.is_failure:
                 await self._branches.await_siblings()
@@ -614,12 +621,6 @@ class Steps:
             names = {*(entry.name for entry in armed), *self._store.deferred_names()} - ahead
         return sorted(numbered for numbered in names if is_use_of(name, numbered))
 
-    def _refuse_lookalike(self, name: str, call: Call, inputs: list[Any]) -> None:
-        with self._lock:
-            is_ambiguous = self._lookalikes.add(name, call.name, call.stored_fingerprint, inputs)
-        if is_ambiguous and not self._has_result(call):
-            raise StepRefused(call.name, "Invalid", REFUSAL)
-
     def _warn_of_other_items(self, call: Call) -> None:
         recorded = hash_in(self._replay.find("spawn", call.name).fingerprint)
         if self.is_workflow and recorded and recorded != call.fingerprint and not self._store.dry_run:
@@ -645,7 +646,10 @@ class Steps:
             with self._branches.holding_turns():
                 await self.log.load()
 
-    async def _ask(self, kind: str, name: str, fingerprint: str = "", mark: int | None = None) -> Call:
+    async def _ask(
+        self, kind: str, name: str, fingerprint: str = "", mark: int | None = None, choose: Callable[[str], str] | None = None
+    ) -> Call:
+        """Begins a call. `choose` gets its numbered name, and returns the fingerprint to use instead."""
         await self._load()
         with self._lock:
             numbered, is_repeat = self.nodes.name(kind, name, fingerprint, self._replay.number)
@@ -655,7 +659,7 @@ class Steps:
         if racing := self._races.current:
             await self._races.enter(racing, kind, numbered, partial(self._replay.take_back, kind, name, numbered))
         with self._lock:
-            call = self.path.ask(kind, numbered, fingerprint, mark)
+            call = self.path.ask(kind, numbered, choose(numbered) if choose else fingerprint, mark)
         if racing:
             await self._races.block_if_cancelled(racing, call)
         return call

@@ -49,18 +49,24 @@ def fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any] | None = N
     """
     if not (arguments or named):
         return _without_arguments(target)
-    for encoded in (_encoded, _encoded_attributes):
+    for encoded in (text_of, _encoded_attributes):
         texts = [text for argument in arguments if (text := encoded(argument))]
         by_name = {name: text for name in sorted(named) if (text := encoded(named[name]))} if named else {}
         if texts or by_name:
-            whole = _hashed([*texts, *(f"{name}={text}" for name, text in by_name.items())])
-            return _stored(whole, target, [*texts, *by_name.values()])
+            return fingerprint_of_texts(texts, by_name, target)
     return _without_arguments(target)
+
+
+def fingerprint_of_texts(texts: list[str], by_name: dict[str, str], target: str) -> str:
+    if not (texts or by_name):
+        return _without_arguments(target)
+    whole = _hashed([*texts, *(f"{name}={text}" for name, text in by_name.items())])
+    return _stored(whole, target, [*texts, *by_name.values()])
 
 
 def fingerprint_of_items(items: Iterable[Any], topic: str) -> str:
     """Returns a fan-out's fingerprint. For several items, a dot and an order-independent hash follow the main hash."""
-    texts = [text for item in items if (text := _encoded(item))]
+    texts = [text for item in items if (text := text_of(item))]
     if len(texts) > 1:
         return _stored(f"{_hashed(texts)}.{_hashed(sorted(texts))}", topic, texts)
     return _stored(_hashed(texts), topic, texts) if texts else _without_arguments(topic)
@@ -129,6 +135,10 @@ def is_alike(one: str, other: str) -> bool:
     return bool(first and second) and (first <= second or second <= first)
 
 
+def has_gained_arguments(old: str, new: str) -> bool:
+    return set(_parts_in(old)) < set(_parts_in(new))
+
+
 @lru_cache(maxsize=1024)
 def _parts_in(fingerprint: str) -> tuple[str, ...]:
     digits = fingerprint.partition("@")[2].partition(":")[2]
@@ -150,7 +160,7 @@ def _hashed(texts: list[str]) -> str:
     return hashlib.sha256(f"[{','.join(texts)}]".encode(errors="surrogatepass")).hexdigest()[:_DIGITS]
 
 
-def _encoded(argument: Any) -> str | None:
+def text_of(argument: Any) -> str | None:
     if type(argument) is str:
         return _write(argument)
     # Errors are ignored, because another thread may be changing the argument.
@@ -168,8 +178,8 @@ def _encoded_attributes(argument: Any) -> str | None:
     if is_context(argument):
         return None
     with suppress(Exception):
-        if public := {name: value for name, value in _attributes(argument).items() if not name.startswith("_")}:
-            return _encoded(public)
+        if public := {name: value for name, value in attributes_of(argument).items() if not name.startswith("_")}:
+            return text_of(public)
     return None
 
 
@@ -226,7 +236,7 @@ def simplified(value: Any) -> Any:
         return value.SerializeToString(deterministic=True)
     if hasattr(kind, "unicode_string") and kind.__module__.startswith("pydantic"):
         return value.unicode_string()
-    attributes = _attributes(value)
+    attributes = attributes_of(value)
     # A row of SQLAlchemy or Django counts by its primary key, since a step may change the rest.
     if (state := attributes.get("_sa_instance_state")) and state.identity:
         return state.identity
@@ -239,7 +249,7 @@ def simplified(value: Any) -> Any:
     return None
 
 
-def _attributes(value: Any) -> dict[str, Any]:
+def attributes_of(value: Any) -> dict[str, Any]:
     """Returns what an object stores in its dictionary and its slots."""
     found: dict[str, Any] = {}
     for base in type(value).__mro__:

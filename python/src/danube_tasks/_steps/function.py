@@ -15,7 +15,9 @@ from weakref import WeakKeyDictionary, finalize
 from .._transport.io import Promise, block, is_blocking, log, unblocked
 from .._values.annotations import return_annotation_of
 from .._values.hints import resolve
+from .exact import exact_fingerprint_of
 from .fingerprint import fingerprint_of
+from .lookalikes import Identity, captured_by, inputs_of
 from .policy import StepPolicy
 from .targets import target_of
 
@@ -53,13 +55,39 @@ def fingerprint_for(function: Callable[..., Any], arguments: tuple[Any, ...], na
 
     A closure's variables may change, so they are left out.
     """
+    return fingerprint_of(*_unwrapped(function, arguments, named))
+
+
+def identity_for(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Identity:
+    """Returns what tells a strict call from others. Its fingerprint covers the same arguments as that of `fingerprint_for`."""
+    exact = exact_fingerprint_of(*_unwrapped(function, arguments, named))
+    return Identity(exact.fingerprint, inputs_of([*_bound_by(function), *exact.opaque]))
+
+
+def _unwrapped(
+    function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]
+) -> tuple[tuple[Any, ...], dict[str, Any], str]:
+    """Returns all positional arguments of a call, all named ones, and its target."""
     if isinstance(function, partial):
-        return fingerprint_for(function.func, (*function.args, *arguments), {**function.keywords, **named})
+        return _unwrapped(function.func, (*function.args, *arguments), {**function.keywords, **named})
     if declared := _declared(function):
-        return fingerprint_for(declared.function, arguments, named)
+        return _unwrapped(declared.function, arguments, named)
     if inspect.isfunction(function) and function.__defaults__ and function.__name__ == "<lambda>":
         arguments = (*arguments, *function.__defaults__)
-    return fingerprint_of(arguments, named, target_of(function))
+    return arguments, named, target_of(function)
+
+
+def _bound_by(function: Callable[..., Any]) -> list[Any]:
+    """Returns the parts of a function that `_unwrapped` does not count as arguments."""
+    if isinstance(function, partial):
+        return _bound_by(function.func)
+    if inspect.ismethod(function):
+        return [function.__self__, *_bound_by(function.__func__)]
+    if declared := _declared(function):
+        return _bound_by(declared.function)
+    if inspect.isfunction(function) and function.__name__ == "<lambda>":
+        return [function.__code__, function.__kwdefaults__, *captured_by(function)]
+    return [function]
 
 
 async def call_within(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any:

@@ -1,0 +1,126 @@
+// A strict step compares all data in its arguments, and nothing else.
+
+import assert from "node:assert/strict";
+import { Socket } from "node:net";
+import { describe, test } from "node:test";
+import { workflow } from "danube-tasks";
+import { Held, Parked, TestContext } from "danube-tasks/testing";
+import { exactFingerprintOf } from "./node_modules/danube-tasks/dist/steps/exact.js";
+import { connect, localBroker } from "./support.js";
+
+// The Python package has the same values and fingerprint in its test.
+const SHARED = [
+  20,
+  -0,
+  19.99,
+  { "\uffff": [1e21, 1e-5, 1.5e-7, null, true], "😀": new Set([2, 10]), é: Buffer.from("ab") },
+];
+const SHARED_FINGERPRINT = "620aa2e3ee844b82@9350872d:49e165d0bca10798bd7baacdc2cfc7";
+
+class Money {
+  constructor(amount) {
+    this._amount = amount;
+  }
+}
+
+class Gateway {
+  requests = 0;
+  send = () => this.requests++;
+}
+
+const exact = (...args) => exactFingerprintOf(args, "pay").fingerprint;
+const note = () => null;
+
+/** Runs a workflow that makes one step, waits, and makes another. Returns the reason if it is held. */
+async function deploy(task, fn, options) {
+  const fulfil = workflow("orders", async (ctx) => {
+    await ctx.step("pay", fn, options);
+    await ctx.wait("go");
+    await ctx.step("ship", note);
+  });
+  try {
+    await task.run(fulfil);
+  } catch (error) {
+    if (!(error instanceof Parked)) throw error;
+    return error instanceof Held ? error.reason : "waiting";
+  }
+  return "done";
+}
+
+async function waitingAfter(fn, options) {
+  const task = new TestContext();
+  assert.equal(await deploy(task, fn, options), "waiting");
+  task.sendSignal("go");
+  return task;
+}
+
+describe("exact fingerprints", { concurrency: true }, () => {
+  test("both packages agree", () => assert.equal(exact(...SHARED, new Money(100)), SHARED_FINGERPRINT));
+
+  test("an opaque object is left out whole", () => {
+    const cycle = new Money(null);
+    cycle._amount = [cycle, cycle];
+    for (const value of [new Gateway(), new Money({ in: [new Gateway()] }), cycle, new Socket(), Promise.resolve()]) {
+      assert.equal(exact(value, 12), exact(12));
+      assert.equal(exact({ euros: 12, value }), exact({ euros: 12, value: null }));
+    }
+  });
+
+  test("an instance with private fields counts by its public ones, and may be a lookalike", () => {
+    class Account {
+      #owner = "ann";
+      currency = "EUR";
+      owner() {
+        return this.#owner;
+      }
+    }
+    const account = new Account();
+    assert.deepEqual(exactFingerprintOf([account], "pay"), {
+      fingerprint: exact({ currency: "EUR" }),
+      opaque: [account],
+    });
+  });
+
+  for (const strict of [true, false]) {
+    test(`changed data holds a step that ${strict ? "keeps" : "loses"} the option`, async () => {
+      const task = await waitingAfter(note, { args: ["ann", new Money(100)], strict: true });
+      assert.match(await deploy(task, note, { args: ["ann", new Money(900)], strict }), /with other arguments/);
+      assert.equal(await deploy(task, note, { args: ["ann", new Money(100)], strict }), "done");
+    });
+
+    test(`a step may ${strict ? "lose" : "gain"} the option`, async () => {
+      const args = [new Gateway(), Buffer.from("ab"), 1e21];
+      const task = await waitingAfter(note, { args, strict });
+      assert.equal(await deploy(task, note, { args, strict: !strict }), "done");
+    });
+  }
+
+  test("the state of a client holds nothing", async () => {
+    const gateway = new Gateway();
+    const charge = (client) => client.send();
+    const options = { args: [gateway, 12], strict: true };
+    assert.equal(await deploy(await waitingAfter(charge, options), charge, options), "done");
+    assert.equal(gateway.requests, 1);
+  });
+});
+
+test("a step that changes its arguments, or has another closure, gets one warning", async (t) => {
+  const broker = await localBroker();
+  t.after(() => broker.close());
+  const warnings = [];
+  const client = connect(t, broker, { logger: { ...console, warn: (text) => warnings.push(text) } });
+  const count = (counter) => counter._amount++;
+  const fulfil = workflow("orders", async (ctx) => {
+    for (const euros of [20, 30, 40]) {
+      await ctx.step("data", note, { args: [new Money(12)], strict: true });
+      await ctx.step("count", count, { args: [new Money(euros)], strict: true });
+      await ctx.step("tip", (amount) => amount, { args: [euros], strict: true });
+    }
+  });
+  const working = await client.working(fulfil);
+  await client.result(await client.submit(fulfil));
+  await working.close();
+  assert.equal(warnings.length, 2);
+  assert.match(warnings[0], /"count" has changed its own arguments/);
+  assert.match(warnings[1], /"tip" is repeated with another closure/);
+});
