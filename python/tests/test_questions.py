@@ -44,6 +44,28 @@ class Asking(unittest.IsolatedAsyncioTestCase):
 
 
 class Answers(Asking):
+    async def test_equal_questions_with_another_notify_get_one_warning(self):
+        def asking(text, people):
+            async def handler(ctx):
+                for person in people:
+                    ctx.answer_question("payout", True)
+                    await ctx.ask("payout", text.format(person), notify=mailing(person))
+
+            return handler
+
+        def mailing(person):
+            return lambda signal: self.notified.append(person)
+
+        for text, people in (("Pay {}?", ["Ann", "Bob"]), ("Pay?", ["Ann", "Ann"])):
+            self.ctx = TestContext()
+            with self.assertNoLogs("danube_tasks"):
+                await self.run_handler(asking(text, people))
+        self.ctx = TestContext()
+        with self.assertLogs("danube_tasks") as logs:
+            await self.run_handler(asking("Pay?", ["Ann", "Bob", "Cy"]))
+        self.assertEqual(len(logs.output), 1)
+        self.assertIn('"payout" is repeated with the same text but another `notify`', logs.output[0])
+
     async def test_only_yes_approves_and_an_unclear_answer_warns(self):
         answers = [True, "yes", "TRUE", False, "No", "false", 1, "ok", None, [True]]
         for answer in answers:

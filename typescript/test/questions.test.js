@@ -111,6 +111,27 @@ describe("answers", () => {
     assert.deepEqual([refunds.paid, refunds.task.elapsed], [[20], 7_200]);
   });
 
+  test("equal questions with another notify get one warning", async (t) => {
+    const broker = await localBroker();
+    t.after(() => broker.close());
+    const warnings = [];
+    const client = connect(t, broker, { logger: { ...console, warn: (text) => warnings.push(text) } });
+    const approve = (id, signal) => client.signal(id, signal, true);
+    const payouts = workflow("payouts", async (ctx) => {
+      const shared = (signal) => approve(ctx.id, signal);
+      for (const person of ["Ann", "Bob", "Cy"]) {
+        await ctx.ask("named", `Pay ${person}?`, { notify: (signal) => approve(ctx.id, signal) });
+        await ctx.ask("shared", "Pay?", { notify: shared });
+        await ctx.ask("payout", "Pay?", { notify: (signal) => approve(ctx.id, signal) });
+      }
+    });
+    const working = await client.working(payouts);
+    await client.result(await client.submit(payouts));
+    await working.close();
+    assert.equal(warnings.length, 1);
+    assert.match(warnings[0], /"payout" is repeated with the same text but another `notify`/);
+  });
+
   test("a client lists a question, and warns of a dropped answer", async (t) => {
     const broker = await localBroker();
     t.after(() => broker.close());

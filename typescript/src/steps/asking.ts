@@ -40,6 +40,7 @@ export async function ask(
   if (!owner.workflow())
     throw new StepRefused(name, "Invalid", "`ask` needs a workflow; use workflow() instead of worker()");
   const { notify, notifyOptions = {}, timeout, default: fallback } = options;
+  if (notify) steps.repeatedQuestions.add(host, name, text, notify);
 
   const make = () => ({ signal: SIGNAL_PREFIX + randomHex(16), question: text });
   const value = await durable(() => steps.functions.step(name, make, { args: [text] }, QUESTION_FUNCTION));

@@ -16,6 +16,7 @@ import { StepFunctions } from "./function.js";
 import { RECORD_LEN_MAX } from "./output-buffer.js";
 import { skipReason } from "./path.js";
 import { Races } from "./race.js";
+import { RepeatedQuestions } from "./repeated-questions.js";
 import { fieldsOf } from "./replay.js";
 import { CallTracker, checkName } from "./tracker.js";
 import { Waits } from "./waits.js";
@@ -32,6 +33,7 @@ export class Steps {
   readonly children: Children;
   readonly races: Races;
   readonly continuation: Continuation;
+  readonly repeatedQuestions = new RepeatedQuestions();
   /** The results of `ctx.patched` that this delivery records in the step log. */
   readonly #patches = new Map<string, Promise<boolean>>();
   #hasFinished = false;

@@ -34,6 +34,8 @@ class Asking:
             _check_notify(notify)
         if not self._steps.is_workflow:
             raise StepRefused(self._name, "Invalid", "`ask` needs a workflow; use @workflow instead of @worker")
+        if notify is not None and not self._steps.is_dry_run:
+            self._steps.repeated_questions.add(self._name, text, notify)
         signal = await self._record(text)
         if notify is not None:
             await self._notify(notify, signal)

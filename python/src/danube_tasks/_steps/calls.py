@@ -39,6 +39,7 @@ from .policy import StepPolicy
 from .questions import is_answer
 from .race import Races
 from .refused_tries import refusal_in
+from .repeated_questions import RepeatedQuestions
 from .replay import Need, SignalKey
 from .store import StepStore
 from .strict import INTERRUPTED, INTERRUPTED_MESSAGE, START_VALUE
@@ -86,6 +87,7 @@ class Steps:
         self._waits = Waits(task, self.log, self._branches, store, self.is_workflow)
         self.error_holds = ErrorHolds(attempt, self.log, self._branches, store, is_successor)
         self.continuing = Continuing(self._replay, is_named)
+        self.repeated_questions = RepeatedQuestions()
         self.schemas = ChildSchemas(store)
         self._unwaits: list[Any] = []
         self._origins = Origins()
