@@ -48,14 +48,28 @@ class Sessions(AgentCase):
         self.ctx.signal(COMPUTED, True)
         chat = self.chat(approval_timeout="3d")
         self.ctx.run_sync(chat)
-        with self.assertLogs("danube_tasks", "WARNING"):
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
             self.assertEqual(self.ctx.successor.run_sync(chat), f"go {DENIED}")
+        self.assertIn(f'ignores the signal "{COMPUTED}"', logs.output[0])
         self.assertEqual(self.paid, [20])
 
-    def test_a_named_task_does_not_take_the_computed_name(self):
+    def test_a_successor_warns_of_the_computed_name_while_it_can_still_be_answered(self):
+        self.ctx.signal(COMPUTED, True)
+        chat = self.chat(approval_timeout="3d")
+        self.ctx.run_sync(chat)
+        successor = self.ctx.successor
+        successor.signal(COMPUTED, True, after="1d")
+        successor.answer_question(f"{COMPUTED}/question", True, after="2d")
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            successor.run_sync(chat)
+        (asked,) = successor.output[f"{COMPUTED}/ask@1"]
+        self.assertRegex(logs.output[0], f'ignores the signal "{COMPUTED}".*answer with "{asked["signal"]}"')
+        self.assertEqual(self.paid, [20, 9000])
+
+    def test_a_named_task_takes_the_computed_name(self):
         self.ctx = TestContext(20, task_name="chat", signals={COMPUTED: True})
         self.ctx.run_sync(self.chat(approval_timeout="3d"))
-        self.assertEqual(self.paid, [])
+        self.assertEqual(self.paid, [20])
 
     def test_a_session_that_waits_under_the_computed_name_gets_its_answer(self):
         self.ctx = TestContext(20, task_name="chat")
@@ -84,9 +98,22 @@ class Sessions(AgentCase):
             self.ctx.signal(self.tokens[0], {"approvals": {"call_0": True}})
         self.ctx.run_sync(chat)
         self.ctx = self.ctx.successor
-        self.park(chat)
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            self.park(chat)
+        self.assertIn(f'ignores the signal "{self.tokens[0]}"', logs.output[0])
         self.assertEqual(self.paid, [20])
         self.ctx.signal(self.tokens[1], {"approvals": {"call_0": True}})
         with self.assertLogs("danube_tasks", "WARNING"):
             self.ctx.run_sync(chat, replay=True)
         self.assertEqual(self.paid, [20, 9000])
+
+    def test_a_named_task_has_the_token_of_any_other(self):
+        async def notify(run, requests, token):
+            self.tokens.append(token)
+
+        chat = self.chat(HandleDeferredToolCalls(notify))
+        self.park(chat)
+        self.ctx = TestContext(20, task_name="chat", idempotency_key="other")
+        self.ctx.signal(self.tokens[0], {"approvals": {"call_0": True}})
+        self.ctx.run_sync(chat)
+        self.assertEqual(self.paid, [20])

@@ -288,6 +288,9 @@ class Replay:
     def signal(self, key: SignalKey) -> Any:
         return self._signals[key.name][key.number - 1]
 
+    def has_signal(self, name: str) -> bool:
+        return name in self._signals
+
     def corrections_of(self, key: SignalKey) -> list[Any]:
         """Returns the later signals of the same name that no wait has skipped."""
         later = enumerate(self._signals[key.name][key.number :], key.number + 1)

@@ -189,20 +189,31 @@ class AgentSteps:
             return self._steps.nodes.name("agent", name, "", take_free).name
 
     @property
-    def is_in_session(self) -> bool:
-        """Whether the task has a name or a predecessor, so that it may have signals that were meant for another task."""
-        return self.task.task_name is not None or FIRST_TASK_ATTRIBUTE in self.task.attributes
+    def is_successor(self) -> bool:
+        """Whether the task has a predecessor, so that it may have inherited signals that were meant for that task."""
+        return FIRST_TASK_ATTRIBUTE in self.task.attributes
+
+    def warn_if_ignored(self, computed: str, signal: str, wait: str) -> None:
+        """Warns if the task has a signal with the `computed` name, while the unfinished `wait` takes only `signal`."""
+        with self._steps.log.lock:
+            replay = self._steps.log.replay
+            is_ignored = computed != signal and replay.has_signal(computed) and not replay.find("wait", wait)
+        if is_ignored and not self._steps.is_dry_run:
+            text = 'task %s ignores the signal "%s", which may have been meant for its predecessor; answer with "%s"'
+            log.warning(text, self.task.id, computed, signal)
 
     def has_entries(self, step: str) -> bool:
         return any(self._steps.log.replay.find(tag, step) for tag in ("step", "try", "again"))
 
     def take_token(self, run_id: str | None, event: str) -> str:
-        """Returns the name of the signal for an external event. In a session, it differs from that of any other task."""
+        """Returns the name of the signal for an external event. In a successor, it differs from that of any other task."""
         shared = self.name(run_id, event)
-        # Release 0.3.0 has handed out the shared name in sessions too.
-        if not self.is_in_session or self.has_entries(f"{shared}/ask"):
+        # Release 0.3.0 has handed out the shared name in successors too.
+        if not self.is_successor or self.has_entries(f"{shared}/ask"):
             return self.take(shared)
-        return self.take(self.name(run_id, event, self._id_suffix))
+        token = self.take(self.name(run_id, event, self._id_suffix))
+        self.warn_if_ignored(shared, token, wait=token)
+        return token
 
     async def step(
         self,

@@ -53,8 +53,10 @@ class ToolQuestion:
         wait = ""
         if self._signal != self._name:
             wait = f"{self._question}/{self._signal}"
-            # Programs may compute the name that 0.3.0 has documented. In a session, it may be a spare answer of an earlier task.
-            if not self._agent_steps.is_in_session:
+            # Programs may compute the name that 0.3.0 has documented. A successor may have inherited it as a spare answer.
+            if self._agent_steps.is_successor:
+                self._agent_steps.warn_if_ignored(self._name, self._signal, wait)
+            else:
                 signals.append(self._name)
         answer = await self._steps.wait(signals, timeout_ms, Any, may_time_out=True, unique_name=wait)
         return default if answer is None else answer.value
