@@ -15,6 +15,7 @@ import { HeldOnError, holdFor, markHold } from "./steps/error-holds.js";
 import type { Child, DeferOptions, JoinOptions, ParentEnd } from "./steps/children.js";
 import { IS_CONTEXT } from "./steps/fingerprint.js";
 import type { OptionsWithArgs, StepFunction, StepOptions } from "./steps/function.js";
+import type { Reading } from "./steps/park-answers.js";
 import type { WorkflowPolicy } from "./steps/policy.js";
 import type { RaceEntry, WinnerOf } from "./steps/race.js";
 import { brokerHost, type Freshness, type StepHost } from "./steps/store.js";
@@ -186,16 +187,16 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** Whether the task has been parked and resumed. */
   get resumed(): boolean {
-    return this.#readAnswer() !== undefined;
+    return this.#readAnswer("resumed") !== undefined;
   }
 
   /** The value with which the task was last resumed. */
   get answer(): unknown {
-    return savedValue(this.#readAnswer(), this.#readInteger);
+    return savedValue(this.#readAnswer("answer"), this.#readInteger);
   }
 
   get answerBytes(): Uint8Array | undefined {
-    return savedBytes(this.#readAnswer());
+    return savedBytes(this.#readAnswer("answer"));
   }
 
   /** Reports a status, and saves up to 64 KiB for the next attempt. Resolves once that is as durable as the task. */
@@ -592,9 +593,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
     (this.#abort ??= new AbortController()).abort(reason);
   }
 
-  #readAnswer() {
+  #readAnswer(reading: Reading) {
     const { answer } = this.#delivery.message;
-    if (answer !== undefined && this.workflow) this.#ownSteps().run.log.path.frontier.answered();
+    if (answer !== undefined && this.workflow) this.#ownSteps().noteAnswer(reading);
     return answer;
   }
 

@@ -44,6 +44,7 @@ from ._steps.continuing import CONTINUE
 from ._steps.fingerprint import hash_in, is_context
 from ._steps.function import call_step_function, fingerprint_for, identity_for, policy_for, return_type
 from ._steps.lost_options import CalledStep, called_step
+from ._steps.park_answers import Reading
 from ._steps.policy import StepPolicy
 from ._steps.store import BrokerStore, StepStore
 from ._steps.targets import has_name
@@ -191,7 +192,7 @@ class Context(MessageFields, Generic[T]):
     @property
     def resumed(self) -> bool:
         """Whether it has been parked."""
-        self._note_answer()
+        self._note_answer("resumed")
         return PREFIX + "answer-b64" in self.attributes
 
     @property
@@ -201,12 +202,12 @@ class Context(MessageFields, Generic[T]):
 
     @property
     def answer_bytes(self) -> bytes | None:
-        self._note_answer()
+        self._note_answer("answer")
         return self._saved("answer-b64")
 
-    def _note_answer(self) -> None:
+    def _note_answer(self, reading: Reading) -> None:
         if self._steps and PREFIX + "answer-b64" in self.attributes:
-            self._steps.path.frontier.answered()
+            self._steps.note_answer(reading)
 
     @property
     def root(self) -> str:

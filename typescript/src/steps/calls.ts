@@ -14,6 +14,7 @@ import { Continuation } from "./continuation.js";
 import { sha256 } from "./fingerprint.js";
 import { StepFunctions } from "./function.js";
 import { RECORD_LEN_MAX } from "./output-buffer.js";
+import { ParkAnswer, type Reading } from "./park-answers.js";
 import { skipReason } from "./path.js";
 import { Races } from "./race.js";
 import { RepeatedQuestions } from "./repeated-questions.js";
@@ -36,6 +37,7 @@ export class Steps {
   readonly repeatedQuestions = new RepeatedQuestions();
   /** The results of `ctx.patched` that this delivery records in the step log. */
   readonly #patches = new Map<string, Promise<boolean>>();
+  readonly #parkAnswer = new ParkAnswer();
   #hasFinished = false;
 
   constructor(
@@ -57,6 +59,14 @@ export class Steps {
     // A question that is asked again has another signal, which a provider must not drop as a repeat.
     const question = this.run.log.path.questions.of({ kind: "step", name: step });
     return sha256(`${taskKey}:${question ? `${salted}\n${question.signal}` : salted}`).slice(0, 32);
+  }
+
+  /** Notes that the workflow of a resumed task has read `ctx.resumed` or `ctx.answer`. */
+  noteAnswer(reading: Reading): void {
+    const { log, host, owner } = this.run;
+    log.path.frontier.answered();
+    const warning = this.#parkAnswer.read(reading, { calls: this.calls.names.taken.size, waits: this.waits.begun });
+    if (warning) host.warn(`task ${owner.id} ${warning}`);
   }
 
   patched(id: string): Promise<boolean> {

@@ -19,12 +19,16 @@ export type WaitOptions<V = unknown> = Optional<{ timeout: Duration; valueType: 
 
 /** @internal */
 export class Waits {
+  /** The number of sleeps and waits that the handler has begun. */
+  begun = 0;
+
   constructor(private readonly calls: CallTracker) {}
 
   sleep(name: string, duration: Duration): Promise<void> {
     const ms = millis(duration);
     const { calls } = this;
     const { run } = calls;
+    this.begun++;
     return calls.named("sleep", name, "", async (call) => {
       if (!run.log.find("sleep", call.name)) {
         await calls.admit(call);
@@ -52,6 +56,7 @@ export class Waits {
     const ms = options.timeout === undefined ? undefined : millis(options.timeout);
     const { calls } = this;
     const { log } = calls.run;
+    this.begun++;
     return calls.named("wait", name ?? [...signals].sort(byCodePoints).join("|"), "", async (call) => {
       const found = log.find("wait", call.name);
       let end = found && (fieldsOf(found) as WaitEnd);

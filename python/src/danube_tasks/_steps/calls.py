@@ -34,6 +34,7 @@ from .log import StepLog, check_size
 from .lookalikes import Identity
 from .origins import Origin, Origins
 from .output_buffer import encode_chunk
+from .park_answers import ParkAnswer, Progress, Reading
 from .path import WITH_ACK, Call, has_written_name
 from .policy import StepPolicy
 from .questions import is_answer
@@ -93,6 +94,8 @@ class Steps:
         self._origins = Origins()
         self._strict_calls = StrictCalls(self.log, self.is_dry_run)
         self._races = Races(task, self.log, self._branches, self._gate, self._origins, store)
+        self._park_answer = ParkAnswer()
+        self._waits_begun = 0
         self._patches: dict[str, bool] = {}
         self._with_ack: dict[str, list[Any]] = {}
         self._with_ack_len = 0
@@ -150,6 +153,13 @@ class Steps:
     def note_opaque_arguments(self, name: str) -> None:
         if self.is_workflow and ("step", name) in self._replay.used:
             warn_of_opaque_arguments(name)
+
+    def note_answer(self, reading: Reading) -> None:
+        """Notes that the handler of a resumed task has read `ctx.resumed` or `ctx.answer`."""
+        self.path.frontier.answered()
+        warning = self._park_answer.read(reading, Progress(len(self._replay.used), self._waits_begun))
+        if warning and self.is_workflow and not self.is_dry_run:
+            log.warning("task %s %s", self._task, warning)
 
     def expect_shutdown(self) -> None:
         if self.is_workflow:
@@ -252,6 +262,7 @@ class Steps:
 
     async def sleep(self, name: str, duration_ms: int) -> None:
         async with self._open("sleep", name):
+            self._waits_begun += 1
             call = await self._ask("sleep", name)
             if not self._has_result(call):
                 await self._gate.admit(call)
@@ -270,6 +281,7 @@ class Steps:
             check_name(signal)
         name = unique_name or "|".join(sorted(signals))
         async with self._open("wait", name, is_exclusive=not unique_name):
+            self._waits_begun += 1
             call = await self._ask("wait", name)
             found = self._replay.find("wait", call.name)
             ended = json.loads(found.value) if found else {}
