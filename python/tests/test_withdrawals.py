@@ -4,6 +4,7 @@ from unittest.mock import patch
 
 from danube_tasks import PermanentError, StepRefused, worker, workflow
 from danube_tasks._lease import Refusal
+from danube_tasks._steps import once
 from danube_tasks._steps.deferrals import Deferrals
 from danube_tasks._wire import StepEntry
 from danube_tasks.testing import Held, TestContext
@@ -36,11 +37,39 @@ class Withdrawals(Deploying):
                 call(ctx)
             raise PermanentError("no stock")
 
-        for handler in (fulfil, fulfil_blocking):
-            ctx = TestContext()
-            with self.assertNoLogs("danube_tasks"), self.assertRaises(PermanentError):
-                await ctx.run(handler, replay=True)
-            self.assertEqual(published(ctx), [3, 4])
+        with patch.object(once, "_reported", set()), self.assertLogs("danube_tasks") as logs:
+            for handler in (fulfil, fulfil_blocking):
+                ctx = TestContext()
+                with self.assertRaises(PermanentError):
+                    await ctx.run(handler, replay=True)
+                self.assertEqual(published(ctx), [3, 4])
+        (line,) = logs.output
+        self.assertIn("withdraws all 2 tasks named `refund`, which have different data; give each its own name", line)
+
+    async def test_equal_data_and_other_names_get_no_warning(self):
+        with patch.object(once, "_reported", set()), self.assertNoLogs("danube_tasks"):
+            await self.deploy(defer(1), defer(1), defer(2, "release"), withdraw, defer(3), withdraw)
+        self.assertEqual(published(self.ctx), [2])
+
+    async def test_an_accepted_rename_warns_of_the_task_that_stays_armed(self):
+        await self.wait_after(defer(1, "undo"), other)
+        renamed = (defer(1), other, "go", withdraw)
+        self.ctx.accept(await self.deploy(*renamed))
+        with self.assertLogs("danube_tasks") as logs:
+            self.assertIsNone(await self.deploy(*renamed))
+        at_defer, at_withdrawal = logs.output
+        self.assertIn("defers `refund`, and its recorded `undo` stays armed", at_defer)
+        self.assertIn("withdraws `refund`, but its code has skipped the deferred `undo`, which stays armed", at_withdrawal)
+        self.assertEqual(published(self.ctx), [1])
+
+    async def test_a_rename_that_withdraws_the_old_name_leaves_nothing_armed(self):
+        await self.wait_after(defer(1, "undo"), other)
+        renamed = (defer(1), other, "go", lambda ctx: ctx.withdraw_deferred("undo"), withdraw)
+        self.ctx.accept(await self.deploy(*renamed))
+        with self.assertLogs("danube_tasks") as logs:
+            self.assertIsNone(await self.deploy(*renamed))
+        self.assertEqual(len(logs.output), 1)
+        self.assertEqual(published(self.ctx), [])
 
     async def test_it_warns_once_if_nothing_is_deferred(self):
         with self.assertLogs("danube_tasks") as logs:
@@ -65,7 +94,8 @@ class Withdrawals(Deploying):
         reason = "would withdraw `refund`, but has not reached its recorded `other`"
         self.assertEqual(await self.deploy(*changed), reason)
         self.ctx.accept(reason)
-        self.assertIsNone(await self.deploy(*changed))
+        with self.assertNoLogs("danube_tasks"):
+            self.assertIsNone(await self.deploy(*changed))
         self.assertEqual(published(self.ctx), [2])
 
     async def test_a_removed_call_stays_in_effect(self):

@@ -6,7 +6,9 @@ import { PermanentError, workflow } from "danube-tasks";
 import { Held, Parked, TestContext } from "danube-tasks/testing";
 import { Deferrals } from "./node_modules/danube-tasks/dist/steps/deferrals.js";
 import { SimulatedTask } from "./node_modules/danube-tasks/dist/steps/test-store.js";
+import { connect, sharedBroker, until, untilState } from "./support.js";
 
+const broker = await sharedBroker();
 const note = () => null;
 const other = (ctx) => ctx.step("other", note);
 const strict = (euros) => (ctx) => ctx.step("pay", note, { args: [euros], strict: true });
@@ -124,4 +126,41 @@ describe("withdrawals", { concurrency: true }, () => {
     deferrals.add({ tag: "withdraw", name: "refund", withdraws: ["refund"] });
     assert.ok(!deferrals.addsToInherited("refund", "new"));
   });
+});
+
+test("a worker warns once of a withdrawal that takes tasks with different data", async (t) => {
+  const client = connect(t, broker);
+  const ship = workflow("items", async (ctx) => {
+    for (const item of ctx.data.items) await ctx.defer(ctx.data.name, "refunds", item);
+    await ctx.withdrawDeferred(ctx.data.name);
+  });
+  await client.working(ship);
+  const different = { name: "different", items: ["map", "paddle"] };
+  for (const data of [{ name: "equal", items: ["map", "map"] }, different, different])
+    await client.result(await client.submit(ship, data), { timeout: 60 });
+  const warnings = client.logged.filter((line) => line.includes("withdraws"));
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0], /withdraws all 2 tasks named `different`, which have different data; give each its own/);
+});
+
+test("a worker warns of the task that an accepted rename leaves armed", async (t) => {
+  const client = connect(t, broker);
+  let name = "undo";
+  const ship = workflow("renamed", async (ctx) => {
+    await ctx.defer(name, "refunds", 1);
+    await ctx.wait("shipped");
+    await ctx.withdrawDeferred(name);
+  });
+  await client.working(ship);
+  const task = await client.submit(ship);
+  await untilState(client, task, "parked");
+  name = "refund";
+  await client.signal(task, "shipped");
+  await until(async () => (await client.get(task)).heldSince);
+  await broker.ctl("tasks", "accept", task);
+  await client.result(task, { timeout: 60 });
+  const warnings = client.logged.filter((line) => line.includes("stays armed"));
+  assert.equal(warnings.length, 2);
+  assert.match(warnings[0], /defers `refund`, and its recorded `undo` stays armed/);
+  assert.match(warnings[1], /withdraws `refund`, but its code has skipped the deferred `undo`/);
 });

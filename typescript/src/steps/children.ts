@@ -8,6 +8,7 @@ import { byteLength, type DataType } from "../values/codec.js";
 import { checkNames, type Optional, type Options, PREFIX } from "../values/options.js";
 import { reasonOf } from "../workers/outcome.js";
 import type { Call } from "./call.js";
+import { beforeDefer, beforeWithdrawal } from "./deferral-doubts.js";
 import { isUseOf, unsupportedWithdrawal } from "./deferrals.js";
 import { fingerprintOf, fingerprintOfItems, hashIn } from "./fingerprint.js";
 import { storedFailure } from "./function.js";
@@ -141,6 +142,7 @@ export class Children {
           calls.run.host.warn(
             `task ${owner.id} defers \`${call.name}\` with other data than an earlier task of its chain; both will run`,
           );
+        for (const warning of beforeDefer(log, call)) calls.run.host.warn(`task ${owner.id} ${warning}`);
         const record = (messages: NewMessage[]) =>
           calls.record(call, { tag: "defer", spawn: { topic, messages, on: [...new Set(on)] } });
         await recordFirst([[message]], record, async () => [await encodeTask(options, "new")]);
@@ -161,8 +163,8 @@ export class Children {
       if (!found) {
         await calls.admit(call);
         const withdraws = this.#deferredAs(name, call.mark);
-        if (!withdraws.length)
-          host.warn(`task ${owner.id} withdraws \`${name}\`, but has no deferred task of that name`);
+        for (const warning of beforeWithdrawal(log, name, call.mark, new Set(withdraws)))
+          host.warn(`task ${owner.id} ${warning}`);
         try {
           await calls.record(call, { tag: "withdraw", withdraws });
         } catch (error) {

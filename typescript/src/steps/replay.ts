@@ -127,13 +127,14 @@ export class StepLog {
   }
 
   /** Adds an entry that the broker has confirmed, unless a read has overtaken the confirmation. */
-  addWritten({ index, tag, name, value, is_failure = false, spawn, withdraws }: Indexed<NewStep>): void {
+  addWritten({ index, tag, name, value, is_failure = false, spawn, withdraws, fingerprint }: Indexed<NewStep>): void {
     if (index < this.nextIndex) return;
     const entry = {
       index,
       is_failure,
       ...(value && { value }),
       ...(spawn?.on && { on: spawn.on }),
+      ...(spawn?.on && fingerprint && { fingerprint }),
       ...(withdraws && { withdraws }),
     };
     this.#add(tag, name, { ...entry, count: spawn?.messages.length ?? 0 });

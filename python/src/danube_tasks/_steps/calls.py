@@ -22,6 +22,7 @@ from .branches import Branches, OpenCall
 from .child_schemas import ChildSchemas
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
 from .continuing import CONTINUE, Continuing, nearly_full
+from .deferral_doubts import before_defer, before_withdrawal
 from .deferrals import NO_WITHDRAWALS, is_use_of, unsupported_withdrawal
 from .entries import check_name, failure_step, json_step
 from .error_holds import ErrorHolds, as_misfit
@@ -400,6 +401,7 @@ class Steps:
                 if self._replay.deferrals.adds_to_inherited(call.name, call.stored_fingerprint) and not self._store.dry_run:
                     text = "task %s defers `%s` with other data than an earlier task of its chain; both will run"
                     log.warning(text, self._task, call.name)
+                self._warn_of(partial(before_defer, self._replay, call))
                 await self._record_children(step, call, [data], build)
                 await self._branches.restart_if_testing(step.name)
             await self._races.take_turn(call, self._replay.end_of("defer", call.name))
@@ -612,6 +614,12 @@ class Steps:
             text = 'task %s caught an unrecorded error of step "%s", which runs again at each delivery; catch it inside the step'
             log.warning(text, self._task, name)
 
+    def _warn_of(self, find_warnings: Callable[[], list[str]]) -> None:
+        with self._lock:
+            warnings = [] if self.is_dry_run else find_warnings()
+        for warning in warnings:
+            log.warning("task %s %s", self._task, warning)
+
     def _has_result(self, call: Call) -> bool:
         return self._replay.find(call.kind, call.name) is not None
 
@@ -620,8 +628,7 @@ class Steps:
             raise StepRefused(call.name, "Unsupported", NO_WITHDRAWALS)
         await self._gate.admit(call)
         names = self._deferred_as(name, call.mark)
-        if not names and not self._store.dry_run:
-            log.warning("task %s withdraws `%s`, but has no deferred task of that name", self._task, name)
+        self._warn_of(partial(before_withdrawal, self._replay, name, call.mark, set(names)))
         await self._record(Step(tag="withdraw", name=call.name, withdraws=names), call)
 
     def _deferred_as(self, name: str, mark: int) -> list[str]:
