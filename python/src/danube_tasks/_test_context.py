@@ -5,24 +5,26 @@ import base64
 import copy
 import hashlib
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date
-from typing import Any, TypeVar, Unpack
+from typing import Any, ParamSpec, TypeVar, Unpack
 
 from ._check.saved_log import SavedTask, read_log
 from ._context import Context
 from ._current import CurrentTask
-from ._errors import NoResponder
+from ._errors import InvalidPayload, NoResponder
 from ._message import PREFIX, Options, attributes_of, topic_name, unix_ms
 from ._messaging.registry import Lookup
 from ._queue import name_of, resolve
 from ._step_errors import StepRefused
-from ._step_types import StepEntry, entry_of
+from ._step_types import Returned, StepEntry, entry_of
 from ._steps.branches import current_branch
 from ._steps.entries import check_name
+from ._steps.function import policy_for
 from ._steps.store import StepStore
 from ._steps.test_answers import Answer
+from ._steps.test_mutations import Mutations
 from ._steps.test_store import MemoryStore, Spawned
 from ._task_id import expected_of, expecting
 from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions, check_task_name, split_options
@@ -37,6 +39,7 @@ from ._workers.call import run_blocking_to_end, run_to_end
 from ._workers.outcome import Failure, Held, HeldOnError, Outcome, Parked, Success, of_exception, of_return
 
 R = TypeVar("R")
+P = ParamSpec("P")
 
 _NOT_RESUMED: Any = object()
 _DEFAULT_ID = "/default/test@0"
@@ -122,6 +125,7 @@ class TestContext(Context[Any]):
         # The child tasks and deferred tasks that the handler has created, keyed by queue and encoded message.
         self._built: dict[tuple[str, bytes], Submitted] = {}
         self._has_failed = False
+        self._mutations = Mutations()
         if log is not None:
             saved = read_log(log, None if id is _DEFAULT_ID else id)
             self._store.load(saved.entries, saved.now)
@@ -217,6 +221,16 @@ class TestContext(Context[Any]):
         running = self.run(worker, replay=replay)
         return block(running) if getattr(worker, "is_blocking", False) else asyncio.run(running)
 
+    async def step(self, name: str, fn: Callable[P, "Returned[R]"], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        if not (self._store.restarts and self._policy):
+            return await super().step(name, fn, *args, **kwargs)
+        arguments = [*args, *kwargs.values()]
+        policy = policy_for(fn, self._policy)
+        if policy and policy.is_strict and (complaint := self._mutations.complaint(name, arguments)):
+            raise AssertionError(f"the handler is not replay-safe: {complaint}")
+        with self._mutations.watching(name, [self._readable_data(), *arguments]):
+            return await super().step(name, fn, *args, **kwargs)
+
     async def submit_with_ack(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> None:
         is_repeat = self._durable().nodes.peek("submit", topic_name(name_of(topic))) is not None
         await super().submit_with_ack(topic, data, **options)
@@ -307,6 +321,12 @@ class TestContext(Context[Any]):
             (given if data is None else saved).pop(label, None)
         self.attributes = {**saved, **given}
 
+    def _readable_data(self) -> Any:
+        try:
+            return self.data
+        except InvalidPayload:
+            return None
+
     def _step_store(self) -> StepStore:
         return self._store
 
@@ -332,6 +352,7 @@ class TestContext(Context[Any]):
     def _next_delivery(self) -> "TestContext":
         """Returns a copy of this context, so that code left running by an earlier delivery cannot act on the next one."""
         self.deliveries += 1
+        self._mutations.begin_delivery()
         delivery = copy.copy(self)
         delivery._with_ack = []
         for name in ("data", "_steps"):

@@ -1,7 +1,7 @@
 // Runs the function of a step, as often as its policy allows, and records how it has ended.
 
 import { type CurrentStep, runAsStep } from "../current.js";
-import { blameStep, LeaseLost, StepFailed, StepRefused, TimeoutError } from "../errors.js";
+import { blameStep, LeaseLost, PermanentError, StepFailed, StepRefused, TimeoutError } from "../errors.js";
 import { after } from "../transport/async.js";
 import type { Failure, NewStep } from "../transport/wire.js";
 import { type DataType, encode, exceeds } from "../values/codec.js";
@@ -96,6 +96,7 @@ export class StepFunctions {
     if (typeof isStrict !== "boolean") throw new TypeError("`strict` is true or false");
     if (isStrict && !owner.workflow())
       throw new StepRefused(name, "Invalid", "a strict step needs a workflow; use workflow() instead of worker()");
+    const run = this.#watched(name, fn, args, isStrict);
     const identify = () => identityOf(identity, args);
     // The steps of `ask` wrap their functions, and are told from others by their question.
     const strict = isStrict && identity === fn ? identify() : undefined;
@@ -109,7 +110,7 @@ export class StepFunctions {
       const afterTry = () => strict && this.#strictCalls.warnOfChangedArguments(name, strict, identify());
       const { entry, cause, result }: Omit<Ending, "entry"> & { entry: Stored } = found
         ? { entry: found }
-        : await this.#tryUntilEnd(call, () => fn(...args), policy, isStrict, afterTry);
+        : await this.#tryUntilEnd(call, run, policy, isStrict, afterTry);
       if (!found && !entry.is_failure && !options.resultType) this.#warnOfLostType(name, fn, result);
       await calls.takeTurn(call, log.endOf("step", call.name));
       if (!entry.is_failure) return calls.typed("step", call.name, entry.value, options.resultType);
@@ -145,6 +146,21 @@ export class StepFunctions {
     });
     await run.writer.record(this.calls.flagged({ tag: "again", name: ENTRY_NAME, value }));
     run.check();
+  }
+
+  /** Returns the step's function with its arguments. In a replay test, it also notes what the function changes. */
+  #watched(name: string, fn: StepFunction, args: unknown[], isStrict: boolean): () => unknown {
+    const { host, owner } = this.calls.run;
+    const mutations = host.simulation?.mutations;
+    if (!mutations || !owner.workflow()) return () => fn(...args);
+    const complaint = isStrict && mutations.complaint(name, args);
+    if (complaint) throw new PermanentError(`the handler is not replay-safe: ${complaint}`);
+    const noteChanges = mutations.watch(name, args);
+    return async () => {
+      const result = await fn(...args);
+      noteChanges();
+      return result;
+    };
   }
 
   async #recordMarker(call: Call): Promise<void> {

@@ -3,7 +3,7 @@
 import type { Client } from "../client.js";
 import { Context, type Delivery } from "../context.js";
 import { runAsTask } from "../current.js";
-import { isPermanent, NoResponder, type Parked, PermanentError, StepRefused } from "../errors.js";
+import { InvalidPayload, isPermanent, NoResponder, type Parked, PermanentError, StepRefused } from "../errors.js";
 import type { Entries, Indexed, LogEntry, NewMessage, NewStep, Refusal } from "../transport/wire.js";
 import { CONTENT_TYPE, encodeLabelled, PAYLOAD_TYPE } from "../values/codec.js";
 import { millis, unixMs } from "../values/duration.js";
@@ -15,6 +15,7 @@ import { ALLOW_LARGE_RESULT, resultLenMax } from "../values/sizes.js";
 import { isWorker, type Worker } from "../worker.js";
 import { failureOf, storedResult } from "../workers/outcome.js";
 import type { StepHost, Submitted } from "./store.js";
+import { Mutations } from "./test-mutations.js";
 import { SimulatedTask } from "./test-store.js";
 
 export type Handler<R> = (ctx: never) => R | PromiseLike<R>;
@@ -32,6 +33,8 @@ export interface TestTask {
   successor?: NewMessage | undefined;
   /** The calls that the last delivery has reached. */
   namedCalls: ReadonlySet<string>;
+  /** The inputs that steps have changed, as `Mutations` notes them. */
+  changedInputs: Set<string>;
 }
 
 interface TestChild extends TestTask {
@@ -78,6 +81,7 @@ export class Simulation {
       deferred: [],
       deliveries: 0,
       namedCalls: new Set(),
+      changedInputs: new Set(),
     };
   }
 
@@ -110,7 +114,7 @@ export class Simulation {
     else fire();
   }
 
-  deliveryOf(task: TestTask): Delivery {
+  deliveryOf(task: TestTask, mutations?: Mutations): Delivery {
     const host: StepHost = {
       append: (entries) => Promise.resolve(this.#append(task, entries)),
       read: (after) => Promise.resolve(task.log.read(after)),
@@ -118,6 +122,7 @@ export class Simulation {
       warn: () => undefined,
       simulation: {
         restarts: this.#restarts,
+        mutations,
         deferredNames: () => task.deferred.map(({ name }) => name),
         wait: (parked) => this.#wait(task, parked),
       },
@@ -146,7 +151,12 @@ export class Simulation {
 
   async #deliver<R>(task: TestTask, handler: Handler<R>): Promise<Ending<R>> {
     for (;;) {
-      const ctx = new Context(this.surroundings.client, this.deliveryOf(task), this.surroundings.readInteger);
+      const mutations = this.#restarts ? new Mutations(task.changedInputs, () => readableData(ctx)) : undefined;
+      const ctx: Context = new Context(
+        this.surroundings.client,
+        this.deliveryOf(task, mutations),
+        this.surroundings.readInteger,
+      );
       this.surroundings.stub(ctx, task);
       task.deliveries++;
       const { recorded } = task.log;
@@ -331,6 +341,15 @@ export function successorAttributes({ message }: TestTask, successor: NewMessage
   );
   const chain = { [`${PREFIX}root-msg-id`]: message.id, [FIRST_TASK]: String(parseTaskId(message.id).offset) };
   return { ...chain, ...Object.fromEntries(inherited), ...successor.attributes };
+}
+
+function readableData(ctx: Context): unknown {
+  try {
+    return ctx.data;
+  } catch (error) {
+    if (error instanceof InvalidPayload) return undefined;
+    throw error;
+  }
 }
 
 function childAttributes(isOfWorkflow = false): Attributes {

@@ -11,6 +11,7 @@ import type { Entries, LogPage, NewMessage, Refusal } from "../transport/wire.js
 import { topicName } from "../values/names.js";
 import type { ChildOptions, Options, SubmitOptions } from "../values/options.js";
 import { PREDECESSOR_VERSION } from "../values/schema-options.js";
+import type { Mutations } from "./test-mutations.js";
 
 /** A task that the handler submitted, requested or spawned. */
 export interface Submitted {
@@ -42,6 +43,8 @@ export interface StepHost {
   simulation?: {
     /** Whether the handler is abandoned after each recorded entry, and run again from the top. */
     restarts: boolean;
+    /** Set only with `restarts`. */
+    mutations?: Mutations | undefined;
     /** Returns the names of the armed deferred tasks. In a test, a successor's log has no inherited ones. */
     deferredNames(): string[];
     /**
