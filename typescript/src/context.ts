@@ -314,7 +314,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   wait<V = unknown, D = V>(name: string, options: WaitOptions<V> & { default: D }): Promise<V | D>;
   wait<V = unknown>(name: string, options?: WaitOptions<V>): Promise<V>;
   wait(name: string, options: WaitOptions = {}): Promise<unknown> {
-    return this.#durable((steps) => steps.waits.wait([name], options, ({ value }) => value));
+    return this.#durable((steps) => steps.waits.valueOfSignal(name, options));
   }
 
   /** Like `wait`, but returns the name and the value of the earliest of several signals. */

@@ -1,4 +1,4 @@
-// The warnings about a step's value whose type does not survive JSON.
+// The warnings about a step's value whose type does not survive JSON, and about a signal of an unexpected type.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -54,4 +54,27 @@ test("a worker reports the steps whose types are wrong, and no others", async (t
   assert.deepEqual(result, [null, "1970-01-01T00:00:00.000Z"]);
   const reported = client.logged.flatMap((line) => /step "(\w+)" returns/.exec(line)?.[1] ?? []);
   assert.deepEqual(reported, ["search", "due"]);
+});
+
+test("a worker reports once a signal whose type differs from the default, and keeps its value", async (t) => {
+  const client = connect(t, broker);
+  const waits = [
+    { name: "amount", value: "5", options: { default: 0 } },
+    { name: "amount", value: "6", options: { default: 0 } },
+    { name: "items", value: {}, options: { default: [] } },
+    { name: "fitting", value: 5, options: { default: 0 } },
+    { name: "optional", value: "5", options: { default: null } },
+    { name: "checked", value: "5", options: { default: false, valueType: Number } },
+  ];
+  const task = await client.submit("signalled");
+  for (const { name, value } of waits) await client.signal(task, name, value);
+  const handler = async (ctx) => {
+    const values = [];
+    for (const { name, options } of waits) values.push(await ctx.wait(name, { timeout: "1d", ...options }));
+    return values;
+  };
+  await client.working(workflow("signalled", handler));
+  assert.deepEqual(await client.result(task, { timeout: 60 }), ["5", "6", {}, 5, "5", 5]);
+  const reported = client.logged.flatMap((line) => /signal "(\w+)" has the type/.exec(line)?.[1] ?? []);
+  assert.deepEqual(reported, ["amount", "items"]);
 });

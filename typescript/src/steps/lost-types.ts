@@ -1,4 +1,7 @@
-// Warns if a step without `resultType` gives its handler a value of another type than the compiler infers.
+// Warns if a step without `resultType`, or a wait without `valueType`, gives its handler a value of another type than
+// the compiler infers.
+
+import { isFirst } from "./once.js";
 
 /** The most steps that a process remembers, since their names may be computed. */
 const REMEMBERED_MAX = 256;
@@ -28,6 +31,26 @@ export function warningOfLostType(step: ReturningStep, result: unknown): string 
     ? `returns ${lost}, but the handler gets plain JSON data; pass \`resultType\`, or return plain data`
     : "returns undefined, but the handler gets null; return null, so that its type says so";
   return `step ${JSON.stringify(step.name)} ${complaint}`;
+}
+
+/**
+ * Returns a warning if a signal's value has another type than the wait's `default`, once for each name. The compiler
+ * lets a handler assign both to a variable of the default's type. A default of null says nothing about that type.
+ */
+export function warningOfSignalType(name: string, value: unknown, fallback: unknown): string | undefined {
+  if (fallback === undefined || fallback === null) return undefined;
+  const actual = typeNameOf(value);
+  const expected = typeNameOf(fallback);
+  if (actual === expected || !isFirst("signal type", name)) return undefined;
+  return (
+    `signal ${JSON.stringify(name)} has the type ${actual}, but the \`default\` of its wait has the type ${expected}; ` +
+    "pass `valueType`, because nothing else checks a signal's type"
+  );
+}
+
+function typeNameOf(value: unknown): string {
+  if (value === null) return "null";
+  return Array.isArray(value) ? "array" : typeof value;
 }
 
 /**

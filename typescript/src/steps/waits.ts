@@ -6,6 +6,7 @@ import { bytesOf, convert, type DataType, decodeEntry, encode } from "../values/
 import { type Duration, millis } from "../values/duration.js";
 import { checkNames, type Optional } from "../values/options.js";
 import { type Call, throwIfCancelled } from "./call.js";
+import { warningOfSignalType } from "./lost-types.js";
 import { isAnswer } from "./questions.js";
 import { fieldsOf, type WaitEnd } from "./replay.js";
 import { type CallTracker, checkName } from "./tracker.js";
@@ -36,6 +37,15 @@ export class Waits {
       }
       await run.until(() => run.log.decideSleep(call.name), call);
       await calls.takeTurn(call, await run.endOfSleep(call.name));
+    });
+  }
+
+  /** Waits for the signal `name`, and returns its value. On a timeout, returns the default if given. */
+  valueOfSignal(name: string, options: WaitOptions & { default?: unknown }): Promise<unknown> {
+    return this.wait([name], options, ({ value }) => {
+      const warning = options.valueType ? undefined : warningOfSignalType(name, value, options.default);
+      if (warning) this.calls.run.host.warn(warning);
+      return value;
     });
   }
 
