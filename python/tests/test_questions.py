@@ -165,6 +165,18 @@ class Answers(Asking):
         self.assertEqual((raised.exception.step, self.ctx.elapsed), ("refund/notify#2", 7_200))
 
 
+class Texts(Asking):
+    async def test_a_text_that_listings_cut_warns_once(self):
+        async def handler(ctx):
+            for name, text in (("fitting", 299 * "é"), ("lengthy", 300 * "é"), ("lengthy", 700 * "a")):
+                await ctx.ask(name, text, timeout=1, default=False)
+
+        with self.assertLogs("danube_tasks") as logs:
+            await self.run_handler(handler, replay=True)
+        (line,) = logs.output
+        self.assertIn('listings cut the question "lengthy" at 600 bytes', line)
+
+
 class Branches(Asking):
     async def test_concurrent_questions_come_first_in_the_reason(self):
         async def handler(ctx):

@@ -247,3 +247,19 @@ describe("deploys", () => {
     assert.deepEqual(refunds.notified, []);
   });
 });
+
+test("a worker warns once of a text that listings cut", async (t) => {
+  const broker = await localBroker();
+  const client = connect(t, broker);
+  t.after(() => broker.close());
+  const asking = workflow("texts", async (ctx) => {
+    const options = { timeout: 0.001, default: false };
+    await ctx.ask("fitting", "é".repeat(299), options);
+    await ctx.ask("lengthy", "é".repeat(300), options);
+    await ctx.ask("lengthy", "a".repeat(700), options);
+  });
+  await client.working(asking);
+  await client.result(await client.submit(asking), { timeout: 60 });
+  const reported = client.logged.flatMap((line) => /listings cut the question "(\w+)"/.exec(line)?.[1] ?? []);
+  assert.deepEqual(reported, ["lengthy"]);
+});

@@ -7,6 +7,7 @@ import { randomHex } from "../values/names.js";
 import { checkNames, checkText, type Optional } from "../values/options.js";
 import type { Steps } from "./calls.js";
 import type { StepOptions } from "./function.js";
+import { warningOfLongText } from "./park-reasons.js";
 import { approvalIn, NOTIFY_SUFFIX, SIGNAL_PREFIX, TARGET, TEXT_LEN_MAX } from "./questions.js";
 import { checkName } from "./tracker.js";
 import { checkTryOptions } from "./tries.js";
@@ -42,7 +43,11 @@ export async function ask(
   const { notify, notifyOptions = {}, timeout, default: fallback } = options;
   if (notify) steps.repeatedQuestions.add(host, name, text, notify);
 
-  const make = () => ({ signal: SIGNAL_PREFIX + randomHex(16), question: text });
+  const make = () => {
+    const warning = warningOfLongText(name, text);
+    if (warning) host.warn(warning);
+    return { signal: SIGNAL_PREFIX + randomHex(16), question: text };
+  };
   const value = await durable(() => steps.functions.step(name, make, { args: [text] }, QUESTION_FUNCTION));
   const signal = log.path.questions.open(name, value, text);
 

@@ -2,6 +2,7 @@
 // JSON.
 
 import { byteLength } from "../values/codec.js";
+import { isFirst } from "./once.js";
 import type { RecordedQuestion } from "./questions.js";
 import type { Need } from "./replay.js";
 
@@ -19,6 +20,12 @@ export function reasonOf(needs: readonly Need[], questions: Questions): string {
   if (isBackoff) return `retrying step ${JSON.stringify(step)}`;
   if (!children) return `sleeping in ${JSON.stringify(step)}`;
   return `waiting for ${children} ${children === 1 ? "child" : "children"} of ${JSON.stringify(step)}`;
+}
+
+/** Returns a warning if listings cut the text of a question, once for each name. */
+export function warningOfLongText(name: string, text: string): string | undefined {
+  if (byteLength(JSON.stringify(text)) <= TEXT_LEN_MAX || !isFirst("long question", name)) return undefined;
+  return `listings cut the question ${JSON.stringify(name)} at ${TEXT_LEN_MAX} bytes; shorten it, or put what is approved first`;
 }
 
 function awaitingSignals(signals: string[], questions: Questions): string {

@@ -10,6 +10,7 @@ from .calls import NO_DEFAULT, Steps
 from .fingerprint import fingerprint_of
 from .function import call_step_function, fingerprint_for, policy_for
 from .lost_options import CalledStep, called_step
+from .park_reasons import warning_of_long_text
 from .policy import StepPolicy
 from .questions import NOTIFY_SUFFIX, TARGET, approval_in, check_question, new_question
 from .targets import has_name
@@ -43,6 +44,8 @@ class Asking:
 
     async def _record(self, text: str) -> str:
         async def make() -> Any:
+            if warning := warning_of_long_text(self._name, text):
+                log.warning("%s", warning)
             return new_question(text)
 
         fingerprint = fingerprint_of([text], target=TARGET)

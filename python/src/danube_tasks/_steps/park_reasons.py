@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from .once import is_first
 from .questions import RecordedQuestion
 
 if TYPE_CHECKING:
@@ -23,6 +24,13 @@ def reason_of(needs: Sequence["Need"], questions: Mapping[str, RecordedQuestion]
         return _listed(f"waiting for {count} {'child' if count == 1 else 'children'} of ", [joins[0].step])
     first = min(needs, key=lambda need: need.wake_in_ms)
     return _listed("retrying step " if first.is_backoff else "sleeping in ", [first.step])
+
+
+def warning_of_long_text(name: str, text: str) -> str | None:
+    """Returns a warning if listings cut the text of a question, once for each name."""
+    if len(_quoted(text).encode()) <= _TEXT_LEN_MAX or not is_first("long question", name):
+        return None
+    return f"listings cut the question {_quoted(name)} at {_TEXT_LEN_MAX} bytes; shorten it, or put what is approved first"
 
 
 def _awaiting_signals(signals: list[str], questions: Mapping[str, RecordedQuestion]) -> str:

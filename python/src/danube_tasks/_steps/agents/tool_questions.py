@@ -7,6 +7,8 @@ from typing import Any
 from pydantic_ai.messages import ToolCallPart
 from pydantic_core import to_jsonable_python
 
+from ..._transport.io import log
+from ..park_reasons import warning_of_long_text
 from ..questions import TEXT_LEN_MAX, new_question
 from .runs import AgentSteps
 
@@ -31,7 +33,10 @@ class ToolQuestion:
         shown = request.recorded if request and not request.is_decided else arguments
 
         async def record() -> dict[str, str]:
-            return new_question(_text_of(call.tool_name, shown))
+            text = _text_of(call.tool_name, shown)
+            if warning := warning_of_long_text(f"approve {call.tool_name}", text):
+                log.warning("%s", warning)
+            return new_question(text)
 
         async def announce() -> dict[str, Any]:
             announcement = {"signal": self._signal, "tool": call.tool_name, "args": shown}
