@@ -56,10 +56,11 @@ class Fingerprints(unittest.TestCase):
 
 class Deploys(Deploying):
     async def test_changed_data_holds_the_task_with_or_without_the_option(self):
+        reason = OTHER_ARGUMENTS + " (number 2 of those that are compared)"
         for make in (invoice, Money, lambda euros: Money([Money(euros)])):
             await self.wait_after(self.strict("ann", make(10)))
             for call in (self.strict, self.plain):
-                self.assertEqual(await self.deploy(call("ann", make(99)), "go"), OTHER_ARGUMENTS)
+                self.assertEqual(await self.deploy(call("ann", make(99)), "go"), reason)
             self.assertIsNone(await self.deploy(self.strict("ann", make(10)), "go"))
             self.assertEqual(len(self.paid), 1)
 

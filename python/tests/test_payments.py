@@ -18,6 +18,7 @@ from test_holding import Crash, quiet_for, skipping
 OTHER_ARGUMENTS = "would call the strict step `pay` with other arguments than it has recorded"
 TAKEN_OVER = "would call the strict step `pay` with another function than it has recorded"
 LOOKALIKE = "would repeat the strict step `pay` with equal arguments .* add an id to its arguments"
+UNDER_OLD_KEY = "; accepting runs it under its old key"
 OTHER_FUNCTION = "would replay `quote` with another function, and no longer asks for the patch `cents`"
 
 
@@ -138,7 +139,7 @@ class StrictSteps(Deploying):
         self.crashes = 1
         await self.deploy(self.strict(12))
         self.assertEqual(await self.deploy(self.strict(12, name="pay_card")), skipping("pay_card", "pay"))
-        self.assertEqual(await self.deploy(self.strict(13)), OTHER_ARGUMENTS)
+        self.assertEqual(await self.deploy(self.strict(13)), OTHER_ARGUMENTS + UNDER_OLD_KEY)
         self.assertIsNone(await self.deploy(patched))
         self.assertEqual({entry.name for entry in self.ctx.steps}, {"pay", "rename"})
 
@@ -225,8 +226,8 @@ class StrictSteps(Deploying):
         self.crashes = 1
         await self.deploy(self.strict(12, retries=0), self.strict(5, name="tip"))
         self.ctx._store.entries[0].attempt = 0
-        self.assertIsNone(await self.deploy(self.strict(13, retries=0), "go"))
-        self.assertEqual(self.paid, [12, 13])
+        self.assertIsNone(await self.deploy(self.strict(12, retries=0), "go"))
+        self.assertEqual(self.paid, [12, 12])
 
         await self.wait_after(self.strict(12))
         self.ctx._store.entries[0].attempt = 0

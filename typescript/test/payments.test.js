@@ -2,9 +2,13 @@
 // scenarios in `interop/workers` cover interruptions and warnings.
 
 import assert from "node:assert/strict";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { describe, test } from "node:test";
 import { worker, workflow } from "danube-tasks";
 import { Held, Parked, TestContext } from "danube-tasks/testing";
+import { fingerprintOf } from "./node_modules/danube-tasks/dist/steps/fingerprint.js";
 
 const runs = (call, recorded) => `would run \`${call}\`, but has not reached its recorded \`${recorded}\``;
 const OTHER_ARGUMENTS = "would call the strict step `pay` with other arguments than it has recorded";
@@ -143,6 +147,158 @@ describe("strict steps", { concurrency: true }, () => {
       TypeError,
     );
     assert.deepEqual(order.paid, []);
+  });
+});
+
+describe("a changed strict step", { concurrency: true }, () => {
+  const TAKEN_OVER = "would call the strict step `pay` with another function than it has recorded";
+  const MOVED = `${TAKEN_OVER}, and run the recorded one as \`capture\``;
+  const UNDER_OLD_KEY = "; accepting runs it under its old key";
+  const START = { tag: "step", start: true };
+  const MARKER = { tag: "step" };
+  const USED_KEY = { used_key: true };
+  const calling =
+    (fn, name = "pay") =>
+    (ctx) =>
+      ctx.step(name, fn, { args: [12], strict: true });
+
+  /** Returns an order whose log has these entries of a payment of 12. A retry writes them with the attempt 0. */
+  function orderWith(values, fieldsOf = () => ({ attempt: 0 })) {
+    const order = new Order();
+    const entries = values.map((value, index) => ({
+      kind: "step",
+      tag: "again",
+      name: "pay",
+      index,
+      position: index + 1,
+      at: 0,
+      is_failure: false,
+      is_workflow: true,
+      fingerprint: fingerprintOf([12], "pay"),
+      value: { text: JSON.stringify(value), content_type: "application/json" },
+      ...fieldsOf(index),
+    }));
+    const directory = mkdtempSync(join(tmpdir(), "payments-"));
+    try {
+      const log = join(directory, "log.json");
+      writeFileSync(log, JSON.stringify({ entries, len: entries.length, now: 0 }));
+      order.task = new TestContext(null, { log });
+    } finally {
+      rmSync(directory, { recursive: true });
+    }
+    return order;
+  }
+
+  const interruptedOrder = () => orderWith([START], () => ({ attempt: 1 }));
+
+  test("a displaced function does not run under another name", async () => {
+    const order = new Order();
+    await order.waitAfter(order.strict(12));
+    const edited = [calling(note), "go", calling(order.pay, "capture")];
+    assert.equal(await order.deploy(...edited), MOVED);
+    assert.deepEqual(order.paid, [12]);
+    await order.isHeldUntilAccepted(MOVED, ...edited);
+    assert.deepEqual(order.paid, [12, 12]);
+  });
+
+  test("nor in a branch that began first", async () => {
+    const order = new Order();
+    await order.deploy(order.strict(12));
+    const both = (ctx) => Promise.all([calling(order.pay, "capture")(ctx), calling(note)(ctx)]);
+    assert.equal(await order.deploy(both), MOVED);
+    assert.deepEqual(order.paid, [12]);
+  });
+
+  test("an interrupted step does not run another named function", async () => {
+    const order = interruptedOrder();
+    const edited = [calling(note), calling(order.pay, "capture")];
+    assert.equal(await order.deploy(...edited), TAKEN_OVER + UNDER_OLD_KEY);
+    order.task.accept(TAKEN_OVER + UNDER_OLD_KEY);
+    assert.equal(await order.deploy(...edited), MOVED);
+    assert.equal(await order.deploy(...edited), MOVED);
+    assert.deepEqual(order.paid, []);
+  });
+
+  test("it may run an edited anonymous function", async () => {
+    const order = interruptedOrder();
+    assert.equal(await order.deploy(calling((euros) => order.pay(euros))), undefined);
+    assert.deepEqual(order.paid, [12]);
+  });
+
+  test("finished steps may exchange the names of their functions", async () => {
+    const order = new Order();
+    await order.waitAfter(calling(note), calling(quote, "tip"));
+    assert.equal(await order.deploy(calling(quote), calling(note, "tip"), "go", calling(order.pay, "fee")), undefined);
+  });
+
+  test("an acceptance covers only the accepted arguments", async () => {
+    const order = new Order();
+    await order.waitAfter(order.strict(12), order.strict(20));
+    const accepted = [order.strict(13), order.strict(21), "go", other, "end"];
+    await order.isHeldUntilAccepted(OTHER_ARGUMENTS, ...accepted);
+    assert.equal(await order.deploy(...accepted), undefined);
+    assert.equal(order.task.steps.filter(({ name }) => name === "accepted changes").length, 1);
+    order.task.sendSignal("end");
+    await order.isHeldUntilAccepted(OTHER_ARGUMENTS, order.strict(21), order.strict(13), "go", other, "end");
+  });
+
+  test("an acceptance covers only the accepted text", async () => {
+    const reason = "would ask `refund` with another text than it has recorded";
+    const asking = (text) => (ctx) => ctx.ask("refund", text);
+    const order = new Order();
+    order.task.answerQuestion("refund", true);
+    await order.waitAfter(asking("Refnud 900?"));
+    await order.isHeldUntilAccepted(reason, asking("Refund 900?"), "go", "end");
+    order.task.sendSignal("end");
+    assert.equal(await order.deploy(asking("Refund 90000?"), "go", "end", order.strict(90000)), reason);
+    assert.equal(await order.deploy(asking("Refund 900?"), "go", "end", order.strict(900)), undefined);
+    assert.deepEqual(order.paid, [900]);
+  });
+
+  test("an acceptance covers only the accepted function", async () => {
+    const order = new Order();
+    await order.waitAfter((ctx) => ctx.patched("cents"), calling(quoteCents, "quote"));
+    await order.isHeldUntilAccepted(OTHER_FUNCTION, calling(quote, "quote"), "go", other, "end");
+    order.task.sendSignal("end");
+    assert.equal(await order.deploy(calling(note, "quote"), "go", other, "end"), OTHER_FUNCTION);
+  });
+
+  for (const kept of [[START], [START, MARKER], [USED_KEY]]) {
+    test(`a retry that keeps ${JSON.stringify(kept)} runs no other arguments under the used key`, async () => {
+      const order = orderWith(kept);
+      assert.equal(await order.deploy(order.plain(14)), OTHER_ARGUMENTS + UNDER_OLD_KEY);
+      await order.isHeldUntilAccepted(OTHER_ARGUMENTS + UNDER_OLD_KEY, order.strict(13), "go");
+      assert.equal(await order.deploy(order.strict(13), "go"), undefined);
+      assert.deepEqual(order.paid, [13]);
+    });
+  }
+
+  test("a step with a new key may have other arguments", async () => {
+    const order = orderWith([MARKER]);
+    assert.equal(await order.deploy(order.strict(13)), undefined);
+    assert.deepEqual(order.paid, [13]);
+  });
+
+  test("a used key affects no other call", async () => {
+    const order = orderWith([USED_KEY]);
+    assert.equal(await order.deploy(), undefined);
+    assert.equal(await order.deploy(other, calling(order.pay, "charge"), order.strict(12)), undefined);
+    assert.deepEqual(order.paid, [12, 12]);
+  });
+
+  test("the reason says which argument differs", async () => {
+    const order = new Order();
+    await order.waitAfter(order.strict("ann", 12));
+    const reason = `${OTHER_ARGUMENTS} (number 2 of those that are compared)`;
+    assert.equal(await order.deploy(order.strict("ann", 13), "go"), reason);
+  });
+
+  test("a step that an older worker has finished is compared with its start", async () => {
+    const start = { attempt: 1, fingerprint: fingerprintOf([], "pay") };
+    const result = { attempt: 2, tag: "step", fingerprint: fingerprintOf(["the context"], "pay") };
+    const order = orderWith([START, null], (index) => (index ? result : start));
+    assert.equal(await order.deploy(order.strict(13), "go"), OTHER_ARGUMENTS);
+    assert.equal(await order.deploy(order.strict(), "go"), undefined);
   });
 });
 

@@ -37,6 +37,7 @@ CASES = {
     "strict edits": Cases(1_500, 25),
     "strict crash points": Cases(100, 1),
     "strict harmless edits": Cases(1_500, 0),
+    "strict takeovers": Cases(200, 6),
 }
 # A handler with branches pauses before it parks.
 AT_A_TIME = 96

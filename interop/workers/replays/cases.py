@@ -18,7 +18,7 @@ ORDINARY_FAMILIES = (
     "patch crash points",
     "steps and tasks",
 )
-STRICT_FAMILIES = ("strict unchanged", "strict edits", "strict crash points", "strict harmless edits")
+STRICT_FAMILIES = ("strict unchanged", "strict edits", "strict crash points", "strict harmless edits", "strict takeovers")
 FAMILIES = ORDINARY_FAMILIES + STRICT_FAMILIES
 
 
@@ -102,6 +102,10 @@ def generate(family: str, seed: str) -> Case:
 
 def _strict_case(family: str, seed: str, dice: random.Random) -> Case:
     generator = Generator(dice, shares_names=dice.random() < 0.5, strict_chance=0.5)
+    if family == "strict takeovers":
+        paying = generator.as_strict(replace(generator.call("step"), name="pay", argument=dice.choice(["", "constant"])))
+        program = (generator.call(), paying, generator.call())
+        return Case(family, seed, program, deploys=((Edit("take_over", paying.id, (generator.call("step"),)),),))
     if family == "strict crash points":
         program = list(generator.program()[:2])
         program.insert(dice.randint(0, 2), generator.as_strict(generator.call("step")))

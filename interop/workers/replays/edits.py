@@ -56,6 +56,8 @@ class Edit:
                 return (replace(node, argument=f"new {node.argument}"),)
             case "rewrite":
                 return (replace(renamed, argument="other {}", function="rewritten"),)
+            case "take_over":
+                return (replace(node, id=self.new[0].id, function="named"), renamed)
             case "toggle_strict":
                 return (replace(node, is_strict=not node.is_strict),)
             case "rename_patched":

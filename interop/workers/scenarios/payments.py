@@ -69,10 +69,14 @@ async def an_interruption_uses_a_try_of_a_strict_step(lab):
         lab.test.assertEqual(len(_keys(lab, task)), 1)
     await new.kill()
 
-    # After an operator's retry, the step has its tries again, and its arguments may change.
+    # After an operator's retry, the step has its tries again. Its key is used, so other arguments need an acceptance.
     await lab.broker.ctl("tasks", "retry", single[1])
     await lab.worker(_write_edited(lab, "dearer", {"12": "13"}))
     retried = f"{queues[1]}@1"
+    reason = "would call the strict step `once` with other arguments than it has recorded; accepting runs it under its old key"
+    await _parks(lab, retried, reason)
+    lab.test.assertEqual(_keys(lab, retried), [])
+    await lab.broker.ctl("tasks", "accept", retried)
     lab.test.assertEqual(await _result(lab, retried), 13)
     lab.test.assertEqual(_keys(lab, retried), _keys(lab, single[1]))
 

@@ -7,7 +7,7 @@
 export class Frontier {
   /** The number of step log entries that workers have written in earlier deliveries. */
   loaded = 0;
-  /** How many of the `loaded` entries are deferred tasks that the broker has copied, and no delivery has recorded. */
+  /** How many of the `loaded` entries the broker has written, such as inherited deferred tasks and used keys. */
   inherited = 0;
   #isPassed = false;
 

@@ -3,7 +3,9 @@
 //
 // Invariant: no step begins while another call is blocked here, unless an operator has accepted that step.
 
-import { Held } from "../errors.js";
+import { Held, StepRefused } from "../errors.js";
+import { encode } from "../values/codec.js";
+import { ACCEPTED_ENTRY_NAME, type AcceptedChanges } from "./acceptances.js";
 import type { StepRun } from "./branches.js";
 import { Abandoned } from "./call.js";
 import { QUIET_MS } from "./late.js";
@@ -43,8 +45,9 @@ export class Gate {
    */
   async pass(move: Move): Promise<void> {
     const { log, owner } = this.run;
+    const { replayLength, renames, strict, hasUnfitState } = log.path;
     const hasObjection = move.action === "run" && !!move.call.objection;
-    if (!log.path.replayLength && !log.path.renames.arePossible && !log.path.hasUnfitState && !hasObjection) return;
+    if (!replayLength && !renames.arePossible && !strict.arePossible && !hasUnfitState && !hasObjection) return;
     const workflow = owner.workflow();
     if (!workflow) {
       if (move.action === "run" && log.path.divergence(move)) await this.run.takeTurnAfterReplay();
@@ -79,6 +82,11 @@ export class Gate {
       await run.takeTurnAfterReplay();
       if (this.#refusal) throw this.#refusal;
       run.check();
+      const accepted = path.useAcceptances();
+      if (accepted) {
+        await this.#record(accepted);
+        continue;
+      }
       const divergence = path.divergence(move);
       if (divergence?.isAccepted && move.action === "run") path.insert(move.call);
       const reason = divergence?.isAccepted ? undefined : divergence?.reason;
@@ -102,6 +110,16 @@ export class Gate {
         changesSeen = run.changes;
         await run.nextChangeOrQuiet(isIdle && recentHolds.has(reason) ? SHORT_QUIET_MS : QUIET_MS);
       }
+    }
+  }
+
+  async #record(accepted: AcceptedChanges): Promise<void> {
+    const entry = { tag: "again", name: ACCEPTED_ENTRY_NAME, value: encode(accepted), is_workflow: true };
+    try {
+      await this.run.writer.record(entry);
+    } catch (error) {
+      // A task with a full log can still end.
+      if (!(error instanceof StepRefused)) throw error;
     }
   }
 

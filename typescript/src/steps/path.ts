@@ -4,6 +4,7 @@
 // no result, but may have had its effect. The rules (see docs/design/steps.md) and the texts of the reasons are those
 // of the Python package. The *start* of a strict step is an `again` entry too, but is ordered like a try.
 
+import { Acceptances, type AcceptedChanges, type Change, changeOf } from "./acceptances.js";
 import { Exchanges } from "./exchanges.js";
 import {
   areDifferent,
@@ -17,8 +18,9 @@ import {
 import { Frontier } from "./frontier.js";
 import { Patches, placeBefore } from "./patches.js";
 import { Questions, SIGNAL_PATTERN } from "./questions.js";
-import { addEntry, contradicts, isStrict, type RecordedCall } from "./recorded.js";
+import { addEntry, isStrict, type RecordedCall } from "./recorded.js";
 import { type Rename, Renames } from "./renames.js";
+import { StrictChanges } from "./strict-changes.js";
 import type { Start } from "./strict.js";
 
 /** When a step's arguments have changed, they are compared with at most this many recorded steps of its name. */
@@ -98,6 +100,7 @@ export class Path {
   readonly frontier = new Frontier();
   readonly patches = new Patches();
   readonly questions = new Questions();
+  readonly strict = new StrictChanges(this.renames, unnumbered);
   /**
    * The unrecorded calls that were preceded only by replayed results. An earlier delivery must also have got as far as
    * these calls, and then been interrupted.
@@ -133,13 +136,10 @@ export class Path {
    * acceptance.
    */
   readonly #accepted = new Map<string, number>();
+  readonly acceptances = new Acceptances(this.#accepted);
   readonly #exchanges = new Exchanges<RecordedCall>();
-  /** The reasons to hold for strict steps that have changed, each with the index of the last entry that it concerns. */
-  readonly #changedStrict = new Map<string, number>();
-  /** The strict steps that were replayed with another function, by their name without a number. */
-  readonly #takenOver = new Map<string, Set<RecordedCall>>();
   /** The steps after an unasked patch whose change of function holds the task. */
-  readonly #replacedAfterPatch: ChangedAfterPatch[] = [];
+  readonly #replacedAfterPatch: { patch: string; change: Change }[] = [];
   /** The steps after an unasked patch whose change gets only a warning, one for each name and patch. */
   readonly #editedAfterPatch = new Map<string, ChangedAfterPatch>();
   /** The marks at which the handler has called `submitWithAck`. It has no entry, so it is judged at the return. */
@@ -183,7 +183,7 @@ export class Path {
       fingerprints: [],
     };
     if (!earlier && kind === "step") this.patches.addStep(name);
-    addEntry(recorded, { index, isMarker, isResult: tag === "step" && !isAgain, start });
+    addEntry(recorded, { index, fingerprint, isMarker, isResult: tag === "step" && !isAgain, start });
     this.#recorded.set(key, recorded);
     if (this.#asked.has(key)) return;
 
@@ -209,6 +209,11 @@ export class Path {
     return [...this.#accepted].filter(([, written]) => written >= entries).map(([reason]) => reason);
   }
 
+  /** Ties the unused acceptances to the changes that rely on them. Returns the value of the entry to record, if any. */
+  useAcceptances(): AcceptedChanges | undefined {
+    return this.#accepted.size ? this.acceptances.useFor(this.#changes()) : undefined;
+  }
+
   hasEntries(call: PathCall): boolean {
     return this.#recorded.has(keyOf(call));
   }
@@ -232,8 +237,11 @@ export class Path {
       const key = keyOf({ kind: "step", name: question.step });
       if (this.#inserted.has(key) || this.#recorded.get(key)?.hasMarker) this.#inserted.add(keyOf(call));
     }
+    if ((this.#unused.size || this.strict.arePossible) && call.kind === "step" && !recorded?.hasResult)
+      this.strict.began(call, recorded);
     if (recorded) {
       this.#unused.delete(recorded);
+      recorded.calledWith = call.fingerprint;
       if (hashIn(call.fingerprint) && recorded.fingerprint && argumentsOf(call) !== argumentsOf(recorded))
         this.changedArguments.push(call.name);
       // If the items of a spawn have changed their order, a join would give each item the result of another.
@@ -246,7 +254,6 @@ export class Path {
       if (this.frontier.wasReachedBefore) this.#reachedBefore.add(call);
       if (call.kind === "step" && this.#exchanges.arePossible)
         this.#exchanges.began(unnumbered(call.name), call.fingerprint);
-      if (call.kind === "step" && this.#takenOver.size) this.#findMovedFunction(call);
       if (call.kind === "submit") this.#submitMarks.add(call.mark);
     }
     if (!this.#byArguments.size || !hashIn(call.fingerprint)) return;
@@ -261,37 +268,20 @@ export class Path {
   /** Compares a step with its last entry, if it has any. */
   compare(call: PathCall, step: { isStrict: boolean; hasNamedFunction: boolean }): void {
     const recorded = this.#recorded.get(keyOf(call));
+    if (recorded && (step.isStrict || recorded.hasStart))
+      this.strict.compare(recorded, call.fingerprint, step.hasNamedFunction);
     const old = recorded?.fingerprints.at(-1);
     if (!recorded || !old || old === call.fingerprint) return;
     const hasOtherFunction = hasOtherTarget(old, call.fingerprint);
     const isGuarded = isStrict(recorded) || (step.isStrict && recorded.hasResult);
     for (const { patch, isDirect, isPlaced } of this.patches.unaskedBefore(recorded.name, recorded.firstIndex)) {
-      if (hasOtherFunction && (isGuarded || (isDirect && isPlaced && step.hasNamedFunction)))
-        this.#replacedAfterPatch.push({ patch, step: recorded });
-      else if (hasOtherFunction || (isDirect && !step.hasNamedFunction))
+      if (hasOtherFunction && (isGuarded || (isDirect && isPlaced && step.hasNamedFunction))) {
+        const reason = `would replay ${quoted(recorded)} with another function, and no longer asks for the patch \`${patch}\``;
+        this.#replacedAfterPatch.push({ patch, change: changeOfFunction(reason, recorded) });
+      } else if (hasOtherFunction || (isDirect && !step.hasNamedFunction)) {
         this.#editedAfterPatch.set(`${quoted(recorded)} ${patch}`, { patch, step: recorded });
+      }
     }
-    if (!isGuarded) return;
-    if (contradicts(recorded, call.fingerprint)) {
-      this.#noteChangedStrict(recorded, "other arguments");
-    } else if (hasOtherFunction) {
-      setIn(this.#takenOver, unnumbered(call.name)).add(recorded);
-      // If a deploy has added or removed a step with this name, only its function tells this one from the others.
-      if (this.renames.hasOtherPlaces(unnumbered(call.name))) this.#noteChangedStrict(recorded, "another function");
-    }
-  }
-
-  /** Notes if a new step has the name and function of a strict one whose entry another function has taken. */
-  #findMovedFunction(call: PathCall): void {
-    for (const recorded of this.#takenOver.get(unnumbered(call.name)) ?? []) {
-      if (!hasOtherTarget(recorded.fingerprints.at(-1) ?? "", call.fingerprint))
-        this.#noteChangedStrict(recorded, "another function");
-    }
-  }
-
-  #noteChangedStrict(recorded: RecordedCall, difference: string): void {
-    const reason = `would call the strict step ${quoted(recorded)} with ${difference} than it has recorded`;
-    this.#changedStrict.set(reason, Math.max(recorded.newestIndex, this.#changedStrict.get(reason) ?? -1));
   }
 
   hasStart(call: PathCall): boolean {
@@ -449,7 +439,7 @@ export class Path {
         if (!this.#isAccepted(reason, recorded)) return { reason, isAccepted: false };
       }
     }
-    const reason = this.#changedStep();
+    const reason = this.acceptances.hold(this.#changes());
     return reason ? { reason, isAccepted: false } : undefined;
   }
 
@@ -474,19 +464,16 @@ export class Path {
     return key;
   }
 
-  #changedStep(): string | undefined {
+  *#changes(): Generator<Change> {
     for (const recorded of this.#exchanges.confused()) {
       const reason = `would confuse the calls of ${quoted(recorded)}, whose functions were recorded in another order`;
-      if (!this.#isAccepted(reason, recorded)) return reason;
+      yield changeOfFunction(reason, recorded);
     }
-    for (const { patch, step } of this.#replacedAfterPatch) {
-      const reason = `would replay ${quoted(step)} with another function, and no longer asks for the patch \`${patch}\``;
-      if (this.patches.isUnasked(patch) && !this.#isAccepted(reason, step)) return reason;
+    for (const { patch, change } of this.#replacedAfterPatch) {
+      if (this.patches.isUnasked(patch)) yield change;
     }
-    for (const [reason, newestIndex] of [...this.#changedStrict, ...this.questions.changes]) {
-      if (newestIndex >= (this.#accepted.get(reason) ?? 0)) return reason;
-    }
-    return undefined;
+    yield* this.strict.found;
+    yield* this.questions.changes;
   }
 
   #ownDivergence(move: Move): Divergence | undefined {
@@ -669,6 +656,10 @@ function acts(kind: string): boolean {
 /** Returns the word before a recorded call's name in a message. A withdrawal needs one: it has the name of a `defer`. */
 export function shownKind(kind: string): string {
   return kind === "withdraw" ? "withdraw " : "";
+}
+
+function changeOfFunction(reason: string, { name, firstIndex, calledWith = "" }: RecordedCall): Change {
+  return changeOf(reason, firstIndex, name, signatureOf(calledWith).target);
 }
 
 function submitAt(mark: number): PathCall {

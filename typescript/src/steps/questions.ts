@@ -5,6 +5,7 @@
 // question.
 
 import type { Content } from "../transport/wire.js";
+import { type Change, changeOf } from "./acceptances.js";
 
 export const SIGNAL_PREFIX = "x-danube-ask-";
 export const SIGNAL_PATTERN = `${SIGNAL_PREFIX}[0-9a-f]{32}`;
@@ -65,8 +66,7 @@ export function approvalIn(answer: unknown): boolean | undefined {
 /** The questions of one run of a handler. */
 export class Questions {
   readonly bySignal = new Map<string, RecordedQuestion>();
-  /** The reasons to hold for questions that have changed, each with the index of the last entry that it concerns. */
-  readonly changes = new Map<string, number>();
+  readonly changes: Change[] = [];
   /** The question that the handler has asked last under each name. */
   readonly #latest = new Map<string, RecordedQuestion>();
   readonly #byPart = new Map<string, RecordedQuestion>();
@@ -85,13 +85,13 @@ export class Questions {
     if (!question) {
       // To go on would give the recorded step the next number, so that it would run again.
       const reason = `would ask \`${name}\`, but has recorded a step with that name (accepting has no effect)`;
-      this.changes.set(reason, Infinity);
+      this.changes.push(changeOf(reason, Infinity));
       return SIGNAL_PREFIX + "0".repeat(32);
     }
     this.#latest.set(name, question);
     if (text !== question.text) {
       const reason = `would ask \`${name}\` with another text than it has recorded`;
-      this.changes.set(reason, Math.max(question.index, this.changes.get(reason) ?? 0));
+      this.changes.push(changeOf(reason, question.index, question.signal, text));
     }
     return question.signal;
   }

@@ -4,6 +4,7 @@
 
 import type { Indexed, LogEntry, LogPage, NewStep, StepWait } from "../transport/wire.js";
 import { decode, JSON_TYPE, textOf } from "../values/codec.js";
+import { ACCEPTED_ENTRY_NAME } from "./acceptances.js";
 import { Deferrals } from "./deferrals.js";
 import { reasonOf } from "./park-reasons.js";
 import { Path } from "./path.js";
@@ -119,7 +120,7 @@ export class StepLog {
       else if (entry.kind === "outcome") this.#addOutcome(entry);
       else if (entry.kind === "step" || entry.kind === "spawn") {
         this.#add(entry.tag ?? "", entry.name, entry as Recorded);
-        if (entry.tag === "void" && entry.on?.length) this.path.frontier.inherited++;
+        if (entry.tag === "void") this.path.frontier.inherited++;
         if (entry.tag === "step" || entry.tag === "try") this.#lastStepAttempt = entry.attempt;
         this.#times.push(Math.max(entry.at, this.#times.at(-1) ?? 0));
       }
@@ -314,6 +315,11 @@ export class StepLog {
   #addAgain(name: string, entry: Recorded): void {
     if (name === ENTRY_NAME) this.#addNames(entry);
     const fields = fieldsOf(entry);
+    if (name === ACCEPTED_ENTRY_NAME) this.path.acceptances.add(fields, entry.index);
+    if (fields.used_key === true) {
+      this.path.strict.addUsedKey({ name, index: entry.index, fingerprint: entry.fingerprint ?? "" });
+      this.path.frontier.inherited++;
+    }
     this.path.add(String(fields.tag), name, entry, true, startIn(fields, entry));
   }
 

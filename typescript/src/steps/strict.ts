@@ -1,7 +1,8 @@
 // Reads the *starts* that a strict step records before each of its tries. It does no I/O.
 //
 // A start is an `again` entry, so the broker and older workers take it for a call that may have had its effect. An
-// operator's retry keeps one start of each step, without its attempt.
+// operator's retry keeps the last start of each step, without its attempt. A retry from the start keeps only a *used
+// key* with its fingerprint.
 
 import type { Failure } from "../transport/wire.js";
 

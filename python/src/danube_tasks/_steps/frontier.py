@@ -10,7 +10,7 @@ class Frontier:
         self.loaded = 0
         """The number of log entries that the handler has recorded in earlier deliveries."""
         self.inherited = 0
-        """How many of the `loaded` entries are deferred tasks that the broker has copied, and no delivery has recorded."""
+        """How many of the `loaded` entries the broker has written, such as inherited deferred tasks and used keys."""
         self._is_passed = False
 
     @property

@@ -7,13 +7,16 @@ plain worker.
 import asyncio
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from weakref import WeakKeyDictionary
 
+from .._errors import DanubeError
 from .._transport.io import Promise, is_blocking, log
 from .._workers.outcome import Held, StepWait
+from .acceptances import ACCEPTED_ENTRY_NAME
 from .branches import Branches, pause, running_task
 from .doubts import Doubts
+from .entries import json_step
 from .late import POLL_S
 from .log import StepLog
 from .loop_tasks import has_other_tasks
@@ -30,6 +33,7 @@ _THREAD_START_S = 0.03
 class Gate:
     def __init__(self, task: str, step_log: StepLog, branches: Branches, holds: bool, store: StepStore, attempt: int) -> None:
         self._task = task
+        self._log = step_log
         self._lock = step_log.lock
         self._replay = step_log.replay
         self._path = step_log.replay.path
@@ -100,7 +104,7 @@ class Gate:
         """Lets a durable call proceed to its side effect, or raises `Held` if the workflow has diverged from its step log."""
         if not self._holds:
             return self._observe(call, may_insert)
-        if not (self._branches.has_others or self._branches.is_parked) and self.is_clear(call):
+        if not (self._branches.has_others or self._branches.is_parked) and self._may_pass(call):
             return self._warn_of_doubts(call)
         with self.preparing(call):
             if self._branches.has_others and self._replay.seen:
@@ -108,7 +112,7 @@ class Gate:
                 await self._branches.take_turn(self._replay.end_of_read())
             if may_insert:
                 call.is_inserted = call.is_inserted or not self.is_clear(call)
-            elif self._queue or not self.is_clear(call):
+            elif self._queue or not self._may_pass(call):
                 await self._await_decision(call)
                 # If this call is part of a race, the winner may have replayed during `_await_decision`, and must get the chance
                 # to cancel it.
@@ -124,7 +128,7 @@ class Gate:
         call = Call(kind, "", self._path.mark)
         if not self._holds:
             self._observe(call, may_insert=False)
-        elif self._queue or not self.is_clear(call):
+        elif self._queue or not self._may_pass(call):
             self._branches.enter(kind, "", is_exclusive=False)
             try:
                 await self._await_decision(call)
@@ -187,6 +191,18 @@ class Gate:
         with self._lock:
             return self._path.is_clear(call)
 
+    def _may_pass(self, call: Call) -> bool:
+        with self._lock:
+            return self._path.is_clear(call) and not self._path.has_unused_acceptance
+
+    async def _record_acceptances(self) -> None:
+        with self._lock:
+            value = self._path.use_acceptances()
+        if value:
+            # A task with a full log can still end. After any other error, the next write fails too.
+            with suppress(DanubeError):
+                await self._log.record(json_step("again", ACCEPTED_ENTRY_NAME, value))
+
     async def _await_decision(self, call: Call) -> None:
         is_first = Promise()
         with self._lock:
@@ -196,6 +212,7 @@ class Gate:
             await is_first.wait()
             self._branches.check_open()
             await self._let_others_replay(call)
+            await self._record_acceptances()
             await self._hold_if_diverged(call)
         finally:
             with self._lock:

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
+from .acceptances import Acceptances, Change, change_of
 from .exchanges import Exchanges
 from .fingerprint import Signature, has_other_target, hash_in, is_alike, is_of_agent, is_reordered, signature_of
 from .frontier import Frontier
@@ -28,6 +29,7 @@ from .questions import SIGNAL_PATTERN, Questions
 from .recorded import Recorded
 from .renames import Rename, Renames
 from .strict import Start
+from .strict_changes import StrictChanges
 
 START = -1
 """The replay's log index (the mark) before any call has returned."""
@@ -109,7 +111,7 @@ class _ChangedAfterPatch(NamedTuple):
     """A replayed step that differs from its entry, and follows an answer of `patched` which the code had not asked for."""
 
     patch: str
-    step: Recorded
+    change: Change
 
 
 class _Arguments(NamedTuple):
@@ -152,6 +154,7 @@ class Path:
         self.frontier = Frontier()
         self.patches = Patches()
         self.questions = Questions()
+        self.strict = StrictChanges(self.renames, lambda name: unnumbered(self.describe(name)))
         self._first_failure = math.inf
         self._recorded: dict[tuple[str, str], Recorded] = {}
         self._asked: dict[tuple[str, str], Call] = {}
@@ -166,6 +169,7 @@ class Path:
         # For each divergence that an operator has accepted, by its reason: how many step log entries the handler had written when
         # it was last accepted.
         self._accepted: dict[str, int] = {}
+        self._acceptances = Acceptances(self._accepted)
         # The recorded calls that were presumed replaced when an operator accepted a new call with other arguments. They are keyed
         # by argument fingerprint or hash, because a later call that matches may be the real replacement.
         self._doubtful: dict[str, list[Recorded]] = {}
@@ -179,10 +183,6 @@ class Path:
         # The new calls that were cancelled before they could run, each with the number of log entries replayed by then.
         self._abandoned: dict[Call, int] = {}
         self._exchanges: Exchanges[Recorded] = Exchanges()
-        # The reasons to hold for strict steps that have changed, each with the index of the last entry that it concerns.
-        self._changed_strict: dict[str, int] = {}
-        # The strict steps that were replayed with another function, by their name without a number.
-        self._taken_over: dict[str, list[Recorded]] = {}
         # The steps after an unasked patch whose change of function holds the task.
         self._replaced_after_patch: list[_ChangedAfterPatch] = []
         # The unasked patches and the names of the steps after them whose change gets only a warning, as an ordered set.
@@ -196,6 +196,8 @@ class Path:
             self._first_failure = min(self._first_failure, entry.index)
         if entry.tag == "patch":
             self.patches.add(entry)
+        elif entry.tag == "again":
+            self._acceptances.add(entry)
         self.questions.add(entry)
         if (kind := _kind_of(entry)) is None:
             return
@@ -231,6 +233,15 @@ class Path:
         """Returns the reasons that an operator has accepted after the handler wrote `entries` step log entries."""
         return [reason for reason, written in self._accepted.items() if written >= entries]
 
+    @property
+    def has_unused_acceptance(self) -> bool:
+        """Whether a change relies on an acceptance that the log does not tie to it yet."""
+        return bool(self._accepted and self._acceptances.unrecorded(self._changes()))
+
+    def use_acceptances(self) -> dict[str, Any] | None:
+        """Ties the unused acceptances to the changes that rely on them. Returns the value of the entry to record, if any."""
+        return self._acceptances.use_for(self._changes())
+
     def ask(self, kind: str, name: str, stored_fingerprint: str, mark: int) -> Call:
         fingerprint = self._recorded_hash(kind, name, stored_fingerprint)
         call = self._asked[kind, name] = Call(kind, name, mark, fingerprint, stored_fingerprint=stored_fingerprint)
@@ -242,7 +253,10 @@ class Path:
             call.is_inserted = (asked.is_inserted or asked.has_marker) and not self.has_entries(call)
         if is_of_agent(stored_fingerprint):
             self._known_runs.add(stored_fingerprint)
-        if recorded := self._recorded.get((kind, name)):
+        recorded = self._recorded.get((kind, name))
+        if (self._unused or self.strict.are_possible) and kind == "step" and not (recorded and recorded.has_result):
+            self.strict.began(name, stored_fingerprint, recorded)
+        if recorded:
             self.replayed += 1
             self._unused.pop((kind, name), None)
             call.is_new = False
@@ -259,8 +273,6 @@ class Path:
                 self._reordered.append(recorded)
         elif kind == "step" and self._exchanges.are_possible:
             self._exchanges.began(unnumbered(name), stored_fingerprint)
-        if self._taken_over and kind == "step" and call.is_new:
-            self._find_moved_function(call)
         if fingerprint and self._unmatched_entries and (arguments := _arguments_of(call, fingerprint)) in self._unmatched_entries:
             self._unmatched_calls[arguments] += 1
             self._confused[arguments] = None
@@ -269,6 +281,8 @@ class Path:
     def compare(self, call: Call, is_strict: bool, has_named_function: Callable[[], bool]) -> None:
         """Compares a step that has entries with the last of them."""
         recorded = self._recorded[call.kind, call.name]
+        if is_strict or recorded.has_start:
+            self.strict.compare(recorded, call.stored_fingerprint, has_named_function)
         old = recorded.newest_fingerprint
         if not old or old == call.stored_fingerprint:
             return
@@ -276,28 +290,12 @@ class Path:
         is_guarded = recorded.is_strict or (is_strict and recorded.has_result)
         for patch, is_direct, is_placed in self.patches.unasked_before(recorded.name, recorded.first):
             if has_other_function and (is_guarded or (is_direct and is_placed and has_named_function())):
-                self._replaced_after_patch.append(_ChangedAfterPatch(patch, recorded))
+                reason = (
+                    f"would replay `{self._shown(recorded)}` with another function, and no longer asks for the patch `{patch}`"
+                )
+                self._replaced_after_patch.append(_ChangedAfterPatch(patch, self._change_of_function(reason, recorded)))
             elif has_other_function or (is_direct and not has_named_function()):
                 self._edited_after_patch[patch, self._shown(recorded)] = None
-        if not is_guarded:
-            return
-        if recorded.has_other_arguments(call.stored_fingerprint):
-            self._note_changed_strict(recorded, "other arguments")
-        elif has_other_function:
-            self._taken_over.setdefault(unnumbered(call.name), []).append(recorded)
-            # If a deploy has added or removed a step with this name, only its function tells this one from the others.
-            if self.renames.has_other_places(unnumbered(call.name)):
-                self._note_changed_strict(recorded, "another function")
-
-    def _find_moved_function(self, call: Call) -> None:
-        """Notes if a new step has the name and function of a strict one whose entry another function has taken."""
-        for recorded in self._taken_over.get(unnumbered(call.name), ()):
-            if not has_other_target(recorded.newest_fingerprint, call.stored_fingerprint):
-                self._note_changed_strict(recorded, "another function")
-
-    def _note_changed_strict(self, recorded: Recorded, difference: str) -> None:
-        reason = f"would call the strict step `{self._shown(recorded)}` with {difference} than it has recorded"
-        self._changed_strict[reason] = max(recorded.newest, self._changed_strict.get(reason, START))
 
     def has_start(self, call: Call) -> bool:
         recorded = self._recorded.get((call.kind, call.name))
@@ -424,21 +422,23 @@ class Path:
         for name, reason in self.objections():
             if self._recorded["step", name].first >= self._accepted.get(reason, 0):
                 return reason
-        return self._changed_step_hold()
+        if self._exchanges.are_possible or self._replaced_after_patch or self.strict.found or self.questions.changes:
+            return self._acceptances.hold(self._changes())
+        return None
 
-    def _changed_step_hold(self) -> str | None:
+    def _changes(self) -> Iterator[Change]:
         for recorded in self._exchanges.confused() if self._exchanges.are_possible else ():
             reason = f"would confuse the calls of `{self._shown(recorded)}`, whose functions were recorded in another order"
-            if recorded.first >= self._accepted.get(reason, 0):
-                return reason
-        for patch, step in self._replaced_after_patch:
-            reason = f"would replay `{self._shown(step)}` with another function, and no longer asks for the patch `{patch}`"
-            if self.patches.is_unasked(patch) and step.first >= self._accepted.get(reason, 0):
-                return reason
-        for reason, newest in (*self._changed_strict.items(), *self.questions.changes.items()):
-            if newest >= self._accepted.get(reason, 0):
-                return reason
-        return None
+            yield self._change_of_function(reason, recorded)
+        for patch, change in self._replaced_after_patch:
+            if self.patches.is_unasked(patch):
+                yield change
+        yield from self.strict.found
+        yield from self.questions.changes
+
+    def _change_of_function(self, reason: str, step: Recorded) -> Change:
+        call = self._asked[step.kind, step.name]
+        return change_of(reason, step.first, step.name, signature_of(call.stored_fingerprint).target)
 
     def _own_hold(self, call: Call) -> str | None:
         if call.kind == "return":

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from .._step_errors import StepRefused
+from .acceptances import Change, change_of
 from .entries import check_name
 
 SIGNAL_PREFIX = "x-danube-ask-"
@@ -78,8 +79,7 @@ class Questions:
 
     def __init__(self) -> None:
         self.by_signal: dict[str, RecordedQuestion] = {}
-        self.changes: dict[str, int] = {}
-        """The reasons to hold for questions that have changed, each with the index of the last entry that it concerns."""
+        self.changes: list[Change] = []
         # The question that the handler has asked last under each name, and the question of each part.
         self._latest: dict[str, RecordedQuestion] = {}
         self._by_part: dict[tuple[str, str], RecordedQuestion] = {}
@@ -96,12 +96,13 @@ class Questions:
         question = self.by_signal.get(str(value.get("signal"))) if isinstance(value, dict) else None
         if question is None:
             # To go on would give the recorded step the next number, so that it would run again.
-            self.changes[f"would ask `{name}`, but has recorded a step with that name (accepting has no effect)"] = sys.maxsize
+            reason = f"would ask `{name}`, but has recorded a step with that name (accepting has no effect)"
+            self.changes.append(change_of(reason, sys.maxsize))
             return SIGNAL_PREFIX + 32 * "0"
         self._latest[name] = question
-        if text not in (None, question.text):
+        if text is not None and text != question.text:
             reason = f"would ask `{name}` with another text than it has recorded"
-            self.changes[reason] = max(question.entry_index, self.changes.get(reason, 0))
+            self.changes.append(change_of(reason, question.entry_index, question.signal, text))
         return question.signal
 
     def link(self, kind: str, name: str) -> RecordedQuestion | None:

@@ -33,6 +33,8 @@ class Recorded:
     newest_fingerprint: str = ""
     has_result: bool = False
     has_start: bool = False
+    start_fingerprint: str = ""
+    """The fingerprint of the last start."""
     has_start_of_worker: bool = False
     """Whether a worker has started the step as a strict one since an operator last retried the task."""
     open_start: Start | None = None
@@ -40,7 +42,7 @@ class Recorded:
 
     @property
     def is_strict(self) -> bool:
-        """Whether each replay must reach the step with the same arguments. A retry lifts that for a step without a result."""
+        """Whether each replay must reach the step. A retry lifts that for a step without a result."""
         return self.has_start_of_worker or (self.has_start and self.has_result)
 
     def add(self, entry: Any) -> None:
@@ -59,6 +61,7 @@ class Recorded:
         self.open_start = start
         if start:
             self.has_start = True
+            self.start_fingerprint = entry.fingerprint
             self.has_start_of_worker |= start is Start.OF_WORKER
 
     @cached_property
@@ -69,7 +72,8 @@ class Recorded:
         """Returns whether a strict call with this fingerprint contradicts the last entry."""
         old = hash_in(self.newest_fingerprint)
         new = hash_in(fingerprint)
-        if self.is_strict:
-            return old != new
+        if self.has_start:
+            # A worker of 0.3.0 may have finished the step. It hashes the same arguments differently, such as the context.
+            return new not in (old, hash_in(self.start_fingerprint))
         # A deploy that makes a step strict may have to remove an argument, such as a timestamp.
         return bool(old and new) and old != new and not is_alike(self.newest_fingerprint, fingerprint)

@@ -17,6 +17,7 @@ from .path import Path
 from .questions import is_answer
 from .race_results import RaceResults
 from .skipped_signals import SkippedSignals
+from .strict import is_used_key
 from .usage import LOG_ENTRIES, Usage
 
 CHILDREN_PER_ENTRY_MAX = 1_000
@@ -111,7 +112,7 @@ class Replay:
                 self._count(entry)
             if entry.position:
                 self._times.append(max(entry.at, self._times[-1] if self._times else 0))
-            if self.path.renames.add(entry) or self.skips.add(entry):
+            if self.path.renames.add(entry) or self.skips.add(entry) or (entry.tag == "again" and is_used_key(entry)):
                 return
             if entry.position or is_new or (entry.tag, entry.name) not in self._recorded:
                 self._recorded[entry.tag, entry.name] = entry
@@ -144,7 +145,10 @@ class Replay:
             self.races.add(entry, self.find)
         elif entry.tag == "try":
             self._tries[entry.name] += 1
-        elif entry.tag == "void" and entry.on:
+        elif entry.tag == "void":
+            self.path.frontier.inherited += 1
+        elif entry.tag == "again" and is_used_key(entry):
+            self.path.strict.add_used_key(entry)
             self.path.frontier.inherited += 1
 
     def signal_taken_by(self, wait: str) -> SignalKey | None:

@@ -1,7 +1,7 @@
 """Reads the *starts* that a strict step records before each of its tries. It does no I/O.
 
 A start is an `again` entry, so the broker and older workers take it for a call that may have had its effect. An operator's retry
-keeps one start of each step, without its attempt.
+keeps the last start of each step, without its attempt. A retry from the start keeps only a *used key* with its fingerprint.
 """
 
 import json
@@ -17,6 +17,13 @@ INTERRUPTED_MESSAGE = "its delivery ended while it was running, so it may have h
 class Start(Enum):
     OF_WORKER = auto()
     FROM_RETRY = auto()
+
+
+def is_used_key(entry: Any) -> bool:
+    """Returns whether an `again` entry is a used key."""
+    with suppress(ValueError, KeyError, TypeError):
+        return json.loads(entry.value)["used_key"] is True
+    return False
 
 
 def start_in(entry: Any) -> Start | None:
