@@ -30,7 +30,7 @@ async def a_withdrawn_task_is_not_published(lab):
     lab.test.assertEqual(await check.ended(), 0)
     lab.test.assertIn(f"1 with a warning: has deferred `refund` to {lab.queue}-refunds", check.output)
 
-    # The first retry keeps the withdrawal. The second drops it, and is cancelled before a worker repeats it.
+    # The first retry keeps the withdrawal. The second drops it, and is cancelled while it waits before that place.
     await lab.retry(retried, "--from-step", "wait:go#2")
     retried = (await client.get(retried)).retried_as
     await _fail(lab, retried)
@@ -39,16 +39,19 @@ async def a_withdrawn_task_is_not_published(lab):
     await broker.start()
     for task in (cancelled, deferred_again, successor, later_successor, blocking):
         await client.cancel(task)
-    await lab.retry(retried, "--from-step", "pack")
-    await client.cancel((await client.get(retried)).retried_as)
-
+    await lab.retry(retried, "--from-step", "wait:go")
+    retried = (await client.get(retried)).retried_as
     await lab.worker("withdrawals")
+    await lab.reaches(retried, "parked")
+    await client.cancel(retried)
+
     await _fail(lab, failed)
     await _fail(lab, await _waiting(lab, [10, "wait"]))
     refunds = []
     async with asyncio.timeout(PATIENCE_S), client.subscribe(f"{lab.queue}-refunds", "reader", start="earliest") as messages:
         async for message in messages:
             refunds.append(message.data)
+            await message.ack()
             if {5, 8, 10} <= set(refunds):
                 break
     lab.test.assertEqual(sorted(refunds), [5, 8, 10])
