@@ -16,6 +16,8 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 const JSON: &str = "application/json";
+/// The name of the `again` entry in which a worker lists the changes that an acceptance covers.
+const ACCEPTED_CHANGES: &str = "accepted changes";
 
 /// The content of an `again` entry that replaces an entry of the failed task.
 struct Marker {
@@ -181,7 +183,10 @@ impl Cut {
         // A call can have several `again` entries, which mark it to be rerun, because a worker also
         // writes them at shutdown. Keep the first.
         for entry in log.iter().rev().map(|step| &step.entry) {
-            if tag::of(entry) == tag::AGAIN && is_reached(entry) && !marks_used_key(entry) {
+            // Acceptances stay, and without this entry they would cover another change.
+            let limits_acceptance = !self.from_start && entry.name == ACCEPTED_CHANGES;
+            let is_kept = is_reached(entry) || limits_acceptance;
+            if tag::of(entry) == tag::AGAIN && is_kept && !marks_used_key(entry) {
                 marked.insert((&entry.name, entry.value.clone()), entry);
             }
         }

@@ -78,3 +78,13 @@ fn a_step_that_reacted_to_the_failure_need_not_be_reached_unless_its_result_is_k
     assert_eq!(markers(&mut log.clone(), "ship +refund"), "again ship");
     assert_eq!(markers(&mut log, "handler"), "start refund 10");
 }
+
+#[test]
+fn the_record_of_accepted_changes_stays_although_it_follows_the_failure() {
+    let mut log = workflow("step ship !, again accepted");
+    let entry = &mut log.last_mut().unwrap().entry;
+    "accepted changes".clone_into(&mut entry.name);
+    entry.value = br#"{"changes": {}}"#.to_vec();
+    record(&mut log, "step refund, failed ship step continued", true);
+    assert_eq!(markers(&mut log, "ship"), "again ship, again accepted changes");
+}
