@@ -36,6 +36,7 @@ class Sessions(AgentCase):
         return handler
 
     def test_the_question_has_the_tool_and_its_recorded_arguments(self):
+        self.ctx = TestContext(20, task_name="chat")
         self.ctx.answer_question(f"{COMPUTED}/question", True, after="1d")
         self.ctx.run_sync(self.chat(approval_timeout="3d"), replay=True)
         (asked,) = [entry.value for entry in self.ctx.steps if entry.name == f"{COMPUTED}/question"]

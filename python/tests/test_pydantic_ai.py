@@ -234,7 +234,7 @@ class Agents(unittest.TestCase):
         self.assertEqual((model.requests, ctx.elapsed), (2, 86_400))
         (asked,) = [entry.value for entry in ctx.steps if entry.name == "a/1/approve double/1/question"]
         self.assertEqual(asked["question"], 'Call double with {"n": 1}?')
-        question = {"signal": asked["signal"], "tool": "double", "args": {"n": 1}}
+        question = {"signal": "a/1/approve double/1", "tool": "double", "args": {"n": 1}}
         self.assertEqual(ctx.output["a/1/approve double/1/ask"], [question])
 
     def test_a_resume_token_is_the_name_of_a_signal(self) -> None:

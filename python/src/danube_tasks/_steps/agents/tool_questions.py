@@ -39,7 +39,9 @@ class ToolQuestion:
             return new_question(text)
 
         async def announce() -> dict[str, Any]:
-            announcement = {"signal": self._signal, "tool": call.tool_name, "args": shown}
+            # An answer to a session may reach a later task, whose call can have the same computed name.
+            is_in_session = self._agent_steps.is_successor or self._agent_steps.task.task_name
+            announcement = {"signal": self._signal if is_in_session else self._name, "tool": call.tool_name, "args": shown}
             await emit(announcement)
             return announcement
 
