@@ -28,6 +28,8 @@ pub const LATEST: Release = Release {
                 "test_contract.Examples",
                 "test_continuing.ContinueWith",
                 "--without=test_a_thread_in_a_step_is_such_a_branch",
+                // This one expects a refusal of a successor's data at 1 MiB, which was a fault.
+                "--without=test_bad_data_fails_this_task_and_not_the_next",
                 "test_continuing.LostSignals",
                 "test_control",
                 "--without=test_what_cannot_work_is_refused",
