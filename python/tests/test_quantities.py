@@ -137,7 +137,7 @@ class Quantities(unittest.TestCase):
         for adapter in ("adapter_of", "async_adapter_of"):
             self.enterContext(mock.patch(f"danube_tasks.outbox._submit.{adapter}"))
         required = {
-            **dict.fromkeys(("topic", "queue", "name", "reason", "subscription"), "jobs"),
+            **dict.fromkeys(("topic", "queue", "name", "reason", "subscription", "text", "value"), "jobs"),
             **dict.fromkeys(("names", "items"), ["a"]),
             "task": danube_tasks.named("jobs", "first"),
             "database": database,

@@ -91,6 +91,8 @@ function durationUses(t, client, finished) {
       const client = connect(t, broker);
       await Promise.all([run(worker("idle", String), { client, grace }), client.close()]);
     },
+    "steps/asking.ts timeout": (timeout) =>
+      elapsed(workflow("idle", (ctx) => ctx.ask("never", "Go on?", { timeout, default: false }))),
     "steps/function.ts backoff": (backoff) => step({ backoff }),
     "steps/function.ts timeout": (timeout) => step({ timeout }),
     "steps/tries.ts backoff": (backoff) => accepted(elapsed(workflow("idle", { backoff }, () => 1))),
