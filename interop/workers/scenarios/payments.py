@@ -80,6 +80,11 @@ async def an_interruption_uses_a_try_of_a_strict_step(lab):
     lab.test.assertEqual(await _result(lab, retried), 13)
     lab.test.assertEqual(_keys(lab, retried), _keys(lab, single[1]))
 
+    await lab.broker.ctl("tasks", "retry", single[0], "--from-start")
+    from_start = (await lab.client.get(single[0])).retried_as
+    await _parks(lab, from_start, reason)
+    lab.test.assertEqual(_keys(lab, from_start), [])
+
 
 async def a_step_that_has_become_a_task_is_held_or_reported(lab):
     old = await lab.worker("payments")
