@@ -139,13 +139,13 @@ class _DryRun:
         awaited = self._dropped_by_retry()
         for call_kind, name in unreached:
             kind = Kind.SKIPS if self._deploy.fails_on_skipped and name not in awaited else Kind.WARNING
-            reason = f"does not reach its recorded {shown_kind(call_kind)}`{unnumbered(log.path.describe(name))}`"
+            reason = f"does not reach its recorded {shown_kind(call_kind)}`{log.path.labels.of(name)}`"
             warnings.append(Finding(kind, reason, _HOLDS_LATER if is_workflow and call_kind in KINDS_WITH_EFFECTS else ""))
         warnings += self._stranded_deferrals()
         # Changed step arguments may be harmless, as with an edited LLM prompt. But if they come from a reordered loop, the task
         # is put on hold once the loop reaches an item that it has already processed.
         for name in log.path.changed_arguments:
-            reason = f"calls `{unnumbered(log.path.describe(name))}` with other arguments than it has recorded"
+            reason = f"calls `{log.path.labels.of(name)}` with other arguments than it has recorded"
             warnings.append(Finding(Kind.WARNING, reason))
         warnings += [Finding(Kind.WARNING, reason) for reason in log.path.patch_doubts()]
         # A step that may have been renamed is only a warning: the replay has stopped before it, and the task may never reach it.
@@ -185,7 +185,7 @@ def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:
     obstacle = log.path.lasting_obstacle() if marks or log.needs else None
     for unused in (*map(log.path.next_unused, marks), obstacle):
         if unused:
-            name = unnumbered(log.path.describe(unused.name))
+            name = log.path.labels.of(unused.name)
             return f"would continue, but has not reached its recorded {shown_kind(unused.kind)}`{name}`"
     return None
 

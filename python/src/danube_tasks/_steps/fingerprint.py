@@ -38,6 +38,8 @@ _OUTLINE_WIDTH = 40
 # The class attribute that marks a handler's context. Its attempt and its other fields differ between deliveries.
 _CONTEXT_MARK = "_is_task_context"
 _JSON_SCALARS = (str, int, float, type(None))
+# Values of exactly these types are most of an argument, and are copied without a call.
+_PLAIN = (*_JSON_SCALARS, bool)
 _OTHER_SCALARS = (date, time, timedelta, UUID, Decimal, PurePath, Enum)
 
 
@@ -210,12 +212,15 @@ class _Copier:
             raise _TooLarge
         depth += 1
         if issubclass(kind, dict):
-            return {self._key(key, depth): self.copy(item, depth) for key, item in value.items()}
-        items = [item if type(item) is str else self.copy(item, depth) for item in value]
+            return {
+                key if type(key) is str else self._key(key, depth): item if type(item) in _PLAIN else self.copy(item, depth)
+                for key, item in value.items()
+            }
+        items = [item if type(item) in _PLAIN else self.copy(item, depth) for item in value]
         return sorted(map(_write, items)) if issubclass(kind, (set, frozenset)) else items
 
     def _key(self, key: Any, depth: int) -> str:
-        return key if type(key) is str else _write(self.copy(key, depth))
+        return _write(self.copy(key, depth))
 
 
 def _shortened(value: Any) -> Any:

@@ -132,14 +132,26 @@ def _has_changed_kind(call: Call, old: Recorded) -> bool:
     return have_effects and old.kind != call.kind and unnumbered(old.name) == unnumbered(call.name)
 
 
+class Labels:
+    """Names calls in the message that says why a task is on hold.
+
+    The parts of a `Path` refer to this instead of to the path, so that no cycle keeps a delivery's calls in memory.
+    """
+
+    def __init__(self) -> None:
+        self.describe: Callable[[str], str] = str
+
+    def of(self, name: str) -> str:
+        return unnumbered(self.describe(name))
+
+
 class Path:
     def __init__(self) -> None:
         self.mark = START
         self.highest_mark = START
         self.replayed = 0
         """The number of recorded calls that this run has replayed."""
-        self.describe: Callable[[str], str] = str
-        """Returns a call's name for the message that says why its task is on hold."""
+        self.labels = Labels()
         self.changed_arguments: list[str] = []
         """The names of the replayed calls whose arguments differ from the recorded ones."""
         self.objections: Callable[[], Iterable[tuple[str, str]]] = tuple
@@ -154,7 +166,7 @@ class Path:
         self.frontier = Frontier()
         self.patches = Patches()
         self.questions = Questions()
-        self.strict = StrictChanges(self.renames, lambda name: unnumbered(self.describe(name)))
+        self.strict = StrictChanges(self.renames, self.labels.of)
         self._first_failure = math.inf
         self._recorded: dict[tuple[str, str], Recorded] = {}
         self._asked: dict[tuple[str, str], Call] = {}
@@ -664,7 +676,7 @@ class Path:
         return f"would {action}, but has not reached its recorded {kind}`{self._shown(skipped)}`"
 
     def _shown(self, call: Call | Recorded) -> str:
-        return unnumbered(self.describe(call.name))
+        return self.labels.of(call.name)
 
     def _match_entry(self, recorded: Recorded, fingerprint: str) -> None:
         if fingerprint and (entries := self._unmatched_entries.get(arguments := _arguments_of(recorded, fingerprint))):

@@ -121,7 +121,7 @@ class AgentSteps:
         self._id_suffix = f"@{names.digest(task.idempotency_key.encode(), 32)}"
         with _lock:
             self._delivery = _deliveries.setdefault(task, _Delivery())
-        self._steps.path.describe = self._delivery.describe
+        self._steps.path.labels.describe = self._delivery.describe
 
     @staticmethod
     def here() -> "AgentSteps | None":
