@@ -64,7 +64,7 @@ mod tests;
 
 pub use compact::adopt::{AdoptedSegment, SealedTopics};
 pub use compact::checkpoint::CHECKPOINT_VERSION;
-pub use compact::snapshot::{LogSnapshot, LogSnapshotter, SnapshotSegment};
+pub use compact::snapshot::{LogSnapshot, LogSnapshotter, SegmentContents, SnapshotSegment};
 pub use error::{AppendError, CloseError, Damage, MaintenanceError, OpenError, ReadError};
 pub use format::batch::{RecordBatch, RecordBatchBuilder};
 pub use format::frame::FRAME_PAYLOAD_MAX;

@@ -12,6 +12,7 @@ use crate::monitored::RemoteStoreHealth;
 use crate::objects::{
     ObjectKind, RemoteCheckpoint, decode_object, renumbered_segment_path, segment_path,
 };
+use crate::read_back::SegmentVerifier;
 use crate::remote_checkpoint::{GC_GRACE_PERIOD, run_gc};
 use crate::remote_store::RemoteStore;
 use crate::restore::{CONCURRENT_STUBS, RestoreError, write_stub};
@@ -83,6 +84,8 @@ pub struct RemoteCheckpoints {
     gc_lock: Arc<GcLock>,
     /// How long garbage collection keeps an object that is no longer needed.
     pub(crate) gc_grace: Duration,
+    /// Verifies segments before garbage collection deletes what they replace.
+    pub(crate) verifier: Option<Arc<SegmentVerifier>>,
     /// Whether the last garbage collection was skipped, has failed or was interrupted.
     is_gc_unfinished: Arc<AtomicBool>,
     /// Counts the copies of adopted segments, which do not go through `store`.
@@ -115,6 +118,7 @@ impl RemoteCheckpoints {
             requests,
             gc_lock: Arc::default(),
             gc_grace: GC_GRACE_PERIOD,
+            verifier: None,
             is_gc_unfinished: Arc::default(),
             health: Arc::default(),
         }
@@ -131,8 +135,9 @@ impl RemoteCheckpoints {
         let is_unfinished = Arc::clone(&self.is_gc_unfinished);
         let store = self.store.clone();
         let grace = self.gc_grace;
+        let verifier = self.verifier.clone();
         tokio::spawn(async move {
-            let has_finished = run_gc(&store, grace, interrupt).await;
+            let has_finished = run_gc(&store, grace, verifier.as_deref(), interrupt).await;
             is_unfinished.fetch_or(!has_finished, Relaxed);
             drop(running);
         });

@@ -66,7 +66,7 @@ impl RemoteLog {
     async fn collect(&mut self) -> Vec<u64> {
         self.put_checkpoint(2).await;
         let interrupt = watch::Sender::new(());
-        assert!(run_gc(&self.store, GC_GRACE_PERIOD, interrupt.subscribe()).await);
+        assert!(run_gc(&self.store, GC_GRACE_PERIOD, None, interrupt.subscribe()).await);
         (1..=3).filter(|number| self.dir.path().join(format!("{DATA}/{number}")).exists()).collect()
     }
 }

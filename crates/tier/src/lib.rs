@@ -33,6 +33,7 @@ mod pacing;
 mod pack;
 mod probe;
 mod progress;
+mod read_back;
 mod redacted;
 mod remote_checkpoint;
 mod remote_store;
@@ -60,8 +61,8 @@ pub use cost::{StorageCosts, TopicStorageCost};
 pub use folder_access::{FolderError, check_folder};
 pub use inventory::{GenerationSummary, ObjectTotals, StorageInventory, take_inventory};
 pub use local_damage::{
-    DAMAGED_FILE, ProtectedTopics, find_journal_damage, find_local_damage, is_marked_repaired,
-    mark_repaired,
+    DAMAGED_FILE, ProtectedTopics, find_damage_in_log, find_journal_damage, find_local_damage,
+    is_marked_repaired, mark_repaired,
 };
 pub use location::{
     LONG_RETRY_TIMEOUT, RemoteBackend, Retries, StorageLocation, StorageLocationError,
@@ -77,6 +78,7 @@ pub use probe::{
     PROBE_PREFIX, ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe, probe_for_backups,
 };
 pub use progress::UploadProgress;
+pub use read_back::AdoptedSegmentVerifier;
 pub use remote_store::RemoteStore;
 pub use restore::{
     RestoreError, RestoreMode, RestoredLog, check_owner_idle, prefixes, restore, salvage,

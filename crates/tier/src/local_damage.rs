@@ -8,7 +8,7 @@ use crate::remote_store::RemoteStore;
 use crate::tiered_disk::find_stub_damage;
 use danube_core::TopicId;
 use danube_store::disk::{is_missing, read_if_present};
-use danube_store::{LogSnapshot, MaintenanceError, SnapshotSegment, Store};
+use danube_store::{LogSnapshot, LogSnapshotter, MaintenanceError, SnapshotSegment, Store};
 use futures::TryStreamExt;
 use object_store::path::Path;
 use std::collections::BTreeSet;
@@ -101,6 +101,31 @@ pub async fn find_local_damage(
         return Some(damage);
     }
     check_snapshot(store, snapshot, is_protected).await.ok()?.err()
+}
+
+/// Reads a running log, and describes damage to its journal or to the segments of a topic that
+/// `is_protected` accepts. Ends early if `is_cancelled` returns `true`. Blocks on the disk.
+///
+/// # Errors
+/// Fails if the log cannot be read, or the check is cancelled.
+pub fn find_damage_in_log(
+    log: &LogSnapshotter,
+    is_protected: &ProtectedTopics,
+    is_cancelled: impl Fn() -> bool,
+) -> io::Result<Option<String>> {
+    let (snapshot, mut journal) = log.take_with_journal().map_err(io::Error::other)?;
+    let files = snapshot.files.iter().take_while(|_| !is_cancelled());
+    if let Some(damage) = snapshot.find_damage(files, &**is_protected)? {
+        return Ok(Some(damage));
+    }
+    while !is_cancelled() {
+        match journal.next_chunk() {
+            Ok(Some(_)) => {}
+            Ok(None) => return Ok(None),
+            Err(error) => return Ok(Some(format!("{error} in the journal"))),
+        }
+    }
+    Err(io::Error::other("the check of the log was cancelled"))
 }
 
 /// Describes damage in the unsealed journal of a log that has just been opened. Blocks on the disk.

@@ -4,7 +4,8 @@
 //!
 //! Invariant: a checkpoint is uploaded only after every file that it references, unless no copy of
 //! that file is left. Unreferenced objects are deleted only after a grace period, because a reader
-//! may still be using an older checkpoint.
+//! may still be using an older checkpoint, and from an object store only after the segments that
+//! replace them have been read back.
 
 use crate::lifecycle::{ObjectState, object_state};
 use crate::objects::{
@@ -13,6 +14,7 @@ use crate::objects::{
     parse_checkpoint_path, random_write_id, segment_path,
 };
 use crate::pack;
+use crate::read_back::SegmentVerifier;
 use crate::remote_store::RemoteStore;
 use crate::segment_upload::{READ_ERROR, upload_segment};
 use crate::tiered_disk::retention::UploadedSegment;
@@ -236,13 +238,14 @@ async fn list_uploaded(store: &RemoteStore, files: &[SnapshotSegment]) -> BTreeS
 
 /// Runs garbage collection on the object store and logs the result. Stops early when `interrupt`
 /// changes or closes. What is left after a failure or an interruption is deleted by the next run.
-/// Returns whether it has finished.
+/// Returns whether it has finished. `verifier` is `None` for replicas, which verify their own data.
 pub(crate) async fn run_gc(
     store: &RemoteStore,
     grace: Duration,
+    verifier: Option<&SegmentVerifier>,
     interrupt: watch::Receiver<()>,
 ) -> bool {
-    let collected = collect_garbage(store, grace, interrupt.clone()).await;
+    let collected = collect_garbage(store, grace, verifier, interrupt.clone()).await;
     match &collected {
         Ok(0) => {}
         Ok(deleted) => tracing::debug!(deleted, "deleted unreferenced objects"),
@@ -266,12 +269,18 @@ pub(crate) fn is_fence_or_claim(object: &ObjectMeta) -> bool {
 async fn collect_garbage(
     store: &RemoteStore,
     grace: Duration,
+    verifier: Option<&SegmentVerifier>,
     mut interrupt: watch::Receiver<()>,
 ) -> Result<usize, Error> {
+    let find = async {
+        let Some(verifier) = verifier else { return find_garbage(store, grace, None).await };
+        let Some(verified) = verifier.verify_newest().await else { return Ok(Garbage::default()) };
+        find_garbage(store, grace, Some(&verified)).await
+    };
     let garbage = tokio::select! {
         biased;
         _ = interrupt.changed() => return Ok(0),
-        garbage = find_garbage(store, grace) => garbage?,
+        garbage = find => garbage?,
     };
     let mut deleted = 0;
     // Delete checkpoints first, so that none references a missing object.
@@ -319,8 +328,13 @@ struct Garbage {
 }
 
 /// Finds the objects that no live checkpoint needs and that are older than `grace`. Age is measured
-/// against the newest checkpoint's timestamp, so only the object store's clock is used.
-async fn find_garbage(store: &RemoteStore, grace: Duration) -> Result<Garbage, Error> {
+/// against the newest checkpoint's timestamp, so only the object store's clock is used. The
+/// checkpoint `verified` stays live, because no later one is known to be intact.
+async fn find_garbage(
+    store: &RemoteStore,
+    grace: Duration,
+    verified: Option<&Path>,
+) -> Result<Garbage, Error> {
     let list =
         |prefix: &str| store.list(Some(&Path::from(prefix))).try_collect::<Vec<ObjectMeta>>();
     let mut checkpoints = list(CHECKPOINTS).await?;
@@ -331,7 +345,9 @@ async fn find_garbage(store: &RemoteStore, grace: Duration) -> Result<Garbage, E
         (now - object.last_modified).to_std().is_ok_and(|age| age > grace || grace.is_zero())
     };
     // A checkpoint stays live until its successor is older than the grace period.
-    let superseded = checkpoints.windows(2).filter(|pair| is_old(&pair[1])).count();
+    let may_delete = |object: &ObjectMeta| verified.is_none_or(|kept| object.location < *kept);
+    let superseded =
+        checkpoints.windows(2).filter(|pair| may_delete(&pair[0]) && is_old(&pair[1])).count();
     let superseded_paths =
         checkpoints.drain(..superseded).map(|object| object.location).collect::<Vec<Path>>();
     let mut referenced = BTreeSet::new();
@@ -435,7 +451,7 @@ mod tests {
             write(&store, &other.into(), 200).await;
         }
         let interrupt = watch::Sender::new(());
-        let collect = |grace| collect_garbage(&store, grace, interrupt.subscribe());
+        let collect = |grace| collect_garbage(&store, grace, None, interrupt.subscribe());
         let before = objects(&store).await;
         assert_eq!(
             collect(GC_GRACE_PERIOD).await.expect("GC succeeds"),

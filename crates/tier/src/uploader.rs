@@ -226,6 +226,9 @@ impl LogUploader {
             timing: UploadTiming::new(Instant::now(), self.mode.chunk_bytes()),
         };
         self.start_offloading(&state.snapshotter);
+        if !self.mode.is_replicas() {
+            self.checkpointer.verify_before_gc(&state.snapshotter);
+        }
         self.chunks.start_at(wal_reader.bytes_journaled());
         loop {
             wal_reader = self.read_if_due(wal_reader, &mut state.timing).await?;

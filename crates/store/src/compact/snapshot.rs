@@ -5,6 +5,8 @@
 
 mod verify;
 
+pub use verify::SegmentContents;
+
 use super::Compactor;
 use super::checkpoint::encode;
 use crate::disk::{DiskFile, read_new_available};

@@ -1,11 +1,9 @@
 //! Compares a segment with its object before it is offloaded, and uploads it again if they differ.
-//!
-//! Invariant: an object is overwritten only with a segment whose checksums were just verified.
 
 use super::TieredDisk;
 use super::retention::UploadedSegment;
 use crate::remote_store::RemoteStore;
-use crate::segment_upload::upload_segment;
+use crate::segment_upload::upload_if_intact;
 use danube_store::LogSnapshotter;
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStoreExt;
@@ -33,8 +31,7 @@ impl TieredDisk {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
             outcome => return outcome,
         }
-        let Some(snapshotter) = snapshotter.upgrade() else { return Ok(false) };
-        Ok(upload_if_intact(store, segment, snapshotter).await?
+        Ok(upload_if_intact(store, &Path::from(&*segment.object), snapshotter).await?
             && self.matches_object(store, segment).await?)
     }
 
@@ -63,34 +60,4 @@ impl TieredDisk {
         });
         parts.buffer_unordered(CONCURRENT_READS).try_all(std::future::ready).await
     }
-}
-
-/// Replaces the segment's object, unless the local file is the damaged one. Returns whether it has.
-async fn upload_if_intact(
-    store: &RemoteStore,
-    segment: &UploadedSegment,
-    snapshotter: Arc<LogSnapshotter>,
-) -> io::Result<bool> {
-    let path = segment.path.clone();
-    let examine = move || -> io::Result<_> {
-        let snapshot = snapshotter.take().map_err(io::Error::other)?;
-        let file = snapshot.files.iter().find(|file| file.path == path).cloned();
-        let damage = snapshot.find_damage(file.iter(), |_| true)?;
-        Ok((snapshot, file, damage))
-    };
-    // The snapshot keeps the file from being reused during the upload.
-    let (_snapshot, file, damage) = spawn_blocking(examine).await??;
-    let Some(file) = file else { return Ok(false) };
-    let object = &segment.object;
-    if let Some(damage) = damage {
-        tracing::error!(
-            object,
-            damage,
-            "a segment differs from its object, and the local log is damaged; keeping both"
-        );
-        return Ok(false);
-    }
-    upload_segment(store, &file).await.map_err(io::Error::other)?;
-    tracing::warn!(object, "a segment was corrupt in remote storage, and was uploaded again");
-    Ok(true)
 }

@@ -6,6 +6,7 @@ use crate::adopt::RemoteCheckpoints;
 use crate::catalog_update::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
 use crate::local_damage::{check_snapshot, unreadable_segment};
 use crate::monitored::RemoteStoreHealth;
+use crate::read_back::SegmentVerifier;
 use crate::remote_checkpoint::{CheckpointName, UploadedCheckpoint, upload_checkpoint};
 use crate::remote_store::RemoteStore;
 use crate::tiered_disk::retention::UploadedSegment;
@@ -86,6 +87,12 @@ impl Checkpointer {
     /// Returns the handle that requests checkpoints and runs garbage collection.
     pub(super) fn handle(&self) -> &RemoteCheckpoints {
         &self.handle
+    }
+
+    /// Makes garbage collection read new segments back before it deletes anything.
+    pub(super) fn verify_before_gc(&mut self, snapshotter: &Arc<LogSnapshotter>) {
+        let verifier = SegmentVerifier::new(self.store.clone(), Arc::downgrade(snapshotter));
+        self.handle.verifier = Some(Arc::new(verifier));
     }
 
     /// Subscribes to the segments that the newest remote checkpoint references.
