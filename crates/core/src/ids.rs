@@ -143,12 +143,14 @@ impl SubscriptionId {
     /// A pseudo-subscription that stores a queue's table of task names, and the initial step logs
     /// of its new tasks.
     pub const NAMES: SubscriptionId = SubscriptionId(u32::MAX - 9);
+    /// A pseudo-subscription whose finished offsets have expired, and can no longer be read.
+    pub const EXPIRED: SubscriptionId = SubscriptionId(u32::MAX - 10);
 
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
     /// per-topic state. Such an id is never given to a real subscription. Its state stays with the
     /// topic and does not prevent retention from deleting messages.
     pub fn is_reserved(self) -> bool {
-        self == SubscriptionId::REPLAY || self >= SubscriptionId::NAMES
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::EXPIRED
     }
 }
 

@@ -37,6 +37,8 @@ pub struct Retention {
     pub past_unfinished: bool,
     /// Whether an unfinished message also keeps all later ones, so that the topic has no holes.
     pub is_contiguous: bool,
+    /// Whether messages past the age and size limits stay readable until their space is reclaimed.
+    pub stays_readable: bool,
 }
 
 impl Retention {
@@ -47,6 +49,7 @@ impl Retention {
         drop_finished: false,
         past_unfinished: false,
         is_contiguous: false,
+        stays_readable: false,
     };
 
     /// Adjusts the policy for a topic whose tasks have parent-child links (`has_trees`), so that
@@ -60,7 +63,9 @@ impl Retention {
         }
         let time_ms = self.time_ms.or(Some(HOUR_MS));
         let bytes = self.bytes.or(Some(512 << 20));
-        Retention { time_ms, bytes, drop_finished: false, ..self }
+        // The user has set no limit, so these tasks do not count as expired.
+        let stays_readable = self.time_ms.is_none() && self.bytes.is_none();
+        Retention { time_ms, bytes, drop_finished: false, stays_readable, ..self }
     }
 
     /// Returns the default retention of `topic`, based on its intent (workload profile).

@@ -127,6 +127,7 @@ fn tuning(options: &StorageOptions, settings: Wal) -> Tuning {
             .flush_interval_ms
             .filter(|_| options.sync_interval_ms == default.sync_interval_ms),
         unsynced_bytes_max: settings.flush_max_batch_bytes,
+        erase_after_ms: None,
     }
 }
 

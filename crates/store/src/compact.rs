@@ -21,6 +21,8 @@ pub(crate) mod adopt;
 pub(crate) mod checkpoint;
 mod decide;
 mod drain;
+mod erase;
+pub(crate) mod expiry;
 mod limits;
 mod progress;
 mod reclaim;
@@ -36,6 +38,7 @@ mod throttle;
 mod trim;
 
 use decide::{CompactionRules, SegmentUsage, plan_compaction};
+use erase::Erasures;
 use progress::ProgressFiles;
 use retained::{RetainedOffsets, reclaimable_bytes};
 use retention_time::RetentionTime;
@@ -104,6 +107,7 @@ pub(crate) struct Compactor {
     /// Number of ranges of acknowledged messages that the last retention check has read.
     ranges_checked: usize,
     progress: ProgressFiles,
+    erasures: Erasures,
     /// Size of the newest checkpoint in bytes.
     checkpoint_bytes: u64,
     /// Whether the last maintenance pass ran out of disk space.
@@ -149,6 +153,7 @@ impl Compactor {
             last_retention_check: (0, Tick(0)),
             ranges_checked: 0,
             progress: ProgressFiles::default(),
+            erasures: Erasures::default(),
             checkpoint_bytes: 0,
             out_of_space: false,
             rounds_to_skip: 0,
@@ -170,9 +175,14 @@ impl Compactor {
 
     /// Returns how long the maintenance thread sleeps if nothing wakes it.
     pub(crate) fn poll_interval(shared: &SharedLog) -> Duration {
+        let interval = if shared.tuned.erase_after_ms().is_some() {
+            expiry::Expirer::interval(shared)
+        } else {
+            RETENTION_CHECK_INTERVAL
+        };
         match shared.tuned.sync_interval_ms() {
-            0 => RETENTION_CHECK_INTERVAL,
-            ms => RETENTION_CHECK_INTERVAL.min(Duration::from_millis(ms)),
+            0 => interval,
+            ms => interval.min(Duration::from_millis(ms)),
         }
     }
 
@@ -186,7 +196,7 @@ impl Compactor {
             return self.throttle.sync_if_due();
         }
         self.has_more |= self.shared.tuned.needs_pass.swap(false, Relaxed);
-        if self.is_idle() {
+        if !self.must_erase() && self.is_idle() {
             return self.throttle.sync_if_due();
         }
         let result = self.run_limited_pass(ROUND_FILES_MAX);
@@ -283,11 +293,17 @@ impl Compactor {
         // Stays set if this pass fails early.
         self.has_more = true;
         self.renew_budget();
+        // Seal and compact anyway, because a full disk may be why the journal has failed.
+        let begun = self.begin_erasure();
         self.seal(files_max, now)?;
         self.dirty |= self.shared.has_deleted.swap(false, Relaxed);
         let usage = self.segment_usage(Some(now));
         let (groups, waiting) = plan_compaction(&usage, &self.rules());
         self.pending_compaction = waiting;
+        if self.dirty {
+            self.erasures.note_change();
+        }
+        let groups = self.with_erasure(groups, &usage, now);
         let is_low = self.shared.drain.is_low();
         if self.dirty && is_low {
             // The space that this frees decides which compactions fit.
@@ -326,11 +342,12 @@ impl Compactor {
                 rewritten = outcome;
             }
         }
+        self.finish_erasure()?;
         if self.dirty {
             self.checkpoint()?;
         }
         self.has_more = has_more || rewritten.is_err() || (is_low && !groups.is_empty());
-        rewritten
+        rewritten.and(begun)
     }
 
     fn may_compact(&self) -> bool {

@@ -281,7 +281,13 @@ impl Journal {
     /// Starts a new journal file so that the current one can be sealed and deleted. Does nothing if
     /// the current one is empty or no file can be created.
     pub(crate) fn rotate(&mut self, tip: JournalTip) {
-        if self.active.as_ref().is_none_or(ActiveFile::is_empty) {
+        // A log that erases must also give up files that have stale content from an earlier use.
+        let erases = self.shared.tuned.erase_after_ms().is_some();
+        if erases {
+            self.discard_next_file();
+        }
+        if self.active.as_ref().is_none_or(|active| active.is_empty() && !(erases && active.reused))
+        {
             return;
         }
         let created = self.finish_sync().and_then(|()| self.create_file(tip, 0));

@@ -28,7 +28,7 @@
 //! | `journal` | group commit, failed syncs, disk space |
 //! | `segment` | sealing, writing and reading segments |
 //! | `read` | reader threads and read-ahead |
-//! | `compact` | retention, compaction, checkpoints, file recycling |
+//! | `compact` | expiry, retention, compaction, erasure, checkpoints, file recycling |
 //! | `recover` | crash recovery |
 //! | `ship` | WAL chunks for upload, and rebuilding a log from them |
 //! | `started` | detects a log that does not match the catalog |
@@ -88,6 +88,7 @@ pub use ship::rebuild::{JournalSuffix, LogRebuilder, RebuildError, UploadedTail}
 pub use ship::tip::UploadedTip;
 pub use ship::{ChunkTopic, WalChunk, WalReader};
 pub use store::Store;
+pub use store::erasure::ErasureTicket;
 pub use store::topic_log::append::{ConditionalProgress, PendingAppends, WriterWakeup};
 pub use store::topic_log::copy::ImportError;
 pub use store::topic_log::lost_tail::LostTail;

@@ -13,6 +13,7 @@ use crate::shared::{ReadKind, ReadRequest, SharedLog, complete};
 use crate::topic::export::ExportedFrames;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use crate::topic::{ReadRange, Topic, TopicState};
+use danube_core::delivery::Progress;
 use danube_core::{Offset, Tick};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -91,8 +92,23 @@ impl Readers {
     }
 
     fn read(&self, topic: &Topic, from: u64, limit: ReadLimit) -> Result<ReadBatch, ReadError> {
-        let sink = RecordSink { batch: ReadBatch::begin(from), buffer: None };
-        let mut batch = self.fill(topic, sink, limit)?.batch;
+        let mut batch = ReadBatch::begin(from);
+        loop {
+            let state = topic.state.lock();
+            let from = state.first_readable(batch.next.0);
+            let end = state.committed_end;
+            let expired = state.expired().cloned();
+            drop(state);
+            let sink = RecordSink { batch: ReadBatch::begin(from), buffer: None, expired };
+            let sink = self.fill(topic, sink, limit)?;
+            batch = sink.batch;
+            // Callers take an empty result for the end, so do not stop among expired messages.
+            let has_skipped =
+                sink.expired.is_some() && (from.saturating_add(1)..end).contains(&batch.next.0);
+            if !(batch.records.is_empty() && has_skipped) {
+                break;
+            }
+        }
         batch.release_sparse_buffers();
         batch.start = batch.records.first().map_or(batch.next, |(offset, _)| *offset);
         Ok(batch)
@@ -273,6 +289,7 @@ struct RecordSink {
     batch: ReadBatch,
     /// The buffer of the last record.
     buffer: Option<Allocation>,
+    expired: Option<Progress>,
 }
 
 impl ReadSink for RecordSink {
@@ -295,7 +312,8 @@ impl ReadSink for RecordSink {
             self.batch.release_sparse_buffers();
         }
         let count = self.batch.records.len();
-        let wants_more = self.batch.take(messages.first, &messages.batch, limit);
+        let wants_more =
+            self.batch.take(messages.first, &messages.batch, limit, self.expired.as_ref());
         if self.batch.records.len() > count && self.buffer.replace(messages.buffer).is_none() {
             self.batch.add_buffer(messages.buffer.len);
         }

@@ -269,8 +269,12 @@ pub(crate) struct LogCounters {
     /// The value of `bytes` when the active journal file was started.
     pub bytes_before_active: AtomicU64,
     pub files_sealed: AtomicU64,
-    /// Number of checkpoints that have dropped segments from the log.
+    /// Number of checkpoints that have dropped segments or erased data from the log.
     pub releases: AtomicU64,
+    /// The number of erasures that have begun, that must begin at once, and that have finished.
+    pub erasures_begun: AtomicU64,
+    pub erasures_wanted: AtomicU64,
+    pub erasures_finished: AtomicU64,
     pub files_compacted: AtomicU64,
     pub files_removed: AtomicU64,
     /// Number of sealed journal files that await compaction or are too recent for it.
@@ -302,6 +306,9 @@ pub(crate) struct SharedLog {
     pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
     /// Whether topics were deleted since the last checkpoint. The maintenance thread clears it.
     pub has_deleted: AtomicBool,
+    /// Whether a topic's retention policy, hold or subscriptions have changed since the last check
+    /// for expired messages.
+    pub has_new_policy: AtomicBool,
     /// Whether the broker has registered its existing topics with the store since it was opened.
     pub has_registered: AtomicBool,
     /// Whether the writer has failed to write the tombstone of a deleted topic, and will try again.
@@ -327,6 +334,8 @@ pub(crate) struct SharedLog {
     pub reads: Queue<ReadRequest>,
     /// Wakes the maintenance thread.
     pub wake: WakeSignal,
+    /// Wakes the thread that hides expired messages.
+    pub wake_expiry: WakeSignal,
     pub counters: LogCounters,
 }
 

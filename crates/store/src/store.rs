@@ -1,6 +1,7 @@
 //! [`Store`], the handle that owns a log directory, its threads and its topics.
 
 use crate::compact::Compactor;
+use crate::compact::expiry::Expirer;
 use crate::compact::snapshot::LogSnapshotter;
 use crate::compact::{checkpoint, flush};
 use crate::disk::{Disk, OsDisk};
@@ -27,6 +28,7 @@ use std::thread::{Builder, JoinHandle};
 
 mod adoption;
 mod branch;
+pub(crate) mod erasure;
 mod health;
 mod init;
 pub(crate) mod topic_log;
@@ -39,12 +41,13 @@ pub struct Store {
     end_at_open: u64,
     shared: Arc<SharedLog>,
     compactor: Arc<Mutex<Compactor>>,
+    expirer: Arc<Mutex<Expirer>>,
     running: Mutex<Option<LogThreads>>,
 }
 
 /// The threads and lock of an open log, in the order in which `close` releases them.
 struct LogThreads {
-    compactor: Option<JoinHandle<()>>,
+    maintenance: Vec<JoinHandle<()>>,
     writer: JoinHandle<Result<(), CloseError>>,
     readers: Vec<JoinHandle<()>>,
     lock: DirLock,
@@ -98,14 +101,16 @@ impl Store {
         let writer = Writer::new(Arc::clone(&shared), next_sequence, tip);
         let readers = Arc::new(Readers::new(Arc::clone(&shared)));
         let compactor = Arc::new(Mutex::new(Compactor::new(Arc::clone(&shared), sealed)));
-        let running = start(&shared, writer, &readers, &compactor, lock);
+        let expirer = Arc::new(Mutex::new(Expirer::new(Arc::clone(&shared))));
+        let running = start(&shared, writer, &readers, &compactor, &expirer, lock);
         let running = running.map_err(|error| {
+            shared.wake.close();
             shared.commands.close();
             shared.reads.close();
             OpenError::io("start threads for", &dir, &error)
         })?;
-        let store =
-            Store { end_at_open: tip.lsn, shared, compactor, running: Mutex::new(Some(running)) };
+        let running = Mutex::new(Some(running));
+        let store = Store { end_at_open: tip.lsn, shared, compactor, expirer, running };
         if needs_checkpoint {
             let stored = store.compactor.lock().checkpoint();
             stored.map_err(|error| {
@@ -291,7 +296,12 @@ impl Store {
 
     /// Applies new run-time settings.
     pub fn tune(&self, tuning: Tuning) {
+        let erase_after_ms = self.erase_after_ms();
         self.shared.tuned.set(&self.shared.options, tuning);
+        if tuning.erase_after_ms != erase_after_ms {
+            self.shared.has_new_policy.store(true, Release);
+            self.shared.wake_expiry.notify();
+        }
         self.shared.wake.notify();
     }
 
@@ -358,10 +368,15 @@ impl Store {
     /// Returns [`CloseError`] if the final sync failed.
     pub fn close(&self) -> Result<(), CloseError> {
         let running = self.running.lock().take();
-        let Some(LogThreads { compactor, writer, readers, lock }) = running else { return Ok(()) };
+        let Some(LogThreads { maintenance, writer, readers, lock }) = running else {
+            return Ok(());
+        };
         self.shared.wake.close();
-        if compactor.is_some_and(|compactor| compactor.join().is_err()) {
-            tracing::error!("the log's maintenance thread panicked");
+        self.shared.wake_expiry.close();
+        for thread in maintenance {
+            if thread.join().is_err() {
+                tracing::error!("a maintenance thread of the log panicked");
+            }
         }
         self.shared.commands.close();
         self.shared.reads.close();
@@ -399,6 +414,7 @@ fn start(
     writer: Writer,
     readers: &Arc<Readers>,
     compactor: &Arc<Mutex<Compactor>>,
+    expirer: &Arc<Mutex<Expirer>>,
     lock: DirLock,
 ) -> io::Result<LogThreads> {
     let writer = Builder::new().name("journal-writer".into()).spawn(|| writer.run())?;
@@ -418,9 +434,19 @@ fn start(
             }
         }
     };
-    let background = shared.options.background;
-    let compactor = background.then(|| Builder::new().name("log-compactor".into()).spawn(maintain));
-    Ok(LogThreads { compactor: compactor.transpose()?, writer, readers, lock })
+    let expirer = Arc::clone(expirer);
+    let common = Arc::clone(shared);
+    let expire = move || {
+        while common.wake_expiry.wait(Expirer::interval(&common)) {
+            expirer.lock().check();
+        }
+    };
+    let mut maintenance = Vec::new();
+    if shared.options.background {
+        maintenance.push(Builder::new().name("log-compactor".into()).spawn(maintain)?);
+        maintenance.push(Builder::new().name("log-expiry".into()).spawn(expire)?);
+    }
+    Ok(LogThreads { maintenance, writer, readers, lock })
 }
 
 impl Drop for Store {

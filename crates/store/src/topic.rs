@@ -24,6 +24,7 @@ use std::collections::VecDeque;
 
 mod branch;
 pub(crate) mod cache;
+mod expired;
 pub(crate) mod export;
 mod gaps;
 pub(crate) mod read_batch;
@@ -139,10 +140,10 @@ impl Topic {
 impl TopicState {
     /// Returns the first readable offset.
     pub(crate) fn start(&self) -> u64 {
-        self.first_stored().max(self.purged()).min(self.committed_end)
+        self.first_readable(self.first_stored()).min(self.committed_end)
     }
 
-    /// Like [`start`](Self::start), but includes purged messages that are not deleted yet.
+    /// Like [`start`](Self::start), but includes purged and expired messages that are still stored.
     fn first_stored(&self) -> u64 {
         let extent = self.extents.front().map(|extent| extent.base);
         let first = extent.or_else(|| self.index.front().map(|batch| batch.first));
@@ -411,10 +412,13 @@ impl TopicState {
     /// Serves a read from the in-memory cache of recent batches. Returns `None` if it needs the
     /// disk.
     pub(crate) fn read_cached(&self, from: u64, limit: ReadLimit) -> Option<ReadBatch> {
+        let expired = self.expired();
+        let from = from.max(self.purged());
+        let from = expired.map_or(from, |expired| expired.first_unfinished(Offset(from)).0);
         if from >= self.committed_end {
             return Some(ReadBatch::begin(from));
         }
-        let mut result = ReadBatch::begin(from.max(self.start()));
+        let mut result = ReadBatch::begin(from.max(self.first_stored()));
         let from = result.next.0;
         let Some(first) = self.first_at(from) else {
             result.next = Offset(self.committed_end);
@@ -425,7 +429,7 @@ impl TopicState {
         let at = at.checked_sub(1)?;
         for batch in self.cached.range(at..) {
             let count = result.records.len();
-            let wants_more = result.take(batch.first, &batch.batch, limit);
+            let wants_more = result.take(batch.first, &batch.batch, limit, expired);
             if result.records.len() > count {
                 result.add_buffer(batch.batch.byte_len());
             }

@@ -233,6 +233,7 @@ impl TopicSettings {
             drop_finished: self.drop_finished.value && !waits,
             past_unfinished: false,
             is_contiguous: self.is_audit_log,
+            stays_readable: false,
         }
         .with_trees(is_subscribed && has_trees)
     }

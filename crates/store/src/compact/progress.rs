@@ -33,6 +33,8 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(super) struct ProgressFiles {
     /// The estimated size of all subscription progress that is stored in progress files.
     pub chained_bytes: u64,
+    /// Whether the next progress file must replace all earlier ones, with a base for each chain.
+    pub rebases_all: bool,
     lacked_space: bool,
 }
 
@@ -90,6 +92,7 @@ impl Compactor {
             is_short_of_space: self.progress.lacked_space
                 || space.is_full()
                 || self.reclaim() == Reclaim::Urgently,
+            rebases_all: self.progress.rebases_all,
             merged: BTreeSet::new(),
         };
         let mut live = BTreeMap::new();
@@ -138,7 +141,8 @@ impl Compactor {
                 return Err(error);
             }
         }
-        writer.finish(&**disk, self.lsn(), directory_of(writes))?;
+        let topics = self.stored_directory(directory_of(writes));
+        writer.finish(&**disk, self.lsn(), topics)?;
         disk.sync_dir(&options.dir).inspect_err(|_| space.add_obsolete(shared.path(number)))
     }
 
@@ -153,6 +157,7 @@ impl Compactor {
             && let Some(parts) = self.extend_chain(writer, chain, merged)?
         {
             chain.parts = parts;
+            chain.has_only_base = false;
             chain.written_bytes += chain.unwritten_bytes();
             chain.initial_bytes.get_or_insert(chain.written_bytes);
             return Ok(());
@@ -167,6 +172,7 @@ impl Compactor {
             let _ = self.throttle.sync_if_due();
         }
         chain.parts = parts.finish()?;
+        chain.has_only_base = true;
         chain.initial_bytes = Some(chain.written_bytes);
         chain.underestimate = chain.written_bytes.saturating_sub(progress.stored_bytes());
         Ok(())

@@ -4,38 +4,63 @@
 //! known.
 
 use super::retention_time::RetentionTime;
-use super::trim::{AckedOffsets, RetentionCut, RetentionSpan, count_if_sparse, cut};
+use super::trim::{AckedOffsets, RetentionCut, RetentionSpan, count_if_sparse, cut, next_finished};
 use crate::format::extent::{BatchLocation, Extent};
 use crate::topic::{Topic, TopicState};
 use danube_core::delivery::Progress;
 use danube_core::small_map::SmallMap;
+use danube_core::{Offset, Retention, SubscriptionId};
 
 /// The offsets of one topic that retention keeps at one point in time.
 pub(super) struct RetainedOffsets {
     /// The offsets that may be deleted because of the retention policy or a purge.
     cut: RetentionCut,
     finished: AckedOffsets,
+    /// The offsets that are recorded as expired, if there are any.
+    expired: Option<Progress>,
+}
+
+/// Returns the topic's retention policy, unless nothing of it may be deleted now.
+pub(super) fn policy(state: &TopicState) -> Option<Retention> {
+    state.retention.filter(|_| state.subscriptions.is_some() && state.damage.is_none())
 }
 
 impl RetainedOffsets {
     /// Evaluates the topic's retention policy at time `now`. A damaged topic keeps everything.
     pub(super) fn of(state: &TopicState, now: &RetentionTime) -> RetainedOffsets {
-        let may_delete = state.subscriptions.is_some() && state.damage.is_none();
-        let Some(retention) = state.retention.filter(|_| may_delete) else {
+        let Some(retention) = policy(state) else {
             let finished = AckedOffsets::new(Vec::new());
-            return RetainedOffsets { cut: RetentionCut::default(), finished };
+            return RetainedOffsets { cut: RetentionCut::default(), finished, expired: None };
         };
         let finished = AckedOffsets::new(progress(state));
         let mut cut = cut(&retention, &spans(state, now), &finished, &now.horizon);
         let hold = state.hold.unwrap_or(u64::MAX);
         cut.keep_finished_from = cut.keep_finished_from.min(hold);
         cut.keep_from = cut.keep_from.min(hold).max(state.purged());
-        RetainedOffsets { cut, finished }
+        // This form includes the skipped offsets, which `has_dropped` must not count as messages.
+        let expired =
+            state.expired().map(|_| state.subscription(SubscriptionId::EXPIRED, Offset(0)));
+        RetainedOffsets { cut, finished, expired }
     }
 
     /// Returns whether all messages of `extent` can be dropped.
     pub(super) fn can_drop(&self, extent: &Extent) -> bool {
         self.next(extent.base) >= extent.end
+    }
+
+    /// Returns whether `extent` still stores a message that can be dropped.
+    pub(super) fn has_dropped(&self, extent: &Extent) -> bool {
+        let mut from = self.next(extent.base);
+        if from > extent.base {
+            return true;
+        }
+        let mut retained = 0;
+        while from < extent.end && retained < extent.records {
+            let until = self.until(from, extent.end);
+            retained += until - from;
+            from = self.next(until);
+        }
+        retained < extent.records
     }
 
     /// Returns the size of `extent`, or an estimate of its retained part if that is so small that
@@ -60,6 +85,15 @@ impl RetainedOffsets {
 
     /// Returns the first retained offset at or after `offset`.
     pub(super) fn next(&self, offset: u64) -> u64 {
+        let mut offset = self.next_by_policy(offset);
+        while let Some(expired) = self.expired.as_ref().filter(|it| it.is_finished(Offset(offset)))
+        {
+            offset = self.next_by_policy(expired.first_unfinished(Offset(offset)).0);
+        }
+        offset
+    }
+
+    fn next_by_policy(&self, offset: u64) -> u64 {
         let offset = offset.max(self.cut.keep_from);
         if offset >= self.cut.keep_finished_from {
             return offset;
@@ -69,12 +103,14 @@ impl RetainedOffsets {
 
     /// Returns the end of the run of retained offsets that starts at `offset`, capped at `end`.
     pub(super) fn until(&self, offset: u64, end: u64) -> u64 {
-        let mut droppable = offset..end.min(self.cut.keep_finished_from);
-        droppable.find(|candidate| self.next(*candidate) != *candidate).unwrap_or(end)
+        let end = self.expired.as_ref().map_or(end, |expired| next_finished(expired, offset, end));
+        let droppable_end = end.min(self.cut.keep_finished_from);
+        let finished = self.finished.next_finished(offset, droppable_end);
+        if finished < droppable_end { finished } else { end }
     }
 }
 
-fn progress(state: &TopicState) -> Vec<Progress> {
+pub(super) fn progress(state: &TopicState) -> Vec<Progress> {
     let subscriptions = state.subscriptions.iter().flat_map(SmallMap::iter);
     subscriptions.map(|(id, start)| state.subscription(*id, *start)).collect()
 }

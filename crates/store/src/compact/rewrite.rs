@@ -67,6 +67,7 @@ impl Compactor {
             self.sealed.insert(number, written);
             counters.files_compacted.fetch_add(1, Relaxed);
         }
+        self.erasures.note_compacted(group);
         self.pending_compaction.retain(|file| !group.files.contains(file));
         self.dirty = true;
         Ok(())
@@ -207,6 +208,7 @@ impl Compactor {
         });
         let topics: TopicDirectory = topics.collect();
         drop(all_topics);
+        let topics = self.stored_directory(topics);
         let finished = writer.finish(&*shared.disk, self.lsn(), topics);
         let extents = finished.map_err(|error| self.write_failed(path, &error))?;
         let dir = &shared.options.dir;

@@ -39,13 +39,27 @@ impl Compactor {
         }
     }
 
+    /// Deletes the spare files that were journal files, and keeps those that were filled with zeros.
+    pub(super) fn remove_used_spares(&self) {
+        let SharedLog { options, space, .. } = &*self.shared;
+        let blank: Vec<PathBuf> = blank_paths(&options.dir).take(options.spare_files_max).collect();
+        let (kept, used): (Vec<_>, Vec<_>) =
+            space.take_spares_beyond(0).into_iter().partition(|path| blank.contains(path));
+        space.add_spares(kept);
+        remove(&self.shared, used);
+    }
+
     /// Keeps an obsolete journal file for reuse: renames it to a spare and returns the new path.
     /// Returns `None` if the file cannot be reused or there are enough spares, counting `others`
     /// that the caller has not registered yet. Under load, spares and journal files together may
     /// reach `journal_files_max`, because reusing a file's cached pages is cheaper than allocating
     /// new ones.
     pub(super) fn recycle(&self, path: &Path, sequence: u64, others: usize) -> Option<PathBuf> {
-        let SharedLog { disk, options, space, files, pinned, .. } = &*self.shared;
+        let SharedLog { disk, options, space, files, pinned, tuned, .. } = &*self.shared;
+        // A reused file keeps its old content until that is overwritten.
+        if tuned.erase_after_ms().is_some() {
+            return None;
+        }
         let spares_max = match options.spare_files_max {
             0 => 0,
             configured => configured.max(options.journal_files_max.saturating_sub(files.count())),
@@ -70,9 +84,7 @@ impl Compactor {
         }
         let ready = space.spares();
         let wanted = options.spare_files_max.saturating_sub(ready.len());
-        // Count down from the top, because recycled spares have low numbers.
-        let names = (0..=u64::MAX).rev().map(|number| spare_path(&options.dir, number));
-        for path in names.filter(|path| !ready.contains(path)).take(wanted) {
+        for path in blank_paths(&options.dir).filter(|path| !ready.contains(path)).take(wanted) {
             let written = disk.create(&path).and_then(|file| self.write_zeros(&*file));
             if let Err(error) = written {
                 tracing::debug!(
@@ -111,4 +123,10 @@ impl Compactor {
         }
         file.sync_data()
     }
+}
+
+/// Returns the paths for zero-filled spares. They count down, because recycled spares have low
+/// numbers.
+fn blank_paths(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    (0..=u64::MAX).rev().map(|number| spare_path(dir, number))
 }

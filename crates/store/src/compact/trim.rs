@@ -71,8 +71,21 @@ impl AckedOffsets {
         each.min().unwrap_or(from)
     }
 
+    /// Returns the first offset in `from..end` that every subscription has acknowledged, or `end`.
+    pub(super) fn next_finished(&self, mut from: u64, end: u64) -> u64 {
+        while from < end {
+            let each = self.subscriptions.iter().map(|progress| next_finished(progress, from, end));
+            match each.max() {
+                None => break,
+                Some(latest) if latest == from => return from,
+                Some(latest) => from = latest,
+            }
+        }
+        end
+    }
+
     /// Returns the lowest cursor of all subscriptions, or `None` if there is no subscription.
-    fn first_unfinished(&self) -> Option<u64> {
+    pub(super) fn first_unfinished(&self) -> Option<u64> {
         self.subscriptions.iter().map(|progress| progress.cursor().0).min()
     }
 
@@ -82,6 +95,17 @@ impl AckedOffsets {
         let finished: u64 =
             within.map(|range| range.end.min(span.end) - range.start.max(span.base)).sum();
         span.end - span.base - finished
+    }
+}
+
+/// Returns the first offset in `from..end` that `progress` has finished, or `end`.
+pub(super) fn next_finished(progress: &Progress, from: u64, end: u64) -> u64 {
+    if from >= end {
+        end
+    } else if progress.is_finished(Offset(from)) {
+        from
+    } else {
+        progress.unfinished_end(Offset(from), Offset(end)).0
     }
 }
 

@@ -71,6 +71,8 @@ pub(crate) struct ProgressChain {
     /// The value of `written_bytes` after the last full snapshot, or after the chain was loaded or
     /// imported.
     pub initial_bytes: Option<usize>,
+    /// Whether `parts` have nothing but a base, which this process has written.
+    pub has_only_base: bool,
     /// By how many bytes the last full snapshot of the progress exceeded its estimated size.
     pub underestimate: usize,
     /// The progress file to which this chain of records was last being written. It reveals whether

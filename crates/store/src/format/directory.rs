@@ -9,6 +9,8 @@ use crate::format::extent::Extent;
 use crate::format::input::ByteReader;
 use crate::format::lineage::Lineage;
 use crate::format::step;
+use danube_core::delivery::records::TaskStep;
+use danube_core::delivery::{Progress, ProgressStep};
 use danube_core::sequence::{ProducerSequences, SequenceRun};
 use danube_core::{Offset, ProducerId, SubscriptionId, TopicId};
 use std::collections::BTreeMap;
@@ -65,6 +67,48 @@ pub(crate) struct RecordedDamage {
     /// The byte offset in the file.
     pub position: u64,
     pub what: String,
+}
+
+/// Returns whether the progress in `directory` has text that users have supplied, or may have.
+pub(crate) fn has_user_text(directory: &TopicDirectory) -> bool {
+    let mut all = directory.values().flat_map(|snapshot| &snapshot.progress);
+    all.any(|(_, tracked)| {
+        tracked.chain.as_ref().is_some_and(|chain| chain.unwritten_bytes() > 0)
+            || tracked.progress.steps().any(|step| without_text(step.clone()) != Some(step))
+    })
+}
+
+/// Removes the reasons of failures, and the leases, saved states and notes of tasks. Cursors, acks,
+/// attempt counts and the heads of step logs stay.
+pub(crate) fn remove_user_text(directory: &mut TopicDirectory) {
+    for (_, tracked) in directory.values_mut().flat_map(|snapshot| &mut snapshot.progress) {
+        if let Some(chain) = &mut tracked.chain {
+            chain.blocks.clear();
+            chain.open.clear();
+        }
+        let mut plain = Progress::default();
+        for step in tracked.progress.steps().filter_map(without_text) {
+            plain.apply(&step);
+        }
+        tracked.progress = plain;
+    }
+}
+
+fn without_text(step: ProgressStep) -> Option<ProgressStep> {
+    match step {
+        ProgressStep::Failed { offset, attempt, blocked, .. } => {
+            Some(ProgressStep::Failed { offset, attempt, blocked, reason: String::new() })
+        }
+        ProgressStep::Task(task)
+            if matches!(
+                *task,
+                TaskStep::Leased(..) | TaskStep::Saved(..) | TaskStep::Noted(..)
+            ) =>
+        {
+            None
+        }
+        plain => Some(plain),
+    }
 }
 
 pub(crate) fn encode(directory: &TopicDirectory) -> Vec<u8> {

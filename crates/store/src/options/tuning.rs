@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// Run-time overrides for the [`StoreOptions`] of the same names. `None` restores the value that
-/// the log was opened with.
+/// The settings that can change at run time. For those that override [`StoreOptions`], `None`
+/// restores the value that the log was opened with.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tuning {
     /// Overrides [`StoreOptions::file_bytes_max`].
@@ -17,6 +17,9 @@ pub struct Tuning {
     pub sync_interval_ms: Option<u64>,
     /// Overrides [`StoreOptions::unsynced_bytes_max`].
     pub unsynced_bytes_max: Option<u64>,
+    /// If set, the log rewrites its files twice in this many milliseconds, to erase the data that
+    /// has expired, or was purged or deleted.
+    pub erase_after_ms: Option<u64>,
 }
 
 /// The current values of the settings that can change at run time.
@@ -25,6 +28,8 @@ pub(crate) struct EffectiveTuning {
     file_bytes_max: AtomicU64,
     sync_interval_ms: AtomicU64,
     unsynced_bytes_max: AtomicU64,
+    /// 0 if the log does not erase.
+    erase_after_ms: AtomicU64,
     space_limits: Mutex<Option<SpaceLimits>>,
     /// A copy of the journal file size limit in `space_limits`, which the writer reads without the
     /// lock.
@@ -49,7 +54,9 @@ impl EffectiveTuning {
     }
 
     pub(crate) fn set(&self, options: &StoreOptions, tuning: Tuning) {
-        let Tuning { file_bytes_max, sync_interval_ms, unsynced_bytes_max } = tuning;
+        let Tuning { file_bytes_max, sync_interval_ms, unsynced_bytes_max, erase_after_ms } =
+            tuning;
+        self.erase_after_ms.store(erase_after_ms.unwrap_or(0), Relaxed);
         self.file_bytes_max.store(file_bytes_max.unwrap_or(options.file_bytes_max), Relaxed);
         self.sync_interval_ms.store(sync_interval_ms.unwrap_or(options.sync_interval_ms), Relaxed);
         self.unsynced_bytes_max
@@ -81,6 +88,10 @@ impl EffectiveTuning {
 
     pub(crate) fn set_fitting_file_bytes(&self, bytes: u64) {
         self.fitting_file_bytes.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn erase_after_ms(&self) -> Option<u64> {
+        Some(self.erase_after_ms.load(Relaxed)).filter(|ms| *ms > 0)
     }
 
     pub(crate) fn sync_interval_ms(&self) -> u64 {

@@ -56,6 +56,10 @@ impl FileCache {
         self.open.lock().retain(|cached| cached.number != number);
     }
 
+    pub(crate) fn clear(&self) {
+        self.open.lock().clear();
+    }
+
     /// Evicts every file except `number`.
     pub(crate) fn evict_others(&self, number: u64) {
         self.open.lock().retain(|cached| cached.number == number);

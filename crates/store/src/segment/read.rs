@@ -115,6 +115,10 @@ impl ExtentReader {
         ))
     }
 
+    pub(crate) fn index(&self) -> &[IndexEntry] {
+        &self.index
+    }
+
     /// Switches the reader to another extent of the same topic and file, keeping its read buffer.
     pub(crate) fn switch_to(&mut self, extent: Extent, index: Vec<IndexEntry>) {
         self.extent = extent;

@@ -50,6 +50,7 @@ pub(super) fn init_shared(
         drain: DrainSpace::new(),
         can_defer_sync: disk.boot_id().is_some(),
         has_deleted: AtomicBool::new(false),
+        has_new_policy: AtomicBool::new(false),
         has_registered: AtomicBool::new(false),
         lacks_tombstones: AtomicBool::new(false),
         losses: RecoveryLosses {
@@ -59,6 +60,7 @@ pub(super) fn init_shared(
             lost_progress: recovered.lost_progress,
         },
         wake: WakeSignal::default(),
+        wake_expiry: WakeSignal::default(),
         counters,
         health: DiskHealth::default(),
         disk,

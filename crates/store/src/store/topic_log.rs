@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 pub(crate) mod append;
 pub(crate) mod copy;
@@ -86,7 +86,6 @@ impl TopicLog {
         if let Some(outcome) = self.read_cached(from, limit) {
             return done(outcome);
         }
-        let from = from.max(Offset(self.topic.state.lock().purged()));
         self.shared.counters.reads_disk.fetch_add(1, Relaxed);
         let topic = Arc::clone(&self.topic);
         let kind = ReadKind::Messages { from: from.0, limit, done: Box::new(done) };
@@ -105,7 +104,7 @@ impl TopicLog {
         } else if let Some(damage) = &state.damage {
             Err(ReadError::Damaged(damage.clone()))
         } else {
-            Ok(state.read_cached(from.0.max(state.purged()), limit)?)
+            Ok(state.read_cached(from.0, limit)?)
         };
         self.shared.counters.reads_cached.fetch_add(1, Relaxed);
         Some(outcome)
@@ -122,8 +121,8 @@ impl TopicLog {
     ) {
         let search = TimeSearch::new(time.0, self.shared.options.clock.wall());
         let state = self.topic.state.lock();
-        let purged = Offset(state.purged());
-        let done = move |found: Result<Offset, _>| done(found.map(|offset| offset.max(purged)));
+        let first = Offset(state.first_readable(0));
+        let done = move |found: Result<Offset, _>| done(found.map(|offset| offset.max(first)));
         let immediate = if state.deleted {
             Some(Err(ReadError::TopicDeleted(self.topic.id)))
         } else if let Some(damage) = &state.damage {
@@ -155,7 +154,9 @@ impl TopicLog {
     /// Sets the topic's retention policy. Nothing is deleted until both this and
     /// [`set_subscriptions`](Self::set_subscriptions) have been called.
     pub fn set_retention(&self, retention: Retention) {
-        self.topic.state.lock().retention = Some(retention);
+        if self.topic.state.lock().retention.replace(retention) != Some(retention) {
+            self.shared.has_new_policy.store(true, Release);
+        }
     }
 
     /// Sets whether the topic's messages are tasks, for whose results the log keeps disk space.
@@ -173,7 +174,9 @@ impl TopicLog {
 
     /// Lets the retention policy delete the messages below `end`, and [holds](Self::hold) the rest.
     pub fn release_below(&self, end: Offset) {
-        self.topic.state.lock().hold = Some(end.0);
+        if self.topic.state.lock().hold.replace(end.0) != Some(end.0) {
+            self.shared.has_new_policy.store(true, Release);
+        }
     }
 
     /// Sets where a write must be stored before it is acknowledged. Remote storage is confirmed
@@ -198,7 +201,14 @@ impl TopicLog {
         let deleted: Vec<_> = deleted.map(|(_, tracked)| std::mem::take(tracked)).collect();
         state.progress.retain(|id, _| exists(id));
         current.iter().for_each(|(id, start)| state.restore_forgotten_jump(*id, *start));
+        if !state.subscriptions.as_ref().is_some_and(|before| before.iter().eq(current.iter())) {
+            self.shared.has_new_policy.store(true, Release);
+        }
         state.subscriptions = Some(current);
+        if !deleted.is_empty() && self.shared.tuned.erase_after_ms().is_some() {
+            // The checkpoint still has the deleted progress.
+            self.shared.has_deleted.store(true, Release);
+        }
         // Unlock the topic first, because freeing large subscription progress takes long.
         drop(state);
         drop(deleted);

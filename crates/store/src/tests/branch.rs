@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 
 /// Makes topic `id` a branch of `source` that ends at `end`.
-fn branch(store: &Store, source: u32, id: u32, end: u64) -> TopicLog {
+pub(super) fn branch(store: &Store, source: u32, id: u32, end: u64) -> TopicLog {
     let (tx, rx) = mpsc::sync_channel(1);
     let branch = topic(store, id);
     store.branch(&topic(store, source), &branch, Offset(end), move |outcome| {

@@ -72,6 +72,7 @@ fn kept(store: &Store, log: &TopicLog) -> Vec<String> {
     }
     // The second pass sees the segments that the first has sealed.
     for _ in 0..2 {
+        store.hide_expired();
         store.run_maintenance().expect("runs maintenance");
     }
     texts(log)

@@ -9,6 +9,8 @@ mod copy;
 mod crash;
 mod damage;
 mod direct;
+mod erasure;
+mod expiry;
 mod failing_disk;
 mod faults;
 mod format;

@@ -9,13 +9,13 @@ use std::sync::atomic::AtomicU64;
 
 /// A clock that only advances when the test tells it to.
 #[derive(Default)]
-struct ManualClock {
+pub(super) struct ManualClock {
     wall: AtomicU64,
     tick: AtomicU64,
 }
 
 impl ManualClock {
-    fn advance(&self, ms: u64) {
+    pub(super) fn advance(&self, ms: u64) {
         self.wall.fetch_add(ms, Ordering::Relaxed);
         self.tick.fetch_add(ms, Ordering::Relaxed);
     }

@@ -24,14 +24,15 @@ impl TopicState {
             bytes: self.bytes_within(extent, 0, end),
             ..Extent::below(extent, end)
         };
-        // Messages purged from the source stay purged in the branch. The branch's own messages
-        // begin at `end`, so the purge must not reach further.
-        let purged =
-            self.progress.contains_key(&SubscriptionId::PURGED).then(|| RecordedProgress {
-                progress: Progress::at(Offset(self.purged().min(end))),
-                anchored: true,
-                chain: None,
-            });
+        // Messages that are purged or expired in the source stay so in the branch. The branch's own
+        // messages begin at `end`, so neither must reach further.
+        let is_purged = self.progress.contains_key(&SubscriptionId::PURGED);
+        let purged = is_purged.then(|| Progress::at(Offset(self.purged().min(end))));
+        let unreadable =
+            [(SubscriptionId::PURGED, purged), (SubscriptionId::EXPIRED, self.expired_below(end))];
+        let unreadable = unreadable.into_iter().filter_map(|(id, progress)| {
+            Some((id, RecordedProgress { progress: progress?, anchored: true, chain: None }))
+        });
         TopicState {
             committed_end: end,
             written_end: end,
@@ -47,7 +48,7 @@ impl TopicState {
             has_setback: self.has_setback,
             gaps: gaps.map(|(first, until)| (*first, end.min(*until))).collect(),
             lineage: ancestry.branch(end),
-            progress: purged.map(|tracked| (SubscriptionId::PURGED, tracked)).into_iter().collect(),
+            progress: unreadable.collect(),
             ..TopicState::default()
         }
     }

@@ -5,6 +5,7 @@
 use crate::format::batch::RecordBatch;
 use bytes::{Bytes, BytesMut};
 use danube_core::Offset;
+use danube_core::delivery::Progress;
 
 /// The records of a disk read are copied if they would keep buffers of more than this many times
 /// their size in memory. Sequential reads stay below that, so catching up copies little.
@@ -22,8 +23,8 @@ pub struct ReadLimit {
 /// The result of a read: records in offset order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadBatch {
-    /// The records with their offsets. Offsets may be missing between them, because of compaction
-    /// or loss in a crash.
+    /// The records with their offsets. Offsets may be missing between them, because of expiry,
+    /// compaction or loss in a crash.
     pub records: Vec<(Offset, Bytes)>,
     /// The offset at which the read actually started. Higher than requested if the messages in
     /// between no longer exist.
@@ -82,9 +83,15 @@ impl ReadBatch {
     }
 
     /// Adds the records of `batch`, whose first record has offset `first`, to the read result.
-    /// Skips those below the read position and stops at `limit`. Returns whether the result can
-    /// take more.
-    pub(crate) fn take(&mut self, first: u64, batch: &RecordBatch, limit: ReadLimit) -> bool {
+    /// Skips those that are below the read position or `expired`, and stops at `limit`. Returns
+    /// whether the result can take more.
+    pub(crate) fn take(
+        &mut self,
+        first: u64,
+        batch: &RecordBatch,
+        limit: ReadLimit,
+        expired: Option<&Progress>,
+    ) -> bool {
         let skip = usize::try_from(self.next.0.saturating_sub(first)).unwrap_or(usize::MAX);
         if skip >= batch.len() {
             return true;
@@ -95,12 +102,19 @@ impl ReadBatch {
         let capacity = limit.records_max.saturating_sub(self.records.len());
         self.records.reserve(capacity.min(batch.len() - skip));
         for at in skip..batch.len() {
+            let offset = Offset(first + at as u64);
+            if expired.is_some_and(|expired| expired.is_finished(offset)) {
+                self.next = offset.next();
+                if self.records.is_empty() {
+                    self.start = self.next;
+                }
+                continue;
+            }
             let bytes = self.bytes + batch.record_len(at);
             let over = self.records.len() >= limit.records_max || bytes > limit.bytes_max;
             if over && !self.records.is_empty() {
                 return false;
             }
-            let offset = Offset(first + at as u64);
             self.records.push((offset, batch.record(at)));
             self.bytes = bytes;
             self.next = offset.next();

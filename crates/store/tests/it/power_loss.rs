@@ -40,6 +40,8 @@ fn nothing_acknowledged_is_lost_in_any_history() {
         counts.chained,
         counts.released,
         counts.background,
+        counts.erased,
+        counts.erasures_cut,
     ];
     if histories >= HISTORIES {
         assert!(happened.iter().all(|count| *count > 0), "{counts:?}");

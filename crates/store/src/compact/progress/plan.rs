@@ -35,6 +35,8 @@ pub(super) struct ChainRules {
     pub inline_bytes_max: usize,
     pub may_begin_chains: bool,
     pub is_short_of_space: bool,
+    /// Whether every chain gets a new base, which erases its obsolete records.
+    pub rebases_all: bool,
     /// The progress files whose live content is merged into the next progress file.
     pub merged: BTreeSet<u64>,
 }
@@ -67,6 +69,8 @@ impl ChainRules {
         let is_small = estimate < self.inline_bytes_max / 2;
         if is_small && chain.parts.is_empty() {
             Some(ChainAction::Inline)
+        } else if self.rebases_all {
+            Some(ChainAction::Rebase)
         } else if is_small {
             // Do not move this progress back into the checkpoint, although it is small now.
             // Segments may still refer to its old progress files, so a repair without a checkpoint
@@ -115,6 +119,7 @@ mod tests {
             inline_bytes_max: 0,
             may_begin_chains: true,
             is_short_of_space: false,
+            rebases_all: false,
             merged: BTreeSet::new(),
         };
         let mut tracked = RecordedProgress::default();

@@ -269,6 +269,12 @@ impl SimDisk {
         self.state().names.keys().cloned().collect()
     }
 
+    /// Returns what a read of the file at `path` finds, without counting as an operation.
+    pub fn content(&self, path: &Path) -> Vec<u8> {
+        let state = self.state();
+        state.inodes[state.names[path]].data.clone()
+    }
+
     /// Returns whether the log keeps some progress in a file of its own.
     pub fn has_progress_file(&self) -> bool {
         let number = |path: &PathBuf| danube_store::file_number(path);

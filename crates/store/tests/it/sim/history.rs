@@ -71,6 +71,10 @@ pub struct Counts {
     pub chained: u64,
     /// Files deleted because they were no longer needed.
     pub released: u64,
+    /// Erasures after which the files were searched.
+    pub erased: u64,
+    /// Erasures that a crash interrupted.
+    pub erasures_cut: u64,
 }
 
 impl Counts {
@@ -91,6 +95,8 @@ impl Counts {
         self.merged += other.merged;
         self.chained += other.chained;
         self.released += other.released;
+        self.erased += other.erased;
+        self.erasures_cut += other.erasures_cut;
     }
 }
 
@@ -108,6 +114,7 @@ pub fn run(seed: u64, bug: Option<PlantedBug>, verbose: bool) -> Outcome {
 }
 
 mod atomic_frames;
+mod erasure;
 
 use atomic_frames::{Pair, Seen, check_producers};
 
@@ -126,6 +133,8 @@ struct History {
     pairs: Vec<Pair>,
     faulty: bool,
     damage: bool,
+    /// Whether the log hides and erases expired messages at each maintenance pass.
+    erases: bool,
     /// Whether the current process has no faults other than a crash.
     faultless: bool,
     /// Whether the faults of the current process have been cancelled.
@@ -189,6 +198,7 @@ impl History {
             pairs: Vec::new(),
             faulty,
             damage,
+            erases: seed.is_multiple_of(3),
             faultless: true,
             faults_cleared: false,
             counts: Counts::default(),
@@ -460,6 +470,7 @@ impl History {
     fn maintain(&mut self, store: &Store) -> Result<(), Violation> {
         self.clock.advance(self.random.below(2000));
         let before = store.stats();
+        let erasure = self.request_erasure(store);
         let result = store.run_maintenance();
         let after = store.stats();
         self.counts.sealed += after.files_sealed - before.files_sealed;
@@ -478,7 +489,7 @@ impl History {
             Err(error) if self.faultless && self.disk.crashed().is_none() => {
                 Err(format!("maintenance failed although no fault was injected: {error}"))
             }
-            _ => Ok(()),
+            _ => erasure.map_or(Ok(()), |ticket| self.check_erasure(store, ticket)),
         }
     }
 

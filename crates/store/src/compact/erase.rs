@@ -1,0 +1,304 @@
+//! Erasure: removes from the log's files all data that has expired, or was purged or deleted. It
+//! runs twice within [`Tuning::erase_after_ms`](crate::Tuning::erase_after_ms), as a part of the
+//! maintenance passes.
+//!
+//! An erasure closes the active journal file, waits until that is sealed, and then compacts every
+//! file with such data. It ends with a checkpoint, for which large progress gets a new base.
+//!
+//! Invariant: data that nothing needed when an erasure began is in no undamaged file of the log
+//! when it has finished.
+
+mod plan;
+
+use super::decide::{CompactionGroup, SegmentUsage};
+use super::retained::RetainedOffsets;
+use super::retention_time::RetentionTime;
+use super::{Compactor, flush, remove};
+use crate::error::MaintenanceError;
+use crate::format::directory::{TopicDirectory, has_user_text, remove_user_text};
+use crate::format::header::{FILE_HEADER_LEN, is_adopted, is_journal, is_progress_file};
+use crate::segment::read_directory;
+use crate::shared::{SharedLog, WriterCommand};
+use danube_core::Tick;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+
+/// How many erasures begin within the setting. The time that is left is for their duration, and for
+/// the copies of the log.
+const ERASURES_PER_SETTING: u64 = 2;
+/// The first erasure begins at most this long after the log was opened or the setting was made, so
+/// that frequent restarts cannot prevent it. By then the broker has set the retention policies.
+const FIRST_ERASURE_MS: u64 = 60_000;
+
+/// What the compactor remembers about erasures.
+#[derive(Default)]
+pub(super) struct Erasures {
+    /// When the last erasure began, or else when the setting was first seen.
+    since: Option<Tick>,
+    has_run: bool,
+    running: Option<Erasure>,
+    /// Whether the log has changed since the last erasure finished.
+    has_changes: bool,
+    /// The compacted and progress files that have nothing but their extents or parts, and metadata
+    /// without users' text.
+    plain_files: BTreeSet<u64>,
+}
+
+struct Erasure {
+    number: u64,
+    /// The log sequence number below which no frame may stay in the journal.
+    end: u64,
+    /// The files that are still to be compacted, once the journal is sealed up to `end`.
+    due: Option<BTreeSet<u64>>,
+    /// When to warn that the erasure is late.
+    warns_at: Tick,
+}
+
+impl Erasures {
+    pub(super) fn note_change(&mut self) {
+        self.has_changes = true;
+    }
+
+    pub(super) fn note_compacted(&mut self, group: &CompactionGroup) {
+        self.has_changes = true;
+        if let Some(due) = self.running.as_mut().and_then(|erasure| erasure.due.as_mut()) {
+            due.retain(|file| !group.files.contains(file));
+        }
+    }
+}
+
+impl Compactor {
+    /// Returns whether a maintenance pass has work to do for an erasure.
+    pub(super) fn must_erase(&mut self) -> bool {
+        let SharedLog { tuned, options, counters, .. } = &*self.shared;
+        let Some(setting_ms) = tuned.erase_after_ms() else {
+            self.erasures = Erasures::default();
+            return false;
+        };
+        let now = options.clock.tick();
+        let period_ms = setting_ms / ERASURES_PER_SETTING;
+        let erasures = &mut self.erasures;
+        let wait_ms = if erasures.has_run { period_ms } else { period_ms.min(FIRST_ERASURE_MS) };
+        let is_due = now >= erasures.since.get_or_insert(now).after_ms(wait_ms);
+        let is_wanted =
+            counters.erasures_wanted.load(Acquire) > counters.erasures_begun.load(Acquire);
+        is_due || is_wanted || erasures.running.is_some()
+    }
+
+    /// Begins an erasure if one is due, and closes the journal file that it must compact.
+    pub(super) fn begin_erasure(&mut self) -> Result<(), MaintenanceError> {
+        if !self.must_erase() {
+            return Ok(());
+        }
+        let SharedLog { tuned, options, counters, files, durability, .. } = &*self.shared;
+        let now = options.clock.tick();
+        let setting_ms = tuned.erase_after_ms().unwrap_or(0);
+        if let Some(erasure) = &mut self.erasures.running {
+            if now >= erasure.warns_at {
+                erasure.warns_at = now.after_ms(setting_ms.max(FIRST_ERASURE_MS));
+                warn_of_delay(erasure);
+            }
+            // A full or failing disk may have kept the writer from starting a new file.
+            let is_open = files.newest_start().is_some_and(|start| start < erasure.end);
+            return if erasure.due.is_none() && is_open {
+                close_journal(&self.shared)
+            } else {
+                Ok(())
+            };
+        }
+        self.erasures.running = Some(Erasure {
+            number: counters.erasures_begun.fetch_add(1, AcqRel) + 1,
+            end: durability.written_lsn(),
+            due: None,
+            warns_at: now.after_ms(setting_ms),
+        });
+        self.erasures.since = Some(now);
+        self.erasures.has_changes |= !self.erasures.has_run;
+        self.erasures.has_run = true;
+        // Remove these first, so that the next journal file has no stale content.
+        self.remove_used_spares();
+        close_journal(&self.shared)
+    }
+
+    fn has_journal_below(&self, end: u64) -> bool {
+        let starts = self.shared.files.starts();
+        starts.range(self.sealed_below..).next().is_some_and(|(_, start)| *start < end)
+    }
+
+    /// Adds the compactions that erasing needs to the `planned` ones.
+    pub(super) fn with_erasure(
+        &mut self,
+        planned: Vec<CompactionGroup>,
+        usage: &[SegmentUsage],
+        now: &RetentionTime,
+    ) -> Vec<CompactionGroup> {
+        let Some(mut erasure) = self.erasures.running.take() else { return planned };
+        if erasure.due.is_none() && !self.has_journal_below(erasure.end) {
+            erasure.due = Some(self.files_to_erase(usage, now));
+        }
+        let mut groups = planned;
+        if let Some(due) = &mut erasure.due {
+            let mut left = BTreeSet::new();
+            for file in usage.iter().filter(|file| due.contains(&file.file)) {
+                if file.is_damaged {
+                    tracing::warn!(
+                        path = %self.shared.path(file.file).display(),
+                        "cannot erase expired data from a file with a damaged topic; repair the \
+                         log with `danube doctor --repair`, or delete that topic"
+                    );
+                } else if file.extents > 0 {
+                    left.insert(file.file);
+                }
+            }
+            *due = left;
+            let group_max = self.rules().group_max;
+            groups.extend(plan::plan_merges(usage, group_max));
+            groups = plan::combine(plan::plan_erasure(usage, due, group_max), groups);
+        }
+        self.erasures.running = Some(erasure);
+        groups
+    }
+
+    /// Returns the sealed files that hold more than their retained messages.
+    fn files_to_erase(&mut self, usage: &[SegmentUsage], now: &RetentionTime) -> BTreeSet<u64> {
+        let mut due = BTreeSet::new();
+        // A branch shares extents with its source, so count each position in a file once.
+        let mut used: BTreeMap<u64, BTreeMap<u64, u64>> = BTreeMap::new();
+        for topic in self.shared.all_topics() {
+            let state = topic.state.lock();
+            if state.extents.is_empty() {
+                continue;
+            }
+            let retained = RetainedOffsets::of(&state, now);
+            let extents = state.extents.clone();
+            drop(state);
+            for extent in &extents {
+                let bytes = used.entry(extent.file).or_default().entry(extent.from).or_default();
+                *bytes = extent.bytes.max(*bytes);
+                if !due.contains(&extent.file) && retained.has_dropped(extent) {
+                    due.insert(extent.file);
+                }
+            }
+        }
+        for file in usage {
+            let Some(extents) = used.get(&file.file) else { continue };
+            // A journal file also has the progress of tasks that have finished since.
+            let is_due = is_journal(file.file)
+                || is_adopted(file.file)
+                || due.contains(&file.file)
+                || extents.values().sum::<u64>() < file.written
+                || !self.is_plain(file.file, file.written);
+            if is_due {
+                due.insert(file.file);
+            }
+        }
+        due
+    }
+
+    /// Returns whether the file `number` has only `written` bytes of content, and no users' text in
+    /// its metadata. A file that was written without the setting may have some.
+    fn is_plain(&mut self, number: u64, written: u64) -> bool {
+        if self.erasures.plain_files.contains(&number) {
+            return true;
+        }
+        let file = self.files.get(number);
+        let Ok(Some((footer, topics))) = file.and_then(|file| read_directory(&*file, number))
+        else {
+            return false;
+        };
+        let is_plain =
+            footer.sealed_at <= FILE_HEADER_LEN as u64 + written && !has_user_text(&topics);
+        if is_plain {
+            self.erasures.plain_files.insert(number);
+        }
+        is_plain
+    }
+
+    /// Returns the metadata that a new compacted or progress file stores. While the log erases, that
+    /// has no users' text, which would outlive its task.
+    pub(super) fn stored_directory(&self, mut topics: TopicDirectory) -> TopicDirectory {
+        if self.shared.tuned.erase_after_ms().is_some() {
+            remove_user_text(&mut topics);
+        }
+        topics
+    }
+
+    /// Ends the running erasure with a checkpoint, if it has no file left to compact.
+    pub(super) fn finish_erasure(&mut self) -> Result<(), MaintenanceError> {
+        let is_done = |erasure: &&Erasure| erasure.due.as_ref().is_some_and(BTreeSet::is_empty);
+        let Some(erasure) = self.erasures.running.as_ref().filter(is_done) else { return Ok(()) };
+        let number = erasure.number;
+        let stale = self.stale_progress_files();
+        if stale.is_some() || self.erasures.has_changes {
+            self.progress.rebases_all = stale.is_some();
+            let written = self.checkpoint();
+            self.progress.rebases_all = false;
+            written?;
+            if stale.is_some_and(|files| files.iter().any(|file| self.sealed.contains_key(file))) {
+                // The new progress file could not be written, which is logged.
+                return Ok(());
+            }
+            self.shared.counters.releases.fetch_add(1, Relaxed);
+        }
+        remove(&self.shared, self.shared.space.take_obsolete());
+        if self.shared.space.has_obsolete() {
+            return Ok(());
+        }
+        self.erasures.running = None;
+        self.erasures.has_changes = false;
+        self.erasures.plain_files.retain(|file| self.sealed.contains_key(file));
+        self.shared.counters.erasures_finished.store(number, Release);
+        if self.must_erase() {
+            self.shared.wake.notify();
+        }
+        Ok(())
+    }
+
+    /// If large progress has obsolete records, returns the progress files that a new base of all
+    /// chains replaces. Those that a damaged topic needs stay.
+    fn stale_progress_files(&mut self) -> Option<Vec<u64>> {
+        let mut is_stale = false;
+        let mut used: BTreeMap<u64, u64> = BTreeMap::new();
+        let mut kept = BTreeSet::new();
+        for topic in self.shared.all_topics() {
+            let state = topic.state.lock();
+            for chain in state.progress.values().filter_map(|tracked| tracked.chain.as_ref()) {
+                if state.damage.is_some() {
+                    kept.extend(chain.parts.iter().map(|part| part.file));
+                    continue;
+                }
+                is_stale |= !chain.has_only_base || chain.unwritten_bytes() > 0;
+                for part in &chain.parts {
+                    *used.entry(part.file).or_default() += part.file_bytes();
+                }
+            }
+        }
+        let files = self.sealed.iter().map(|(file, written)| (*file, *written));
+        let files: BTreeMap<u64, u64> =
+            files.filter(|(file, _)| is_progress_file(*file) && !kept.contains(file)).collect();
+        for (file, written) in &files {
+            is_stale |= used.get(file) != Some(written) || !self.is_plain(*file, *written);
+        }
+        is_stale.then(|| files.into_keys().collect())
+    }
+}
+
+/// Has the writer start a new journal file, and waits until the previous one can be sealed.
+fn close_journal(shared: &SharedLog) -> Result<(), MaintenanceError> {
+    flush(shared)?;
+    drop(shared.commands.push_always(WriterCommand::Roll));
+    // The writer may answer the first of these in the group that rolls, before it has done so.
+    flush(shared)?;
+    flush(shared).map(drop)
+}
+
+fn warn_of_delay(erasure: &Erasure) {
+    let cause = match &erasure.due {
+        None => "the journal cannot be closed or is not uploaded yet",
+        Some(_) => "compaction is too slow, lacks disk space or has failed",
+    };
+    tracing::warn!(
+        files_left = erasure.due.as_ref().map(BTreeSet::len),
+        "expired data stays on disk for longer than `--erase-after` allows, because {cause}"
+    );
+}

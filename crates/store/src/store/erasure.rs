@@ -1,0 +1,38 @@
+//! The methods of [`Store`] that hide and erase expired data.
+
+use super::Store;
+use std::sync::atomic::Ordering::{AcqRel, Acquire};
+
+/// Identifies an erasure that was [requested](Store::erase_soon).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ErasureTicket(u64);
+
+impl Store {
+    /// Makes the messages that have expired unreadable, and blocks until that is done. With
+    /// [`StoreOptions::background`](crate::StoreOptions::background) this happens automatically.
+    pub fn hide_expired(&self) {
+        self.expirer.lock().check();
+    }
+
+    /// Returns the current [`Tuning::erase_after_ms`](crate::Tuning::erase_after_ms).
+    pub fn erase_after_ms(&self) -> Option<u64> {
+        self.shared.tuned.erase_after_ms()
+    }
+
+    /// Has maintenance erase all data that has expired by now, without waiting for its schedule.
+    /// Returns `None` if the log does not erase. Blocks on the disk, but not for the erasure.
+    pub fn erase_soon(&self) -> Option<ErasureTicket> {
+        self.erase_after_ms()?;
+        self.hide_expired();
+        let counters = &self.shared.counters;
+        let number = counters.erasures_begun.load(Acquire) + 1;
+        counters.erasures_wanted.fetch_max(number, AcqRel);
+        self.shared.wake.notify();
+        Some(ErasureTicket(number))
+    }
+
+    /// Returns whether the erasure has finished. It never does if the setting is removed meanwhile.
+    pub fn has_erased(&self, ticket: ErasureTicket) -> bool {
+        self.shared.counters.erasures_finished.load(Acquire) >= ticket.0
+    }
+}
