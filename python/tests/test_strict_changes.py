@@ -127,6 +127,16 @@ class StrictChanges(Deploying):
                     self.assertIsNone(await self.deploy(changed, "go"))
                 self.assertEqual(self.paid, [13])
 
+    async def test_a_retry_runs_no_other_function_under_a_used_key(self):
+        for function in (note, lambda euros: note(euros)):
+            self.retry_with(USED_KEY)
+            edited = (calling(function), self.strict(12, name="capture"))
+            await self.accept(TAKEN_OVER + UNDER_OLD_KEY, *edited)
+            self.assertEqual(len(self.ctx.steps), 1)
+            for _ in range(2):
+                self.assertEqual(await self.deploy(*edited), MOVED)
+            self.assertEqual(self.paid, [])
+
     async def test_a_step_with_a_new_key_may_have_other_arguments(self):
         self.retry_with(MARKER)
         self.assertIsNone(await self.deploy(self.strict(13)))

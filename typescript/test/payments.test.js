@@ -273,6 +273,18 @@ describe("a changed strict step", { concurrency: true }, () => {
     });
   }
 
+  for (const fn of [note, (euros) => note(euros)]) {
+    test(`a retry does not run ${fn.name || "an anonymous function"} under the used key of another function`, async () => {
+      const order = orderWith([USED_KEY]);
+      const edited = [calling(fn), calling(order.pay, "capture")];
+      assert.equal(await order.deploy(...edited), TAKEN_OVER + UNDER_OLD_KEY);
+      order.task.accept(TAKEN_OVER + UNDER_OLD_KEY);
+      assert.equal(await order.deploy(...edited), MOVED);
+      assert.equal(await order.deploy(...edited), MOVED);
+      assert.deepEqual(order.paid, []);
+    });
+  }
+
   test("a step with a new key may have other arguments", async () => {
     const order = orderWith([MARKER]);
     assert.equal(await order.deploy(order.strict(13)), undefined);

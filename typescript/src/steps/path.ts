@@ -237,8 +237,10 @@ export class Path {
       const key = keyOf({ kind: "step", name: question.step });
       if (this.#inserted.has(key) || this.#recorded.get(key)?.hasMarker) this.#inserted.add(keyOf(call));
     }
-    if ((this.#unused.size || this.strict.arePossible) && call.kind === "step" && !recorded?.hasResult)
-      this.strict.began(call, recorded);
+    if ((this.#unused.size || this.strict.arePossible) && call.kind === "step") {
+      this.strict.called(call);
+      if (!recorded?.hasResult) this.strict.began(call, recorded);
+    }
     if (recorded) {
       this.#unused.delete(recorded);
       recorded.calledWith = call.fingerprint;

@@ -45,12 +45,20 @@ export class StrictChanges {
     const used = recorded?.hasStart ? undefined : this.#usedKeys.get(name);
     if (used && hashIn(used.fingerprint) !== hashIn(fingerprint)) this.#noteArguments(used, fingerprint, UNDER_OLD_KEY);
     const target = targetIn(fingerprint);
+    if (used && hasOtherTarget(used.fingerprint, fingerprint))
+      this.#note(used, "another function", UNDER_OLD_KEY, targetIn(used.fingerprint), target);
     if (recorded?.fingerprints.some((old) => targetIn(old) === target)) return;
     const fn = target || this.#unknownFunctionOf(name);
     const newcomers = this.#newcomers.get(fn) ?? new Set();
     this.#newcomers.set(fn, newcomers);
     if (!newcomers.has(this.unnumbered(name))) this.#noteMove(fn, this.unnumbered(name));
     newcomers.add(this.unnumbered(name));
+  }
+
+  /** Notes any step. Its function may have displaced the one that used its key before a retry. */
+  called({ name, fingerprint }: Step): void {
+    const used = this.#usedKeys.get(name);
+    if (used && hasOtherTarget(used.fingerprint, fingerprint)) this.#displace(targetIn(used.fingerprint), used);
   }
 
   /** Compares a step that is strict, in the code or in the log, with its entries. */

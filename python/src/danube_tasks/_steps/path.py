@@ -266,8 +266,10 @@ class Path:
         if is_of_agent(stored_fingerprint):
             self._known_runs.add(stored_fingerprint)
         recorded = self._recorded.get((kind, name))
-        if (self._unused or self.strict.are_possible) and kind == "step" and not (recorded and recorded.has_result):
-            self.strict.began(name, stored_fingerprint, recorded)
+        if (self._unused or self.strict.are_possible) and kind == "step":
+            self.strict.called(name, stored_fingerprint)
+            if not (recorded and recorded.has_result):
+                self.strict.began(name, stored_fingerprint, recorded)
         if recorded:
             self.replayed += 1
             self._unused.pop((kind, name), None)

@@ -46,10 +46,17 @@ class StrictChanges:
         if used and hash_in(used.fingerprint) != hash_in(fingerprint):
             self._note_arguments(used, fingerprint, _UNDER_OLD_KEY)
         target = _target_in(fingerprint)
+        if used and has_other_target(used.fingerprint, fingerprint):
+            self._note(used, "another function", _UNDER_OLD_KEY, _target_in(used.fingerprint), target)
         if not (recorded and target in map(_target_in, recorded.all_stored)):
             function = target or self._unknown_function_of(name)
             self._newcomers.setdefault(function, {})[self._shown(name)] = None
             self._note_move(function, self._shown(name))
+
+    def called(self, name: str, fingerprint: str) -> None:
+        """Notes any step. Its function may have displaced the one that used its key before a retry."""
+        if (used := self._used_keys.get(name)) and has_other_target(used.fingerprint, fingerprint):
+            self._displace(_target_in(used.fingerprint), used)
 
     def compare(self, recorded: Recorded, fingerprint: str, has_named_function: Callable[[], bool]) -> None:
         """Compares a step that is strict, in the code or in the log, with its entries."""
