@@ -3,7 +3,7 @@
 import threading
 import unittest
 from contextlib import suppress
-from functools import partial
+from unittest.mock import ANY
 
 from danube_tasks import StepFailed, StepRefused, step, worker, workflow
 from danube_tasks._steps.entries import json_step
@@ -17,7 +17,6 @@ from test_holding import Crash, quiet_for, skipping
 
 OTHER_ARGUMENTS = "would call the strict step `pay` with other arguments than it has recorded"
 TAKEN_OVER = "would call the strict step `pay` with another function than it has recorded"
-LOOKALIKE = "would repeat the strict step `pay` with equal arguments .* add an id to its arguments"
 UNDER_OLD_KEY = "; accepting runs it under its old key"
 OTHER_FUNCTION = "would replay `quote` with another function, and no longer asks for the patch `cents`"
 
@@ -112,7 +111,7 @@ class StrictSteps(Deploying):
     async def test_only_a_strict_step_records_its_start(self):
         await self.deploy(self.strict(12), other)
         self.assertEqual(self.tags(), ["again", "step", "step"])
-        self.assertEqual(self.ctx.steps[0].value, {"tag": "step", "start": True})
+        self.assertEqual(self.ctx.steps[0].value, {"tag": "step", "start": True, "inputs": ANY})
 
     async def test_without_retries_it_runs_at_most_once(self):
         self.crashes = 1
@@ -349,74 +348,6 @@ class CallsWithOneName(Deploying):
         self.ctx.attempt += 1
         self.assertIn("would confuse the calls of `pay`", await self.deploy(paying("b"), paying("a")))
         self.assertEqual(len(self.paid), 1)
-
-    async def test_strict_calls_that_a_replay_cannot_tell_apart_are_held(self):
-        strict = step(strict=True)
-        calls = {
-            "argument": lambda person: (strict(note), Connection(person.name), 12),
-            "nested": lambda person: (strict(note), {"to": [Connection(person.name)], "euros": 12}),
-            "receiver": lambda person: (strict(person.greet), 12),
-            "declared method": lambda person: (person.pay, 12),
-            "partial": lambda person: (partial(strict(note), Connection(person.name)), 12),
-            "closure": lambda person: (strict(lambda: note(person)),),
-        }
-        for label, call in calls.items():
-
-            async def fulfil(ctx, call=call):
-                for name in "ab":
-                    await ctx.step("pay", *call(Person(name)))
-
-            def fulfil_blocking(ctx, call=call):
-                for name in "ab":
-                    ctx.step("pay", *call(Person(name)))
-
-            for handler in (fulfil, fulfil_blocking):
-                ctx = TestContext()
-                with self.subTest(label), self.assertRaisesRegex(Held, LOOKALIKE):
-                    await ctx.run(workflow("orders")(handler))
-                self.assertNotIn("pay#2", [entry.name for entry in ctx.steps])
-
-    async def test_a_changed_order_pays_nobody_twice(self):
-        self.assertIsNone(await self.deploy(self.strict(Connection("a"), 12)))
-        self.assertRegex(await self.deploy(self.strict(Connection("b"), 12), self.strict(Connection("a"), 12)), LOOKALIKE)
-        self.assertEqual(self.paid, [12])
-
-    def closures(self, *amounts, name="pay"):
-        def paying(order, euros):
-            return lambda ctx: ctx.step(name, step(strict=True)(lambda euros: self.pay(order, euros)), euros)
-
-        return [paying(order, euros) for order, euros in enumerate(amounts)]
-
-    async def test_a_named_function_continues_a_lookalike_with_or_without_an_id(self):
-        for ids in ([(), (), ()], [("a",), ("b",), ("c",)]):
-            self.begin()
-            self.assertRegex(await self.deploy(*self.closures(20, 30, 20)), LOOKALIKE)
-            self.assertEqual(await self.deploy(self.strict("a", 21), self.strict("b", 30), other), OTHER_ARGUMENTS)
-            fixed = [self.strict(*order, euros) for order, euros in zip(ids, (20, 30, 20), strict=True)]
-            await self.deploy(*fixed, "go")
-            self.ctx.signal("go")
-            self.assertEqual(await self.deploy(*fixed[:2], self.strict("more", *ids[2], 20), "go"), OTHER_ARGUMENTS)
-            self.assertIsNone(await self.deploy(*fixed, "go"))
-            self.assertEqual(self.paid, [20, 30, 20])
-
-    async def test_an_acceptance_runs_one_lookalike(self):
-        calls = self.closures(20, 20, 20)
-        for paid in ([20], [20, 20]):
-            reason = await self.deploy(*calls)
-            entries = len(self.ctx.steps)
-            self.assertEqual((await self.deploy(*calls), len(self.ctx.steps), self.paid), (reason, entries, paid))
-            self.ctx.accept(reason)
-        self.assertIsNone(await self.deploy(*calls))
-        self.assertEqual(self.paid, [20, 20, 20])
-
-    async def test_another_closure_gets_one_warning_although_the_arguments_differ(self):
-        with self.assertNoLogs("danube_tasks"):
-            await self.deploy(*(self.strict(Person(name), euros, name="tip") for name, euros in ("a1", "b2")))
-        self.begin()
-        with self.assertLogs("danube_tasks") as logs:
-            self.assertIsNone(await self.deploy(*self.closures(20, 30, 40, name="tip")))
-        self.assertEqual(len(logs.output), 1)
-        self.assertIn('"tip" is repeated with another closure', logs.output[0])
 
     async def test_strict_calls_may_share_a_client_or_differ_in_data_or_name(self):
         strict = step(strict=True)

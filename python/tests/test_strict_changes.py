@@ -132,7 +132,7 @@ class StrictChanges(Deploying):
             self.retry_with(USED_KEY)
             edited = (calling(function), self.strict(12, name="capture"))
             await self.accept(TAKEN_OVER + UNDER_OLD_KEY, *edited)
-            self.assertEqual(len(self.ctx.steps), 1)
+            self.assertNotIn("step", [entry.tag for entry in self.ctx._store.entries])
             for _ in range(2):
                 self.assertEqual(await self.deploy(*edited), MOVED)
             self.assertEqual(self.paid, [])

@@ -3,8 +3,9 @@
 import type { Context } from "./context.js";
 import { InvalidPayload } from "./errors.js";
 import { DEFAULT_SUBSCRIPTION, type Given, named, Queue, type TaskName } from "./queue.js";
+import { codeDigestOf } from "./steps/code-digest.js";
 import { RecentHolds, type WorkflowPolicy } from "./steps/policy.js";
-import { stepNamesOf } from "./steps/source-names.js";
+import { callerOf, stepNamesOf } from "./steps/source-names.js";
 import { checkPositive, checkTryOptions } from "./steps/tries.js";
 import { checkDataType, type DataType } from "./values/codec.js";
 import type { Duration, Time } from "./values/duration.js";
@@ -137,10 +138,12 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
   const wrapped = isWorker(handler) ? handler.policy : undefined;
   const holdsOnError = options.onError === "hold";
   if (holdsOnError && !hasRules && !wrapped?.holdsOnError) throw new TypeError('onError: "hold" needs a `workflow`');
+  const home = hasRules ? callerOf(workflow) : "";
   const policy = hasRules
     ? {
         options: { ...options },
-        names: stepNamesOf(handler, workflow),
+        names: stepNamesOf(handler, home),
+        codeDigest: codeDigestOf(String(handler), home),
         source: String(handler),
         recentHolds: new RecentHolds(),
         holdsOnError,

@@ -114,7 +114,7 @@ test("a step that changes its arguments, or has another closure, gets one warnin
     for (const euros of [20, 30, 40]) {
       await ctx.step("data", note, { args: [new Money(12)], strict: true });
       await ctx.step("count", count, { args: [new Money(euros)], strict: true });
-      await ctx.step("tip", (amount) => amount, { args: [euros], strict: true });
+      await ctx.step("tip", (amount) => amount + euros, { args: [1], strict: true });
     }
   });
   const working = await client.working(fulfil);
@@ -122,5 +122,5 @@ test("a step that changes its arguments, or has another closure, gets one warnin
   await working.close();
   assert.equal(warnings.length, 2);
   assert.match(warnings[0], /"count" has changed its own arguments/);
-  assert.match(warnings[1], /"tip" is repeated with another closure/);
+  assert.match(warnings[1], /"tip" is repeated with equal arguments but another closure/);
 });

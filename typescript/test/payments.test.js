@@ -12,7 +12,6 @@ import { fingerprintOf } from "./node_modules/danube-tasks/dist/steps/fingerprin
 
 const runs = (call, recorded) => `would run \`${call}\`, but has not reached its recorded \`${recorded}\``;
 const OTHER_ARGUMENTS = "would call the strict step `pay` with other arguments than it has recorded";
-const LOOKALIKE = /^would repeat the strict step `pay` with equal arguments .* add an id to its arguments$/;
 const OTHER_FUNCTION = "would replay `quote` with another function, and no longer asks for the patch `cents`";
 
 const quote = (euros) => euros;
@@ -83,7 +82,7 @@ describe("strict steps", { concurrency: true }, () => {
     await task.run(fulfil, { replay: true });
     assert.deepEqual(
       task.steps.map(({ value }) => value),
-      [{ tag: "step", start: true }, 12, null],
+      [{ tag: "step", start: true, code: task.steps[0].value.code }, 12, null],
     );
   });
 
@@ -387,57 +386,6 @@ describe("calls with one name", { concurrency: true }, () => {
       return this.#name;
     }
   }
-
-  for (const [place, callOf] of Object.entries({
-    "an argument": (person) => [note, [person, 12]],
-    "a nested argument": (person) => [note, [{ to: [person], euros: 12 }]],
-    "a receiver": (person) => [person.greet.bind(person), [12]],
-    "a captured variable": (person) => [() => person.greet(), []],
-  })) {
-    test(`strict calls that differ only in ${place} are held`, async () => {
-      const order = new Order();
-      const paying = (name) => (ctx) => {
-        const [fn, args] = callOf(new Person(name));
-        return ctx.step("pay", fn, { args, strict: true });
-      };
-      await order.deploy(paying("a"));
-      assert.match(await order.deploy(paying("b"), paying("a")), LOOKALIKE);
-      assert.ok(!order.task.steps.some(({ name }) => name === "pay#2"));
-    });
-  }
-
-  const closures = (order, amounts) =>
-    amounts.map((amount) => (ctx) => ctx.step("pay", (euros) => order.pay(euros), { args: [amount], strict: true }));
-
-  for (const ids of [
-    [[], [], []],
-    [["a"], ["b"], ["c"]],
-  ]) {
-    test(`a named function continues a lookalike ${ids[0].length ? "with" : "without"} an id`, async () => {
-      const order = new Order();
-      assert.match(await order.deploy(...closures(order, [20, 30, 20])), LOOKALIKE);
-      assert.equal(await order.deploy(order.strict("a", 21), order.strict("b", 30), other), OTHER_ARGUMENTS);
-      const fixed = [20, 30, 20].map((euros, at) => order.strict(...ids[at], euros));
-      await order.waitAfter(...fixed);
-      const extended = order.strict("more", ...ids[2], 20);
-      assert.equal(await order.deploy(fixed[0], fixed[1], extended, "go"), OTHER_ARGUMENTS);
-      assert.equal(await order.deploy(...fixed, "go"), undefined);
-      assert.deepEqual(order.paid, [20, 30, 20]);
-    });
-  }
-
-  test("an acceptance runs one lookalike", async () => {
-    const order = new Order();
-    const calls = closures(order, [20, 20, 20]);
-    for (const paid of [[20], [20, 20]]) {
-      const reason = await order.deploy(...calls);
-      const entries = order.task.steps.length;
-      assert.deepEqual([await order.deploy(...calls), order.task.steps.length, order.paid], [reason, entries, paid]);
-      order.task.accept(reason);
-    }
-    assert.equal(await order.deploy(...calls), undefined);
-    assert.deepEqual(order.paid, [20, 20, 20]);
-  });
 
   test("strict calls may share a client, or differ in data or name", async () => {
     const client = new Person("shared");

@@ -53,8 +53,8 @@ export class Interpreter {
   }
 
   step(node) {
-    // Strict steps in a loop are refused if only their function objects differ.
-    const key = `${node.place} ${node.name}`;
+    // Strict steps in a loop are lookalikes if only their function objects differ.
+    const key = `${node.is_closure ? node.call : node.place} ${node.name}`;
     this.latest.set(key, node);
     const run = async () => {
       const node = this.latest.get(key);

@@ -81,9 +81,10 @@ class Interpreter:
         return value
 
     def enter(self, node: Node) -> str:
-        """Returns the key of a step in `latest`. Strict steps in a loop are refused if they capture different values."""
+        """Returns the key of a step in `latest`. Strict steps in a loop are lookalikes if they capture different values."""
         # The programs of released logs have no places.
-        key = f"{node.get('place', id(node))} {node['name']}"
+        place = node["call"] if node.get("is_closure") else node.get("place", id(node))
+        key = f"{place} {node['name']}"
         self.latest[key] = node
         return key
 

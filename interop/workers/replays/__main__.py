@@ -38,6 +38,7 @@ CASES = {
     "strict crash points": Cases(100, 1),
     "strict harmless edits": Cases(1_500, 0),
     "strict takeovers": Cases(200, 6),
+    "strict closures": Cases(300, 6),
 }
 # A handler with branches pauses before it parks.
 AT_A_TIME = 96

@@ -18,7 +18,14 @@ ORDINARY_FAMILIES = (
     "patch crash points",
     "steps and tasks",
 )
-STRICT_FAMILIES = ("strict unchanged", "strict edits", "strict crash points", "strict harmless edits", "strict takeovers")
+STRICT_FAMILIES = (
+    "strict unchanged",
+    "strict edits",
+    "strict crash points",
+    "strict harmless edits",
+    "strict takeovers",
+    "strict closures",
+)
 FAMILIES = ORDINARY_FAMILIES + STRICT_FAMILIES
 
 
@@ -106,6 +113,10 @@ def _strict_case(family: str, seed: str, dice: random.Random) -> Case:
         paying = generator.as_strict(replace(generator.call("step"), name="pay", argument=dice.choice(["", "constant"])))
         program = (generator.call(), paying, generator.call())
         return Case(family, seed, program, deploys=((Edit("take_over", paying.id, (generator.call("step"),)),),))
+    if family == "strict closures":
+        loop = generator.closure_loop()
+        deploys = ((Edit("swap_items", loop.id),),) if dice.random() < 0.5 else ()
+        return Case(family, seed, (generator.call(), loop, generator.call()), deploys)
     if family == "strict crash points":
         program = list(generator.program()[:2])
         program.insert(dice.randint(0, 2), generator.as_strict(generator.call("step")))

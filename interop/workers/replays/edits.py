@@ -58,6 +58,8 @@ class Edit:
                 return (replace(renamed, argument="other {}", function="rewritten"),)
             case "take_over":
                 return (replace(node, id=self.new[0].id, function="named"), renamed)
+            case "swap_items":
+                return (replace(node, mode="acb"),)
             case "toggle_strict":
                 return (replace(node, is_strict=not node.is_strict),)
             case "rename_patched":

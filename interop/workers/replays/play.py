@@ -62,7 +62,7 @@ def allowed(case: Case) -> set[str]:
     # A version that was interrupted anywhere holds each new name for as long as the task lasts, once the old one is gone.
     if case.has_rename_patch:
         found.add(HELD_AFTER_CLEAN_UP)
-    if case.family in ("repeated names", "strict edits", "strict crash points"):
+    if case.family in ("repeated names", "strict edits", "strict crash points", "strict closures"):
         return {*found, REPEATED, SKIPPED, WRONG_VALUE, ACTED_ON, IN_THE_PAST, CHANGED_KEY}
     if case.family == "steps and tasks":
         return _allowed_after_conversion(case)

@@ -28,12 +28,13 @@ class Node:
     """Says which effect the programmer means. No edit changes it."""
     name: str = ""
     mode: str = ""
-    """How a call fails, or which construct of the language runs the branches."""
+    """How a call fails, which construct of the language runs the branches, or the items of a loop."""
     argument: str = ""
     """A step's argument, in which `{}` stands for the call. Empty if it has none."""
     function: str = ""
     """A step has a `named` or an `anonymous` function of its own, or one that is `shared` with other steps.
 
+    A `closure` is made anew for each call, and captures what tells that call from others.
     An edit can give it another named function: a `rewritten` one, or one whose value is in `cents`.
     """
     is_strict: bool = False
@@ -78,6 +79,13 @@ class Generator:
         if self.dice.random() < 0.3:
             body.append(self.call("sleep"))
         return Node("unordered_set", self.new_id(), blocks=(tuple(body),))
+
+    def closure_loop(self) -> Node:
+        """Returns a loop whose strict calls differ only in their closures."""
+        argument = self.dice.choice(["", "constant"])
+        body = [replace(self.as_strict(self.call("step")), name="pay", function="closure", argument=argument)]
+        body += [self.call() for _ in range(self.dice.randint(0, 1))]
+        return Node("loop", self.new_id(), mode="abc", blocks=(tuple(body),))
 
     def call(self, kind: str = "", may_fail: bool = False) -> Node:
         kind = kind or self._choose(CALL_WEIGHTS)
@@ -150,7 +158,7 @@ def unroll(block: Block, dice: random.Random, scope: Scope) -> list[Json]:
     code = []
     for node in block:
         if node.kind in ("loop", "unordered_set"):
-            for item in ITEMS[:2] if node.kind == "loop" else dice.sample(ITEMS, len(ITEMS)):
+            for item in (node.mode or ITEMS[:2]) if node.kind == "loop" else dice.sample(ITEMS, len(ITEMS)):
                 code += unroll(node.blocks[0], dice, replace(scope, items=scope.items + item))
             continue
         call = f"{node.id}{scope.items}"
@@ -168,6 +176,7 @@ def unroll(block: Block, dice: random.Random, scope: Scope) -> list[Json]:
                 "retries": node.retries,
                 "options": _options(node, scope),
                 "is_anonymous": node.function == "anonymous",
+                "is_closure": node.function == "closure",
                 "is_concurrent": scope.is_concurrent,
                 "reports": scope.is_concurrent and node.lateness == "progress",
                 "late_ms": dice.choice(LATE_MS) if scope.is_concurrent and scope.may_pause and node.lateness == "pause" else 0,
@@ -208,7 +217,9 @@ def _scopes(node: Node, scope: Scope) -> Iterator[tuple[Block, Scope]]:
 
 def spell_steps(code: list[Json]) -> str:
     """Returns the step calls as a list in either language. A library reads a handler's source, where an interpreter has none."""
-    return "[" + ", ".join(f'ctx.step("{name}", effect)' for name, _ in sorted(set(_step_places(code)))) + "]"
+    calls = [f'ctx.step("{name}", effect)' for name, _ in sorted(set(_step_places(code)))]
+    # The source must also change with the order of a loop over closures.
+    return "[" + ", ".join(calls + [f'"{node["call"]}"' for node in code if node.get("is_closure")]) + "]"
 
 
 def _step_places(code: list[Json]) -> Iterator[tuple[str, int]]:

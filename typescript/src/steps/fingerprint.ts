@@ -102,12 +102,6 @@ export function isAlike(a: string, b: string): boolean {
   return includes(partsIn(a), partsIn(b)) || includes(partsIn(b), partsIn(a));
 }
 
-export function hasGainedArguments(old: string, now: string): boolean {
-  const before = new Set(partsIn(old));
-  const after = new Set(partsIn(now));
-  return before.size < after.size && [...before].every((part) => after.has(part));
-}
-
 function targetIn(fingerprint: string): string {
   return /@(\w+)/.exec(fingerprint)?.[1] ?? "";
 }

@@ -16,7 +16,7 @@ import { warningOfLostType } from "./lost-types.js";
 import { refusalIn, refusedTry } from "./refused-tries.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { fieldsOf } from "./replay.js";
-import { INTERRUPTED, START_VALUE } from "./strict.js";
+import { INTERRUPTED } from "./strict.js";
 import { StrictCalls } from "./strict-calls.js";
 import type { CallTracker } from "./tracker.js";
 import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries.js";
@@ -40,7 +40,7 @@ export type StepOptions<R = unknown> = Optional<{
   /**
    * For a workflow's step that must not be repeated, such as a payment. It is recorded before each try, an interruption
    * uses one of its tries, and the task is held unless each replay reaches it with the same arguments. Calls with one
-   * name must differ in their `args`, and not only in a client or a captured variable.
+   * name should differ in their `args`: a deploy holds those that differ only in a client or a captured variable.
    */
   strict: boolean;
 }>;
@@ -105,8 +105,8 @@ export class StepFunctions {
       if (call.name !== name && !hashIn(call.fingerprint) && !args.every(isContext)) this.#warnOfOpaqueArguments(name);
       if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(identity) });
       const found = log.find("step", call.name);
-      const marking = strict && this.#strictCalls.check(name, call, strict);
-      if (marking) await marking;
+      if (this.#strictCalls.names.has(name) && identity === fn)
+        this.#strictCalls.check(name, call, strict ?? identify(), !fn.name || fn.name.startsWith("bound "));
       const afterTry = () => strict && this.#strictCalls.warnOfChangedArguments(name, strict, identify());
       const { entry, cause, result }: Omit<Ending, "entry"> & { entry: Stored } = found
         ? { entry: found }
@@ -173,7 +173,8 @@ export class StepFunctions {
     const { run } = this.calls;
     throwIfCancelled(call);
     run.check();
-    await run.writer.record(this.calls.entryOf(call, { tag: "again", value: encode(START_VALUE) }));
+    const value = encode(this.#strictCalls.startValue(call));
+    await run.writer.record(this.calls.entryOf(call, { tag: "again", value }));
     run.check();
   }
 

@@ -4,7 +4,8 @@
 // differ only in those, a replay in another order would give one the result of the other, and run that one again.
 
 import { exactFingerprintOf } from "./exact.js";
-import { hasOtherTarget, isContext, isRecord, targetOf } from "./fingerprint.js";
+import { isContext, isRecord, targetOf } from "./fingerprint.js";
+import type { EarlierUse } from "./strict.js";
 
 /** The exact fingerprint of a call, and what that leaves out. */
 export interface Identity {
@@ -12,38 +13,27 @@ export interface Identity {
   hidden: unknown[];
 }
 
-/** How a strict call compares with the earlier ones of its name. */
-export interface Likeness {
-  /** The numbered name of the latest of them, or an empty string. */
-  previous: string;
-  /** Whether that call has the same target but other hidden inputs, so that equal arguments would make a lookalike. */
-  hasOtherInputs: boolean;
-  isLookalike: boolean;
-}
-
-interface Seen extends Identity {
+/** A call whose key was used before it began. */
+export interface Replayed extends EarlierUse {
   numbered: string;
 }
 
+/** The strict calls of one delivery that have the same name and fingerprint. */
 export class Lookalikes {
-  readonly #first = new Map<string, Seen>();
-  readonly #latest = new Map<string, Seen>();
-  readonly #ambiguous = new Set<string>();
+  /** Whether they are different calls. */
+  doVary = false;
+  readonly #unchecked: Replayed[] = [];
+  /** The calls that were recorded as ordinary steps. Their order matters only once a new call would run. */
+  readonly #ordinary: Replayed[] = [];
 
-  /** Notes a strict call. */
-  add(name: string, numbered: string, identity: Identity): Likeness {
-    const key = `${identity.fingerprint} ${name}`;
-    const call = { ...identity, numbered };
-    const first = this.#first.get(key) ?? call;
-    this.#first.set(key, first);
-    if (differ(first, call)) this.#ambiguous.add(key);
-    const latest = this.#latest.get(name);
-    this.#latest.set(name, call);
-    return {
-      previous: latest?.numbered ?? "",
-      hasOtherInputs: !!latest && !hasOtherTarget(latest.fingerprint, call.fingerprint) && differ(latest, call),
-      isLookalike: this.#ambiguous.has(key),
-    };
+  constructor(private readonly first: Identity) {}
+
+  /** Notes a call. Returns the calls, also earlier ones, that now rely on having kept their order. */
+  add(numbered: string, identity: Identity, earlier: EarlierUse | undefined): Replayed[] {
+    this.doVary ||= !!earlier?.didVary || differ(this.first, identity);
+    if (earlier) (earlier.isStrict ? this.#unchecked : this.#ordinary).push({ ...earlier, numbered });
+    if (!this.doVary) return [];
+    return [...this.#unchecked.splice(0), ...(earlier ? [] : this.#ordinary.splice(0))];
   }
 }
 
@@ -52,9 +42,8 @@ export function identityOf(fn: (...args: never[]) => unknown, args: readonly unk
   return { fingerprint, hidden: hiddenIn([fn, ...opaque]) };
 }
 
-function differ(a: Seen, b: Seen): boolean {
-  const isSame = a.hidden.length === b.hidden.length && a.hidden.every((value, at) => value === b.hidden[at]);
-  return a.numbered !== b.numbered && !isSame;
+function differ(a: Identity, b: Identity): boolean {
+  return a.hidden.length !== b.hidden.length || a.hidden.some((value, at) => value !== b.hidden[at]);
 }
 
 /** Returns the functions, symbols and instances in these values, whose fingerprint may not show all of their state. */

@@ -21,7 +21,7 @@ import { Questions, SIGNAL_PATTERN } from "./questions.js";
 import { addEntry, isStrict, type RecordedCall } from "./recorded.js";
 import { type Rename, Renames } from "./renames.js";
 import { StrictChanges } from "./strict-changes.js";
-import type { Start } from "./strict.js";
+import type { EarlierUse, Start } from "./strict.js";
 
 /** When a step's arguments have changed, they are compared with at most this many recorded steps of its name. */
 const COMPARED_MAX = 200;
@@ -284,6 +284,10 @@ export class Path {
         this.#editedAfterPatch.set(`${quoted(recorded)} ${patch}`, { patch, step: recorded });
       }
     }
+  }
+
+  earlierUse(call: PathCall): EarlierUse | undefined {
+    return this.strict.earlierUse(call, this.#recorded.get(keyOf(call)));
   }
 
   hasStart(call: PathCall): boolean {

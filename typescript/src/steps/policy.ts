@@ -30,6 +30,8 @@ export interface WorkflowPolicy {
   names: readonly string[];
   /** The source of the handler's function. */
   source?: string;
+  /** Returns a digest of the workflow's code, or an empty string if that cannot be read. */
+  codeDigest: () => string;
   recentHolds: RecentHolds;
   /** Whether the workflow has `onError: "hold"`. */
   holdsOnError: boolean;

@@ -12,7 +12,7 @@ import { isAnswer } from "./questions.js";
 import { RaceResults } from "./race-results.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { SKIP_ENTRY_NAME, SkippedSignals } from "./skipped-signals.js";
-import { startIn } from "./strict.js";
+import { startIn, useIn } from "./strict.js";
 import { ENTRIES_MAX, LogUsage } from "./usage.js";
 
 export type Tag =
@@ -320,7 +320,9 @@ export class StepLog {
       this.path.strict.addUsedKey({ name, index: entry.index, fingerprint: entry.fingerprint ?? "" });
       this.path.frontier.inherited++;
     }
-    this.path.add(String(fields.tag), name, entry, true, startIn(fields, entry));
+    const start = startIn(fields, entry);
+    if (start) this.path.strict.addStart({ name, fingerprint: entry.fingerprint ?? "" }, useIn(fields, entry.index));
+    this.path.add(String(fields.tag), name, entry, true, start);
   }
 
   #addPatch(name: string, { index, value, fingerprint = "" }: Recorded): void {

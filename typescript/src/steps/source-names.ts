@@ -81,11 +81,11 @@ class Source {
 }
 
 /**
- * Returns the step names in a workflow's source. Call it within `declare`, the function that defines the workflow, and
- * not later: a deploy may replace the files of a running process.
+ * Returns the step names in a workflow's source. Call it while the file `home` declares the workflow, and not
+ * later: a deploy may replace the files of a running process.
  */
-export function stepNamesOf(handler: AnyFunction, declare: AnyFunction): string[] {
-  const sources = sourcesFrom(callerOf(declare));
+export function stepNamesOf(handler: AnyFunction, home: string): string[] {
+  const sources = sourcesFrom(home);
   const inFiles = sources.flatMap((source) => namesIn(source, sources));
   // Search the handler's own source text too, because its file may not have been found.
   const inHandler = namesIn(new Source("", String(handler)), sources).filter((name) => !inFiles.includes(name));
@@ -96,7 +96,7 @@ export function stepNamesOf(handler: AnyFunction, declare: AnyFunction): string[
  * Returns the file from which `callee` was called. It reads the call sites, because with a source map the text of a
  * stack may name the original file.
  */
-function callerOf(callee: AnyFunction): string {
+export function callerOf(callee: AnyFunction): string {
   const prepare: unknown = Reflect.get(Error, "prepareStackTrace");
   Reflect.set(Error, "prepareStackTrace", (_: Error, sites: NodeJS.CallSite[]) => sites[0]?.getFileName());
   try {

@@ -1,20 +1,25 @@
-// Chooses a step's kind of fingerprint, holds a task at a lookalike, and warns of strict calls that will be held.
+// Chooses a step's kind of fingerprint, holds lookalikes that other code has recorded, and warns of strict calls that
+// may be held.
 //
-// Such a hold is recorded with a *marker*. The calls of that name before the marker may gain arguments, because that is
-// the remedy.
+// A closure's variables cannot be read. Each start therefore records a digest of the code, and a replay by the same
+// code is trusted to keep the order of its calls.
 
-import { encode } from "../values/codec.js";
+import { changeOf } from "./acceptances.js";
 import type { Call } from "./call.js";
-import { hasGainedArguments } from "./fingerprint.js";
+import { hashIn } from "./fingerprint.js";
 import { type Identity, Lookalikes } from "./lookalikes.js";
+import { START_VALUE } from "./strict.js";
 import type { CallTracker } from "./tracker.js";
 import { warnOnce } from "./warn-once.js";
 
-const MARKER_PREFIX = "lookalikes of ";
 const REMEDY = "pass a named function, and add an id to its arguments";
 
 export class StrictCalls {
-  readonly #lookalikes = new Lookalikes();
+  /** The names of this delivery's steps that are strict, in the code or in the log. Later uses are checked too. */
+  readonly names = new Set<string>();
+  readonly #groups = new Map<string, Lookalikes>();
+  /** The numbered names of the calls that differ from an earlier one only in what no fingerprint covers. */
+  readonly #lookalikes = new Set<string>();
 
   constructor(private readonly calls: CallTracker) {}
 
@@ -26,40 +31,44 @@ export class StrictCalls {
     const { log } = this.calls.run;
     const hasStart = log.path.hasStart(call);
     if (!hasStart && !strict) return call.fingerprint;
-    const result = log.find("step", call.name);
-    if (result && !hasStart) return call.fingerprint;
-    const exact = (strict ?? identify()).fingerprint;
-    const marker = log.find("again", MARKER_PREFIX + name);
-    if (!result?.fingerprint || !marker || result.index > marker.index) return exact;
-    return hasGainedArguments(result.fingerprint, exact) ? result.fingerprint : exact;
+    this.names.add(name);
+    if (!hasStart && log.find("step", call.name)) return call.fingerprint;
+    return (strict ?? identify()).fingerprint;
   }
 
-  /**
-   * Gives a strict call an objection if it is a lookalike that has not begun, and that no operator has accepted. Returns
-   * a promise only if it writes a marker, so that other calls keep their order.
-   */
-  check(name: string, call: Call, identity: Identity): Promise<void> | undefined {
-    const { log, host, writer } = this.calls.run;
-    const likeness = this.#lookalikes.add(name, call.name, identity);
-    if (likeness.hasOtherInputs) {
+  /** Holds the task at its next new call if this one, or an earlier lookalike, may have the entries of another. */
+  check(name: string, call: Call, identity: Identity, isAnonymous: boolean): void {
+    const { log, host } = this.calls.run;
+    const key = `${identity.fingerprint} ${name}`;
+    const group = this.#groups.get(key) ?? new Lookalikes(identity);
+    this.#groups.set(key, group);
+    const earlier = log.path.earlierUse(call);
+    const code = this.#code();
+    for (const replayed of group.add(call.name, identity, earlier)) {
+      if (code && replayed.code === code) continue;
+      const reason =
+        `would rely on the order of the calls of the strict step \`${name}\`, ` +
+        `which differ only in a closure or object; ${REMEDY}`;
+      log.path.strict.found.push(changeOf(reason, replayed.index, replayed.numbered, code));
+    }
+    const step = `strict step ${JSON.stringify(name)}`;
+    if (group.doVary) {
+      this.#lookalikes.add(call.name);
       warnOnce(
         host,
-        `strict step ${JSON.stringify(name)} is repeated with another closure or object, ` +
-          `so its task is held once two calls have equal arguments; ${REMEDY}`,
+        `${step} is repeated with equal arguments but another closure or object, so a deploy holds its task, ` +
+          `and an order that changes without a deploy goes unnoticed; ${REMEDY}`,
+      );
+    } else if (earlier?.isStrict && earlier.code !== code && (isAnonymous || !hashIn(identity.fingerprint))) {
+      warnOnce(
+        host,
+        `${step} is replayed by other code, and its closure cannot be compared, so it may get the value or the key of another call; ${REMEDY}`,
       );
     }
-    if (!likeness.isLookalike || log.path.hasStart(call) || log.find("step", call.name)) return undefined;
-    const reason =
-      `would repeat the strict step \`${name}\` with equal arguments but another closure or object, ` +
-      `which a replay cannot compare; ${REMEDY}`;
-    const marker = log.find("again", MARKER_PREFIX + name);
-    const previous = log.find("step", likeness.previous) ?? log.find("again", likeness.previous);
-    // Each lookalike gets a marker of its own, so that an acceptance covers one call.
-    const isMarked = !!marker && marker.index > (previous?.index ?? -1);
-    if (isMarked && log.path.acceptedSince(marker.index + 1).includes(reason)) return undefined;
-    call.objection = reason;
-    if (isMarked || host.dryRun) return undefined;
-    return writer.record(this.calls.flagged({ tag: "again", name: MARKER_PREFIX + name, value: encode({}) }));
+  }
+
+  startValue(call: Call): object {
+    return { ...START_VALUE, code: this.#code(), ...(this.#lookalikes.has(call.name) ? { varies: ["fn"] } : {}) };
   }
 
   warnOfChangedArguments(name: string, before: Identity, after: Identity): void {
@@ -69,5 +78,9 @@ export class StrictCalls {
       `strict step ${JSON.stringify(name)} has changed its own arguments, so a replay may be held; ` +
         "pass only data that stays the same, and let the function get its client itself",
     );
+  }
+
+  #code(): string {
+    return this.calls.run.owner.workflow()?.codeDigest() ?? "";
   }
 }

@@ -4,6 +4,7 @@ import { type Change, changeOf } from "./acceptances.js";
 import { hashIn, hasOtherTarget, signatureOf } from "./fingerprint.js";
 import { contradicts, type RecordedCall } from "./recorded.js";
 import type { Renames } from "./renames.js";
+import type { EarlierUse } from "./strict.js";
 
 const UNDER_OLD_KEY = "; accepting runs it under its old key";
 /** The hash of one argument, among those that end a fingerprint. */
@@ -25,6 +26,7 @@ export class StrictChanges {
   /** Whether `began` can find a change, even if no recorded call is unused. */
   arePossible = false;
   readonly #usedKeys = new Map<string, Earlier>();
+  readonly #firstStarts = new Map<string, { fingerprint: string; use: EarlierUse }>();
   /** By function: the first strict step from which it was displaced. */
   readonly #displaced = new Map<string, Earlier>();
   /** By function: the names of the steps that would newly run it. */
@@ -38,6 +40,20 @@ export class StrictChanges {
   addUsedKey(used: Earlier): void {
     this.#usedKeys.set(used.name, used);
     this.arePossible = true;
+  }
+
+  addStart({ name, fingerprint }: Step, use: EarlierUse): void {
+    if (!this.#firstStarts.has(name)) this.#firstStarts.set(name, { fingerprint, use });
+  }
+
+  earlierUse({ name, fingerprint }: Step, recorded: RecordedCall | undefined): EarlierUse | undefined {
+    const used = this.#usedKeys.get(name);
+    if (used) return { index: used.index, isStrict: true };
+    const start = this.#firstStarts.get(name);
+    // Other arguments hold the task anyway, and may be what now tells the calls apart.
+    if (start) return hashIn(start.fingerprint) === hashIn(fingerprint) ? start.use : { ...start.use, didVary: false };
+    // After a retry, a marker without a start may belong to a step that has got a new key.
+    return recorded && !recorded.endsWithMarker ? { index: recorded.firstIndex, isStrict: false } : undefined;
   }
 
   /** Notes any step that has no result. */

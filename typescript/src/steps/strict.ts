@@ -16,6 +16,21 @@ export const INTERRUPTED: Failure = {
 
 export type Start = "ofWorker" | "fromRetry";
 
+/** What the log says about the first call that has used a step's key. */
+export interface EarlierUse {
+  index: number;
+  isStrict: boolean;
+  /** The digest of the code that made it. A used key and a start by the Python package have none. */
+  code?: string | undefined;
+  /** Whether it differed from an earlier call with its name and fingerprint. */
+  didVary?: boolean;
+}
+
+/** Reads the fields of a start. */
+export function useIn({ code, varies }: Record<string, unknown>, index: number): EarlierUse {
+  return { index, isStrict: true, code: typeof code === "string" ? code : undefined, didVary: Array.isArray(varies) };
+}
+
 /** Returns which kind of start an `again` entry with these fields is, if it is one. */
 export function startIn(
   { start }: Record<string, unknown>,

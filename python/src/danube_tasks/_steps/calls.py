@@ -30,9 +30,9 @@ from .fingerprint import fingerprint_of, fingerprint_of_items, hash_in
 from .function import warn_of_opaque_arguments
 from .gate import Gate
 from .graph_nodes import GraphNodes
+from .hidden_inputs import Identity
 from .late import LateBranches
 from .log import StepLog, check_size
-from .lookalikes import Identity
 from .origins import Origin, Origins
 from .output_buffer import encode_chunk
 from .park_answers import ParkAnswer, Progress, Reading
@@ -44,8 +44,8 @@ from .refused_tries import refusal_in
 from .repeated_questions import RepeatedQuestions
 from .replay import Need, SignalKey
 from .store import StepStore
-from .strict import INTERRUPTED, INTERRUPTED_MESSAGE, START_VALUE
-from .strict_calls import StrictCalls, warn_of_changed_arguments
+from .strict import INTERRUPTED, INTERRUPTED_MESSAGE
+from .strict_calls import StrictCalls
 from .tries import Tries
 from .values import Trial
 from .waits import Waits, misfit_of, timeout_of
@@ -209,8 +209,8 @@ class Steps:
         choose = partial(self._strict_calls.fingerprint_of, name, fingerprint, identity, identify) if identify else None
         async with self._open("step", name):
             call = await self._ask("step", name, fingerprint, mark, choose)
-            if identity and not call.is_repeat:
-                await self._strict_calls.check(name, call, identity)
+            if name in self._strict_calls.names and identify and not call.is_repeat:
+                self._strict_calls.check(name, call, identity or identify())
             if not (call.is_new or call.is_repeat):
                 with self._lock:
                     self.path.compare(call, is_strict, has_named_function)
@@ -219,7 +219,7 @@ class Steps:
                     cause = await self._try(call, function, policy, may_insert)
                 finally:
                     if identify and identity:
-                        warn_of_changed_arguments(name, identity, identify())
+                        self._strict_calls.note_try(name, call, identity, identify())
             await self._races.take_turn(call, self._replay.end_of("step", call.name))
             if entry.is_failure:
                 await self._branches.await_siblings()
@@ -709,7 +709,7 @@ class Steps:
         if self.path.renames.needs_entry() and self._store.is_durable and has_written_name(call):
             await self.log.record_names(call)
         if is_strict:
-            await self.log.record(json_step("again", call.name, START_VALUE), call)
+            await self.log.record(json_step("again", call.name, self._strict_calls.start_value(call)), call)
         try:
             cause = await self._tries.run(call, function, policy, outlasts_refusal=self._holds_on_error and not is_strict)
         except Exception as error:

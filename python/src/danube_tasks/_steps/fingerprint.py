@@ -137,10 +137,6 @@ def is_alike(one: str, other: str) -> bool:
     return bool(first and second) and (first <= second or second <= first)
 
 
-def has_gained_arguments(old: str, new: str) -> bool:
-    return set(_parts_in(old)) < set(_parts_in(new))
-
-
 @lru_cache(maxsize=1024)
 def _parts_in(fingerprint: str) -> tuple[str, ...]:
     digits = fingerprint.partition("@")[2].partition(":")[2]

@@ -17,7 +17,7 @@ from .._values.annotations import return_annotation_of
 from .._values.hints import resolve
 from .exact import exact_fingerprint_of
 from .fingerprint import fingerprint_of
-from .lookalikes import Identity, captured_by, inputs_of
+from .hidden_inputs import Identity, variables_of
 from .policy import StepPolicy
 from .targets import target_of
 
@@ -61,7 +61,10 @@ def fingerprint_for(function: Callable[..., Any], arguments: tuple[Any, ...], na
 def identity_for(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Identity:
     """Returns what tells a strict call from others. Its fingerprint covers the same arguments as that of `fingerprint_for`."""
     exact = exact_fingerprint_of(*_unwrapped(function, arguments, named))
-    return Identity(exact.fingerprint, inputs_of([*_bound_by(function), *exact.opaque]))
+    inner, receivers = _without_receivers(function)
+    others = {f"self {number}": receiver for number, receiver in enumerate(receivers)}
+    others.update((f"opaque {number}", value) for number, value in enumerate(exact.opaque))
+    return Identity(exact.fingerprint, variables_of(inner, others))
 
 
 def _unwrapped(
@@ -77,17 +80,16 @@ def _unwrapped(
     return arguments, named, target_of(function)
 
 
-def _bound_by(function: Callable[..., Any]) -> list[Any]:
-    """Returns the parts of a function that `_unwrapped` does not count as arguments."""
+def _without_receivers(function: Callable[..., Any]) -> tuple[Callable[..., Any], list[Any]]:
+    """Returns the function that a call runs, and the objects to which it is bound as a method."""
     if isinstance(function, partial):
-        return _bound_by(function.func)
+        return _without_receivers(function.func)
     if inspect.ismethod(function):
-        return [function.__self__, *_bound_by(function.__func__)]
+        inner, receivers = _without_receivers(function.__func__)
+        return inner, [function.__self__, *receivers]
     if declared := _declared(function):
-        return _bound_by(declared.function)
-    if inspect.isfunction(function) and function.__name__ == "<lambda>":
-        return [function.__code__, function.__kwdefaults__, *captured_by(function)]
-    return [function]
+        return _without_receivers(declared.function)
+    return function, []
 
 
 async def call_within(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any:

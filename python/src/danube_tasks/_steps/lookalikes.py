@@ -1,132 +1,126 @@
-"""Detects *lookalikes*: strict steps that have the same name and fingerprint, but are different calls. It does no I/O.
+"""Checks that a replay makes its *lookalikes* in their recorded order. It does no I/O.
 
-A fingerprint leaves out a method's receiver, a closure's variables and opaque objects. If two calls differ only in those, a
-replay in another order would give one the result of the other, and run that one again.
+Lookalikes are strict calls that have the same name and fingerprint, but other hidden inputs. A replay in another order would give
+one the result of the other, and run that one again. Each start therefore records a digest of every hidden input. Only those that
+vary among the lookalikes must stay the same, because a shared client or list need not be as an earlier delivery has left it.
 """
 
-from collections import deque
-from collections.abc import Iterable
-from contextlib import suppress
-from functools import partial
-from types import BuiltinMethodType, CodeType, FunctionType, MethodType
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from .exact import exact_text_of
-from .fingerprint import has_other_target, is_context, simplified
+from .acceptances import Change, change_of
+from .hidden_inputs import Variable
+from .strict import EarlierUse
 
-# The values that are compared by equality. All others must be the same object, or have the same data.
-_COMPARABLE = (str, int, float, bytes, CodeType, BuiltinMethodType)
+REMEDY = "pass a named function, and add an id to its arguments"
 
-
-class Input(NamedTuple):
-    value: Any
-    text: str | None
-    """The data that an instance had at the time of the call, unless it is opaque."""
+Hidden = dict[str, Variable]
 
 
-class Identity(NamedTuple):
-    """The exact fingerprint of a call, and what that leaves out."""
-
-    fingerprint: str
-    hidden: list[Input]
-
-
-class Likeness(NamedTuple):
-    """How a strict call compares with the earlier ones of its name."""
-
-    previous: str
-    """The numbered name of the latest of them, or an empty string."""
-    has_other_inputs: bool
-    """Whether that call has the same function but other hidden inputs, so that equal arguments would make a lookalike."""
-    is_lookalike: bool
-
-
-class _Seen(NamedTuple):
+class Member(NamedTuple):
     numbered: str
-    identity: Identity
+    hidden: Hidden
+    earlier: EarlierUse | None
+    """What the log had of this call when it began."""
 
-    def differs_from(self, other: "_Seen") -> bool:
-        return self.numbered != other.numbered and not are_same(self.identity.hidden, other.identity.hidden)
+    def digest_of(self, name: str) -> str:
+        return self.hidden[name].digest if name in self.hidden else ""
 
 
 class Lookalikes:
-    def __init__(self) -> None:
-        self._first: dict[tuple[str, str], _Seen] = {}
-        self._latest: dict[str, _Seen] = {}
-        self._ambiguous: set[tuple[str, str]] = set()
+    """The strict calls of one delivery that have the same name and fingerprint."""
 
-    def add(self, name: str, numbered: str, identity: Identity) -> Likeness:
-        """Notes a strict call."""
-        key = (name, identity.fingerprint)
-        call = _Seen(numbered, identity)
-        if self._first.setdefault(key, call).differs_from(call):
-            self._ambiguous.add(key)
-        latest = self._latest.get(name)
-        self._latest[name] = call
-        if latest is None:
-            return Likeness("", has_other_inputs=False, is_lookalike=False)
-        has_same_function = not has_other_target(latest.identity.fingerprint, identity.fingerprint)
-        return Likeness(latest.numbered, has_same_function and latest.differs_from(call), key in self._ambiguous)
+    def __init__(self, name: str) -> None:
+        self.are_indistinct = False
+        """Whether two of the calls differ only in what no digest covers."""
+        self._name = name
+        self._members: list[Member] = []
+        self._varying: set[str] = set()
+        self._after_latest: Hidden = {}
+        # The calls by their digests of the varying inputs, and those digests that stand for different calls.
+        self._by_digests: dict[tuple[str, ...], list[Member]] = {}
+        self._indistinct: set[tuple[str, ...]] = set()
+        # The calls that were recorded as ordinary steps. Their order matters only once a new call would run.
+        self._ordinary: list[Member] = []
 
+    def add(self, member: Member) -> list[Change]:
+        """Notes a call. Returns the changes that it reveals, also in earlier calls."""
+        known = len(self._varying)
+        self._note_variation(member)
+        self._members.append(member)
+        unchecked = [member]
+        if len(self._varying) > known:
+            unchecked = self._members
+            self._by_digests.clear()
+            self._indistinct.clear()
+            self._ordinary.clear()
+        changes: list[Change] = []
+        if self._varying:
+            changes += [change for each in unchecked for change in self._check(each)]
+        if len(self._members) == 1 or not self._varying:
+            # The first call cannot know in what later ones will differ.
+            changes += self._changed_inputs(member, {name for name, each in member.hidden.items() if each.is_like_argument})
+        if not member.earlier:
+            changes += map(self._unknown_order, self._ordinary)
+            self._ordinary.clear()
+        return changes
 
-def are_same(one: list[Input], other: list[Input]) -> bool:
-    return len(one) == len(other) and all(map(_is_same, one, other))
+    def note_try(self, hidden: Hidden) -> None:
+        """Notes the inputs of the latest call as its function has left them."""
+        self._after_latest = hidden
 
+    def start_fields(self) -> dict[str, Any]:
+        """Returns what the start of the latest call records."""
+        fields: dict[str, Any] = {"inputs": {name: each.digest for name, each in self._members[-1].hidden.items()}}
+        return {**fields, "varies": sorted(self._varying)} if self._varying else fields
 
-def inputs_of(values: Iterable[Any]) -> list[Input]:
-    """Returns the scalars and the objects of unknown classes in these values, including those that functions have bound."""
-    inputs = []
-    # The values are kept, so that no other object gets the same id.
-    opened: dict[int, Any] = {}
-    pending = list(values)
-    while pending:
-        value = pending.pop()
-        if id(value) in opened or is_context(value):
-            continue
-        members = None
-        # Errors are ignored, because another thread may be changing the value.
-        with suppress(Exception):
-            members = _members_of(value)
-        if members is None:
-            inputs.append(Input(value, None if issubclass(type(value), _COMPARABLE) else exact_text_of(value)))
+    def _note_variation(self, member: Member) -> None:
+        if member.earlier:
+            self._varying.update(member.earlier.varies)
+        if self._members:
+            self._varying |= _differing(self._after_latest, member.hidden)
+            # What a step has changed counts only if nothing else tells the calls apart.
+            self._varying = self._varying or _differing(self._members[-1].hidden, member.hidden)
+        self._after_latest = member.hidden
+
+    def _check(self, member: Member) -> Iterator[Change]:
+        digests = self._digests_of(member)
+        equals = self._by_digests.setdefault(digests, [])
+        equals.append(member)
+        if digests in self._indistinct or _differing(equals[0].hidden, member.hidden) & self._varying:
+            unchecked = [member] if digests in self._indistinct else equals
+            yield from (self._unknown_order(each) for each in unchecked if each.earlier and each.earlier.is_strict)
+            self._indistinct.add(digests)
+            self.are_indistinct = True
+        if not member.earlier:
+            return
+        if not member.earlier.is_strict:
+            self._ordinary.append(member)
+        elif member.earlier.inputs is None:
+            yield self._unknown_order(member)
         else:
-            opened[id(value)] = value
-            pending += members
-    return inputs
+            yield from self._changed_inputs(member, self._varying, counts_absence=True)
+
+    def _changed_inputs(self, member: Member, names: set[str], counts_absence: bool = False) -> Iterator[Change]:
+        if not member.earlier or (recorded := member.earlier.inputs) is None:
+            return
+        for name in sorted(names):
+            if recorded.get(name, "") != member.digest_of(name) and (counts_absence or name in recorded):
+                reason = f"would call the strict step `{self._name}` with another closure or object than it has recorded"
+                yield change_of(reason, member.earlier.entry_index, member.numbered, name, member.digest_of(name))
+
+    def _unknown_order(self, member: Member) -> Change:
+        assert member.earlier
+        reason = (
+            f"would rely on the order of the calls of the strict step `{self._name}`, "
+            f"which differ only in a closure or object; {REMEDY}"
+        )
+        return change_of(reason, member.earlier.entry_index, member.numbered, *self._digests_of(member))
+
+    def _digests_of(self, member: Member) -> tuple[str, ...]:
+        return tuple(map(member.digest_of, sorted(self._varying)))
 
 
-def _members_of(value: Any) -> list[Any] | None:
-    # `isinstance` would make a lazy proxy load its object.
-    kind = type(value)
-    if issubclass(kind, _COMPARABLE):
-        return None
-    if issubclass(kind, dict):
-        return [*value.keys(), *value.values()]
-    if issubclass(kind, (list, tuple, deque, set, frozenset)):
-        return list(value)
-    if issubclass(kind, partial):
-        return [value.func, value.args, value.keywords]
-    if kind is MethodType:
-        return [value.__func__, value.__self__]
-    if kind is FunctionType:
-        return [value.__code__, value.__defaults__, value.__kwdefaults__, *captured_by(value)]
-    known = simplified(value)
-    return None if known is None else [known]
-
-
-def captured_by(function: FunctionType) -> Iterable[Any]:
-    for cell in function.__closure__ or ():
-        # A variable that is not assigned yet has no contents.
-        with suppress(ValueError):
-            yield cell.cell_contents
-
-
-def _is_same(one: Input, other: Input) -> bool:
-    if one.value is other.value:
-        return True
-    kind = type(one.value)
-    if kind is not type(other.value):
-        return False
-    if issubclass(kind, _COMPARABLE):
-        return bool(one.value == other.value)
-    return one.text is not None and one.text == other.text
+def _differing(one: Hidden, other: Hidden) -> set[str]:
+    changed = {name for name in one.keys() & other.keys() if not one[name].is_same(other[name])}
+    return changed | (one.keys() ^ other.keys())

@@ -28,7 +28,7 @@ from .patches import Patches, place_before
 from .questions import SIGNAL_PATTERN, Questions
 from .recorded import Recorded
 from .renames import Rename, Renames
-from .strict import Start
+from .strict import EarlierUse, Start
 from .strict_changes import StrictChanges
 
 START = -1
@@ -314,6 +314,9 @@ class Path:
     def has_start(self, call: Call) -> bool:
         recorded = self._recorded.get((call.kind, call.name))
         return recorded is not None and recorded.has_start
+
+    def earlier_use(self, call: Call) -> EarlierUse | None:
+        return self.strict.earlier_use(call.name, call.stored_fingerprint, self._recorded.get((call.kind, call.name)))
 
     def is_interrupted(self, call: Call) -> bool:
         """Returns whether a strict step has begun a try whose end is not recorded."""

@@ -33,6 +33,7 @@ class Recorded:
     newest_fingerprint: str = ""
     has_result: bool = False
     has_start: bool = False
+    first_start: Any = None
     start_fingerprint: str = ""
     """The fingerprint of the last start."""
     has_start_of_worker: bool = False
@@ -61,6 +62,7 @@ class Recorded:
         self.open_start = start
         if start:
             self.has_start = True
+            self.first_start = self.first_start or entry
             self.start_fingerprint = entry.fingerprint
             self.has_start_of_worker |= start is Start.OF_WORKER
 

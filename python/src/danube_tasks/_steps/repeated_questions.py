@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from .._transport.io import log
-from .lookalikes import Input, are_same, inputs_of
+from .hidden_inputs import Input, are_same, inputs_of
 
 
 class RepeatedQuestions:

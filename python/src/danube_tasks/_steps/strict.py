@@ -7,7 +7,9 @@ keeps the last start of each step, without its attempt. A retry from the start k
 import json
 from contextlib import suppress
 from enum import Enum, auto
-from typing import Any
+from typing import Any, NamedTuple
+
+from .fingerprint import hash_in
 
 START_VALUE = {"tag": "step", "start": True}
 INTERRUPTED = "StepInterrupted"
@@ -17,6 +19,27 @@ INTERRUPTED_MESSAGE = "its delivery ended while it was running, so it may have h
 class Start(Enum):
     OF_WORKER = auto()
     FROM_RETRY = auto()
+
+
+class EarlierUse(NamedTuple):
+    """What the log says about the first call that has used a step's key."""
+
+    entry_index: int
+    is_strict: bool
+    inputs: dict[str, str] | None = None
+    """The digests of its hidden inputs, by name. A used key and a start by the TypeScript package have none."""
+    varies: tuple[str, ...] = ()
+    """The hidden inputs in which the lookalikes up to that call differed."""
+
+
+def use_in(start: Any, fingerprint: str) -> EarlierUse:
+    """Reads a start, for a call with this fingerprint."""
+    value = json.loads(start.value)
+    inputs = value.get("inputs")
+    # Other arguments hold the task anyway, and may be what now tells the calls apart.
+    varies = value.get("varies") if hash_in(start.fingerprint) == hash_in(fingerprint) else None
+    names = tuple(map(str, varies)) if isinstance(varies, list) else ()
+    return EarlierUse(start.index, True, inputs if isinstance(inputs, dict) else None, names)
 
 
 def is_used_key(entry: Any) -> bool:

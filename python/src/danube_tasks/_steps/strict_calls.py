@@ -1,24 +1,18 @@
-"""Chooses a step's kind of fingerprint, holds a task at a lookalike, and warns of strict calls that will be held.
-
-Such a hold is recorded with a *marker*. The calls of that name before the marker may gain arguments, because that is the remedy.
-"""
+"""Chooses a step's kind of fingerprint, compares the hidden inputs of strict calls, and warns of those that may be held."""
 
 from collections.abc import Callable
 from functools import lru_cache
+from typing import Any
 
 from .._transport.io import log
-from .entries import json_step
-from .fingerprint import has_gained_arguments
+from .hidden_inputs import Identity
 from .log import StepLog
-from .lookalikes import Identity, Lookalikes
+from .lookalikes import REMEDY, Lookalikes, Member
 from .path import START, Call
+from .strict import START_VALUE
 
-_MARKER_PREFIX = "lookalikes of "
-_REMEDY = "pass a named function, and add an id to its arguments"
-_OTHER_INPUTS = (
-    'strict step "%s" is repeated with another closure or object, so its task is held once two calls have equal arguments; '
-    + _REMEDY
-)
+_INDISTINCT = 'strict step "%s" is repeated with equal arguments and objects that cannot be compared, so a replay is held; '
+_OTHER_DATA = 'strict step "%s" is replayed with other data in its closure or object, so it may get the value of another call; '
 _CHANGED_ARGUMENTS = (
     'strict step "%s" has changed its own arguments, so a replay may be held; '
     "pass only data that stays the same, and let the function get its client itself"
@@ -27,10 +21,13 @@ _CHANGED_ARGUMENTS = (
 
 class StrictCalls:
     def __init__(self, step_log: StepLog, is_dry_run: bool) -> None:
+        self.names: set[str] = set()
+        """The names of this delivery's steps that are strict, in the code or in the log. Later uses are checked too."""
         self._log = step_log
         self._replay = step_log.replay
         self._is_dry_run = is_dry_run
-        self._lookalikes = Lookalikes()
+        self._groups: dict[tuple[str, str], Lookalikes] = {}
+        self._by_call: dict[str, Lookalikes] = {}
 
     def fingerprint_of(
         self, name: str, ordinary: str, strict: Identity | None, identify: Callable[[], Identity], numbered: str
@@ -42,46 +39,38 @@ class StrictCalls:
         has_start = self._has_start(numbered)
         if not (has_start or strict):
             return ordinary
-        result = self._replay.find("step", numbered)
-        if result and not has_start:
+        self.names.add(name)
+        if not has_start and self._replay.find("step", numbered):
             return ordinary
-        exact = (strict or identify()).fingerprint
-        marker = self._replay.find("again", _MARKER_PREFIX + name)
-        if result and marker and result.index < marker.index and has_gained_arguments(result.fingerprint, exact):
-            return str(result.fingerprint)
-        return exact
+        return (strict or identify()).fingerprint
 
-    async def check(self, name: str, call: Call, identity: Identity) -> None:
-        """Gives a strict call an objection if it is a lookalike that has not begun, and that no operator has accepted."""
+    def check(self, name: str, call: Call, identity: Identity) -> None:
+        """Holds the task at its next new call if this one, or an earlier lookalike, may have the entries of another."""
         with self._log.lock:
-            likeness = self._lookalikes.add(name, call.name, identity)
-            has_begun = self._has_start(call.name) or self._replay.find("step", call.name) is not None
-            marker = self._replay.find("again", _MARKER_PREFIX + name)
-            previous = self._replay.find("step", likeness.previous) or self._replay.find("again", likeness.previous)
-        if likeness.has_other_inputs and not self._is_dry_run:
-            _warn(_OTHER_INPUTS, name)
-        if has_begun or not likeness.is_lookalike:
+            earlier = self._replay.path.earlier_use(call)
+            group = self._by_call[call.name] = self._groups.setdefault((name, identity.fingerprint), Lookalikes(name))
+            changes = group.add(Member(call.name, identity.hidden, earlier))
+            self._replay.path.strict.found.update(dict.fromkeys(changes))
+        if self._is_dry_run or changes:
             return
-        reason = (
-            f"would repeat the strict step `{name}` with equal arguments but another closure or object, "
-            f"which a replay cannot compare; {_REMEDY}"
-        )
-        # Each lookalike gets a marker of its own, so that an acceptance covers one call.
-        if marker and not (previous and previous.index > marker.index):
-            with self._log.lock:
-                if reason in self._replay.path.accepted_since(marker.index + 1):
-                    return
-        elif not self._is_dry_run:
-            await self._log.record(json_step("again", _MARKER_PREFIX + name, {}))
-        call.objection = reason
+        if group.are_indistinct:
+            _warn(_INDISTINCT + REMEDY, name)
+        recorded = (earlier and earlier.inputs) or {}
+        if any(each.is_data and recorded.get(key, each.digest) != each.digest for key, each in identity.hidden.items()):
+            _warn(_OTHER_DATA + REMEDY, name)
+
+    def start_value(self, call: Call) -> dict[str, Any]:
+        group = self._by_call.get(call.name)
+        return {**START_VALUE, **group.start_fields()} if group else START_VALUE
+
+    def note_try(self, name: str, call: Call, before: Identity, after: Identity) -> None:
+        if group := self._by_call.get(call.name):
+            group.note_try(after.hidden)
+        if before.fingerprint != after.fingerprint:
+            _warn(_CHANGED_ARGUMENTS, name)
 
     def _has_start(self, numbered: str) -> bool:
         return self._replay.find("again", numbered) is not None and self._replay.path.has_start(Call("step", numbered, START))
-
-
-def warn_of_changed_arguments(name: str, before: Identity, after: Identity) -> None:
-    if before.fingerprint != after.fingerprint:
-        _warn(_CHANGED_ARGUMENTS, name)
 
 
 @lru_cache(maxsize=256)

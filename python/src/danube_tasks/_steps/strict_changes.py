@@ -8,6 +8,7 @@ from .acceptances import Change, change_of
 from .fingerprint import has_other_target, hash_in, signature_of
 from .recorded import Recorded
 from .renames import Renames
+from .strict import EarlierUse, use_in
 
 _UNDER_OLD_KEY = "; accepting runs it under its old key"
 # The hash of one argument, among those that end a fingerprint.
@@ -52,6 +53,14 @@ class StrictChanges:
             function = target or self._unknown_function_of(name)
             self._newcomers.setdefault(function, {})[self._shown(name)] = None
             self._note_move(function, self._shown(name))
+
+    def earlier_use(self, name: str, fingerprint: str, recorded: Recorded | None) -> EarlierUse | None:
+        if used := self._used_keys.get(name):
+            return EarlierUse(used.entry_index, is_strict=True)
+        if recorded and recorded.has_start:
+            return use_in(recorded.first_start, fingerprint)
+        # After a retry, a marker without a start may belong to a step that has got a new key.
+        return EarlierUse(recorded.first, is_strict=False) if recorded and not recorded.ends_with_marker else None
 
     def called(self, name: str, fingerprint: str) -> None:
         """Notes any step. Its function may have displaced the one that used its key before a retry."""

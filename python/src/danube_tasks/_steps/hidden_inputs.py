@@ -1,0 +1,171 @@
+"""Finds and hashes the inputs of a call that no fingerprint covers: a receiver, captured variables and opaque objects."""
+
+import hashlib
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import date
+from decimal import Decimal
+from enum import Enum
+from functools import partial
+from types import BuiltinMethodType, CodeType, FunctionType, MethodType
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from .exact import exact_text_of
+from .fingerprint import fingerprint_of, is_context, simplified
+
+_DIGITS = 16
+# Further variables of a call count as one.
+_VARIABLES_MAX = 32
+_IMMUTABLE = (str, int, float, bytes, tuple, Decimal, UUID, date, Enum)
+# The values that are compared by equality. All others must be the same object, or have the same data.
+_COMPARABLE = (str, int, float, bytes, CodeType, BuiltinMethodType)
+
+
+class Input(NamedTuple):
+    value: Any
+    text: str | None
+    """The data that an instance had at the time of the call, unless it is opaque."""
+
+
+class Variable(NamedTuple):
+    """One hidden input of a strict call, as it was at the time of the call."""
+
+    digest: str
+    """The same in every process. It covers only the public data of an opaque object."""
+    inputs: list[Input]
+    is_data: bool
+    is_like_argument: bool
+    """Whether it is mere data that the step's own function has captured, so that every replay must have the same."""
+
+    def is_same(self, other: "Variable") -> bool:
+        return (self.is_data and other.is_data and self.digest == other.digest) or are_same(self.inputs, other.inputs)
+
+
+class Identity(NamedTuple):
+    """The exact fingerprint of a call, and what that leaves out, by name."""
+
+    fingerprint: str
+    hidden: dict[str, Variable]
+
+
+def variables_of(function: Any, others: dict[str, Any]) -> dict[str, Variable]:
+    """Returns the code and the variables of a function and of those that it has captured, and the values in `others`."""
+    variables: dict[str, Variable] = {}
+    # The values are kept, so that no other object gets the same id.
+    opened: dict[int, Any] = {}
+    pending = deque([*others.items(), ("fn", function)])
+    while pending and len(variables) + len(opened) < _VARIABLES_MAX:
+        name, value = pending.popleft()
+        if id(value) in opened or is_context(value):
+            continue
+        if parts := _parts_of(value):
+            opened[id(value)] = value
+            pending += [(f"{name}.{part}", member) for part, member in parts.items()]
+        else:
+            variables[name] = _variable(value, is_direct=name.startswith("fn.") and name.count(".") == 1)
+    if pending:
+        variables["..."] = _variable([value for _, value in pending], is_direct=False)
+    return variables
+
+
+def _parts_of(value: Any) -> dict[str, Any]:
+    kind = type(value)
+    if issubclass(kind, partial):
+        return {"func": value.func, "args": value.args, **value.keywords}
+    if kind is MethodType:
+        return {"__func__": value.__func__, "__self__": value.__self__}
+    if kind is not FunctionType:
+        return {}
+    parts = {"__code__": value.__code__, **(value.__kwdefaults__ or {}), **dict(_captured_by(value))}
+    parts.update((str(number), default) for number, default in enumerate(value.__defaults__ or ()))
+    return parts
+
+
+def _variable(value: Any, is_direct: bool) -> Variable:
+    inputs = inputs_of([value])
+    text = exact_text_of(value)
+    texts = [text] if text else [each.text or _outline_of(each.value) for each in inputs]
+    digest = hashlib.sha256(ascii([type(value).__qualname__, texts]).encode()).hexdigest()
+    return Variable(digest[:_DIGITS], inputs, bool(text), is_direct and bool(text) and _is_record(type(value)))
+
+
+def _is_record(kind: type) -> bool:
+    """Returns whether values of this type are mere data, unlike a client or a list to which steps may add."""
+    if kind is dict or issubclass(kind, _IMMUTABLE):
+        return True
+    bases = (base for base in kind.__mro__ if not base.__module__.startswith("pydantic"))
+    return not any(callable(member) for base in bases for name, member in vars(base).items() if not name.startswith("_"))
+
+
+def _outline_of(value: Any) -> str:
+    kind = type(value)
+    if kind is CodeType:
+        return ascii([value.co_qualname, value.co_code, value.co_names, *map(_outline_of, value.co_consts)])
+    if issubclass(kind, (type, BuiltinMethodType)):
+        return str(value.__qualname__)
+    return kind.__qualname__ + fingerprint_of([value])
+
+
+def are_same(one: list[Input], other: list[Input]) -> bool:
+    return len(one) == len(other) and all(map(_is_same, one, other))
+
+
+def inputs_of(values: Iterable[Any]) -> list[Input]:
+    """Returns the scalars and the objects of unknown classes in these values, including those that functions have bound."""
+    inputs = []
+    # The values are kept, so that no other object gets the same id.
+    opened: dict[int, Any] = {}
+    pending = list(values)
+    while pending:
+        value = pending.pop()
+        if id(value) in opened or is_context(value):
+            continue
+        members = None
+        # Errors are ignored, because another thread may be changing the value.
+        with suppress(Exception):
+            members = _members_of(value)
+        if members is None:
+            inputs.append(Input(value, None if issubclass(type(value), _COMPARABLE) else exact_text_of(value)))
+        else:
+            opened[id(value)] = value
+            pending += members
+    return inputs
+
+
+def _members_of(value: Any) -> list[Any] | None:
+    # `isinstance` would make a lazy proxy load its object.
+    kind = type(value)
+    if issubclass(kind, _COMPARABLE):
+        return None
+    if issubclass(kind, dict):
+        return [*value.keys(), *value.values()]
+    if issubclass(kind, (list, tuple, deque, set, frozenset)):
+        return list(value)
+    if issubclass(kind, partial):
+        return [value.func, value.args, value.keywords]
+    if kind is MethodType:
+        return [value.__func__, value.__self__]
+    if kind is FunctionType:
+        return [value.__code__, value.__defaults__, value.__kwdefaults__, *dict(_captured_by(value)).values()]
+    known = simplified(value)
+    return None if known is None else [known]
+
+
+def _captured_by(function: FunctionType) -> Iterator[tuple[str, Any]]:
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        # A variable that is not assigned yet has no contents.
+        with suppress(ValueError):
+            yield name, cell.cell_contents
+
+
+def _is_same(one: Input, other: Input) -> bool:
+    if one.value is other.value:
+        return True
+    kind = type(one.value)
+    if kind is not type(other.value):
+        return False
+    if issubclass(kind, _COMPARABLE):
+        return bool(one.value == other.value)
+    return one.text is not None and one.text == other.text

@@ -1,0 +1,254 @@
+"""Strict calls of one name that differ only in a closure, a receiver or an opaque object."""
+
+import json
+import threading
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cache, partial
+
+from danube_tasks import step, workflow
+from danube_tasks.testing import Held, Parked, TestContext
+from support import soon
+from test_holding import Crash
+from test_payments import OTHER_ARGUMENTS, Connection, Deploying, Person, note, other
+
+OTHER_CLOSURE = "would call the strict step `pay` with another closure or object than it has recorded"
+UNKNOWN_ORDER = (
+    "would rely on the order of the calls of the strict step `pay`, which differ only in a closure or object; "
+    "pass a named function, and add an id to its arguments"
+)
+strict = step(strict=True)
+
+
+class Account:
+    """An opaque object without public data."""
+
+    def __init__(self, name):
+        self._name = name
+        self._lock = threading.Lock()
+
+    def __str__(self):
+        return self._name
+
+
+@dataclass
+class Item:
+    to: str
+
+
+class Lookalikes(Deploying):
+    def charge(self, name):
+        self.paid.append(str(name))
+        if str(name) == self.crash_at:
+            self.crash_at = None
+            raise Crash
+        return str(name)
+
+    def begin(self):
+        super().begin()
+        self.crash_at = None
+
+    def handler_for(self, calls):
+        async def handler(ctx):
+            return [await (ctx.wait(call) if isinstance(call, str) else call(ctx)) for call in calls]
+
+        return handler
+
+    async def deploy(self, *calls):
+        try:
+            with suppress(Crash):
+                await soon(self.ctx.run(workflow("orders")(self.handler_for(calls))))
+        except Held as held:
+            return held.reason
+        except Parked:
+            pass
+        return None
+
+    def ways(self):
+        """Returns, for each place of a hidden input, a function that makes the arguments of `ctx.step` for a name."""
+
+        def of_dict(item):
+            return (strict(lambda: self.charge(item["to"])),)
+
+        def of_record(item):
+            return (strict(lambda: self.charge(item.to)),)
+
+        def nested(name):
+            def pay():
+                return self.charge(name)
+
+            return (strict(lambda: pay()),)
+
+        def default(name):
+            def pay(to=name):
+                return self.charge(to)
+
+            return (strict(pay),)
+
+        def by_name(owner, *_):
+            return self.charge(owner.name)
+
+        class Payee(Person):
+            pay = strict(by_name)
+
+        connect = cache(Connection)
+        return {
+            "closure": lambda name: (strict(lambda: self.charge(name)),),
+            "captured dict": lambda name: of_dict({"to": name}),
+            "captured record": lambda name: of_record(Item(name)),
+            "captured function": nested,
+            "default": default,
+            "number in the code": lambda name: (
+                strict({"a": lambda: self.charge(chr(97)), "b": lambda: self.charge(chr(98))}.get(name, self.third)),
+            ),
+            "receiver": lambda name: (Payee(name).pay, 12),
+            "opaque argument": lambda name: (strict(by_name), connect(name), 12),
+            "partial": lambda name: (partial(strict(by_name), connect(name)), 12),
+        }
+
+    def third(self):
+        return self.charge("c")
+
+    def loop(self, names, way="closure"):
+        make = self.ways()[way] if isinstance(way, str) else way
+        return [lambda ctx, name=name: ctx.step("pay", *make(name)) for name in names]
+
+    async def test_an_unchanged_loop_is_not_held_by_any_replay(self):
+        for way in self.ways():
+            with self.subTest(way), self.assertNoLogs("danube_tasks"):
+                self.begin()
+                fulfil = workflow("orders")(self.handler_for(self.loop("abac", way)))
+                self.assertEqual(await self.ctx.run(fulfil, replay=True), list("abac"))
+                self.assertEqual(self.paid, list("abac"))
+
+    async def test_nor_after_a_crash(self):
+        for way in self.ways():
+            with self.subTest(way):
+                self.begin()
+                self.crash_at = "b"
+                for _ in range(2):
+                    self.assertIsNone(await self.deploy(*self.loop("abc", way)))
+                self.assertEqual(self.paid, list("abbc"))
+
+    async def test_another_order_is_held_until_a_rollback(self):
+        for way in self.ways():
+            for recorded, edited in (("a", "ba"), ("ab", "ba"), ("ab", "aab"), ("ab", "aa")):
+                with self.subTest(way, recorded=recorded, edited=edited):
+                    self.begin()
+                    await self.deploy(*self.loop(recorded, way))
+                    for _ in range(2):
+                        self.assertEqual(await self.deploy(*self.loop(edited, way), "go"), OTHER_CLOSURE)
+                    self.assertIsNone(await self.deploy(*self.loop(recorded, way), "go"))
+                    self.assertEqual(self.paid, list(recorded))
+
+    async def test_it_is_held_in_code_that_has_lost_the_option(self):
+        def plain(name):
+            return (Person(name).greet,)
+
+        await self.deploy(*self.loop("a", lambda name: (strict(Person(name).greet),)))
+        self.assertEqual(await self.deploy(*self.loop("ba", plain), "go"), OTHER_CLOSURE)
+        self.assertNotIn("pay#2", [entry.name for entry in self.ctx.steps])
+
+    async def test_the_first_call_does_not_run_under_the_key_of_another_item(self):
+        for way in ("closure", "captured dict", "captured record", "default"):
+            with self.subTest(way):
+                self.begin()
+                self.crash_at = "a"
+                await self.deploy(*self.loop("ab", way))
+                self.assertEqual(await self.deploy(*self.loop("ba", way)), OTHER_CLOSURE)
+                self.assertEqual(self.paid, ["a"])
+
+    async def test_a_single_call_with_another_receiver_gets_a_warning(self):
+        def single(name):
+            return lambda ctx: ctx.step(type(self).__name__, *self.ways()["receiver"](name))
+
+        await self.wait_after(single("a"))
+        with self.assertLogs("danube_tasks") as logs:
+            self.assertIsNone(await self.deploy(single("b"), "go"))
+        self.assertIn("is replayed with other data", logs.output[0])
+
+    async def test_an_acceptance_covers_one_order(self):
+        await self.wait_after(*self.loop("abc"))
+        self.ctx.accept(await self.deploy(*self.loop("bac"), "go", other, "end"))
+        for _ in range(2):
+            self.assertIsNone(await self.deploy(*self.loop("bac"), "go", other, "end"))
+        self.ctx.signal("end")
+        self.assertEqual(await self.deploy(*self.loop("cab"), "go", other, "end"), OTHER_CLOSURE)
+
+    async def test_a_shared_list_that_the_steps_change_holds_nothing(self):
+        ledger = []
+
+        def appending(name):
+            return (strict(lambda: ledger.append(name)),)
+
+        await self.ctx.run(workflow("orders")(self.handler_for(self.loop("abc", appending))), replay=True)
+        self.assertEqual(ledger, list("abc"))
+
+    async def test_unless_nothing_else_tells_the_calls_apart(self):
+        def popping(names):
+            return self.loop("123", lambda _: (strict(lambda: self.charge(names.pop())),))
+
+        self.crash_at = "b"
+        await self.deploy(*popping(list("abc")))
+        self.assertEqual(await self.deploy(*popping(list("abc"))), OTHER_CLOSURE)
+        self.assertEqual(self.paid, ["c", "b"])
+
+    async def test_objects_without_public_data_run_in_one_delivery_and_hold_a_replay(self):
+        calls = self.loop("ab", lambda name: (strict(self.charge), Account(name)))
+        await self.wait_after(*calls)
+        self.assertEqual(await self.deploy(*calls, "go"), UNKNOWN_ORDER)
+        self.ctx.accept(UNKNOWN_ORDER)
+        self.assertIsNone(await self.deploy(*calls, "go"))
+        self.assertEqual(self.paid, ["a", "b"])
+
+    async def test_starts_without_digests_hold_a_replay(self):
+        of_typescript = {"tag": "step", "start": True, "code": "0123456789abcdef"}
+        await self.wait_after(*self.loop("ab"))
+        for entry in self.ctx._store.entries:
+            if entry.tag == "again":
+                entry.value = json.dumps(of_typescript).encode()
+        self.assertEqual(await self.deploy(*self.loop("ab"), "go"), UNKNOWN_ORDER)
+
+    async def test_so_does_a_used_key_in_every_delivery(self):
+        await self.deploy(*self.loop("a"))
+        used = self.ctx._store.entries[0]
+        used.value = b'{"used_key": true}'
+        self.begin()
+        self.ctx._store.entries.append(used)
+        for _ in range(2):
+            self.assertEqual(await self.deploy(*self.loop("ba")), UNKNOWN_ORDER)
+        self.assertNotIn("a", self.paid)
+
+    async def test_calls_that_were_recorded_as_ordinary_hold_a_further_one(self):
+        await self.deploy(*self.loop("ab", lambda name: (lambda: self.charge(name),)))
+        self.assertEqual(await self.deploy(*self.loop("abc"), "go"), UNKNOWN_ORDER)
+        self.assertIsNone(await self.deploy(*self.loop("ab"), "go"))
+
+    async def test_a_deploy_that_adds_ids_needs_one_acceptance(self):
+        await self.wait_after(*self.loop("ab"))
+        fixed = self.loop("ab", lambda name: (strict(note), name))
+        self.assertEqual(await self.deploy(*fixed, "go"), OTHER_ARGUMENTS)
+        self.ctx.accept(OTHER_ARGUMENTS)
+        self.assertIsNone(await self.deploy(*fixed, "go"))
+
+    async def test_the_loop_variable_of_a_handler_is_compared(self):
+        self.ctx = TestContext(["a", "b", "c"])
+
+        @workflow("orders")
+        async def fulfil(ctx):
+            for item in ctx.data:
+                await ctx.step("pay", strict(lambda: self.charge(item)))  # noqa: B023
+                await ctx.sleep("pause", "1h")
+
+        await self.ctx.run(fulfil, replay=True)
+        self.assertEqual(self.paid, list("abc"))
+
+
+class BlockingLookalikes(Lookalikes):
+    """The same cases in a `def` handler."""
+
+    def handler_for(self, calls):
+        def handler(ctx):
+            return [ctx.wait(call) if isinstance(call, str) else call(ctx) for call in calls]
+
+        return handler

@@ -1,0 +1,183 @@
+// Strict calls of one name that differ only in a closure, a receiver or an opaque object.
+
+import assert from "node:assert/strict";
+import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { after, describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { pathToFileURL } from "node:url";
+import { workflow } from "danube-tasks";
+import { Held, Parked, TestContext } from "danube-tasks/testing";
+
+const UNKNOWN_ORDER =
+  "would rely on the order of the calls of the strict step `pay`, which differ only in a closure or object; " +
+  "pass a named function, and add an id to its arguments";
+
+const root = mkdtempSync(join(tmpdir(), "lookalikes-"));
+after(() => rmSync(root, { recursive: true }));
+
+const APPLICATION = {
+  "package.json": '{ "type": "module" }',
+  "orders.js": `
+    import { items } from "./lib/items.js";
+    export const declare = (workflow, paid) =>
+      workflow("orders", async (ctx) => {
+        for (const item of items()) await ctx.step("pay", () => void paid.push(item), { strict: true });
+        await ctx.wait("go");
+        await ctx.wait("end");
+      });`,
+  "lib/items.js": `
+    import { createRequire } from "node:module";
+    import { arrange } from "shared";
+    const require = createRequire(import.meta.url);
+    export const items = () => arrange(require("./items.json"));`,
+  "lib/items.json": '["a", "b"]',
+  "packages/shared/package.json": '{ "type": "module", "main": "index.js" }',
+  "packages/shared/index.js": "export const arrange = (items) => items;",
+};
+
+/** Writes the application to a new directory, with these replacements in its files. */
+function install(edits = {}) {
+  const directory = mkdtempSync(join(root, "app-"));
+  for (const [name, text] of Object.entries(APPLICATION)) {
+    mkdirSync(dirname(join(directory, name)), { recursive: true });
+    writeFileSync(join(directory, name), edits[name] ? text.replace(...edits[name]) : text);
+  }
+  mkdirSync(join(directory, "node_modules"));
+  symlinkSync(join(directory, "packages/shared"), join(directory, "node_modules/shared"));
+  return directory;
+}
+
+async function load(directory, paid) {
+  const { declare } = await import(pathToFileURL(join(directory, "orders.js")));
+  return declare(workflow, paid);
+}
+
+/** Returns the reason if the task is held. */
+async function deliver(task, handler) {
+  try {
+    await task.run(handler);
+  } catch (error) {
+    if (!(error instanceof Parked)) throw error;
+    if (error instanceof Held) return error.reason;
+  }
+  return undefined;
+}
+
+function newOrder(task = new TestContext()) {
+  const paid = [];
+  return { task, paid, deploy: async (edits) => deliver(task, await load(install(edits), paid)) };
+}
+
+async function waitingOrder() {
+  const order = newOrder();
+  assert.equal(await order.deploy(), undefined);
+  order.task.sendSignal("go");
+  return order;
+}
+
+class Person {
+  #name;
+  constructor(name) {
+    this.#name = name;
+  }
+  greet() {
+    return this.#name;
+  }
+}
+
+const greet = (person) => person.greet();
+const REVERSED = { "lib/items.json": ['"a", "b"', '"b", "a"'] };
+
+// A hold first waits for late branches.
+describe("lookalikes", { concurrency: true }, () => {
+  for (const [place, callOf] of Object.entries({
+    "an argument": (person) => [greet, [person, 12]],
+    "a receiver": (person) => [person.greet.bind(person), [12]],
+    "a captured variable": (person) => [() => person.greet(), []],
+  })) {
+    test(`unchanged calls that differ only in ${place} are not held by any replay`, async () => {
+      const fulfil = workflow("orders", async (ctx) => {
+        const values = [];
+        for (const name of ["a", "b", "c"]) {
+          const [fn, args] = callOf(new Person(name));
+          values.push(await ctx.step("pay", fn, { args, strict: true }));
+          await ctx.sleep("pause", "1h");
+        }
+        return values;
+      });
+      assert.deepEqual(await new TestContext().run(fulfil, { replay: true }), ["a", "b", "c"]);
+    });
+  }
+
+  for (const [place, edits] of Object.entries({
+    "the handler": { "orders.js": ["items())", "items().toReversed())"] },
+    "a handler that loses the option": { "orders.js": ["strict: true", ""] },
+    "an imported file without steps": { "lib/items.js": ['json"))', 'json")).toReversed()'] },
+    "imported data": REVERSED,
+    "a package of the workspace": { "packages/shared/index.js": ["=> items", "=> items.toReversed()"] },
+  })) {
+    test(`an edit of ${place} holds them until a rollback, in any directory`, async () => {
+      const { paid, deploy } = await waitingOrder();
+      assert.equal(await deploy(edits), UNKNOWN_ORDER);
+      assert.equal(await deploy(), undefined);
+      assert.deepEqual(paid, ["a", "b"]);
+    });
+  }
+
+  test("a call that was recorded alone is not repeated as the second", async () => {
+    const { paid, deploy } = newOrder();
+    await deploy({ "lib/items.json": [', "b"', ""], "orders.js": [/await ctx.wait.*/g, ""] });
+    assert.equal(await deploy(REVERSED), UNKNOWN_ORDER);
+    assert.deepEqual(paid, ["a"]);
+  });
+
+  test("an acceptance covers one version of the code", async () => {
+    const { task, deploy } = await waitingOrder();
+    const harmless = { "orders.js": ["export", "// A comment.\nexport"] };
+    task.accept(await deploy(harmless));
+    assert.equal(await deploy(harmless), undefined);
+    task.sendSignal("end");
+    assert.equal(await deploy(REVERSED), UNKNOWN_ORDER);
+  });
+
+  test("a running process does not vouch for files that have replaced its own", async () => {
+    const task = new TestContext();
+    const paid = [];
+    const directory = install();
+    const running = await load(directory, paid);
+    await sleep(50);
+    const replacement = install(REVERSED);
+    cpSync(join(replacement, "lib/items.json"), join(directory, "lib/items.json"));
+    assert.equal(await deliver(task, running), undefined);
+    task.sendSignal("go");
+    assert.equal(await deliver(task, await load(replacement, paid)), UNKNOWN_ORDER);
+  });
+
+  for (const [origin, value] of Object.entries({
+    "starts by the Python package": { tag: "step", start: true, inputs: { "fn.item": "0123456789abcdef" } },
+    "used keys": { used_key: true },
+  })) {
+    test(`${origin} hold them in every delivery`, async () => {
+      const entry = {
+        kind: "step",
+        tag: "again",
+        name: "pay",
+        index: 0,
+        position: 1,
+        at: 0,
+        attempt: value.start ? 1 : 0,
+        is_failure: false,
+        is_workflow: true,
+        value: { text: JSON.stringify(value), content_type: "application/json" },
+      };
+      const log = join(install(), "log.json");
+      writeFileSync(log, JSON.stringify({ entries: [entry], len: 1, now: 0 }));
+      const { paid, deploy } = newOrder(new TestContext(null, { log }));
+      assert.equal(await deploy(), UNKNOWN_ORDER);
+      assert.equal(await deploy(), UNKNOWN_ORDER);
+      assert.ok(!paid.includes("b"));
+    });
+  }
+});
