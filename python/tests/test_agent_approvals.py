@@ -14,6 +14,7 @@ from support import JOBS
 from test_agent_tools import OTHER_ARGUMENTS, REFUND
 from test_agent_workflows import AgentCase
 from test_check import findings
+from test_holding import Crash
 from test_pydantic_ai import Script, call
 
 TOKEN = "a/deferred_tool_calls"
@@ -32,7 +33,14 @@ class ChangedDefaults(AgentCase):
     def setUp(self):
         self.ctx = TestContext()
         self.paid = []
+        self.crashes = 0
         self.model = Script([REFUND])
+
+    def pay(self, euros):
+        if self.crashes:
+            self.crashes -= 1
+            raise Crash
+        self.paid.append(euros)
 
     def tool(self, kind, default):
         class Refund(BaseModel):
@@ -42,10 +50,10 @@ class ChangedDefaults(AgentCase):
         async def refund(run: RunContext, order: int, euros: int = default) -> None:
             if not run.tool_call_approved:
                 raise ApprovalRequired
-            self.paid.append(euros)
+            self.pay(euros)
 
         async def with_model(details: Refund) -> None:
-            self.paid.append(details.euros)
+            self.pay(details.euros)
 
         options = {"durable": False} if kind == "inline" else {}
         return Tool(with_model if kind == "model" else refund, name="refund", requires_approval=kind != "raising", **options)
@@ -115,6 +123,20 @@ class ChangedDefaults(AgentCase):
         self.ctx.accept(self.hold(self.deployed(99)))
         self.finish(self.deployed(99))
         self.assertEqual(self.paid, [99, 99])
+
+    def test_an_acceptance_covers_no_later_edit(self):
+        for way, tool in zip(WAYS, ("declared", "model", "declared", "raising"), strict=True):
+            with self.subTest(way=way, tool=tool):
+                self.setUp()
+                self.park(self.deployed(5, way, tool))
+                self.answer(y=True)
+                self.ctx.accept(self.hold(self.deployed(99, way, tool)))
+                self.crashes = 1
+                with self.assertRaises(Crash):
+                    self.ctx.run_sync(self.deployed(99, way, tool))
+                self.assertEqual(self.hold(self.deployed(9000, way, tool)), OTHER_ARGUMENTS)
+                self.finish(self.deployed(99, way, tool))
+                self.assertEqual(self.paid, [99])
 
     def test_an_override_counts_only_for_the_arguments_that_it_has(self):
         for tool in ("declared", "model"):

@@ -10,6 +10,7 @@ from test_agent_workflows import AgentCase
 from test_pydantic_ai import Script, call
 
 COMPUTED = "a/1/approve refund/call_0"
+RETRIED = {"x-replayed-from": "/default/jobs-dlq"}
 DENIED = "No approval has arrived in time."
 
 
@@ -66,6 +67,22 @@ class Sessions(AgentCase):
         (asked,) = successor.output[f"{COMPUTED}/ask@1"]
         self.assertRegex(logs.output[0], f'ignores the signal "{COMPUTED}".*answer with "{asked["signal"]}"')
         self.assertEqual(self.paid, [20, 9000])
+
+    def test_a_retry_does_not_take_a_spare_answer_that_it_has_kept(self):
+        self.ctx = TestContext(9000, attributes=RETRIED, signals={COMPUTED: True})
+        chat = self.chat(approval_timeout="3d")
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            self.assertEqual(self.ctx.run_sync(chat, replay=True), f"go {DENIED}")
+        (asked,) = self.ctx.output[f"{COMPUTED}/ask"]
+        self.assertRegex(logs.output[0], f'ignores the signal "{COMPUTED}".*answer with "x-danube-ask-')
+        self.assertIn(asked["signal"], logs.output[0])
+        self.assertEqual(self.paid, [])
+
+    def test_a_retry_takes_the_computed_name_after_it_has_asked(self):
+        self.ctx = TestContext(9000, attributes=RETRIED)
+        self.ctx.signal(COMPUTED, True, after="1d")
+        self.ctx.run_sync(self.chat(approval_timeout="3d"), replay=True)
+        self.assertEqual(self.paid, [9000])
 
     def test_a_named_task_takes_the_computed_name(self):
         self.ctx = TestContext(20, task_name="chat", signals={COMPUTED: True})

@@ -40,7 +40,7 @@ except ImportError as error:
 from ._current import current_task
 from ._step_errors import OutputTooLarge, StepFailed, WaitTimeout
 from ._steps.agents.approvals import Request
-from ._steps.agents.arguments import without_generated
+from ._steps.agents.arguments import includes, stable_text_of, without_generated
 from ._steps.agents.backend import StepBackend
 from ._steps.agents.runs import AgentSteps, Position, is_in_step
 from ._steps.agents.tool_questions import ToolQuestion
@@ -238,7 +238,9 @@ class _ArgumentRecorder(AbstractCapability[Any]):
 
 
 def _note_request(steps: AgentSteps, ctx: RunContext[Any], call: ToolCallPart, question: str, shown: Any, current: Any) -> None:
-    request = Request(ctx.run_id, question, call, without_generated(ctx, call, shown, current), current, shown)
+    compared = without_generated(ctx, call, shown, current)
+    changed_text = "" if includes(current, compared) else stable_text_of(ctx, call, current)
+    request = Request(ctx.run_id, question, call, compared, current, shown, steps.index_of(question), changed_text)
     with steps.approvals() as approvals:
         approvals.add(request)
 

@@ -112,6 +112,7 @@ class Gate:
                 await self._branches.take_turn(self._replay.end_of_read())
             if may_insert:
                 call.is_inserted = call.is_inserted or not self.is_clear(call)
+                await self._record_acceptances()
             elif self._queue or not self._may_pass(call):
                 await self._await_decision(call)
                 # If this call is part of a race, the winner may have replayed during `_await_decision`, and must get the chance

@@ -156,6 +156,8 @@ class Path:
         """The names of the replayed calls whose arguments differ from the recorded ones."""
         self.objections: Callable[[], Iterable[tuple[str, str]]] = tuple
         """Returns the recorded steps at which the Pydantic AI adapter has found a divergence, each with the reason."""
+        self.tool_changes: Callable[[bool], Iterable[Change]] | None = None
+        """Returns that adapter's changes to approved arguments. Its parameter includes the calls that are not yet made."""
         self.taken_signals: dict[str, str] = {}
         """The name of the signal that each recorded wait has taken."""
         self.has_unfit_state = False
@@ -252,7 +254,8 @@ class Path:
 
     def use_acceptances(self) -> dict[str, Any] | None:
         """Ties the unused acceptances to the changes that rely on them. Returns the value of the entry to record, if any."""
-        return self._acceptances.use_for(self._changes())
+        # The tool calls of one response are made one by one, but an operator accepts their change once.
+        return self._acceptances.use_for(self._changes(includes_pending=True)) if self._accepted else None
 
     def ask(self, kind: str, name: str, stored_fingerprint: str, mark: int) -> Call:
         fingerprint = self._recorded_hash(kind, name, stored_fingerprint)
@@ -439,11 +442,12 @@ class Path:
         for name, reason in self.objections():
             if self._recorded["step", name].first >= self._accepted.get(reason, 0):
                 return reason
-        if self._exchanges.are_possible or self._replaced_after_patch or self.strict.found or self.questions.changes:
+        may_have_changed = self._exchanges.are_possible or self._replaced_after_patch or self.tool_changes
+        if may_have_changed or self.strict.found or self.questions.changes:
             return self._acceptances.hold(self._changes())
         return None
 
-    def _changes(self) -> Iterator[Change]:
+    def _changes(self, includes_pending: bool = False) -> Iterator[Change]:
         for recorded in self._exchanges.confused() if self._exchanges.are_possible else ():
             reason = f"would confuse the calls of `{self._shown(recorded)}`, whose functions were recorded in another order"
             yield self._change_of_function(reason, recorded)
@@ -452,6 +456,8 @@ class Path:
                 yield change
         yield from self.strict.found
         yield from self.questions.changes
+        if self.tool_changes:
+            yield from self.tool_changes(includes_pending)
 
     def _change_of_function(self, reason: str, step: Recorded) -> Change:
         call = self._asked[step.kind, step.name]

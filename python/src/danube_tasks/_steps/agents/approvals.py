@@ -1,11 +1,12 @@
 """Keeps a tool from running with other arguments than its approver was shown. It does no I/O."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
 from pydantic_ai.messages import ToolCallPart
 
+from ..acceptances import Change, change_of
 from .arguments import includes, without_overridden
 
 
@@ -14,7 +15,8 @@ class Request:
     """A tool call that needs approval.
 
     `shown` has the arguments that were recorded for the approver in the step `question`, and `current` those of this delivery.
-    `recorded` is `shown` with its generated values, which are not compared.
+    `recorded` is `shown` with its generated values, which are not compared. `entry_index` is the index of that step, and
+    `changed_text` stands for `current` if that differs.
     """
 
     run_id: str | None
@@ -23,11 +25,14 @@ class Request:
     shown: Any
     current: Any
     recorded: Any
+    entry_index: int
+    changed_text: str
     is_decided: bool = False
 
     @property
-    def reason(self) -> str:
-        return f"would call the tool `{self.call.tool_name}` with other arguments than its approver was shown"
+    def change(self) -> Change:
+        reason = f"would call the tool `{self.call.tool_name}` with other arguments than its approver was shown"
+        return change_of(reason, self.entry_index, self.question, self.changed_text)
 
     def allows(self, approved: ToolCallPart) -> bool:
         """Returns whether the current arguments match those shown, apart from the `override_args` of the approver."""
@@ -65,11 +70,8 @@ class Approvals:
     def hold(self, request: Request) -> None:
         self._violated.append(request)
 
-    def objections(self, includes_undecided: bool) -> Iterator[tuple[str, str]]:
-        """Yields the step name of each approval whose tool arguments have changed, with the reason to put the task on hold."""
-        for request in (*self._violated, *(self._at_risk() if includes_undecided else ())):
-            yield request.question, request.reason
-
-    def _at_risk(self) -> Iterable[Request]:
-        for requests in self._by_call.values():
-            yield from (request for request in requests if not (request.is_decided or request.allows(request.call)))
+    def changes(self, includes_undecided: bool) -> Iterator[Change]:
+        """Yields a change for each approval whose tool arguments differ from those that were shown."""
+        yield from (request.change for request in self._violated)
+        for requests in self._by_call.values() if includes_undecided else ():
+            yield from (request.change for request in requests if not (request.is_decided or request.allows(request.call)))

@@ -3,6 +3,7 @@
 The model's own arguments are recorded, but each replay applies the tool's defaults and validators again.
 """
 
+import json
 import math
 from typing import Any
 
@@ -18,6 +19,20 @@ def without_generated(ctx: RunContext[Any], call: ToolCallPart, shown: Any, curr
     if includes(current, shown):
         return shown
     return _mask_generated(shown, _validate(ctx, call), _validate(ctx, call))
+
+
+def stable_text_of(ctx: RunContext[Any], call: ToolCallPart, current: Any) -> str:
+    """Returns a text of the arguments that is the same in each delivery: it has no generated values, and lists are sorted."""
+    values = to_jsonable_python(current, serialize_unknown=True, bytes_mode="base64")
+    return _sorted_text_of(_mask_generated(values, _validate(ctx, call), _validate(ctx, call)))
+
+
+def _sorted_text_of(value: Any) -> str:
+    if isinstance(value, dict):
+        return "{" + ",".join(sorted(f"{json.dumps(key)}:{_sorted_text_of(item)}" for key, item in value.items())) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(sorted(map(_sorted_text_of, value))) + "]"
+    return "*" if value is _ANY else json.dumps(value)
 
 
 def without_overridden(shown: Any, override: dict[str, Any]) -> Any:

@@ -22,11 +22,14 @@ from ..._step_errors import StepFailed
 from ..._task_name import FIRST_TASK_ATTRIBUTE
 from ..._transport.io import log
 from ..._workers.outcome import mark_permanent
+from ..acceptances import Change
 from ..branches import Branches, current_branch
 from ..turns import let_branches_run
 from . import errors, names
 from .approvals import Approvals
 from .tools import RecordedTools
+
+_RETRY_ATTRIBUTE = "x-replayed-from"
 
 
 class Position(NamedTuple):
@@ -80,15 +83,13 @@ class _Delivery:
     tools: RecordedTools | None = None
     approvals: Approvals = field(default_factory=Approvals)
 
-    def objections(self, branches: ref[Branches], is_check: bool) -> Iterator[tuple[str, str]]:
-        """Yields the name of each agent step at which the code has diverged from the step log, and the reason.
+    def changes(self, branches: ref[Branches], is_check: bool, includes_pending: bool) -> Iterator[Change]:
+        """Yields the changes to the arguments of approved tool calls.
 
-        In `danube-tasks check`, once the handler has ended, that includes tool calls which would diverge if they were approved.
+        With `includes_pending`, and in `danube-tasks check` once the handler has ended, that includes undecided calls.
         """
-        if self.tools:
-            yield from self.tools.objections()
         checked = branches() if is_check else None
-        yield from self.approvals.objections(includes_undecided=bool(checked and checked._has_ended))
+        return self.approvals.changes(includes_undecided=includes_pending or bool(checked and checked._has_ended))
 
     def describe(self, name: str) -> str:
         """Returns a step's name for the message that says why its task is on hold.
@@ -193,13 +194,26 @@ class AgentSteps:
         """Whether the task has a predecessor, so that it may have inherited signals that were meant for that task."""
         return FIRST_TASK_ATTRIBUTE in self.task.attributes
 
+    @property
+    def is_retry(self) -> bool:
+        """Whether an operator has retried the task, so that it may have kept signals that were meant for the failed one."""
+        return _RETRY_ATTRIBUTE in self.task.attributes
+
+    def has_signal_before(self, signal: str, step: str) -> bool:
+        """Returns whether a signal with this name came before a step's result was recorded."""
+        with self._steps.log.lock:
+            return self._steps.log.replay.has_signal_before(signal, self.index_of(step))
+
+    def index_of(self, step: str) -> int:
+        return int(self._steps.log.replay.find("step", step).index)
+
     def warn_if_ignored(self, computed: str, signal: str, wait: str) -> None:
         """Warns if the task has a signal with the `computed` name, while the unfinished `wait` takes only `signal`."""
         with self._steps.log.lock:
             replay = self._steps.log.replay
             is_ignored = computed != signal and replay.has_signal(computed) and not replay.find("wait", wait)
         if is_ignored and not self._steps.is_dry_run:
-            text = 'task %s ignores the signal "%s", which may have been meant for its predecessor; answer with "%s"'
+            text = 'task %s ignores the signal "%s", which may have been meant for an earlier task; answer with "%s"'
             log.warning(text, self.task.id, computed, signal)
 
     def has_entries(self, step: str) -> bool:
@@ -363,7 +377,8 @@ class AgentSteps:
             if not self._delivery.tools:
                 self._delivery.tools = RecordedTools(self._steps.log.replay)
                 is_check = bool(self._steps._store.dry_run)
-                self._steps.path.objections = partial(self._delivery.objections, ref(self._steps._branches), is_check)
+                self._steps.path.objections = self._delivery.tools.objections
+                self._steps.path.tool_changes = partial(self._delivery.changes, ref(self._steps._branches), is_check)
             yield self._delivery.tools
 
     @contextmanager

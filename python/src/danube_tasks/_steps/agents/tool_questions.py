@@ -39,9 +39,10 @@ class ToolQuestion:
             return new_question(text)
 
         async def announce() -> dict[str, Any]:
-            # An answer to a session may reach a later task, whose call can have the same computed name.
-            is_in_session = self._agent_steps.is_successor or self._agent_steps.task.task_name
-            announcement = {"signal": self._signal if is_in_session else self._name, "tool": call.tool_name, "args": shown}
+            # Release 0.3.0 emits the computed name. In a session or a retry, another task's call can have the same one.
+            steps = self._agent_steps
+            may_be_shared = steps.is_successor or steps.is_retry or steps.task.task_name
+            announcement = {"signal": self._signal if may_be_shared else self._name, "tool": call.tool_name, "args": shown}
             await emit(announcement)
             return announcement
 
@@ -60,13 +61,18 @@ class ToolQuestion:
         wait = ""
         if self._signal != self._name:
             wait = f"{self._question}/{self._signal}"
-            # Programs may compute the name that 0.3.0 has documented. A successor may have inherited it as a spare answer.
-            if self._agent_steps.is_successor:
+            # Programs may compute the name that 0.3.0 has documented.
+            if self._may_have_spare_answer():
                 self._agent_steps.warn_if_ignored(self._name, self._signal, wait)
             else:
                 signals.append(self._name)
         answer = await self._steps.wait(signals, timeout_ms, Any, may_time_out=True, unique_name=wait)
         return default if answer is None else answer.value
+
+    def _may_have_spare_answer(self) -> bool:
+        """Returns whether a signal with the computed name may answer the call of a predecessor, or of the task before a retry."""
+        steps = self._agent_steps
+        return steps.is_successor or (steps.is_retry and steps.has_signal_before(self._name, self._question))
 
 
 def _text_of(tool: str, arguments: Any) -> str:
