@@ -320,7 +320,7 @@ class Context(MessageFields, Generic[T]):
         if not hash_in(fingerprint) and not all(map(is_context, (*args, *kwargs.values()))):
             steps.note_opaque_arguments(name)
         identify = partial(identity_for, fn, args, kwargs)
-        value: R = await steps.step(
+        value: R = await steps.functions.step(
             name, kind, call, fingerprint, policy, has_named_function=partial(has_name, fn), trial=trial, identify=identify
         )
         return value
@@ -371,13 +371,13 @@ class Context(MessageFields, Generic[T]):
         Call it before the step that it undoes. The task is outside this one's tree, so a cancellation does not reach it."""
         endings = checked_endings(on, options)
         build = partial(self._child_messages, topic, options, Lookup.RECENT)
-        await self._durable().defer(name, topic_name(name_of(topic)), data, endings, build)
+        await self._durable().children.defer(name, topic_name(name_of(topic)), data, endings, build)
 
     async def withdraw_deferred(self, name: str) -> None:
         """Withdraws every task that was deferred under this name so far, also by a predecessor. A later `defer` counts again.
 
         It logs a warning if there is none."""
-        await self._durable().withdraw_deferred(name)
+        await self._durable().children.withdraw_deferred(name)
 
     async def sleep(self, name: str, duration: Duration) -> None:
         """Waits without a worker, until `duration` after the first time that the task got here."""
@@ -450,7 +450,7 @@ class Context(MessageFields, Generic[T]):
             raise TypeError(f"`spawn_many` takes a list with the data of each child, not a {type(items).__name__}")
         expected = expected_from(topic)
         build = partial(self._child_messages, topic, options, Lookup.RECENT)
-        return await self._durable().spawn(name, topic_name(name_of(topic)), list(items), expected, build)
+        return await self._durable().children.spawn(name, topic_name(name_of(topic)), list(items), expected, build)
 
     @overload
     async def join(self, children: Child[R], *, return_errors: Literal[False] = False) -> R: ...
@@ -469,8 +469,8 @@ class Context(MessageFields, Generic[T]):
 
         It raises `ChildFailed` for the first that has failed. With `return_errors`, those errors take the place of results."""
         if isinstance(children, Child):
-            return (await self._durable().join([children], return_errors, result_type))[0]
-        return await self._durable().join(list(children), return_errors, result_type)
+            return (await self._durable().children.join([children], return_errors, result_type))[0]
+        return await self._durable().children.join(list(children), return_errors, result_type)
 
     @overload
     async def submit_with_ack(self, topic: str, data: Any = None, **options: Unpack[Options]) -> None: ...
@@ -482,7 +482,7 @@ class Context(MessageFields, Generic[T]):
         """Submits a child task atomically with this task's success. If the handler fails, nothing is submitted."""
         # The schema must be current, because the broker checks this message only with the ack, when it cannot be built again.
         build = partial(self._child_messages, topic, options, Lookup.FRESH)
-        await self._durable().submit_with_ack(topic_name(name_of(topic)), data, build)
+        await self._durable().children.submit_with_ack(topic_name(name_of(topic)), data, build)
 
     async def should_continue(self) -> bool:
         """Returns whether the step log has become long enough for `continue_with`. A replay gets the same answer."""
@@ -502,7 +502,7 @@ class Context(MessageFields, Generic[T]):
         topic = PARTITION.sub("", topic_name(self.id.partition("@")[0]))
 
         async def build() -> Any:
-            encoder = await self._durable().schemas.for_successor(topic, self._schema)
+            encoder = await self._durable().children.schemas.for_successor(topic, self._schema)
             with CurrentTask(self):
                 return await child_message(topic, data, {}, encoder, self._policy is not None)
 
@@ -579,7 +579,7 @@ class Context(MessageFields, Generic[T]):
 
     async def _child_messages(self, target: Any, options: Options, lookup: Lookup, items: Sequence[Any]) -> list[Any]:
         topic = topic_name(name_of(target))
-        encoder = await self._durable().schemas.for_children(topic, schema_choice(options), lookup)
+        encoder = await self._durable().children.schemas.for_children(topic, schema_choice(options), lookup)
         messages = []
         with CurrentTask(self):
             for data in items:

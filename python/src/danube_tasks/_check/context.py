@@ -100,7 +100,7 @@ class DryContext(Context[Any]):
             if outcome and not failure_of(child, outcome):
                 # The decoding has already reported this error as a finding of the check.
                 with suppress(InvalidPayload):
-                    steps._result_of(child, outcome, kind)
+                    steps.children.result_of(child, outcome, kind)
 
     async def _report(self, status: str | None, checkpoint: bytes | None) -> None:
         pass

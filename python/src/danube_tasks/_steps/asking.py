@@ -49,7 +49,9 @@ class Asking:
             return new_question(text)
 
         fingerprint = fingerprint_of([text], target=TARGET)
-        value = await self._steps.step(self._name, Any, make, fingerprint, StepPolicy(), has_named_function=lambda: True)
+        value = await self._steps.functions.step(
+            self._name, Any, make, fingerprint, StepPolicy(), has_named_function=lambda: True
+        )
         with self._steps.log.lock:
             return self._steps.path.questions.open(self._name, value, text)
 
@@ -66,7 +68,7 @@ class Asking:
 
         # The signal is left out of the fingerprint, because a retry that asks again has another.
         fingerprint = fingerprint_for(notify, (), {})
-        await self._steps.step(name, Any, call, fingerprint, policy, has_named_function=lambda: has_name(notify))
+        await self._steps.functions.step(name, Any, call, fingerprint, policy, has_named_function=lambda: has_name(notify))
 
     async def _await_answer(self, signal: str, timeout_ms: int | None, default: bool) -> bool:
         name = f"{self._name}/{signal}"

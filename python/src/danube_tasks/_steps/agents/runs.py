@@ -267,7 +267,7 @@ class AgentSteps:
             may_insert = not await self._has_objection()
         mark, run.mark = run.mark, None
         try:
-            value = await self._steps.step(name, Any, execute, run.fingerprint, may_insert=may_insert, mark=mark)
+            value = await self._steps.functions.step(name, Any, execute, run.fingerprint, may_insert=may_insert, mark=mark)
         except StepFailed as failure:
             if self._steps.is_workflow:
                 run.failures[name] = failure
@@ -359,7 +359,7 @@ class AgentSteps:
                 raise cause
             for name, failed in list(run.unrecorded.items()):
                 if failed.error is cause:
-                    await self._steps.fail_try(self.take(name), error, run.fingerprint, is_permanent)
+                    await self._steps.functions.fail_try(self.take(name), error, run.fingerprint, is_permanent)
         await self.record_handled_errors(run_id)
         if is_permanent:
             mark_permanent(error)
@@ -399,7 +399,7 @@ class AgentSteps:
 
     async def _recorded_prompts(self) -> names.RecordedPrompts:
         if not self._delivery.prompts:
-            self._delivery.prompts = names.RecordedPrompts(await self._steps.fingerprints())
+            self._delivery.prompts = names.RecordedPrompts(await self._steps.functions.fingerprints())
         return self._delivery.prompts
 
     async def _has_objection(self) -> bool:
@@ -412,7 +412,7 @@ class AgentSteps:
         return self._steps.log.replay.find("step", names.step_name(run, 1, "model"))
 
     def _release(self, name: str) -> None:
-        self._steps.release(name)
+        self._steps.functions.release(name)
         with self._steps.log.lock:
             self._delivery.taken.discard(name)
             self._steps.nodes.forget("agent", name, is_replaced=True)
@@ -423,4 +423,4 @@ class AgentSteps:
 
         # The failed call has already run, so stopping the task would prevent nothing. Its error is therefore recorded even if the
         # replay has diverged from the step log.
-        await self._steps.step(self.take(name), Any, describe, run.fingerprint, may_insert=True)
+        await self._steps.functions.step(self.take(name), Any, describe, run.fingerprint, may_insert=True)
