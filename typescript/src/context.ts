@@ -2,25 +2,24 @@
 
 import type { Client } from "./client.js";
 import { currentStep, runAsTask } from "./current.js";
-import { type ChildFailed, isPermanent, Parked, Refused, StepRefused } from "./errors.js";
+import { type ChildFailed, Parked, Refused, StepRefused } from "./errors.js";
 import { StoredMessage } from "./message.js";
 import { below, passedOn, sendChild, withTenant } from "./messaging/lineage.js";
 import { isRequest, type RequestOptions } from "./messaging/requests.js";
 import { type DataAnd, type Given, type Named, nameOf, Queue, resolve, type Target, type TaskId } from "./queue.js";
 import { ask, type AskOptions } from "./steps/asking.js";
-import { StepRun } from "./steps/branches.js";
+import type { StepRun } from "./steps/branches.js";
 import { never } from "./steps/call.js";
-import { Steps } from "./steps/calls.js";
-import { HeldOnError, holdFor, markHold } from "./steps/error-holds.js";
+import { encodeChildren, spawnChildren } from "./steps/child-messages.js";
 import type { Child, DeferOptions, JoinOptions, ParentEnd } from "./steps/children.js";
 import { IS_CONTEXT } from "./steps/fingerprint.js";
 import type { OptionsWithArgs, StepFunction, StepOptions } from "./steps/function.js";
 import type { Reading } from "./steps/park-answers.js";
 import type { WorkflowPolicy } from "./steps/policy.js";
 import type { RaceEntry, WinnerOf } from "./steps/race.js";
-import { brokerHost, type Freshness, type StepHost } from "./steps/store.js";
+import type { StepHost } from "./steps/store.js";
 import type { Signal, WaitOptions } from "./steps/waits.js";
-import { type Entries, type NewMessage, REASON_LEN_MAX, type Refusal, type Stored } from "./transport/wire.js";
+import { type Entries, REASON_LEN_MAX, type Refusal, type Stored } from "./transport/wire.js";
 import { bounded, checkpointOf, savedBytes, savedValue } from "./values/checkpoint.js";
 import { type DataType, shortened, toBase64 } from "./values/codec.js";
 import { type Duration, millis } from "./values/duration.js";
@@ -36,6 +35,7 @@ import {
   type SubmitOptions,
 } from "./values/options.js";
 import { PREDECESSOR_VERSION } from "./values/schema-options.js";
+import { handled, HandlerRun } from "./workers/handler-run.js";
 
 export type ParkOptions = Optional<{ checkpoint: unknown; timeout: Duration; default: unknown; yesOrNo: boolean }>;
 
@@ -86,17 +86,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   readonly #readInteger: IntegerReader;
   #checkpoint: string | undefined;
   #abort: AbortController | undefined;
-  /** The state of this delivery's durable calls (steps, waits and spawns). Created by the first such call. */
-  #steps: Steps | undefined;
-  /** The worker's subscription, which `drive` sets. Undefined if a test calls the handler directly. */
-  #subscription: string | undefined;
-  /** The calls of `progress`, `submit` and `request` that are under way. */
-  #calls = 0;
-  /** Rejects the innermost running `leavable` call with `Parked`, which abandons the handler. */
-  #leave: ((parked: Parked) => void) | undefined;
-  #isLeft = false;
-  #hasReturned = false;
-  #hasWarnedOfAbandonedBranch = false;
+  readonly #run: HandlerRun;
   readonly #links: WorkerLinks = { onStrayError: undefined, scheduled: undefined };
 
   constructor(client: Client, delivery: Delivery, readInteger: IntegerReader = client.backend.transport.readInteger) {
@@ -106,6 +96,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     this.#client = client;
     this.#delivery = delivery;
     this.#checkpoint = delivery.message.checkpoint;
+    this.#run = new HandlerRun(this, delivery, readInteger);
   }
 
   /** @internal */
@@ -130,21 +121,21 @@ export class Context<T = unknown> extends StoredMessage<T> {
   get signal(): AbortSignal {
     const { signal } = (this.#abort ??= new AbortController());
     const step = currentStep();
-    if (!step?.limit || step.owner !== this.#steps?.calls) return signal;
+    if (!step?.limit || step.owner !== this.#run.steps?.calls) return signal;
     return (step.signal ??= AbortSignal.any([signal, step.limit.signal]));
   }
 
   get cancelled(): boolean {
     const step = currentStep();
-    if (step?.owner === this.#steps?.calls && step?.limit?.signal.aborted) return true;
-    return !!this.#abort?.signal.aborted && !this.#isLeft;
+    if (step?.owner === this.#run.steps?.calls && step?.limit?.signal.aborted) return true;
+    return !!this.#abort?.signal.aborted && !this.#run.isLeft;
   }
 
   /** Whether a failure now ends the task. It does for a request, which is never retried. */
   get isLastAttempt(): boolean {
     // Recording a step resets the retry count, which makes `is_last_attempt` outdated. On a first attempt the flag
     // still holds, because it then means that no retries are allowed.
-    if (this.#steps?.run.writer.hasRecorded && this.attempt > 1 && !isRequest(this.attributes)) return false;
+    if (this.#run.steps?.run.writer.hasRecorded && this.attempt > 1 && !isRequest(this.attributes)) return false;
     return this.#delivery.message.is_last_attempt ?? false;
   }
 
@@ -201,7 +192,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** Reports a status, and saves up to 64 KiB for the next attempt. Resolves once that is as durable as the task. */
   progress(status?: string | number, options: { checkpoint?: unknown } = {}): Promise<void> {
-    return handled(this.#counted(() => this.#report(status, options)));
+    return handled(this.#run.counted(() => this.#report(status, options)));
   }
 
   /**
@@ -212,9 +203,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
    */
   park(reason: string, options: ParkOptions = {}): Promise<never> {
     checkNames(options, ["checkpoint", "timeout", "default", "yesOrNo"]);
-    this.#steps?.calls.checkOutsideStep("park");
-    this.#steps?.continuation.checkCall();
-    if (this.parked?.wait) return this.#abandon();
+    this.#run.steps?.calls.checkOutsideStep("park");
+    this.#run.steps?.continuation.checkCall();
+    if (this.parked?.wait) return this.#run.abandon();
     const yesOrNo = !!options.yesOrNo;
     const fallback = yesOrNo ? (options.default ?? false) : options.default;
     if (yesOrNo && typeof fallback !== "boolean")
@@ -242,9 +233,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
   submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<TaskId<R>>;
   submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, SubmitOptions>): Promise<TaskId<R>>;
   submit(target: Named, data?: unknown, options: SubmitOptions = {}): Promise<string> {
-    if (this.#isLeft) return this.#abandon();
+    if (this.#run.isLeft) return this.#run.abandon();
     const child = withTenant(this, below(this, data, options));
-    return this.#counted(() =>
+    return this.#run.counted(() =>
       sendChild(this, child, (final) => this.client.submit<unknown, unknown>(target, data, final)),
     );
   }
@@ -253,9 +244,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
   request<R = unknown>(topic: string, data?: unknown, options?: RequestOptions<R>): Promise<R>;
   request<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, RequestOptions<R>>): Promise<R>;
   request(target: Named, data?: unknown, options: RequestOptions = {}): Promise<unknown> {
-    if (this.#isLeft) return this.#abandon();
+    if (this.#run.isLeft) return this.#run.abandon();
     const child = below(this, data, { ...options, signal: options.signal ?? this.signal });
-    return this.#counted(() =>
+    return this.#run.counted(() =>
       sendChild(this, child, (final) => this.client.request<unknown, unknown>(target, data, final)),
     );
   }
@@ -278,19 +269,19 @@ export class Context<T = unknown> extends StoredMessage<T> {
     options: OptionsWithArgs<R, Args>,
   ): Promise<R>;
   step<R>(name: string, fn: StepFunction, options: StepOptions<R> | OptionsWithArgs<R> = {}): Promise<R> {
-    return this.#durable((steps) => steps.functions.step(name, fn, options));
+    return this.#run.durable((steps) => steps.functions.step(name, fn, options));
   }
 
   /** A key for the side effects of the running step, which is the same whenever that step runs. */
   get stepKey(): string {
-    const step = this.#steps?.calls.current;
+    const step = this.#run.steps?.calls.current;
     if (step === undefined) throw new StepRefused("stepKey", "Invalid", "only the function of a step has a key");
-    return this.#ownSteps().keyOf(this.idempotencyKey, step);
+    return this.#run.ownSteps().keyOf(this.idempotencyKey, step);
   }
 
   /** Guards code that a deploy adds. Resolves to false for a task that had already passed this place, and else to true. */
   patched(id: string): Promise<boolean> {
-    return this.#durable((steps) => steps.patched(id));
+    return this.#run.durable((steps) => steps.patched(id));
   }
 
   /**
@@ -298,8 +289,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
    * lost takes no signal. A step that has lost gets its `signal` aborted, and is not recorded.
    */
   race<const Calls extends readonly RaceEntry[]>(calls: Calls): Promise<WinnerOf<Calls>> {
-    const { run, races } = this.#ownSteps();
-    return run.hasEnded ? this.#abandon() : handled(races.race(calls) as Promise<WinnerOf<Calls>>);
+    const { run, races } = this.#run.ownSteps();
+    return run.hasEnded ? this.#run.abandon() : handled(races.race(calls) as Promise<WinnerOf<Calls>>);
   }
 
   /**
@@ -307,14 +298,14 @@ export class Context<T = unknown> extends StoredMessage<T> {
    * `finally` runs. The handler is later called again from the top.
    */
   sleep(name: string, duration: Duration): Promise<void> {
-    return this.#durable((steps) => steps.waits.sleep(name, duration));
+    return this.#run.durable((steps) => steps.waits.sleep(name, duration));
   }
 
   /** Returns the value of the next signal with this name. After `timeout`, returns `default` or throws `WaitTimeout`. */
   wait<V = unknown, D = V>(name: string, options: WaitOptions<V> & { default: D }): Promise<V | D>;
   wait<V = unknown>(name: string, options?: WaitOptions<V>): Promise<V>;
   wait(name: string, options: WaitOptions = {}): Promise<unknown> {
-    return this.#durable((steps) => steps.waits.valueOfSignal(name, options));
+    return this.#run.durable((steps) => steps.waits.valueOfSignal(name, options));
   }
 
   /** Like `wait`, but returns the name and the value of the earliest of several signals. */
@@ -327,7 +318,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     options?: WaitOptions<V>,
   ): Promise<Signal<V, Name>>;
   waitAny(names: readonly string[], options: WaitOptions = {}): Promise<unknown> {
-    return this.#durable((steps) => steps.waits.wait(names, options, (signal) => signal));
+    return this.#run.durable((steps) => steps.waits.wait(names, options, (signal) => signal));
   }
 
   /**
@@ -335,10 +326,10 @@ export class Context<T = unknown> extends StoredMessage<T> {
    * After `timeout`, returns `default` or throws `WaitTimeout`. The task is held if a replay passes another text.
    */
   ask(name: string, text: string, options: AskOptions = {}): Promise<boolean> {
-    const steps = this.#ownSteps();
+    const steps = this.#run.ownSteps();
     const question = { name, text, options };
     return handled(
-      steps.races.trackSequence((next) => ask(steps, (call) => next(() => this.#durable(call)), question)),
+      steps.races.trackSequence((next) => ask(steps, (call) => next(() => this.#run.durable(call)), question)),
     );
   }
 
@@ -346,7 +337,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   spawn<R = unknown>(name: string, topic: string, data?: unknown, options?: Options): Promise<Child<R>>;
   spawn<T, R>(name: string, topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<Child<R>>;
   spawn(name: string, target: Named, data?: unknown, options: Options = {}): Promise<Child | undefined> {
-    return this.#durable(async (steps) => (await this.#spawn(steps, name, target, [data], options))[0]);
+    return this.#run.durable(async (steps) => (await spawnChildren(this, steps, name, target, [data], options))[0]);
   }
 
   /** Like `spawn`, with one child for each item. */
@@ -358,10 +349,10 @@ export class Context<T = unknown> extends StoredMessage<T> {
     options?: Options,
   ): Promise<Child<R>[]>;
   spawnMany(name: string, target: Named, items: Iterable<unknown>, options: Options = {}): Promise<Child[]> {
-    return this.#durable((steps) => {
+    return this.#run.durable((steps) => {
       if (typeof items === "string")
         throw new TypeError("`spawnMany` takes an array of items; for one child, use `spawn`");
-      return this.#spawn(steps, name, target, [...items], options);
+      return spawnChildren(this, steps, name, target, [...items], options);
     });
   }
 
@@ -378,7 +369,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   join<C extends readonly Child[] | []>(children: C, options?: Throwing<unknown>): Promise<Results<C>>;
   join<C extends readonly Child[] | []>(children: C, options: JoinOptions): Promise<Results<C, ChildFailed>>;
   join(children: Child | readonly Child[], options: JoinOptions = {}): Promise<unknown> {
-    return this.#durable(async (steps) => {
+    return this.#run.durable(async (steps) => {
       const results = await steps.children.join([children].flat(), options);
       return Array.isArray(children) ? results : results[0];
     });
@@ -388,9 +379,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
   submitWithAck(topic: string, data?: unknown, options?: Options): Promise<void>;
   submitWithAck<T>(topic: string | Target<T, unknown>, ...rest: DataAnd<T, Options>): Promise<void>;
   submitWithAck(target: Named, data?: unknown, options: Options = {}): Promise<void> {
-    return this.#durable((steps) =>
+    return this.#run.durable((steps) =>
       steps.children.submitWithAck(topicName(nameOf(target)), (_, freshness) =>
-        this.#encodeChildren(steps, target, [data], options, freshness),
+        encodeChildren(this, steps, target, [data], options, freshness),
       ),
     );
   }
@@ -402,7 +393,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   defer(name: string, topic: string, data?: unknown, options?: DeferOptions): Promise<void>;
   defer<T>(name: string, topic: string | Target<T, unknown>, ...rest: DataAnd<T, DeferOptions>): Promise<void>;
   defer(name: string, target: Named, data?: unknown, given: DeferOptions = {}): Promise<void> {
-    return this.#durable(({ children, run }) =>
+    return this.#run.durable(({ children, run }) =>
       children.defer(name, topicName(nameOf(target)), data, given, (options, freshness) => {
         const task = { topic: resolve(target, data, options), data, options };
         const attributes = passedOn(this, data, options);
@@ -416,7 +407,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
    * It logs a warning if there is none.
    */
   withdrawDeferred(name: string): Promise<void> {
-    return this.#durable(({ children }) => children.withdrawDeferred(name));
+    return this.#run.durable(({ children }) => children.withdrawDeferred(name));
   }
 
   /**
@@ -425,10 +416,10 @@ export class Context<T = unknown> extends StoredMessage<T> {
    * fails the task. The promise resolves to undefined, with a type that fits the result of any handler.
    */
   continueWith(data: T): Promise<never> {
-    if (this.#hasReturned) {
-      this.#ownSteps().run.host.warn(
-        `task ${this.id} ignores a \`continueWith\` after its handler's end; \`return\` it`,
-      );
+    if (this.#run.hasReturned) {
+      this.#run
+        .ownSteps()
+        .run.host.warn(`task ${this.id} ignores a \`continueWith\` after its handler's end; \`return\` it`);
       return never();
     }
     const queue = new Queue(baseName(this.topic), { dataType: this.dataType });
@@ -440,7 +431,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
         host.encodeChild({ topic: resolve(queue, data, {}), data, options: {} }, options, "delivery"),
       );
     };
-    return this.#durable(({ continuation, run }) =>
+    return this.#run.durable(({ continuation, run }) =>
       continuation.continueWith(queue.topic, () => encodeSuccessor(run)),
     ) as Promise<never>;
   }
@@ -450,103 +441,65 @@ export class Context<T = unknown> extends StoredMessage<T> {
    * resolves as it did the first time.
    */
   shouldContinue(): Promise<boolean> {
-    return this.#durable((steps) => steps.continuation.shouldContinue());
+    return this.#run.durable((steps) => steps.continuation.shouldContinue());
   }
 
   /** Adds a JSON value to the task's output, and resolves once it is buffered. The default `part` is the step, or "main". */
   emit(chunk: unknown, options: Optional<{ part: string }> = {}): Promise<void> {
-    if (this.#isLeft || this.parked?.isHold) return this.#never();
+    if (this.#run.isLeft || this.parked?.isHold) return this.#run.never();
     const emit = async () => {
       currentStep()?.limit?.signal.throwIfAborted();
       this.#abort?.signal.throwIfAborted();
       // Readers get the output of a task and its successors as one stream. The suffix keeps a successor's parts from
       // replacing those of earlier tasks.
-      await this.#ownSteps().emit(chunk, options, FIRST_TASK in this.attributes ? `@${this.offset}` : "");
+      await this.#run.ownSteps().emit(chunk, options, FIRST_TASK in this.attributes ? `@${this.offset}` : "");
     };
     return handled(emit());
   }
 
-  /**
-   * Runs a handler with its middleware. Ends after its steps and output are stored, with `Parked` if it waits.
-   * @internal
-   */
-  async drive<R>(subscription: string, work: () => Promise<R>): Promise<R> {
-    this.#subscription = subscription;
-    let ending: PromiseSettledResult<R>;
-    try {
-      ending = { status: "fulfilled", value: await this.leavable(work) };
-      this.#hasReturned = true;
-      if (this.#steps?.continuation.isRequested) await this.#steps.continuation.checkReturn(ending.value);
-    } catch (reason) {
-      ending = { status: "rejected", reason };
-    }
-    // Check the step log even if the handler has made no durable call, because it may have skipped recorded ones.
-    const checksLog = this.#delivery.message.steps && (this.workflow ?? this.#delivery.host?.dryRun);
-    const mayHold = ending.status === "rejected" && this.workflow?.holdsOnError;
-    if (this.#steps || checksLog || mayHold) await this.#finishSteps(this.#ownSteps(), ending);
-    if (this.parked?.isHold) throw this.parked;
-    if (ending.status === "rejected") throw ending.reason;
-    return ending.value;
+  /** @internal */
+  drive<R>(subscription: string, work: () => Promise<R>): Promise<R> {
+    return this.#run.drive(subscription, work);
   }
 
-  /**
-   * Runs `work`, but rejects with `Parked` as soon as that is left at a wait.
-   * @internal
-   */
+  /** @internal */
   leavable<R>(work: () => Promise<R>): Promise<R> {
-    const outer = this.#leave;
-    return new Promise((resolve, reject) => {
-      const end = () => {
-        if (this.#leave !== leave) return;
-        this.#leave = outer;
-        this.#steps?.run.dropWaiters();
-        this.#steps?.continuation.endHandler();
-      };
-      const leave = (error: Error) => {
-        end();
-        reject(error);
-      };
-      this.#leave = leave;
-      work().then((value) => {
-        end();
-        resolve(value);
-      }, leave);
-    });
+    return this.#run.leavable(work);
   }
 
   /** @internal */
   get namedCalls(): ReadonlySet<string> {
-    return this.#steps?.calls.names.taken ?? new Set();
+    return this.#run.steps?.calls.names.taken ?? new Set();
   }
 
   /** @internal */
   mayHaveLostStep(): boolean {
-    return this.#ownSteps().run.log.mayHaveLostStep(this.attempt);
+    return this.#run.ownSteps().run.log.mayHaveLostStep(this.attempt);
   }
 
   /** @internal */
   possibleRenames(): string[] {
-    return this.#steps?.run.log.path.possibleRenames() ?? [];
+    return this.#run.steps?.run.log.path.possibleRenames() ?? [];
   }
 
   /** @internal */
   patchDoubts(): string[] {
-    return this.#steps?.run.log.path.patchDoubts() ?? [];
+    return this.#run.steps?.run.log.path.patchDoubts() ?? [];
   }
 
   /** @internal */
   changedArguments(): string[] {
-    return this.#steps?.run.log.path.changedArguments ?? [];
+    return this.#run.steps?.run.log.path.changedArguments ?? [];
   }
 
   /** @internal */
   unreached(): { tag: string; name: string }[] {
-    return this.#steps?.run.log.path.unused().map(({ kind, name }) => ({ tag: kind, name })) ?? [];
+    return this.#run.steps?.run.log.path.unused().map(({ kind, name }) => ({ tag: kind, name })) ?? [];
   }
 
   /** @internal */
   laterHold(): string | undefined {
-    return this.#steps?.laterHold(!!this.parked && !this.parked.wait);
+    return this.#run.steps?.laterHold(!!this.parked && !this.parked.wait);
   }
 
   /** @internal */
@@ -557,7 +510,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** @internal */
   entriesWithAck(): Entries["record"] | undefined {
-    const entries = this.#steps?.entriesWithAck();
+    const entries = this.#run.steps?.entriesWithAck();
     return entries?.length ? entries : undefined;
   }
 
@@ -566,26 +519,17 @@ export class Context<T = unknown> extends StoredMessage<T> {
    * @internal
    */
   noteUnfitData(): void {
-    if (this.workflow && FIRST_TASK in this.attributes) this.#ownSteps().run.log.path.hasUnfitState = true;
+    if (this.workflow && FIRST_TASK in this.attributes) this.#run.ownSteps().run.log.path.hasUnfitState = true;
   }
 
-  /**
-   * Holds the task in place of an error that would end it, if the workflow asks for that.
-   * @internal
-   */
+  /** @internal */
   holdOnError(error: unknown): void {
-    if (!this.workflow?.holdsOnError || this.parked || this.cancelled || isRequest(this.attributes)) return;
-    const { run } = this.#ownSteps();
-    // An error before the first entry may be due to bad input. A successor's data comes from the workflow itself.
-    if (!run.log.nextIndex && !(FIRST_TASK in this.attributes)) return;
-    const hold = holdFor(error, this.#endsTask(error), run);
-    if (hold === "accepted") this.hasFailedForGood = true;
-    else this.parked = hold;
+    this.#run.holdOnError(error);
   }
 
   /** @internal */
   expectShutdown(): void {
-    this.#ownSteps().functions.expectShutdown();
+    this.#run.ownSteps().functions.expectShutdown();
   }
 
   /** @internal */
@@ -595,141 +539,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   #readAnswer(reading: Reading) {
     const { answer } = this.#delivery.message;
-    if (answer !== undefined && this.workflow) this.#ownSteps().noteAnswer(reading);
+    if (answer !== undefined && this.workflow) this.#run.ownSteps().noteAnswer(reading);
     return answer;
-  }
-
-  #ownSteps(): Steps {
-    if (this.#steps) return this.#steps;
-    const run = new StepRun(this.#delivery.host ?? brokerHost(this.client, this.#delivery, this.#subscription ?? ""), {
-      id: this.id,
-      attempt: this.attempt,
-      isOldBroker: !!this.#delivery.message.isFromOldBroker,
-      workflow: () => this.workflow,
-      allowTime: (ms) => {
-        // Ignore a failure: in a child process, the call rejects once the attempt has ended.
-        if (this.workflow?.options.timeout) this.#delivery.allowTime?.(ms).catch(() => undefined);
-      },
-      hold: (held) => {
-        this.parked ??= held;
-        this.#leave?.(this.parked);
-        return this.#subscription !== undefined;
-      },
-      signal: this.signal,
-      hasLog: !!this.#delivery.message.steps,
-      isBusy: () => this.#calls > 0,
-      leave: (parked) => {
-        if (!this.#leave) return false;
-        this.#leave((this.parked ??= parked));
-        return true;
-      },
-    });
-    return (this.#steps = new Steps(run, this.#readInteger));
-  }
-
-  #durable<R>(call: (steps: Steps) => Promise<R>): Promise<R> {
-    const steps = this.#ownSteps();
-    // After the handler's end a durable call never settles, except inside a running step, where it is refused as a
-    // misuse.
-    if (steps.run.hasEnded && steps.calls.current === undefined) return this.#abandon();
-    const checked = async () => {
-      // Throw `Parked` again if the handler has caught it and continued.
-      if (this.parked) throw this.parked;
-      steps.continuation.checkCall();
-      return call(steps);
-    };
-    return handled(steps.races.track(checked));
-  }
-
-  /**
-   * Returns a promise that never settles, to stop code that has outlived its handler. If the task has parked, it also
-   * abandons the running middleware, which could otherwise await that promise for ever.
-   */
-  #never(): Promise<never> {
-    if (this.parked) this.#leave?.(this.parked);
-    return never();
-  }
-
-  /** Like `#never`, and warns if the caller is a branch of the handler that was still busy when the task parked. */
-  #abandon(): Promise<never> {
-    if (this.parked?.wait && !this.parked.isHold && !this.#leave && !this.#hasWarnedOfAbandonedBranch) {
-      this.#hasWarnedOfAbandonedBranch = true;
-      this.#ownSteps().run.host.warn(
-        `task ${this.id} parked before a branch reached its next call; move its slow work into a step`,
-      );
-    }
-    return this.#never();
-  }
-
-  /** Runs `call`, and keeps the task from parking meanwhile, because the caller may run another step afterwards. */
-  async #counted<R>(call: () => Promise<R>): Promise<R> {
-    if (this.#isLeft || this.parked?.isHold) return this.#never();
-    currentStep()?.limit?.signal.throwIfAborted();
-    this.#calls++;
-    const steps = this.workflow ? this.#ownSteps() : this.#steps;
-    if (steps?.calls.current === undefined) steps?.run.late.busy.add(call);
-    try {
-      return await call();
-    } finally {
-      this.#calls--;
-      steps?.run.late.busy.delete(call);
-      this.#steps?.run.notify();
-    }
-  }
-
-  async #finishSteps(steps: Steps, ending: PromiseSettledResult<unknown>): Promise<void> {
-    try {
-      await steps.finish(this.parked || this.cancelled ? undefined : ending);
-      const loss = steps.run.writer.unreportedLoss(undefined);
-      // Report dropped output only if the handler has not failed, because its own error says more.
-      if (loss && (ending.status === "fulfilled" || this.parked)) throw loss;
-    } catch (error) {
-      this.parked = undefined;
-      throw error;
-    }
-    if (ending.status === "rejected") this.holdOnError(ending.reason);
-    if (this.parked instanceof HeldOnError) await markHold(steps.run);
-    if (ending.status === "rejected" && steps.run.log.nextIndex && this.#endsWorkflow(ending.reason)) {
-      await steps.recordFailure(ending.reason);
-      this.hasFailedForGood = true;
-    }
-    const isFinal = ending.status === "fulfilled" ? !steps.continuation.entry : this.#endsTask(ending.reason);
-    if (isFinal && !this.parked && !this.cancelled)
-      steps.warnOfUntakenSignals(ending.status === "fulfilled" && this.taskName !== undefined);
-    if (!this.parked?.wait) return;
-    steps.warnOfCaughtError();
-    this.#isLeft = true;
-    this.abort(this.parked);
-  }
-
-  #endsWorkflow(error: unknown): boolean {
-    return !!this.workflow && !this.parked && !isRequest(this.attributes) && this.#endsTask(error);
-  }
-
-  #endsTask(error: unknown): boolean {
-    return this.hasFailedForGood || isPermanent(error) || this.isLastAttempt;
-  }
-
-  #spawn(steps: Steps, name: string, target: Named, items: unknown[], options: Options): Promise<Child[]> {
-    const encodeFrom = (from: number, freshness: Freshness) =>
-      this.#encodeChildren(steps, target, items.slice(from), options, freshness);
-    return steps.children.spawn(name, topicName(nameOf(target)), items, encodeFrom);
-  }
-
-  #encodeChildren(
-    { run }: Steps,
-    target: Named,
-    items: unknown[],
-    options: Options,
-    freshness: Freshness,
-  ): Promise<NewMessage[]> {
-    const encodeChild = async (data: unknown) =>
-      run.host.encodeChild(
-        { topic: resolve(target, data, options), data, options },
-        below(this, data, options),
-        freshness,
-      );
-    return runAsTask(this, () => Promise.all(items.map(encodeChild)));
   }
 
   async #report(status: string | number | undefined, options: { checkpoint?: unknown }): Promise<void> {
@@ -742,10 +553,4 @@ export class Context<T = unknown> extends StoredMessage<T> {
     });
     this.#checkpoint = checkpoint ?? this.#checkpoint;
   }
-}
-
-/** Keeps the rejection of a promise that the handler does not await from ending the process. */
-function handled<T>(promise: Promise<T>): Promise<T> {
-  promise.catch(() => undefined);
-  return promise;
 }
