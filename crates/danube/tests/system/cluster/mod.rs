@@ -9,6 +9,7 @@ mod confirmations;
 mod corrupt_segments;
 mod damage;
 mod disasters;
+mod erasure;
 mod failover;
 mod faults;
 mod former_owner;
