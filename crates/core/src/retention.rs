@@ -63,8 +63,8 @@ impl Retention {
         }
         let time_ms = self.time_ms.or(Some(HOUR_MS));
         let bytes = self.bytes.or(Some(512 << 20));
-        // The user has set no limit, so these tasks do not count as expired.
-        let stays_readable = self.time_ms.is_none() && self.bytes.is_none();
+        // Tasks do not count as expired by an age that the user has not set.
+        let stays_readable = self.time_ms.is_none();
         Retention { time_ms, bytes, drop_finished: false, stays_readable, ..self }
     }
 

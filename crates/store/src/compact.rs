@@ -196,7 +196,7 @@ impl Compactor {
             return self.throttle.sync_if_due();
         }
         self.has_more |= self.shared.tuned.needs_pass.swap(false, Relaxed);
-        if !self.must_erase() && self.is_idle() {
+        if self.is_idle() {
             return self.throttle.sync_if_due();
         }
         let result = self.run_limited_pass(ROUND_FILES_MAX);
@@ -210,6 +210,7 @@ impl Compactor {
     /// check is due. A write or a deletion makes a check due, but only after the minimum pause
     /// between checks.
     fn is_idle(&mut self) -> bool {
+        let must_erase = self.must_erase();
         let SharedLog { options, counters, has_deleted, space, .. } = &*self.shared;
         let frames = counters.frames.load(Relaxed);
         let now = options.clock.tick();
@@ -217,9 +218,9 @@ impl Compactor {
         let interval_ms = u64::try_from(RETENTION_CHECK_INTERVAL.as_millis()).unwrap_or(u64::MAX);
         let is_wanted =
             last.0 != frames || now >= last.1.after_ms(interval_ms) || has_deleted.load(Relaxed);
-        let is_due = is_wanted && now >= last.1.after_ms(self.retention_pause_ms());
+        let is_due = (is_wanted || must_erase) && now >= last.1.after_ms(self.retention_pause_ms());
         let has_work = is_due || self.dirty || self.has_more || space.has_obsolete();
-        let is_idle = !has_work && self.full_files().is_empty();
+        let is_idle = !has_work && !self.is_erasure_requested() && self.full_files().is_empty();
         if is_idle {
             self.last_retention_check = last;
         }
@@ -243,6 +244,9 @@ impl Compactor {
 
     fn read_time(&mut self) -> RetentionTime {
         self.time.advance(self.shared.options.clock.horizon(), self.sealed.keys().copied());
+        // On a full disk, a task's children may be waiting for the space of its message.
+        self.time.spares_parents =
+            self.shared.tuned.erase_after_ms().is_some() && !self.rules().is_full;
         self.time.clone()
     }
 
@@ -334,13 +338,15 @@ impl Compactor {
                 // Free the files that the previous group has replaced.
                 self.checkpoint()?;
             }
-            let outcome = self.rewrite(group, now);
+            let Err(error) = self.rewrite(group, now) else { continue };
             // If the disk is full, try the next group, which may need less space.
             if !self.out_of_space {
-                outcome?;
-            } else if outcome.is_err() {
-                rewritten = outcome;
+                if !self.erasures.is_running() {
+                    return Err(error);
+                }
+                self.erasures.give_up(&group.files);
             }
+            rewritten = Err(error);
         }
         self.finish_erasure()?;
         if self.dirty {

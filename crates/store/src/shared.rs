@@ -271,7 +271,7 @@ pub(crate) struct LogCounters {
     pub files_sealed: AtomicU64,
     /// Number of checkpoints that have dropped segments or erased data from the log.
     pub releases: AtomicU64,
-    /// The number of erasures that have begun, that must begin at once, and that have finished.
+    /// The numbers of the last erasures that have begun, were requested, and have erased everything.
     pub erasures_begun: AtomicU64,
     pub erasures_wanted: AtomicU64,
     pub erasures_finished: AtomicU64,

@@ -25,6 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 
 mod adoption;
 mod branch;
@@ -34,6 +35,9 @@ mod init;
 pub(crate) mod topic_log;
 
 use init::init_shared;
+
+/// How long closing the log waits for a running check for expired messages.
+const EXPIRER_WAIT: Duration = Duration::from_millis(500);
 
 /// An open log, which stores the messages of all topics in one directory. Dropping it closes the
 /// log.
@@ -47,7 +51,8 @@ pub struct Store {
 
 /// The threads and lock of an open log, in the order in which `close` releases them.
 struct LogThreads {
-    maintenance: Vec<JoinHandle<()>>,
+    compactor: Option<JoinHandle<()>>,
+    expirer: Option<JoinHandle<()>>,
     writer: JoinHandle<Result<(), CloseError>>,
     readers: Vec<JoinHandle<()>>,
     lock: DirLock,
@@ -368,12 +373,15 @@ impl Store {
     /// Returns [`CloseError`] if the final sync failed.
     pub fn close(&self) -> Result<(), CloseError> {
         let running = self.running.lock().take();
-        let Some(LogThreads { maintenance, writer, readers, lock }) = running else {
+        let Some(LogThreads { compactor, expirer, writer, readers, lock }) = running else {
             return Ok(());
         };
         self.shared.wake.close();
         self.shared.wake_expiry.close();
-        for thread in maintenance {
+        // A check for expired messages may be waiting for remote storage. It can be left behind,
+        // because it writes only through the queue that is closed below.
+        let expirer = expirer.filter(|_| self.expirer.try_lock_for(EXPIRER_WAIT).is_some());
+        for thread in [compactor, expirer].into_iter().flatten() {
             if thread.join().is_err() {
                 tracing::error!("a maintenance thread of the log panicked");
             }
@@ -441,12 +449,11 @@ fn start(
             expirer.lock().check();
         }
     };
-    let mut maintenance = Vec::new();
-    if shared.options.background {
-        maintenance.push(Builder::new().name("log-compactor".into()).spawn(maintain)?);
-        maintenance.push(Builder::new().name("log-expiry".into()).spawn(expire)?);
-    }
-    Ok(LogThreads { maintenance, writer, readers, lock })
+    let background = shared.options.background;
+    let compactor = background.then(|| Builder::new().name("log-compactor".into()).spawn(maintain));
+    let compactor = compactor.transpose()?;
+    let expirer = background.then(|| Builder::new().name("log-expiry".into()).spawn(expire));
+    Ok(LogThreads { compactor, expirer: expirer.transpose()?, writer, readers, lock })
 }
 
 impl Drop for Store {

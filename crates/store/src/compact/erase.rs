@@ -5,8 +5,8 @@
 //! An erasure closes the active journal file, waits until that is sealed, and then compacts every
 //! file with such data. It ends with a checkpoint, for which large progress gets a new base.
 //!
-//! Invariant: data that nothing needed when an erasure began is in no undamaged file of the log
-//! when it has finished.
+//! Invariant: data that nothing needed when an erasure began is in no file of the log when it
+//! counts as finished. One that gives up a file, with a warning, ends without counting.
 
 mod plan;
 
@@ -42,6 +42,9 @@ pub(super) struct Erasures {
     /// The compacted and progress files that have nothing but their extents or parts, and metadata
     /// without users' text.
     plain_files: BTreeSet<u64>,
+    /// The files that an erasure has given up. Later ones compact each alone, so that one unreadable
+    /// file keeps no others.
+    failed_files: BTreeSet<u64>,
 }
 
 struct Erasure {
@@ -52,6 +55,10 @@ struct Erasure {
     due: Option<BTreeSet<u64>>,
     /// When to warn that the erasure is late.
     warns_at: Tick,
+    /// When the files were listed, or one was last compacted.
+    advanced_at: Tick,
+    /// Whether it has given up a file.
+    is_incomplete: bool,
 }
 
 impl Erasures {
@@ -59,10 +66,32 @@ impl Erasures {
         self.has_changes = true;
     }
 
-    pub(super) fn note_compacted(&mut self, group: &CompactionGroup) {
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    pub(super) fn note_compacted(&mut self, group: &CompactionGroup, now: Tick) {
         self.has_changes = true;
-        if let Some(due) = self.running.as_mut().and_then(|erasure| erasure.due.as_mut()) {
+        if let Some(Erasure { due: Some(due), advanced_at, .. }) = &mut self.running
+            && !due.is_disjoint(&group.files)
+        {
             due.retain(|file| !group.files.contains(file));
+            *advanced_at = now;
+        }
+    }
+
+    /// Leaves those of `files` that are due to the next erasure.
+    pub(super) fn give_up(&mut self, files: &BTreeSet<u64>) {
+        let Some(Erasure { due: Some(due), is_incomplete, .. }) = &mut self.running else { return };
+        let failed = Vec::from_iter(due.extract_if(.., |file| files.contains(file)));
+        if !failed.is_empty() {
+            tracing::warn!(
+                files = failed.len(),
+                "expired data stays on disk for longer than `--erase-after` allows, because \
+                 compaction has failed or lacks disk space; the next erasure tries again"
+            );
+            *is_incomplete = true;
+            self.failed_files.extend(failed);
         }
     }
 }
@@ -70,7 +99,7 @@ impl Erasures {
 impl Compactor {
     /// Returns whether a maintenance pass has work to do for an erasure.
     pub(super) fn must_erase(&mut self) -> bool {
-        let SharedLog { tuned, options, counters, .. } = &*self.shared;
+        let SharedLog { tuned, options, .. } = &*self.shared;
         let Some(setting_ms) = tuned.erase_after_ms() else {
             self.erasures = Erasures::default();
             return false;
@@ -80,9 +109,13 @@ impl Compactor {
         let erasures = &mut self.erasures;
         let wait_ms = if erasures.has_run { period_ms } else { period_ms.min(FIRST_ERASURE_MS) };
         let is_due = now >= erasures.since.get_or_insert(now).after_ms(wait_ms);
-        let is_wanted =
-            counters.erasures_wanted.load(Acquire) > counters.erasures_begun.load(Acquire);
-        is_due || is_wanted || erasures.running.is_some()
+        is_due || erasures.running.is_some() || self.is_erasure_requested()
+    }
+
+    pub(super) fn is_erasure_requested(&self) -> bool {
+        let SharedLog { tuned, counters, .. } = &*self.shared;
+        tuned.erase_after_ms().is_some()
+            && counters.erasures_wanted.load(Acquire) > counters.erasures_begun.load(Acquire)
     }
 
     /// Begins an erasure if one is due, and closes the journal file that it must compact.
@@ -98,19 +131,25 @@ impl Compactor {
                 erasure.warns_at = now.after_ms(setting_ms.max(FIRST_ERASURE_MS));
                 warn_of_delay(erasure);
             }
-            // A full or failing disk may have kept the writer from starting a new file.
-            let is_open = files.newest_start().is_some_and(|start| start < erasure.end);
-            return if erasure.due.is_none() && is_open {
-                close_journal(&self.shared)
-            } else {
-                Ok(())
+            let Some(due) = erasure.due.clone() else {
+                // A full or failing disk may have kept the writer from starting a new file.
+                let is_open = files.newest_start().is_some_and(|start| start < erasure.end);
+                files.release_uploaded();
+                return if is_open { close_journal(&self.shared) } else { Ok(()) };
             };
+            // A compaction that never fits must not keep later erasures from beginning.
+            if now >= erasure.advanced_at.after_ms(setting_ms) {
+                self.erasures.give_up(&due);
+            }
+            return Ok(());
         }
         self.erasures.running = Some(Erasure {
             number: counters.erasures_begun.fetch_add(1, AcqRel) + 1,
             end: durability.written_lsn(),
             due: None,
             warns_at: now.after_ms(setting_ms),
+            advanced_at: now,
+            is_incomplete: false,
         });
         self.erasures.since = Some(now);
         self.erasures.has_changes |= !self.erasures.has_run;
@@ -135,12 +174,14 @@ impl Compactor {
         let Some(mut erasure) = self.erasures.running.take() else { return planned };
         if erasure.due.is_none() && !self.has_journal_below(erasure.end) {
             erasure.due = Some(self.files_to_erase(usage, now));
+            erasure.advanced_at = self.shared.options.clock.tick();
         }
         let mut groups = planned;
         if let Some(due) = &mut erasure.due {
             let mut left = BTreeSet::new();
             for file in usage.iter().filter(|file| due.contains(&file.file)) {
                 if file.is_damaged {
+                    erasure.is_incomplete = true;
                     tracing::warn!(
                         path = %self.shared.path(file.file).display(),
                         "cannot erase expired data from a file with a damaged topic; repair the \
@@ -152,8 +193,9 @@ impl Compactor {
             }
             *due = left;
             let group_max = self.rules().group_max;
+            let erasing = plan::plan_erasure(usage, due, &self.erasures.failed_files, group_max);
             groups.extend(plan::plan_merges(usage, group_max));
-            groups = plan::combine(plan::plan_erasure(usage, due, group_max), groups);
+            groups = plan::combine(erasing, groups);
         }
         self.erasures.running = Some(erasure);
         groups
@@ -227,27 +269,26 @@ impl Compactor {
     pub(super) fn finish_erasure(&mut self) -> Result<(), MaintenanceError> {
         let is_done = |erasure: &&Erasure| erasure.due.as_ref().is_some_and(BTreeSet::is_empty);
         let Some(erasure) = self.erasures.running.as_ref().filter(is_done) else { return Ok(()) };
-        let number = erasure.number;
+        let Erasure { number, mut is_incomplete, .. } = *erasure;
         let stale = self.stale_progress_files();
         if stale.is_some() || self.erasures.has_changes {
             self.progress.rebases_all = stale.is_some();
             let written = self.checkpoint();
             self.progress.rebases_all = false;
             written?;
-            if stale.is_some_and(|files| files.iter().any(|file| self.sealed.contains_key(file))) {
-                // The new progress file could not be written, which is logged.
-                return Ok(());
-            }
+            // They stay if the new progress file could not be written, which is logged.
+            is_incomplete |= stale.iter().flatten().any(|file| self.sealed.contains_key(file));
             self.shared.counters.releases.fetch_add(1, Relaxed);
         }
         remove(&self.shared, self.shared.space.take_obsolete());
-        if self.shared.space.has_obsolete() {
-            return Ok(());
-        }
+        is_incomplete |= self.shared.space.has_obsolete();
         self.erasures.running = None;
         self.erasures.has_changes = false;
         self.erasures.plain_files.retain(|file| self.sealed.contains_key(file));
-        self.shared.counters.erasures_finished.store(number, Release);
+        self.erasures.failed_files.retain(|file| self.sealed.contains_key(file));
+        if !is_incomplete {
+            self.shared.counters.erasures_finished.store(number, Release);
+        }
         if self.must_erase() {
             self.shared.wake.notify();
         }
@@ -289,7 +330,10 @@ fn close_journal(shared: &SharedLog) -> Result<(), MaintenanceError> {
     drop(shared.commands.push_always(WriterCommand::Roll));
     // The writer may answer the first of these in the group that rolls, before it has done so.
     flush(shared)?;
-    flush(shared).map(drop)
+    flush(shared)?;
+    // An idle log has no further upload, which would release the file.
+    shared.files.release_uploaded();
+    Ok(())
 }
 
 fn warn_of_delay(erasure: &Erasure) {

@@ -35,6 +35,8 @@ const CHECKS_PER_ERASE_AFTER: u64 = 8;
 const QUEUED_RECORDS: usize = 1_024;
 /// The number of ranges that one check hides in a topic. The next check goes on.
 const RANGES_PER_CHECK: usize = 256 * QUEUED_RECORDS;
+/// How long a check searches further topics before it hides what it has found.
+const SEARCH_MS: u64 = 1_000;
 /// A check stops reading segments once failed reads have taken this long, as when the object store
 /// of offloaded segments hangs.
 const FAILED_READS_MS: u64 = 5_000;
@@ -48,6 +50,13 @@ pub(crate) struct Expirer {
     frames: u64,
     /// Before this time, only a write or a new policy lets a message expire.
     due: WallMs,
+}
+
+/// The messages of `topic` below `end` are past a limit of `retention`.
+struct PastLimit {
+    topic: Arc<Topic>,
+    retention: Retention,
+    end: u64,
 }
 
 /// The state of one check of all topics.
@@ -97,6 +106,8 @@ impl Expirer {
             writes: Vec::new(),
         };
         let mut earlier = std::mem::take(&mut self.known);
+        let mut found = Vec::new();
+        let mut hidden_at = shared.options.clock.tick();
         for topic in shared.all_topics() {
             if shared.wake_expiry.is_closed() {
                 break;
@@ -109,10 +120,26 @@ impl Expirer {
             if known.is_worth_keeping {
                 self.known.insert(topic.id, known);
             }
-            self.hide(&topic, &retention, end, &mut check);
+            if end > 0 {
+                found.push(PastLimit { topic, retention, end });
+            }
+            let now = shared.options.clock.tick();
+            if found.len() >= QUEUED_RECORDS || now >= hidden_at.after_ms(SEARCH_MS) {
+                self.hide_all(&mut found, &mut check);
+                hidden_at = now;
+            }
         }
         self.files.clear();
-        self.write(&mut check);
+        self.hide_all(&mut found, &mut check);
+    }
+
+    /// Decides what expires and records that, with no disk read in between. A seek or a new
+    /// subscription would otherwise have a long time to make the decision wrong.
+    fn hide_all(&mut self, found: &mut Vec<PastLimit>, check: &mut Check) {
+        for PastLimit { topic, retention, end } in found.drain(..) {
+            self.hide(&topic, &retention, end, check);
+        }
+        self.write(check);
     }
 
     /// Returns the offset below which the messages of `topic` are past a limit of `retention`.

@@ -34,7 +34,9 @@ impl RetainedOffsets {
         };
         let finished = AckedOffsets::new(progress(state));
         let mut cut = cut(&retention, &spans(state, now), &finished, &now.horizon);
-        let hold = state.hold.unwrap_or(u64::MAX);
+        let tables = state.progress.values().map(|tracked| &tracked.progress.tasks().logs);
+        let parents = tables.filter(|_| now.spares_parents).flat_map(|logs| logs.owing_tasks());
+        let hold = parents.map(|task| task.0).chain(state.hold).min().unwrap_or(u64::MAX);
         cut.keep_finished_from = cut.keep_finished_from.min(hold);
         cut.keep_from = cut.keep_from.min(hold).max(state.purged());
         // This form includes the skipped offsets, which `has_dropped` must not count as messages.

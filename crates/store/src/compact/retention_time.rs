@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Default)]
 pub(super) struct RetentionTime {
     pub horizon: Horizon,
+    /// Whether a finished task's message stays while its children still need their ancestors from
+    /// it. Only an erasure would delete it that soon.
+    pub spares_parents: bool,
     /// Maps the file number of each sealed segment to the time of the first pass that saw it.
     first_seen: BTreeMap<u64, WallMs>,
 }

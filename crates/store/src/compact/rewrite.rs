@@ -67,7 +67,7 @@ impl Compactor {
             self.sealed.insert(number, written);
             counters.files_compacted.fetch_add(1, Relaxed);
         }
-        self.erasures.note_compacted(group);
+        self.erasures.note_compacted(group, options.clock.tick());
         self.pending_compaction.retain(|file| !group.files.contains(file));
         self.dirty = true;
         Ok(())

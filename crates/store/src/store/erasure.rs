@@ -31,7 +31,8 @@ impl Store {
         Some(ErasureTicket(number))
     }
 
-    /// Returns whether the erasure has finished. It never does if the setting is removed meanwhile.
+    /// Returns whether that erasure or a later one has erased everything. None does while a file is
+    /// damaged or unreadable, or once the setting is removed.
     pub fn has_erased(&self, ticket: ErasureTicket) -> bool {
         self.shared.counters.erasures_finished.load(Acquire) >= ticket.0
     }

@@ -253,3 +253,53 @@ fn an_erasure_waits_for_the_upload_of_the_journal() {
     assert!(store.has_erased(ticket));
     assert_erased(dir.path(), "deleted!");
 }
+
+#[test]
+fn an_erasure_finishes_on_an_idle_log_whose_journal_is_uploaded() {
+    let dir = tempfile::tempdir().expect("directory");
+    let store = Store::open(small_options(dir.path()), &mut |_| {}).expect("opens");
+    erase_from_now_on(&store);
+    let reader = store.wal_reader();
+    put(&topic(&store, 1), "deleted!");
+    store.delete_topic(TopicId(1));
+    store.wait_idle();
+    reader.mark_uploaded(store.sync().expect("syncs"));
+    erase(&store);
+    assert_erased(dir.path(), "deleted!");
+}
+
+#[test]
+fn a_file_that_cannot_be_read_keeps_no_other_from_being_erased() {
+    let dir = tempfile::tempdir().expect("directory");
+    let clock = start_clock();
+    let store = Store::open(options_at(dir.path(), &clock), &mut |_| {}).expect("opens");
+    erase_from_now_on(&store);
+    let live = "live ".repeat(1_000);
+    for (id, text) in [(1, "first!"), (3, "second!")] {
+        put(&topic(&store, id), text);
+        put(&topic(&store, id + 1), &live);
+        erase(&store);
+    }
+    drop(store);
+
+    let store = Store::open(options_at(dir.path(), &clock), &mut |_| {}).expect("opens");
+    erase_from_now_on(&store);
+    // Reading a directory fails with an error that is no evidence of damage.
+    let unreadable = files(dir.path(), "compacted-").remove(0);
+    let moved = unreadable.with_extension("moved");
+    fs::rename(&unreadable, &moved).expect("renames");
+    fs::create_dir(&unreadable).expect("creates");
+    store.delete_topic(TopicId(1));
+    store.delete_topic(TopicId(3));
+    let ticket = store.erase_soon().expect("the log erases");
+    store.run_maintenance().expect_err("cannot read a file");
+    fs::remove_dir(&unreadable).expect("removes");
+    fs::rename(&moved, &unreadable).expect("renames");
+    assert_erased(dir.path(), "second!");
+    assert!(!store.has_erased(ticket));
+
+    clock.advance(ERASE_AFTER / 2);
+    store.run_maintenance().expect("runs maintenance");
+    assert!(store.has_erased(ticket));
+    assert_erased(dir.path(), "first!");
+}

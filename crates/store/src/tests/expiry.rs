@@ -256,3 +256,23 @@ fn a_log_in_which_nothing_expires_writes_nothing() {
     }
     assert_eq!(store.stats().frames, frames);
 }
+
+#[test]
+fn a_read_does_not_scan_a_long_run_of_expired_messages() {
+    for place in Place::ALL {
+        let dir = tempfile::tempdir().expect("directory");
+        let clock = start_clock();
+        let store = place.open(dir.path(), &clock);
+        let log = kept(&store, 1, FOR_AN_HOUR, 1);
+        let records = vec![Bytes::from_static(b"task"); 1_000];
+        wait(&start_append(&log, records, WalSyncMode::OsCacheFlush)).expect("appends");
+        place.settle(&store);
+        finish(&log, 1, 1..999);
+        clock.advance(61 * MINUTE);
+        store.hide_expired();
+        let next =
+            |records_max| read(&log, 0, ReadLimit { records_max, ..ALL }).expect("reads").next;
+        assert_eq!([next(1), next(5)], [Offset(1), Offset(999)], "{place:?}");
+        assert_eq!(readable(&log), [0, 999], "{place:?}");
+    }
+}

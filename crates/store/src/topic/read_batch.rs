@@ -10,6 +10,8 @@ use danube_core::delivery::Progress;
 /// The records of a disk read are copied if they would keep buffers of more than this many times
 /// their size in memory. Sequential reads stay below that, so catching up copies little.
 const SHARED_BUFFERS_FACTOR: usize = 4;
+/// A read ends before a longer run of expired messages, because the next read can seek past it.
+const SCANNED_RUN_MAX: u64 = 256;
 
 /// Limits on the size of one read. The first record is returned even if it exceeds them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,18 +104,22 @@ impl ReadBatch {
         let capacity = limit.records_max.saturating_sub(self.records.len());
         self.records.reserve(capacity.min(batch.len() - skip));
         for at in skip..batch.len() {
-            let offset = Offset(first + at as u64);
-            if expired.is_some_and(|expired| expired.is_finished(offset)) {
-                self.next = offset.next();
-                if self.records.is_empty() {
-                    self.start = self.next;
-                }
-                continue;
-            }
             let bytes = self.bytes + batch.record_len(at);
             let over = self.records.len() >= limit.records_max || bytes > limit.bytes_max;
             if over && !self.records.is_empty() {
                 return false;
+            }
+            let offset = Offset(first + at as u64);
+            if let Some(expired) = expired.filter(|expired| expired.is_finished(offset)) {
+                let run_end = expired.first_unfinished(offset);
+                self.next = offset.next();
+                if self.records.is_empty() {
+                    self.start = self.next;
+                } else if run_end.0 - offset.0 > SCANNED_RUN_MAX {
+                    self.next = run_end;
+                    return false;
+                }
+                continue;
             }
             self.records.push((offset, batch.record(at)));
             self.bytes = bytes;

@@ -6,27 +6,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the groups that rewrite the `due` files, which hold data to erase. Journal files are
 /// merged up to `group_max` bytes. A compacted file is rewritten alone, so that messages that expire
-/// at different times do not come to share a file.
+/// at different times do not come to share a file. So is one that has `failed` before.
 pub(super) fn plan_erasure(
     files: &[SegmentUsage],
     due: &BTreeSet<u64>,
+    failed: &BTreeSet<u64>,
     group_max: u64,
 ) -> Vec<CompactionGroup> {
-    let mut groups: Vec<CompactionGroup> = Vec::new();
+    let mut merged: Vec<CompactionGroup> = Vec::new();
+    let mut alone = Vec::new();
     for file in files.iter().filter(|file| due.contains(&file.file)) {
-        // Journal files come first.
-        let has_room = |last: &&mut CompactionGroup| {
-            is_journal(file.file) && last.bytes.saturating_add(file.live) <= group_max
-        };
-        match groups.last_mut().filter(has_room) {
+        let group = file.single_group(level_and_count(file.file).0.max(1));
+        if !is_journal(file.file) || failed.contains(&file.file) {
+            alone.push(group);
+            continue;
+        }
+        match merged.last_mut().filter(|last| last.bytes.saturating_add(file.live) <= group_max) {
             Some(last) => {
                 last.files.insert(file.file);
                 last.bytes += file.live;
             }
-            None => groups.push(file.single_group(level_and_count(file.file).0.max(1))),
+            None => merged.push(group),
         }
     }
-    groups
+    merged.append(&mut alone);
+    merged
 }
 
 /// Returns groups that merge small compacted files. Each erasure of a quiet log leaves one, and
@@ -87,8 +91,11 @@ mod tests {
     fn only_journal_files_are_merged_to_erase() {
         let [one, two, clean] = [1, 2, 3].map(|count| compacted_number(1, count));
         let files = [1, 2, 3, one, two, clean].map(|number| file(number, 40));
-        let groups = plan_erasure(&files, &[1, 2, 3, one, two].into(), 100);
+        let due = [1, 2, 3, one, two].into();
+        let groups = plan_erasure(&files, &due, &[].into(), 100);
         assert_eq!(numbers(groups), [vec![1, 2], vec![3], vec![one], vec![two]]);
+        let groups = plan_erasure(&files, &due, &[1].into(), 100);
+        assert_eq!(numbers(groups), [vec![2, 3], vec![1], vec![one], vec![two]]);
     }
 
     #[test]
