@@ -437,10 +437,32 @@ test("a worker on a pattern without topics reads one that appears between two pu
   assert.equal((await next()).data, "first");
 });
 
-test("a pattern without topics and without a start warns that it can miss the first one", async (t) => {
+test("a pattern reads its first topic, which appeared while it was away", async (t) => {
   const client = connect(t, broker);
-  await client.subscribe("/default/unmatched/*", "s");
-  await logs(client, /matches no topic yet.*earliest/);
+  const open = () => client.subscribe("/default/unmatched/*", "s");
+  await (await open()).close();
+  await topics("create", "/default/unmatched/a", "--intent", "event_stream");
+  await client.publish("/default/unmatched/a", "a");
+  assert.deepEqual(await take(await open(), 1), ["a"]);
+  assert.doesNotMatch(client.logged.join(), /matches no topic/);
+});
+
+test("a pull with a position reads the first topic of its pattern, which appeared while it was away", async (t) => {
+  let pulled;
+  const pullsOnly = (url, init) => {
+    if (url.endsWith(":attach")) return Response.json({ topics: ["/default/pulled/unknown"] });
+    const response = fetch(url, init);
+    if (url.endsWith(":pull")) void response.then(() => (pulled = true)).catch(() => undefined);
+    return response;
+  };
+  const client = connect(t, broker, { fetch: pullsOnly });
+  const start = () => puppet(client, "/default/pulled/*", { start: "latest" });
+  const first = await start();
+  await until(() => pulled);
+  await first.working.close();
+  await topics("create", "/default/pulled/a", "--intent", "event_stream");
+  await client.publish("/default/pulled/a", "a");
+  assert.equal((await (await start()).next()).data, "a");
 });
 
 test("a pattern reads a topic that appeared while it was away, but not what a branch has inherited", async (t) => {

@@ -13,6 +13,7 @@ mod entries;
 pub mod http;
 mod lazy_service;
 mod new_message;
+mod pattern_record;
 pub mod queues;
 pub mod replication_report;
 mod retry_policy;

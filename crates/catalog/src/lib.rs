@@ -33,6 +33,7 @@ mod deleted_queues;
 mod diagnosis;
 mod document;
 mod failover;
+mod followed_pattern;
 mod footprint;
 mod groups;
 mod history;
@@ -47,6 +48,7 @@ mod namespace;
 mod object_fields;
 mod overrides;
 mod owner_index;
+mod pattern_records;
 mod pattern_start;
 mod pause;
 mod placement;
@@ -97,12 +99,14 @@ pub use deleted_queues::QUEUE_ENDS_LEVEL;
 pub use diagnosis::{
     BrokerHealth, CannotServe, Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus,
 };
+pub use followed_pattern::FollowedPattern;
 pub use footprint::{Footprint, consumer_bytes};
 pub use issued_token::IssuedToken;
 pub use level::ORDER_LEVEL;
 pub use load_manager::{LoadManager, LoadManagerRules, PROFILES, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{EXPIRY_LEVEL, LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};
+pub use pattern_records::PATTERN_RECORDS_MAX;
 pub use pause::{PAUSE_LEVEL, Pause};
 pub use placement::SPREAD_LEVEL;
 pub use redundancy::{ObservedLog, Redundancy};
@@ -141,6 +145,7 @@ use footprint::Footprints;
 use groups::Groups;
 use log_end::ContentToken;
 use owner_index::OwnerIndex;
+use pattern_records::PatternRecords;
 use pause::Pauses;
 use recent_deletions::RecentDeletions;
 use replication::Replication;
@@ -202,6 +207,7 @@ pub struct Catalog {
     owner_index: OwnerIndex,
     templates: Map<TopicPattern, Template>,
     pauses: Pauses,
+    pattern_records: PatternRecords,
     /// Index from each dead-letter topic to the topics and templates that use it, derived from
     /// `topics` and `templates`.
     dead_letter_sources: DeadLetterSources,
@@ -257,6 +263,7 @@ impl Default for Catalog {
             owner_index: OwnerIndex::default(),
             templates: Map::new_sync(),
             pauses: Map::new_sync(),
+            pattern_records: Map::new_sync(),
             dead_letter_sources: DeadLetterSources::default(),
             security: Security::default(),
             deleted_queues: DeletedQueues::default(),
@@ -553,6 +560,7 @@ impl Catalog {
     pub(crate) fn remove_namespace(&mut self, name: &NamespaceName) -> bool {
         let existed = self.namespaces.remove_mut(name);
         self.remember_namespace(name);
+        self.forget_pattern_records(name);
         existed
     }
 
@@ -645,11 +653,14 @@ impl Catalog {
         at: WallMs,
     ) -> Result<&mut Subscription, Fault> {
         let level = self.level;
+        let first_new_topic = self.take_pattern_records(topic, name).unwrap_or(self.next_topic);
         self.footprints.resize_subscriptions(topic, 0, footprint::SUBSCRIPTION_BYTES);
         let record = self.topic_mut(topic).expect("the caller has found the topic");
         let start = record.allowed_start(name, start);
         record.subscribe(topic, name, kind, start, at, level)?;
-        Ok(record.subscriptions.get_mut(name).expect("it was just created"))
+        let created = record.subscriptions.get_mut(name).expect("it was just created");
+        created.first_new_topic = (level >= ORDER_LEVEL).then_some(first_new_topic);
+        Ok(created)
     }
 
     /// Adds a schema subject with the next free ID.

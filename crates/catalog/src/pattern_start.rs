@@ -1,13 +1,9 @@
-//! Decides which topics are new to a consumer that follows a pattern, and where it starts on them.
-//!
-//! The catalog does not store patterns. A consumer has followed one for as long as its subscription
-//! has existed on a matching topic, whether or not it was connected.
+//! Decides whether a pattern may join a topic, and where it starts on one that is new to it.
 
 use crate::change::{Change, Command};
 use crate::topic::DeletedSubscription;
 use crate::{Catalog, ORDER_LEVEL, Topic};
-use danube_core::clock::is_in_future;
-use danube_core::{Fault, Offset, SubscriptionName, TopicId, TopicName, TopicPattern, WallMs};
+use danube_core::{Fault, Offset, SubscriptionName, TopicName};
 
 /// Maximum number of deleted subscriptions that a topic remembers; the oldest is forgotten first.
 const DELETED_SUBSCRIPTIONS_MAX: usize = 8;
@@ -72,41 +68,9 @@ impl Catalog {
         }
         Ok(())
     }
-
-    /// Returns when `subscription` was first created on a topic that `pattern` selects and
-    /// `is_visible` accepts. Takes time linear in the number of topics.
-    pub fn pattern_followed_since(
-        &self,
-        pattern: &TopicPattern,
-        subscription: &SubscriptionName,
-        is_visible: impl Fn(&TopicName) -> bool,
-    ) -> Option<WallMs> {
-        let mut since: Option<WallMs> = None;
-        for (_, name) in self.topics_from(TopicId(0)) {
-            let Some(record) =
-                self.topic(name).and_then(|topic| topic.subscriptions.get(subscription))
-            else {
-                continue;
-            };
-            if since.is_none_or(|since| record.created_at < since)
-                && self.pattern_selects(pattern, name)
-                && is_visible(name)
-            {
-                since = Some(record.created_at);
-            }
-        }
-        since
-    }
 }
 
 impl Topic {
-    /// Returns whether the topic appeared after a pattern was first followed, at `since`. If the
-    /// clock has been set back since then, the order is unknown. The topic then counts as new, so
-    /// that no message is skipped.
-    pub fn is_new_since(&self, since: Option<WallMs>, now: WallMs) -> bool {
-        since.is_some_and(|since| since <= self.created_at || is_in_future(since, now))
-    }
-
     /// Returns where a pattern's subscription starts on a topic that is new to it. That skips what
     /// a branch has inherited, and what was published before this subscription, or the topic's last
     /// one, was deleted.

@@ -17,6 +17,7 @@ use super::groups::Groups;
 use super::log_end::ContentToken;
 use super::namespace::limits_before_level_4;
 use super::owner_index::OwnerIndex;
+use super::pattern_records::PatternRecords;
 use super::pause::Pauses;
 use super::recent_deletions::RecentDeletions;
 use super::replication::Replication;
@@ -105,6 +106,9 @@ struct Snapshot {
     pauses: Pauses,
     #[serde(default, skip_serializing_if = "BackupState::is_default")]
     backups: BackupState,
+    // Format level 22:
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pattern_records: PatternRecords,
 }
 
 /// Returns a copy of `namespaces` in which every namespace's limits are replaced by `policies`.
@@ -221,6 +225,7 @@ impl Catalog {
             logs_lost: self.logs_lost,
             templates: self.templates.clone(),
             pauses: self.pauses.clone(),
+            pattern_records: self.pattern_records.clone(),
             security: self.security.clone(),
             storage: self.storage.clone(),
             write_buffer: self.write_buffer.clone(),
@@ -321,6 +326,7 @@ impl Catalog {
             content: ContentToken::default(),
             templates: read.templates,
             pauses: read.pauses,
+            pattern_records: read.pattern_records,
             security: read.security,
             storage: read.storage,
             write_buffer: read.write_buffer,

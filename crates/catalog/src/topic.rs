@@ -209,6 +209,7 @@ impl Topic {
             || self.had_names
             || !self.deleted_subscriptions.is_empty()
             || self.subscriptions.values().any(Subscription::has_order_or_filter)
+            || self.subscriptions.values().any(|record| record.first_new_topic.is_some())
     }
 
     /// Returns the subscriptions that run the topic's tasks, which are all but those of exporters.
@@ -474,6 +475,7 @@ impl Topic {
             kind,
             start: start.max(self.log_start()),
             created_at: at,
+            first_new_topic: None,
             failure_policy: self.inherited_policy(topic, name),
             policy_set_manually: level >= 5 && self.pending_policies.contains_key(name),
             max_unacked_messages: None,
@@ -645,6 +647,10 @@ pub struct Subscription {
     /// The offset at which the subscription started.
     pub start: Offset,
     pub created_at: WallMs,
+    /// Topics with this ID or a higher one are newer than the subscription, or than the pattern
+    /// that it was created for. Set from format level 22.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_new_topic: Option<TopicId>,
     /// The retry and dead-letter policy; `None` on `NonReliable` topics, which never redeliver.
     pub failure_policy: Option<FailurePolicy>,
     /// Whether an operator set the failure policy explicitly. If so, a manifest that changes the

@@ -169,7 +169,7 @@ fn fixed_prefix(pattern: &TopicPattern) -> &str {
 }
 
 /// Returns whether some name matches both patterns.
-fn overlaps(one: &TopicPattern, other: &TopicPattern) -> bool {
+pub(crate) fn overlaps(one: &TopicPattern, other: &TopicPattern) -> bool {
     let mut ones = one.as_str().split('/');
     let mut others = other.as_str().split('/');
     loop {

@@ -48,6 +48,9 @@ impl Work {
                 on_topic(&configure.topic, schedules + configure.set.schedules.len())
             }
             Change::CancelTree(cancel) => on_topic(&cancel.topic, 0),
+            Change::RecordPattern(record) => {
+                Work { namespace: record.namespace.clone()?, partitions: 1 }
+            }
             Change::AttachConsumer(attach) => on_topic(view.topic_by_id(attach.topic)?.0, 0),
             Change::UpdateQueue(
                 UpdateQueue::Subscribe { topic, .. } | UpdateQueue::Retry { topic, .. },

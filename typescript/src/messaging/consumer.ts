@@ -170,7 +170,6 @@ export class Consumer implements Feed, Owner {
         // A listing repeats its warning at each refresh.
         if (!handle) this.#warnings.log(warning);
         else if (warning) this.transport.logger.warn(warning);
-        if (!handle && !topics.length && !start.position) this.#warnOfUnmatched(topic);
         for (const part of topics) if (!this.#followed.has(part)) void this.#follow(part, { position: start.position });
         // A deleted topic is not created again, and one that is newer than its pattern is read from its start.
         start = topic.includes("*") ? { position: "earliest", is_refresh: true } : {};
@@ -196,14 +195,6 @@ export class Consumer implements Feed, Owner {
         await sleep(backoffMs(failures++), this.closing);
       }
     }
-  }
-
-  /** A pattern without topics leaves no subscription, by which the broker could recognise a later topic as new. */
-  #warnOfUnmatched(pattern: string): void {
-    this.#warnings.log(
-      `\`${pattern}\` matches no topic yet, so subscription \`${this.target.subscription}\` misses the first events ` +
-        'of a stream that appears while its consumer is away; pass start: "earliest" to read them',
-    );
   }
 
   #joined(topic: string): void {

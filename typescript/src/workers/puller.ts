@@ -252,8 +252,8 @@ export class Puller implements Feed {
   }
 
   /**
-   * The broker tells a pattern's new topics by the age of its subscriptions. If nothing matches yet there is none, and
-   * the position would skip the messages of a topic that appears between two pulls.
+   * A cluster below format level 22 tells a pattern's new topics only by the age of its subscriptions. If nothing
+   * matches yet there is none, and the position would skip the messages of a topic that appears between two pulls.
    */
   async #dropPositionIfNoMatch(): Promise<void> {
     const { topic, subscription, worker, type } = this.source;

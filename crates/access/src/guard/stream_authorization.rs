@@ -12,6 +12,7 @@ use axum::http::HeaderMap;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
+use danube_catalog::security::Principal;
 use danube_core::{Fault, TopicName};
 use danube_keys::TokenClaims;
 use parking_lot::Mutex;
@@ -155,6 +156,12 @@ impl StreamAuthorization {
     /// Returns whether the stream is subject to authorization, which is so if authentication is on.
     pub fn is_checked(&self) -> bool {
         self.claims.is_some()
+    }
+
+    /// Returns the principal whose bindings limit the stream; `None` if it may do everything.
+    pub fn restricted_principal(&self, control: &AccessControl) -> Option<Principal> {
+        let claims = self.claims.as_ref().filter(|claims| !control.is_super_admin(claims))?;
+        Some(claims.principal.clone())
     }
 
     /// Checks that the stream has `permission` on `topic`, and remembers the grant.

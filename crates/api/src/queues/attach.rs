@@ -6,13 +6,14 @@ use super::find_ready::PULLED_TOPICS_MAX;
 use super::notices::Notices;
 use super::selection::Selection;
 use super::{Attach, Attached, PullSource};
+use crate::pattern_record::PendingRecord;
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_access::workers::{Client, Protocol};
 use danube_broker_telemetry::Clock;
-use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_catalog::change::CreateSubscription;
-use danube_core::{Delivery, Fault, FaultKind, SubscriptionType, TopicName, TopicPattern, WallMs};
+use danube_catalog::{Catalog, FollowedPattern};
+use danube_core::{Delivery, Fault, FaultKind, SubscriptionType, TopicId, TopicName};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,25 +94,33 @@ async fn list(deps: &QueueDeps, caller: &Caller, request: &Attach) -> Result<Att
             let allowed = view.check_pattern_may_join(name, &request.subscription);
             allowed.inspect_err(|fault| notices.leave_out(name.as_str(), fault)).is_ok()
         });
-        let changes = new_subscriptions(deps, &view, pattern, &topics, request, may_consume);
+        let followed = FollowedPattern {
+            pattern: pattern.clone(),
+            subscription: request.subscription.clone(),
+            principal: caller.restricted_principal(&deps.access),
+        };
+        if let Some(record) = PendingRecord::of(&view, &followed, request.start) {
+            notices.warn(record.commit(&deps.catalog).await);
+        }
+        let changes = new_subscriptions(deps, &view, &followed, &topics, request);
         let postponed = commit_all(deps, changes).await;
         // A client that attached to such a topic by name would start at its end.
         topics.retain(|name| !postponed.contains(name));
     }
-    let left_out = notices.take_left_out();
-    let warning = (!left_out.is_empty()).then(|| left_out.join("\n"));
+    let mut lines = notices.take_left_out();
+    lines.extend(notices.take_warning());
+    let warning = (!lines.is_empty()).then(|| lines.join("\n"));
     Ok(Attached::Topics { topics, warning })
 }
 
-/// Returns the changes that subscribe to those of `topics` that are new to `pattern`. The client
+/// Returns the changes that subscribe to those of `topics` that are new to `followed`. The client
 /// attaches to each topic by name, and its owner then cannot know of the pattern.
 fn new_subscriptions(
     deps: &QueueDeps,
     view: &Catalog,
-    pattern: &TopicPattern,
+    followed: &FollowedPattern,
     topics: &[TopicName],
     request: &Attach,
-    may_consume: impl Fn(&TopicName) -> bool,
 ) -> Vec<CreateSubscription> {
     let subscription = &request.subscription;
     let mut unsubscribed = Vec::new();
@@ -127,13 +136,9 @@ fn new_subscriptions(
     if unsubscribed.is_empty() {
         return Vec::new();
     }
-    let since = if request.is_refresh {
-        Some(WallMs(0))
-    } else {
-        view.pattern_followed_since(pattern, subscription, may_consume)
-    };
-    let new =
-        unsubscribed.into_iter().filter(|(_, topic)| topic.is_new_since(since, Clock::wall()));
+    let first_new =
+        if request.is_refresh { TopicId(0) } else { followed.first_new_topic(view, Clock::wall()) };
+    let new = unsubscribed.into_iter().filter(|(_, topic)| topic.id >= first_new);
     new.map(|(name, topic)| CreateSubscription {
         topic: name.clone(),
         subscription: subscription.clone(),

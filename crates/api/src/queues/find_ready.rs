@@ -11,7 +11,7 @@ use super::{SubscriptionOptions, pull_subscription, wire};
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::IfMissing;
 use danube_catalog::access::Permission;
-use danube_core::{Fault, FaultKind, SubscriptionName, TopicName, WallMs};
+use danube_core::{Fault, FaultKind, SubscriptionName, TopicId, TopicName};
 use danube_wire::proto::queue::{FindReadyRequest, FindReadyResponse};
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -207,10 +207,10 @@ impl Search<'_> {
         if !self.request.is_pattern {
             return self.options.if_missing();
         }
-        let since = self.request.followed_since.map(WallMs);
+        let first_new = self.request.first_new_topic.map(TopicId);
         let view = self.deps.catalog.view();
         view.topic(name).map_or(IfMissing::Fail, |topic| {
-            self.options.if_missing_on_match(topic, self.subscription, since)
+            self.options.if_missing_on_match(topic, self.subscription, first_new)
         })
     }
 }

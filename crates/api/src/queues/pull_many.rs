@@ -17,12 +17,13 @@ use super::{
     Operation, Pull, PullCreates, PullSource, Pulled, QueueService, presence, shares, wire,
 };
 use crate::CallError;
+use crate::pattern_record::PendingRecord;
 use danube_broker_access::guard::{CallContext, Caller, is_authenticated};
 use danube_broker_access::workers::PullInProgress;
 use danube_broker_telemetry::Clock;
-use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
-use danube_core::{Fault, FaultKind, NodeId, TopicName, WallMs};
+use danube_catalog::{Catalog, FollowedPattern};
+use danube_core::{Fault, FaultKind, NodeId, TopicId, TopicName};
 use danube_wire::convert::to_stream_position;
 use danube_wire::proto::queue::{FindReadyRequest, FindReadyResponse};
 use futures::FutureExt;
@@ -114,9 +115,10 @@ async fn run(
         limits,
         selection,
         series,
-        begun: Clock::wall(),
+        next_topic: deps.catalog.view().next_topic(),
         notices: Notices::default(),
     };
+    pull.record_pattern().await;
     if !is_known {
         for (owner, names) in pull.partitions(&deps.catalog.view())? {
             deps.pull_positions.set(series, owner, &names[deps.next_turn() as usize % names.len()]);
@@ -146,7 +148,8 @@ struct ManyPull<'a> {
     selection: Selection,
     /// The key of this pull's positions.
     series: u64,
-    begun: WallMs,
+    /// The ID of the first topic that is created after the pull began.
+    next_topic: TopicId,
     notices: Notices,
 }
 
@@ -392,7 +395,7 @@ impl ManyPull<'_> {
             r#type: options.kind.map(wire::encode_type),
             start: options.start.map(to_stream_position),
             runs_workflows: options.runs_workflows,
-            followed_since: self.followed_since(names).map(|since| since.0),
+            first_new_topic: self.first_new_topic(names).map(|id| id.0),
         };
         let mut found = self.this.find_ready(self.context, find).await?;
         self.notices.warn(found.warning.take());
@@ -400,18 +403,37 @@ impl ManyPull<'_> {
         Ok(found)
     }
 
-    /// Returns since when the client has followed its pattern, if that can decide where the
-    /// subscription starts on one of `names`.
-    fn followed_since(&self, names: &[TopicName]) -> Option<WallMs> {
-        let Pull { subscription, options, .. } = &self.request;
-        let pattern = options.start.and(self.selection.pattern())?;
+    /// Returns the pull's pattern, if it matters which topics are new to it. A pull without a start
+    /// position reads all topics from their start.
+    fn followed_pattern(&self) -> Option<FollowedPattern> {
+        let pattern = self.request.options.start.and(self.selection.pattern())?;
+        (self.request.creates != PullCreates::Nothing).then(|| FollowedPattern {
+            pattern: pattern.clone(),
+            subscription: self.request.subscription.clone(),
+            principal: self.caller.restricted_principal(&self.this.deps.access),
+        })
+    }
+
+    /// Records the pull's pattern, if the catalog lacks it.
+    async fn record_pattern(&self) {
+        let catalog = &self.this.deps.catalog;
+        let Some(followed) = self.followed_pattern() else { return };
+        let record = PendingRecord::of(&catalog.view(), &followed, self.request.options.start);
+        if let Some(record) = record {
+            self.notices.warn(record.commit(catalog).await);
+        }
+    }
+
+    /// Returns the lowest ID of the topics that are new to the pattern, if that can decide where
+    /// the subscription starts on one of `names`.
+    fn first_new_topic(&self, names: &[TopicName]) -> Option<TopicId> {
+        let followed = self.followed_pattern()?;
         let view = self.this.deps.catalog.view();
         let mut topics = names.iter().filter_map(|name| view.topic(name));
-        if topics.all(|topic| topic.subscriptions.contains_key(subscription)) {
+        if topics.all(|topic| topic.subscriptions.contains_key(&followed.subscription)) {
             return None;
         }
-        let since = view.pattern_followed_since(pattern, subscription, |name| self.may_pull(name));
-        Some(since.map_or(self.begun, |since| since.min(self.begun)))
+        Some(followed.first_new_topic(&view, Clock::wall()).min(self.next_topic))
     }
 
     /// Divides the pull among the `ready` partitions. An error counts only if nothing was leased.

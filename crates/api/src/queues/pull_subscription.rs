@@ -3,12 +3,11 @@
 use super::SubscriptionOptions;
 use super::deps::QueueDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_telemetry::Clock;
 use danube_broker_topics::IfMissing;
 use danube_broker_topics::topic::Subscribe;
 use danube_catalog::Topic;
 use danube_core::name::ConsumerName;
-use danube_core::{Fault, Position, SubscriptionName, SubscriptionType, TopicName, WallMs};
+use danube_core::{Fault, Position, SubscriptionName, SubscriptionType, TopicId, TopicName};
 
 impl SubscriptionOptions {
     /// Validates the options. Call it before forwarding them to a broker that may ignore them.
@@ -31,18 +30,18 @@ impl SubscriptionOptions {
         self.start.map_or(IfMissing::Create, IfMissing::CreateAt)
     }
 
-    /// Returns how to create the subscription on a topic of a pattern that the client has followed
-    /// `since` that time.
+    /// Returns how to create the subscription on a topic of a pattern, to which topics are new
+    /// from the ID `first_new`.
     pub(super) fn if_missing_on_match(
         self,
         topic: &Topic,
         subscription: &SubscriptionName,
-        since: Option<WallMs>,
+        first_new: Option<TopicId>,
     ) -> IfMissing {
         match self.start {
             None => IfMissing::CreateAtEarliest,
             Some(start)
-                if start == Position::Earliest || !topic.is_new_since(since, Clock::wall()) =>
+                if start == Position::Earliest || first_new.is_none_or(|id| topic.id < id) =>
             {
                 IfMissing::CreateAt(start)
             }

@@ -90,19 +90,8 @@ impl ConsumerOptions {
         self.subscribe.subscription.clone()
     }
 
-    /// Returns the warning for a consumer of a pattern that matches no topic. Such a consumer
-    /// leaves no subscription, by which a later topic could be recognised as new.
-    pub(super) fn warn_of_unmatched(&self, pattern: &TopicPattern) -> Option<String> {
-        let subscription = &self.subscribe.subscription;
-        // The workers' default is meant for task queues, which keep their messages for it.
-        let may_miss = self.start.is_none() && subscription.as_str() != "workers";
-        may_miss.then(|| {
-            format!(
-                "`{pattern}` matches no topic yet, so subscription `{subscription}` misses the \
-                 first events of a stream that appears while its consumer is away; start at \
-                 `earliest` to read them"
-            )
-        })
+    pub(super) fn start(&self) -> Option<Position> {
+        self.start
     }
 }
 

@@ -6,9 +6,8 @@
 //! Invariant: a topic is matched at most once per consumer, even if several of its patterns match.
 //! If the consumer later leaves the topic, the client must rejoin it by name.
 
-use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
-use danube_core::{Fault, TopicId, TopicName, TopicPattern, WallMs};
+use danube_core::{Fault, TopicId, TopicName, TopicPattern};
 use std::ops::Range;
 
 /// Maximum number of topic patterns in one stream.
@@ -34,12 +33,15 @@ struct PatternSubscription {
     /// Topics with this ID or a higher one were created after the consumer subscribed to the
     /// pattern.
     first_new_topic: TopicId,
-    /// When the consumer's subscription was first created on a matching topic.
-    followed_since: Option<WallMs>,
+    /// Topics with this ID or a higher one were created after the pattern was first followed, also
+    /// on an earlier stream.
+    followed_from: TopicId,
+    /// Whether matching waits until the pattern is recorded in the catalog.
+    awaits_record: bool,
     /// Number of unfinished joins of topics that existed when the consumer subscribed.
     joining: usize,
-    /// Whether the consumer may see a topic that matched when it subscribed.
-    has_match: bool,
+    /// The warning to send with the confirmation.
+    warning: Option<String>,
     /// Whether the client was notified that all initially matching topics are joined.
     is_confirmed: bool,
 }
@@ -57,7 +59,8 @@ pub(super) struct PatternMatch {
 }
 
 impl Patterns {
-    /// Subscribes a consumer to a topic pattern.
+    /// Subscribes a consumer to a topic pattern, to which topics are new from the ID
+    /// `followed_from`. If it `awaits_record`, nothing matches before [`recorded`](Self::recorded).
     ///
     /// # Errors
     /// `Exhausted` if the stream has too many patterns.
@@ -66,7 +69,8 @@ impl Patterns {
         view: &Catalog,
         consumer: u32,
         pattern: TopicPattern,
-        followed_since: Option<WallMs>,
+        followed_from: TopicId,
+        awaits_record: bool,
     ) -> Result<(), Fault> {
         if self.subscriptions.len() >= PATTERNS_MAX {
             return Err(Fault::exhausted(format!(
@@ -86,9 +90,10 @@ impl Patterns {
             reserved: view.reserved_topic_ids(),
             restored: Vec::new(),
             first_new_topic,
-            followed_since,
+            followed_from,
+            awaits_record,
             joining: 0,
-            has_match: false,
+            warning: None,
             is_confirmed: false,
         };
         self.subscriptions.push(new);
@@ -112,6 +117,9 @@ impl Patterns {
         for at in 0..self.subscriptions.len() {
             let (earlier, rest) = self.subscriptions.split_at_mut(at);
             let entry = &mut rest[0];
+            if entry.awaits_record {
+                continue;
+            }
             if entry.reserved != view.reserved_topic_ids() {
                 let ended = std::mem::replace(&mut entry.reserved, view.reserved_topic_ids());
                 entry.restored.extend((ended.start.0..ended.end.min(entry.next).0).map(TopicId));
@@ -131,10 +139,7 @@ impl Patterns {
                 let is_older = id < entry.first_new_topic;
                 entry.joining += usize::from(is_older);
                 let initial_match_of = is_older.then(|| entry.pattern.clone());
-                let is_new = !is_older
-                    || view
-                        .topic(topic)
-                        .is_some_and(|own| own.is_new_since(entry.followed_since, Clock::wall()));
+                let is_new = id >= entry.followed_from;
                 let topic = topic.clone();
                 let pattern = entry.pattern.clone();
                 return Some(PatternMatch {
@@ -150,37 +155,43 @@ impl Patterns {
         None
     }
 
-    /// Records that the join of one of a pattern's initial matches has finished, successfully or
-    /// not.
-    pub(super) fn joined(&mut self, consumer: u32, pattern: &TopicPattern) {
-        self.end_initial_match(consumer, pattern, true);
-    }
-
-    /// Records that the consumer may not see one of a pattern's initial matches.
-    pub(super) fn skipped(&mut self, consumer: u32, pattern: &TopicPattern) {
-        self.end_initial_match(consumer, pattern, false);
-    }
-
-    fn end_initial_match(&mut self, consumer: u32, pattern: &TopicPattern, is_visible: bool) {
-        let entry = self
-            .subscriptions
-            .iter_mut()
-            .find(|entry| entry.consumer == consumer && entry.pattern == *pattern);
-        if let Some(entry) = entry {
-            entry.joining = entry.joining.saturating_sub(1);
-            entry.has_match |= is_visible;
+    /// Lets a pattern match, after the attempt to record it has ended with this `warning`.
+    pub(super) fn recorded(
+        &mut self,
+        consumer: u32,
+        pattern: &TopicPattern,
+        warning: Option<String>,
+    ) {
+        if let Some(entry) = self.entry(consumer, pattern) {
+            entry.awaits_record = false;
+            entry.warning = warning;
         }
     }
 
-    /// Returns the patterns whose initial matches have all been joined, and whether their consumer
-    /// has seen any. Each pattern is returned once.
-    pub(super) fn complete(&mut self) -> impl Iterator<Item = (u32, &TopicPattern, bool)> {
+    /// Records that the join of one of a pattern's initial matches has finished, successfully or
+    /// not.
+    pub(super) fn joined(&mut self, consumer: u32, pattern: &TopicPattern) {
+        if let Some(entry) = self.entry(consumer, pattern) {
+            entry.joining = entry.joining.saturating_sub(1);
+        }
+    }
+
+    fn entry(&mut self, consumer: u32, pattern: &TopicPattern) -> Option<&mut PatternSubscription> {
+        let mut entries = self.subscriptions.iter_mut();
+        entries.find(|entry| entry.consumer == consumer && entry.pattern == *pattern)
+    }
+
+    /// Returns the patterns whose initial matches have all been joined, with their warnings. Each
+    /// pattern is returned once.
+    pub(super) fn complete(
+        &mut self,
+    ) -> impl Iterator<Item = (u32, &TopicPattern, Option<String>)> {
         let complete = self.subscriptions.iter_mut().filter(|entry| {
             entry.joining == 0 && entry.next >= entry.first_new_topic && !entry.is_confirmed
         });
         complete.map(|entry| {
             entry.is_confirmed = true;
-            (entry.consumer, &entry.pattern, entry.has_match || entry.followed_since.is_some())
+            (entry.consumer, &entry.pattern, entry.warning.take())
         })
     }
 }
@@ -219,7 +230,8 @@ mod tests {
 
     fn follow(patterns: &mut Patterns, catalog: &Catalog, consumer: u32, text: &str) {
         let pattern = TopicPattern::parse(text).expect("well formed");
-        patterns.follow(catalog, consumer, pattern, None).expect("below the pattern limit");
+        let followed = patterns.follow(catalog, consumer, pattern, catalog.next_topic(), false);
+        followed.expect("below the pattern limit");
     }
 
     #[test]

@@ -14,12 +14,15 @@ use super::outbox::{Frames, Outbox, ReattachRequest, StreamError};
 use super::patterns::{PatternMatch, Patterns};
 use super::producers::Producers;
 use super::refusal::Refused;
+use crate::pattern_record::PendingRecord;
 use crate::stream::deps::StreamDeps;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_access::peer::Peer;
 use danube_broker_access::shares::{Account, Permit, Resource};
 use danube_broker_access::workers::Client;
 use danube_broker_cluster::gateway::relay::STREAM_WEIGHT;
+use danube_broker_telemetry::Clock;
+use danube_catalog::FollowedPattern;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, TopicId, TopicName, TopicPattern};
 use danube_wire::proto::stream as proto;
@@ -124,12 +127,17 @@ pub(super) fn serve(
     Ok(Frames::new(outbox, reading.abort_handle()))
 }
 
-/// The result of a stream's background task: opening a producer, joining a topic or reattaching a
-/// queue.
+/// The result of a stream's background task: opening a producer, recording a pattern, joining a
+/// topic or reattaching a queue.
 enum BackgroundResult {
     Opened {
         number: u32,
         opened: Result<OpenAnswer, Refused>,
+    },
+    Recorded {
+        consumer: u32,
+        pattern: TopicPattern,
+        warning: Option<String>,
     },
     Joined {
         consumer: u32,
@@ -277,6 +285,9 @@ impl StreamReader {
             BackgroundResult::Opened { number, opened: Err(refused) } => {
                 self.outbox.refuse(number, 0, 0, refused);
             }
+            BackgroundResult::Recorded { consumer, pattern, warning } => {
+                self.patterns.recorded(consumer, &pattern, warning);
+            }
             BackgroundResult::Joined { consumer, topic, initial_match_of, joined } => {
                 self.outbox.joined(consumer, topic, joined);
                 initial_match_of
@@ -367,19 +378,17 @@ impl StreamReader {
             return self.outbox.joined(consumer, topic, Err(refused));
         };
         if topic.contains('*') {
-            let pattern = TopicPattern::parse(&topic);
-            let followed = pattern.and_then(|pattern| {
-                let weight = ConsumerOptions::weight(options);
+            let options = Arc::clone(options);
+            let admitted = TopicPattern::parse(&topic).and_then(|pattern| {
+                let weight = ConsumerOptions::weight(&options);
                 permit.shrink_to(weight + self.patterns.count_of(consumer));
                 permit.try_grow(1)?;
-                let view = self.deps.catalog.view();
-                let may_consume =
-                    |name: &TopicName| self.auth.may(&self.deps.access, Permission::Consume, name);
-                let since = Result::as_ref(options).ok().and_then(|options| {
-                    view.pattern_followed_since(&pattern, &options.subscription(), may_consume)
-                });
-                self.patterns.follow(&view, consumer, pattern, since)
+                Ok(pattern)
             });
+            let followed = match admitted {
+                Ok(pattern) => self.follow(consumer, pattern, &options).await,
+                Err(fault) => Err(fault),
+            };
             if let Err(fault) = followed {
                 self.outbox.joined(consumer, topic, Err(fault.into()));
             }
@@ -401,6 +410,36 @@ impl StreamReader {
         .await;
     }
 
+    /// Subscribes a consumer to a pattern, and starts recording that if the catalog lacks it.
+    async fn follow(
+        &mut self,
+        consumer: u32,
+        pattern: TopicPattern,
+        options: &Result<ConsumerOptions, Fault>,
+    ) -> Result<(), Fault> {
+        let view = self.deps.catalog.view();
+        let Ok(options) = options else {
+            return self.patterns.follow(&view, consumer, pattern, view.next_topic(), false);
+        };
+        let followed = FollowedPattern {
+            pattern: pattern.clone(),
+            subscription: options.subscription(),
+            principal: self.auth.restricted_principal(&self.deps.access),
+        };
+        let followed_from = followed.first_new_topic(&view, Clock::wall());
+        let record = PendingRecord::of(&view, &followed, options.start());
+        self.patterns.follow(&view, consumer, pattern.clone(), followed_from, record.is_some())?;
+        if let Some(record) = record {
+            let catalog = self.deps.catalog.clone();
+            self.spawn_background(async move {
+                let warning = record.commit(&catalog).await;
+                BackgroundResult::Recorded { consumer, pattern, warning }
+            })
+            .await;
+        }
+        Ok(())
+    }
+
     /// Starts joining topics that match the consumers' patterns, up to the limit on background
     /// tasks.
     fn join_pattern_matches(&mut self) {
@@ -419,7 +458,7 @@ impl StreamReader {
             if !self.auth.may(&self.deps.access, Permission::Consume, &topic) {
                 initial_match_of
                     .into_iter()
-                    .for_each(|pattern| self.patterns.skipped(consumer, &pattern));
+                    .for_each(|pattern| self.patterns.joined(consumer, &pattern));
                 continue;
             }
             if let Ok(subscription) = Result::as_ref(options).map(ConsumerOptions::subscription)
@@ -442,10 +481,7 @@ impl StreamReader {
             let joining = join_task(&self.deps, &self.auth, &self.members, options, join);
             self.background.spawn(joining);
         }
-        for (consumer, pattern, has_match) in self.patterns.complete() {
-            let unmatched = self.consumers.get(&consumer).filter(|_| !has_match);
-            let options = unmatched.and_then(|open| Result::as_ref(&open.options).ok());
-            let warning = options.and_then(|options| options.warn_of_unmatched(pattern));
+        for (consumer, pattern, warning) in self.patterns.complete() {
             self.outbox.pattern_joined(consumer, pattern, warning);
         }
     }

@@ -48,6 +48,7 @@ mod open_log;
 mod pause_webhook;
 mod record_log_end;
 mod record_lost_offsets;
+mod record_pattern;
 mod record_queue_ends;
 mod register_broker;
 mod register_schema;
@@ -116,6 +117,7 @@ pub use open_log::OpenLog;
 pub use pause_webhook::PauseWebhook;
 pub use record_log_end::{LOG_END_LEVEL, RecordLogEnd, UPLOADED_END_LEVEL};
 pub use record_lost_offsets::{LOST_OFFSETS_LEVEL, RecordLostOffsets};
+pub use record_pattern::RecordPattern;
 pub use record_queue_ends::{QueueEnd, RecordQueueEnds};
 pub use register_broker::RegisterBroker;
 pub use register_schema::{DESCRIPTION_LEN_MAX, LABEL_LEN_MAX, RegisterSchema, TAGS_MAX};
@@ -328,6 +330,7 @@ pub enum Change {
     ConfigureSubscription(ConfigureSubscription),
     CreateDeadLetterTopic(CreateDeadLetterTopic),
     RecordLostOffsets(RecordLostOffsets),
+    RecordPattern(RecordPattern),
 }
 
 impl Change {
@@ -485,6 +488,7 @@ impl Change {
             Change::AssignTopics(_) | Change::ReleaseTopics(_) => crate::GROUP_MOVE_LEVEL,
             Change::RecordLogEnd(_) => LOG_END_LEVEL,
             Change::RecordLostOffsets(_) => LOST_OFFSETS_LEVEL,
+            Change::RecordPattern(_) => crate::ORDER_LEVEL,
             Change::RecordQueueEnds(_) => crate::QUEUE_ENDS_LEVEL,
             Change::UpdateReplication(_) => crate::REPLICATION_LEVEL,
             Change::UpdateQueue(
@@ -581,6 +585,7 @@ impl Change {
             Change::ForceMove(_) => force_move::OUTCOMES,
             Change::ForgetTails(_) => forget_tails::OUTCOMES,
             Change::RecordLostOffsets(_) => record_lost_offsets::OUTCOMES,
+            Change::RecordPattern(_) => record_pattern::OUTCOMES,
             Change::TakeOver(_) => take_over::OUTCOMES,
         }
     }
@@ -658,6 +663,7 @@ impl Change {
             | Change::TakeOver(_)
             | Change::ForgetTails(_)
             | Change::RecordLostOffsets(_)
+            | Change::RecordPattern(_)
             | Change::FinalizeUpgrade(_)
             | Change::SetBrokerBusy(_)
             | Change::CancelTree(_)
@@ -746,6 +752,7 @@ impl Change {
             Change::ForceMove(change) => change.apply(catalog, stamp),
             Change::ForgetTails(change) => change.apply(catalog, stamp),
             Change::RecordLostOffsets(change) => change.apply(catalog, stamp),
+            Change::RecordPattern(change) => change.apply(catalog, stamp),
             Change::TakeOver(change) => change.apply(catalog, stamp),
         }
     }
@@ -813,6 +820,7 @@ change_from!(
     TakeOver,
     ForgetTails,
     RecordLostOffsets,
+    RecordPattern,
     ForceMove,
     FinalizeUpgrade,
     ConfigureLoadManager,

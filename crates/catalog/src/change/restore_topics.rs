@@ -136,6 +136,7 @@ fn finish(
         }
         let mut topic = Topic { owner: stamp.node, assigned_at: Some(stamp.at), ..stored.clone() };
         fit_persistence(catalog, &mut topic);
+        fit_first_new_topics(catalog, &mut topic);
         catalog.forget_deleted_queue(name);
         created.push(catalog.add_topic(name, topic));
     }
@@ -143,6 +144,18 @@ fn finish(
         catalog.limit_restored_topic(name);
     }
     Ok(created)
+}
+
+/// Lowers the topic IDs that the subscriptions of a restored topic store to this catalog's next
+/// one. A backup of another cluster can have higher IDs, which would make later topics seem old.
+fn fit_first_new_topics(catalog: &Catalog, topic: &mut Topic) {
+    for (name, stored) in &topic.subscriptions.clone() {
+        if stored.first_new_topic > Some(catalog.next_topic)
+            && let Some(subscription) = topic.subscriptions.get_mut(name)
+        {
+            subscription.first_new_topic = Some(catalog.next_topic);
+        }
+    }
 }
 
 /// Replaces a persistence level that this deployment does not offer with the nearest one.

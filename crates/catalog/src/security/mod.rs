@@ -178,6 +178,16 @@ impl Catalog {
         self.security.grants.entries(principal).map(|(key, _)| &key.scope)
     }
 
+    /// Returns the scopes in which the principal has `permission`.
+    pub(crate) fn scopes_with(
+        &self,
+        principal: &Principal,
+        permission: Permission,
+    ) -> impl Iterator<Item = &Scope> {
+        let grants = self.security.grants.entries(principal);
+        grants.filter(move |(_, granted)| granted.has(permission)).map(|(key, _)| &key.scope)
+    }
+
     /// Returns whether a role binding grants the principal `permission` on `target`.
     pub fn allows(
         &self,

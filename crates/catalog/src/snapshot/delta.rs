@@ -9,6 +9,7 @@
 use super::{PACKED_TOPICS, Snapshot, compress, gap, unpack};
 use crate::applied::{DeclaredObjects, TrailEntry};
 use crate::deleted_queues::DeletedQueues;
+use crate::pattern_records::PatternRecord;
 use crate::security::Security;
 use crate::topic_table::TopicTable;
 use crate::{Catalog, Map, Namespace, Subject, Topic, UnreplicatedSuffix};
@@ -98,6 +99,9 @@ struct Delta {
     security: Option<Security>,
     /// The new record of deleted queues, or `None` if it is unchanged.
     deleted_queues: Option<DeletedQueues>,
+    /// The changes to the pattern records, or `None` if there are none. Needs format level 22.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pattern_records: Option<MapDelta<String, Vec<PatternRecord>>>,
 }
 
 fn changed_topics(before: &Catalog, after: &Catalog) -> MapDelta<TopicName, Topic> {
@@ -126,7 +130,10 @@ impl Delta {
             tails.insert(node, MapDelta::between(&old.unwrap_or_default(), &new));
             rest.brokers.insert_mut(node, broker);
         }
+        let records = MapDelta::between(&before.pattern_records, &take(&mut rest.pattern_records));
         Delta {
+            pattern_records: Some(records)
+                .filter(|delta| !delta.removed.is_empty() || !delta.set.is_empty()),
             topics: changed_topics(before, after),
             partitioned: MapDelta::between(&before.partitioned, &take(&mut rest.partitioned)),
             namespaces: MapDelta::between(&before.namespaces, &take(&mut rest.namespaces)),
@@ -164,6 +171,10 @@ impl Delta {
         after.applied.trail = self.trail.apply(before.applied.trail);
         after.security = self.security.unwrap_or(before.security);
         after.deleted_queues = self.deleted_queues.unwrap_or(before.deleted_queues);
+        after.pattern_records = match self.pattern_records {
+            Some(delta) => delta.apply(before.pattern_records),
+            None => before.pattern_records,
+        };
         for (node, tails) in self.tails {
             let old = before.brokers.get(&node).map(|old| old.unreplicated_suffixes.clone());
             if let Some(broker) = after.brokers.get_mut(&node) {

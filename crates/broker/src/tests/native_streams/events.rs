@@ -1,9 +1,11 @@
 //! Order, blame, kept types and patterns, as a client of the native protocol sees them.
 
 use super::{Fixture, NativeStream, TOPIC, consumer_of, proto, range};
-use danube_catalog::change::SetFailurePolicy;
+use danube_catalog::PATTERN_RECORDS_MAX;
+use danube_catalog::change::{RecordPattern, SetFailurePolicy};
 use danube_core::{
-    Delivery, FailurePolicy, Intent, PoisonPolicy, SubscriptionName, SubscriptionType, TopicName,
+    Delivery, FailurePolicy, Intent, NamespaceName, PoisonPolicy, SubscriptionName,
+    SubscriptionType, TopicId, TopicName, TopicPattern,
 };
 
 impl Fixture {
@@ -125,8 +127,43 @@ async fn a_pattern_reads_a_topic_that_appeared_while_its_consumer_was_away() {
 }
 
 #[tokio::test]
-async fn a_pattern_without_topics_warns_unless_it_has_a_start_or_is_for_tasks() {
+async fn a_pattern_reads_its_first_topic_that_appeared_while_its_consumer_was_away() {
+    const PATTERN: &str = "/default/*/orders";
+    const FIRST: &str = "/default/ann/orders";
     let fixture = Fixture::open().await;
+    let open = || proto::OpenConsumer { start: None, ..consumer_of("c") };
+    let mut views = Vec::new();
+    for _ in 0..2 {
+        let mut early = fixture.stream().await;
+        early.consume_as(open(), &[PATTERN], 10).await;
+        assert_eq!(early.joined().await.warning, None);
+        early.close().await;
+        views.push(fixture.parts.catalog.view());
+    }
+    assert!(views[1].is_unchanged_since(&views[0]), "a repeated subscribe writes nothing");
+
+    fixture.create(FIRST, Some(Intent::EventStream), Delivery::Reliable).await;
+    fixture.publish_to(FIRST, &["missed"]).await;
+    let mut back = fixture.stream().await;
+    back.consume_as(open(), &[PATTERN], 10).await;
+    assert_eq!(back.take(1).await, [(0, 1, "missed".to_owned())]);
+    fixture.broker.stop().await.expect("stops");
+}
+
+#[tokio::test]
+async fn a_pattern_without_topics_warns_at_the_limit_unless_it_has_a_start_or_is_for_tasks() {
+    let fixture = Fixture::open().await;
+    let records = (0..PATTERN_RECORDS_MAX).map(|index| {
+        fixture.parts.catalog.commit(RecordPattern {
+            namespace: Some(NamespaceName::parse("default").expect("well formed")),
+            pattern: TopicPattern::parse("/default/other/*").expect("well formed"),
+            subscription: SubscriptionName::parse(&format!("s{index}")).expect("well formed"),
+            first_new_topic: TopicId(1),
+        })
+    });
+    for record in records {
+        record.await.expect("recorded");
+    }
     let warning = async |open: proto::OpenConsumer, pattern: &str| {
         let mut consumer = fixture.stream().await;
         consumer.consume_as(open, &[pattern], 0).await;
@@ -140,10 +177,11 @@ async fn a_pattern_without_topics_warns_unless_it_has_a_start_or_is_for_tasks() 
     let unset = proto::OpenConsumer { start: None, ..consumer_of("c") };
     let warned = warning(unset.clone(), "/default/*/orders").await.expect("a warning");
     assert!(warned.contains("matches no topic yet"), "{warned}");
+    assert_eq!(warning(unset.clone(), "/elsewhere/*").await, None);
     assert_eq!(warning(unset.clone(), "/default/*").await, None);
     let worker = proto::OpenConsumer { subscription: "workers".into(), ..unset };
     assert_eq!(warning(worker, "/default/*/orders").await, None);
-    assert_eq!(warning(consumer_of("c"), "/default/*/orders").await, None);
+    assert_eq!(warning(consumer_of("c"), "/default/*/refunds").await, None);
     fixture.broker.stop().await.expect("stops");
 }
 

@@ -1,7 +1,7 @@
 //! Tests of changes whose proposer's time is wrong, and of those after its correction.
 
 use super::*;
-use crate::Schedule;
+use crate::{ORDER_LEVEL, Schedule};
 use danube_core::name::PrincipalName;
 
 const NOW: u64 = 1_800_000_000_000;
@@ -60,42 +60,58 @@ fn a_revocation_covers_the_tokens_up_to_its_time_until_the_next_one_replaces_tha
     assert_eq!(revoke_at(NOW), [true, true, false]);
 }
 
-/// Creates a topic, a pattern's subscription on another one, and a third topic, at these times.
-/// Returns whether the first and the third topic are new to the pattern at `now`.
-fn new_to_pattern([first, subscribed, third]: [u64; 3], now: u64) -> [bool; 2] {
-    let mut catalog = Catalog::default();
+/// Creates a topic, a pattern's subscription on another one, and a third topic, at these times and
+/// at format `level`. Returns whether the first and the third topic are new to the pattern `now`.
+fn new_to_pattern(level: u32, [first, subscribed, third]: [u64; 3], now: u64) -> [bool; 2] {
+    let mut catalog = Catalog { level, ..Catalog::default() };
     apply_at(&mut catalog, first, queue("/default/first"));
     apply_at(&mut catalog, first, queue("/default/followed"));
-    let subscribe = CreateSubscription {
-        topic: topic("/default/followed"),
-        subscription: subscription("s"),
-        kind: SubscriptionType::Shared,
-        starts: BTreeMap::new(),
-    };
-    apply_at(&mut catalog, subscribed, subscribe);
+    apply_at(&mut catalog, subscribed, patterns::subscribe("/default/followed"));
     apply_at(&mut catalog, third, queue("/default/third"));
-    let since =
-        catalog.pattern_followed_since(&pattern("/default/*"), &subscription("s"), |_| true);
+    let first_new = patterns::followed("/default/*").first_new_topic(&catalog, WallMs(now));
     ["/default/first", "/default/third"]
-        .map(|name| catalog.topic(&topic(name)).unwrap().is_new_since(since, WallMs(now)))
+        .map(|name| catalog.topic(&topic(name)).unwrap().id >= first_new)
 }
 
 #[test]
-fn a_pattern_keeps_the_order_of_topics_while_the_time_is_ahead() {
+fn no_clock_changes_which_topics_are_new_to_a_pattern() {
+    let times = [NOW - DAY, NOW, NOW + DAY];
+    for first in times {
+        for subscribed in times {
+            for third in times {
+                for now in times {
+                    let created = [first, subscribed, third];
+                    let found = new_to_pattern(ORDER_LEVEL, created, now);
+                    assert_eq!(found, [false, true], "{created:?} at {now}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_subscription_of_an_earlier_level_is_compared_with_topics_by_time() {
+    let level = ORDER_LEVEL - 1;
     let ahead = NOW + DAY;
-    assert_eq!(new_to_pattern([NOW, NOW + 1, ahead], ahead), [false, true]);
-    assert_eq!(new_to_pattern([NOW, NOW + 1, ahead], NOW + HOUR), [false, true]);
-    assert_eq!(new_to_pattern([NOW, ahead, ahead + 1], ahead + 1), [false, true]);
+    assert_eq!(new_to_pattern(level, [NOW, NOW + 1, ahead], NOW + HOUR), [false, true]);
+    assert_eq!(new_to_pattern(level, [NOW, ahead, ahead + 1], ahead + 1), [false, true]);
+    let behind = [NOW, NOW + 1, NOW - DAY];
+    assert_eq!(new_to_pattern(level, behind, NOW - DAY), [true, true]);
+    assert_eq!(new_to_pattern(level, behind, NOW + HOUR), [false, false]);
 }
 
 #[test]
-fn every_topic_is_new_to_a_pattern_only_while_its_start_is_in_the_future() {
-    let behind = [NOW, NOW + 1, NOW - DAY];
-    assert_eq!(new_to_pattern(behind, NOW - DAY), [true, true]);
-    assert_eq!(new_to_pattern(behind, NOW + HOUR), [false, false]);
-    let corrected = [NOW, NOW + DAY, NOW + HOUR];
-    assert_eq!(new_to_pattern(corrected, NOW + HOUR), [true, true]);
-    assert_eq!(new_to_pattern(corrected, NOW + DAY), [false, false]);
+fn a_record_ends_the_comparison_by_time() {
+    let mut catalog = Catalog::default();
+    apply_at(&mut catalog, NOW, queue("/default/followed"));
+    apply_at(&mut catalog, NOW + 1, patterns::subscribe("/default/followed"));
+    let followed = patterns::followed("/default/*");
+    assert!(!followed.is_stored(&catalog));
+    let record = RecordPattern::of(&catalog, &followed, WallMs(NOW + 2)).expect("allowed");
+    apply_at(&mut catalog, NOW + 2, record);
+    apply_at(&mut catalog, NOW - DAY, queue("/default/later"));
+    let later = catalog.topic(&topic("/default/later")).unwrap().id;
+    assert_eq!(followed.first_new_topic(&catalog, WallMs(NOW + HOUR)), later);
 }
 
 #[test]

@@ -23,6 +23,7 @@ pub(crate) fn ephemeral(topic: &TopicIdentity, request: &Subscribe) -> Option<Su
         kind: request.kind,
         start: Offset(0),
         created_at: Clock::wall(),
+        first_new_topic: None,
         failure_policy: None,
         policy_set_manually: false,
         max_unacked_messages: None,
