@@ -13,7 +13,7 @@ use crate::objects::{
     ObjectKind, RemoteCheckpoint, decode_object, renumbered_segment_path, segment_path,
 };
 use crate::read_back::SegmentVerifier;
-use crate::remote_checkpoint::{GC_GRACE_PERIOD, run_gc};
+use crate::remote_checkpoint::{GC_GRACE_PERIOD, SparedSegments, run_gc};
 use crate::remote_store::RemoteStore;
 use crate::restore::{CONCURRENT_STUBS, RestoreError, write_stub};
 use crate::segment_upload::upload_segment;
@@ -82,6 +82,7 @@ pub struct RemoteCheckpoints {
     /// Checkpoint requests. Each sender gets the object name of the uploaded checkpoint.
     requests: mpsc::Sender<oneshot::Sender<Path>>,
     gc_lock: Arc<GcLock>,
+    spared: Arc<SparedSegments>,
     /// How long garbage collection keeps an object that is no longer needed.
     pub(crate) gc_grace: Duration,
     /// Verifies segments before garbage collection deletes what they replace.
@@ -117,6 +118,7 @@ impl RemoteCheckpoints {
             store,
             requests,
             gc_lock: Arc::default(),
+            spared: Arc::default(),
             gc_grace: GC_GRACE_PERIOD,
             verifier: None,
             is_gc_unfinished: Arc::default(),
@@ -125,7 +127,7 @@ impl RemoteCheckpoints {
     }
 
     /// Starts garbage collection in a task of its own, unless one is running or segments are being
-    /// adopted.
+    /// adopted. Do not call it while a checkpoint is being uploaded.
     pub(crate) fn start_gc(&self) {
         // Subscribe first, so that an adoption that finds the lock taken always reaches this run.
         let interrupt = self.gc_lock.interrupt.subscribe();
@@ -136,11 +138,20 @@ impl RemoteCheckpoints {
         let store = self.store.clone();
         let grace = self.gc_grace;
         let verifier = self.verifier.clone();
+        let spared = Arc::clone(&self.spared);
+        spared.lock().clear();
         tokio::spawn(async move {
-            let has_finished = run_gc(&store, grace, verifier.as_deref(), interrupt).await;
+            let has_finished = run_gc(&store, grace, verifier.as_deref(), &spared, interrupt).await;
             is_unfinished.fetch_or(!has_finished, Relaxed);
             drop(running);
         });
+    }
+
+    /// Keeps a running garbage collection from deleting `segments`. Call it before uploading them.
+    pub(crate) fn spare(&self, segments: impl Iterator<Item = Path>) {
+        if self.gc_lock.lock.try_read().is_err() {
+            self.spared.lock().extend(segments);
+        }
     }
 
     pub(crate) fn is_gc_unfinished(&self) -> bool {
@@ -288,5 +299,21 @@ mod tests {
         successor.start_gc();
         drop(successor.gc_lock.lock.read().await);
         assert_eq!(left(), 0);
+    }
+
+    #[tokio::test]
+    async fn gc_spares_a_segment_that_awaits_its_checkpoint_and_looks_old_after_a_clock_jump() {
+        let dir = tempfile::tempdir().unwrap();
+        let checkpoints = log_with_garbage(dir.path()).await;
+        let left = async || {
+            drop(checkpoints.gc_lock.lock.read().await);
+            fs::read_dir(dir.path().join("data")).unwrap().count()
+        };
+        checkpoints.start_gc();
+        checkpoints.spare([Path::from("data/7")].into_iter());
+        assert_eq!(left().await, 1);
+        assert!(dir.path().join("data/7").exists());
+        checkpoints.start_gc();
+        assert_eq!(left().await, 0, "no checkpoint has come to reference it");
     }
 }

@@ -5,7 +5,7 @@ use crate::objects::{
     DATA, ObjectKind, RemoteCheckpoint, checkpoint_path, encode_object, log_object_path,
     random_write_id,
 };
-use crate::remote_checkpoint::{GC_GRACE_PERIOD, run_gc};
+use crate::remote_checkpoint::{GC_GRACE_PERIOD, SparedSegments, run_gc};
 use crate::remote_store::RemoteStore;
 use crate::restore::{RestoreError, RestoreMode, check_owner_idle};
 use object_store::path::Path;
@@ -66,7 +66,8 @@ impl RemoteLog {
     async fn collect(&mut self) -> Vec<u64> {
         self.put_checkpoint(2).await;
         let interrupt = watch::Sender::new(());
-        assert!(run_gc(&self.store, GC_GRACE_PERIOD, None, interrupt.subscribe()).await);
+        let spared = SparedSegments::default();
+        assert!(run_gc(&self.store, GC_GRACE_PERIOD, None, &spared, interrupt.subscribe()).await);
         (1..=3).filter(|number| self.dir.path().join(format!("{DATA}/{number}")).exists()).collect()
     }
 }

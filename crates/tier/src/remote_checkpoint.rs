@@ -38,6 +38,10 @@ const FAILURES_BEFORE_RETAKE: u32 = 3;
 /// How long an unreferenced object is kept before garbage collection deletes it.
 pub(crate) const GC_GRACE_PERIOD: Duration = Duration::from_hours(1);
 
+/// The segments of the checkpoints whose upload has begun during a garbage collection. Their age
+/// would not protect them if the store's clock had gone back.
+pub(crate) type SparedSegments = parking_lot::Mutex<BTreeSet<Path>>;
+
 /// Result of uploading a remote checkpoint.
 pub(crate) struct UploadedCheckpoint {
     /// The checkpoint's own object name and length.
@@ -243,9 +247,10 @@ pub(crate) async fn run_gc(
     store: &RemoteStore,
     grace: Duration,
     verifier: Option<&SegmentVerifier>,
+    spared: &SparedSegments,
     interrupt: watch::Receiver<()>,
 ) -> bool {
-    let collected = collect_garbage(store, grace, verifier, interrupt.clone()).await;
+    let collected = collect_garbage(store, grace, verifier, spared, interrupt.clone()).await;
     match &collected {
         Ok(0) => {}
         Ok(deleted) => tracing::debug!(deleted, "deleted unreferenced objects"),
@@ -270,6 +275,7 @@ async fn collect_garbage(
     store: &RemoteStore,
     grace: Duration,
     verifier: Option<&SegmentVerifier>,
+    spared: &SparedSegments,
     mut interrupt: watch::Receiver<()>,
 ) -> Result<usize, Error> {
     let find = async {
@@ -277,11 +283,12 @@ async fn collect_garbage(
         let Some(verified) = verifier.verify_newest().await else { return Ok(Garbage::default()) };
         find_garbage(store, grace, Some(&verified)).await
     };
-    let garbage = tokio::select! {
+    let mut garbage = tokio::select! {
         biased;
         _ = interrupt.changed() => return Ok(0),
         garbage = find => garbage?,
     };
+    garbage.others.retain(|path| !spared.lock().contains(path));
     let mut deleted = 0;
     // Delete checkpoints first, so that none references a missing object.
     for paths in [garbage.checkpoints, garbage.others] {
@@ -451,7 +458,8 @@ mod tests {
             write(&store, &other.into(), 200).await;
         }
         let interrupt = watch::Sender::new(());
-        let collect = |grace| collect_garbage(&store, grace, None, interrupt.subscribe());
+        let spared = SparedSegments::default();
+        let collect = |grace| collect_garbage(&store, grace, None, &spared, interrupt.subscribe());
         let before = objects(&store).await;
         assert_eq!(
             collect(GC_GRACE_PERIOD).await.expect("GC succeeds"),

@@ -2,7 +2,7 @@
 
 use super::{AdoptedSegmentVerifier, SegmentVerifier};
 use crate::objects::{log_object_path, segment_path};
-use crate::remote_checkpoint::{CheckpointName, run_gc, upload_checkpoint};
+use crate::remote_checkpoint::{CheckpointName, SparedSegments, run_gc, upload_checkpoint};
 use crate::remote_store::RemoteStore;
 use crate::{ProtectedTopics, find_damage_in_log};
 use danube_core::{Epoch, Incarnation, TopicId, WalSyncMode};
@@ -92,7 +92,10 @@ impl Log {
     /// checkpoint replaces.
     async fn collect(&self, verifier: &SegmentVerifier) -> bool {
         let interrupt = watch::Sender::new(());
-        assert!(run_gc(&self.store, Duration::ZERO, Some(verifier), interrupt.subscribe()).await);
+        let spared = SparedSegments::default();
+        let gc =
+            run_gc(&self.store, Duration::ZERO, Some(verifier), &spared, interrupt.subscribe());
+        assert!(gc.await);
         self.store.head(&log_object_path(1, self.checkpoints - 1)).await.is_err()
     }
 

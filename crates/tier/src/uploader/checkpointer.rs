@@ -6,6 +6,7 @@ use crate::adopt::RemoteCheckpoints;
 use crate::catalog_update::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
 use crate::local_damage::{check_snapshot, unreadable_segment};
 use crate::monitored::RemoteStoreHealth;
+use crate::objects::segment_path;
 use crate::read_back::SegmentVerifier;
 use crate::remote_checkpoint::{CheckpointName, UploadedCheckpoint, upload_checkpoint};
 use crate::remote_store::RemoteStore;
@@ -166,6 +167,7 @@ impl Checkpointer {
         has_journal: impl Future<Output = bool> + Send + 'static,
     ) -> PendingStep {
         let TakenCheckpoint { snapshot, catalog_snapshot } = taken;
+        self.handle.spare(snapshot.files.iter().map(segment_path));
         let uploaded_segments = self.uploaded_segments.take();
         self.last_number = next_number.max(self.last_number + 1);
         let name = CheckpointName { generation: self.generation, next: self.last_number };
