@@ -16,7 +16,7 @@ use std::ops::Bound;
 const INLINE_BYTES_MAX: usize = 256;
 /// How long, in microseconds, the id reserved for an uploaded blob (a part of a large object) stays
 /// valid if no object refers to the blob.
-const RESERVATION_US: u64 = 3_600_000_000;
+pub(crate) const RESERVATION_US: u64 = 3_600_000_000;
 /// Maximum number of objects in one response to a listing.
 const PAGE_OBJECTS: usize = 10_000;
 
@@ -213,6 +213,11 @@ impl ObjectIndex {
             .iter()
             .find(|(_, object)| object.blobs.contains(blob))
             .map(|(name, _)| name.clone())
+    }
+
+    /// Returns the ids that are reserved for the blobs of unfinished uploads.
+    pub(crate) fn reservations(&self) -> impl Iterator<Item = u64> {
+        self.reserved.keys().copied()
     }
 
     /// Returns whether `blob` can be deleted, because no object refers to it or ever will. Call

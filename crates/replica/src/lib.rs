@@ -17,6 +17,7 @@ mod maintenance;
 mod network;
 mod object_store;
 mod replica;
+mod reservation_ages;
 mod set_aside;
 mod space;
 mod state_machine;

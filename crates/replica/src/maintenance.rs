@@ -3,6 +3,7 @@
 use crate::client::GroupClient;
 use crate::group::Groups;
 use crate::replica::{Replica, retry};
+use crate::reservation_ages::ReservationAges;
 use crate::types::{ENTRY_BYTES_MAX, entry_bytes};
 use bytes::Bytes;
 use danube_core::scrub::{self, ScrubSchedule, ScrubbedData};
@@ -26,6 +27,8 @@ const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Interval at which a replica that is low on disk space lists its leader's objects, to find those
 /// that were deleted.
 const LISTING_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks for abandoned uploads.
+const RESERVATION_INTERVAL: Duration = Duration::from_secs(60);
 /// The size limit of a Raft log file is that of a journal file divided by this number. Both thus
 /// scale with the disk's capacity.
 const FILES_PER_JOURNAL_FILE: u64 = 4;
@@ -56,6 +59,7 @@ pub(crate) async fn run(groups: &Arc<Groups>, replica: &Replica) -> io::Error {
     tokio::select! {
         biased;
         never = fetch_missing(groups, replica) => match never {},
+        never = release_abandoned(groups, replica) => match never {},
         Err(error) = free_space(groups, replica) => error,
         Err(error) = free_space_while_behind(groups, replica) => error,
         Err(error) = scrub(groups, replica) => error,
@@ -115,6 +119,22 @@ async fn delete_if_lost(client: &GroupClient, replica: &Replica, blob: Blob) {
             name,
             "no remaining replica has this object of a broker's log"
         );
+    }
+}
+
+/// Releases the reservations of abandoned uploads while this replica leads. A failure is retried at
+/// the next check.
+async fn release_abandoned(groups: &Arc<Groups>, replica: &Replica) -> Infallible {
+    let client = GroupClient::new(Arc::clone(groups), replica.link.owner, Some(replica.link.epoch));
+    let started = Instant::now();
+    let mut ages = ReservationAges::default();
+    loop {
+        sleep(RESERVATION_INTERVAL).await;
+        let reservations = ages.expired(replica.index.read().reservations(), started.elapsed());
+        if !reservations.is_empty() && replica.is_leader() {
+            let release = DeleteObjects { names: Vec::new(), reservations };
+            let _ = client.propose(Command::Delete(release), Bytes::new()).await;
+        }
     }
 }
 
