@@ -107,6 +107,23 @@ mod tests {
         assert_eq!(keys(10), [2]);
     }
 
+    #[test]
+    fn a_clock_jump_shifts_the_end_of_a_replaced_key_only_while_it_lasts() {
+        const NOW: u64 = 1_800_000_000_000;
+        const HOUR: u64 = 3_600_000;
+        let endpoint = PushEndpoint {
+            url: parse_url("http://a.example").unwrap(),
+            key: vec![2],
+            replaced_keys: vec![ReplacedKey { key: vec![1], until: WallMs(NOW + HOUR) }],
+        };
+        let keys = |now| endpoint.keys(WallMs(now)).collect::<Vec<_>>().concat();
+        assert_eq!(keys(NOW + 24 * HOUR), [2], "while the time is ahead");
+        assert_eq!(keys(NOW), [2, 1], "after the correction");
+        let later = NOW + 2 * HOUR;
+        assert_eq!(keys(later - 24 * HOUR), [2, 1], "while the time is behind");
+        assert_eq!(keys(later), [2], "after the correction");
+    }
+
     proptest! {
         #[test]
         fn an_accepted_url_keeps_its_meaning_when_stored(

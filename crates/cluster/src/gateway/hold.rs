@@ -5,6 +5,7 @@
 
 use danube_catalog::{Catalog, Topic};
 use danube_core::WallMs;
+use danube_core::clock::is_in_future;
 use std::time::Duration;
 
 /// The longest that a call is held.
@@ -20,7 +21,16 @@ const SHORTEST_HOLD: Duration = Duration::from_secs(1);
 pub(super) fn stranded_for(view: &Catalog, topic: &Topic, now: WallMs) -> Option<Duration> {
     let since =
         view.broker(topic.owner)?.unreachable_since.filter(|_| !view.is_failing_over(topic))?;
-    Some(Duration::from_millis(now.0.saturating_sub(since.0)))
+    Some(outage(since, now))
+}
+
+/// Returns the length of an outage. One that begins in the future was stamped by another time, and
+/// counts as long, or else every call would be held in full until that time.
+fn outage(since: WallMs, now: WallMs) -> Duration {
+    if is_in_future(since, now) {
+        return RESTART_WINDOW;
+    }
+    Duration::from_millis(now.0.saturating_sub(since.0))
 }
 
 /// Returns the total time for which to hold a call that has been held for `held` so far.
@@ -50,5 +60,20 @@ mod tests {
         assert_eq!([limit(0, Some(60), true), limit(0, Some(0), false)], [1, 1]);
         // The leader's clock may be ahead, so that the outage never appears to grow.
         assert_eq!(limit(15, Some(0), true), 15);
+    }
+
+    #[test]
+    fn a_clock_jump_shortens_the_hold_and_never_prolongs_it() {
+        const NOW: u64 = 1_800_000_000_000;
+        const DAY: u64 = 86_400_000;
+        let held_s = |since, now| {
+            limit(Duration::ZERO, Some(outage(WallMs(since), WallMs(now))), true).as_secs()
+        };
+        for wrong in [NOW + DAY, NOW - DAY] {
+            assert_eq!(held_s(NOW - 3_000, wrong), 1, "while the time is wrong");
+            assert_eq!(held_s(wrong - 3_000, wrong), 7, "declared dead meanwhile");
+            assert_eq!(held_s(wrong - 3_000, NOW), 1, "after the correction");
+        }
+        assert_eq!(held_s(NOW + 2_000, NOW), 10, "the leader's clock is slightly ahead");
     }
 }

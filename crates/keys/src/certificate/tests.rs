@@ -38,6 +38,16 @@ fn certificate_is_valid_only_for_its_names() {
 }
 
 #[test]
+fn a_certificate_is_refused_only_while_a_clock_jump_leaves_its_validity() {
+    let certificate = read(&issued(&["localhost"])).expect("a pair");
+    let ca = authority('a').certificate(NOW);
+    for wrong in [NOW.0 + 366 * DAY, NOW.0 - DAY] {
+        assert_eq!(certificate.check(ca.as_bytes(), WallMs(wrong)), Err(CertificateError::Time));
+        assert_eq!(certificate.check(ca.as_bytes(), NOW), Ok(()));
+    }
+}
+
+#[test]
 fn ca_certificates_from_the_same_secret_are_interchangeable() {
     let certificate = read(&issued(&["localhost"])).expect("a pair");
     // A CA certificate generated earlier by another broker with the same secret.

@@ -6,7 +6,7 @@ use super::retry_after;
 use bytes::Bytes;
 use danube_broker_telemetry::Clock;
 use danube_core::{Fault, text};
-use reqwest::header::{HeaderMap, RETRY_AFTER};
+use reqwest::header::{DATE, HeaderMap, RETRY_AFTER};
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 use std::error::Error;
 use std::time::Duration;
@@ -146,7 +146,9 @@ fn refusal(response: &Response) -> Failure {
     let status = response.status();
     let remark = if status.is_redirection() { "; redirects are not followed" } else { "" };
     let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-    let delay_ms = retry_after.and_then(|value| retry_after::delay_ms(value, Clock::wall()));
+    let date = response.headers().get(DATE).and_then(|value| value.to_str().ok());
+    let now = retry_after::response_time(date, Clock::wall());
+    let delay_ms = retry_after.and_then(|value| retry_after::delay_ms(value, now));
     Failure {
         signal: signal(status, delay_ms),
         reason: format!("the webhook responded with {status}{remark}"),

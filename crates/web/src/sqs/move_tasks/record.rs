@@ -81,10 +81,7 @@ pub(super) fn load(labels: &TextMap, reader: Reader) -> Vec<MoveTask> {
         if !task.status.is_active() {
             continue;
         }
-        let is_abandoned = index > 0
-            || reader.now.0.saturating_sub(task.reported_ms) > ABANDONED_AFTER_MS
-            || (task.node == reader.node.0 && task.started_ms < reader.started_at.0);
-        if is_abandoned {
+        if index > 0 || task.is_abandoned(reader) {
             task.status = Status::Failed;
             task.failure = Some(ABANDONED.to_owned());
         } else if cancelled == Some(task.id) {
@@ -95,6 +92,15 @@ pub(super) fn load(labels: &TextMap, reader: Reader) -> Vec<MoveTask> {
 }
 
 impl MoveTask {
+    /// Returns whether no broker runs this task any more. A report or a start in the future was
+    /// stamped before the clock went back, and must not keep or end tasks until that time.
+    fn is_abandoned(&self, reader: Reader) -> bool {
+        let has_restarted = self.node == reader.node.0
+            && self.reported_ms < reader.started_at.0
+            && reader.started_at <= reader.now;
+        has_restarted || reader.now.0.abs_diff(self.reported_ms) > ABANDONED_AFTER_MS
+    }
+
     /// Returns the change of the `current` labels that stores this record.
     pub(super) fn store(&self, current: &TextMap) -> LabelChange {
         let text = serde_json::to_string(self).expect("all keys are strings");
@@ -139,6 +145,28 @@ mod tests {
         labels.extend(task.cancel(&labels).set);
         labels.extend(task.store(&labels).set);
         assert_eq!(statuses(&labels, 2, 250, 300), [Status::Cancelling]);
+    }
+
+    #[test]
+    fn a_clock_jump_fails_a_running_task_and_blocks_no_later_one() {
+        const NOW: u64 = 1_800_000_000_000;
+        const DAY: u64 = 86_400_000;
+        let begun_at = |at| {
+            let task: MoveTask = serde_json::from_str(STORED).unwrap();
+            MoveTask { started_ms: at, reported_ms: at, ..task }.store(&TextMap::new()).set
+        };
+        for wrong in [NOW + DAY, NOW - DAY] {
+            // The broker has started before the jump, or while the time was wrong.
+            for started_at in [NOW - 1_000, wrong - 1_000] {
+                for node in [1, 2] {
+                    let status = |begun, now| statuses(&begun_at(begun), node, started_at, now)[0];
+                    assert_eq!(status(NOW, wrong), Status::Failed);
+                    assert_eq!(status(wrong, wrong + 5_000), Status::Running);
+                    assert_eq!(status(wrong, NOW), Status::Failed);
+                    assert_eq!(status(NOW, NOW + 5_000), Status::Running);
+                }
+            }
+        }
     }
 
     #[test]
