@@ -6,7 +6,10 @@
 //!
 //! Invariant: a jump that the clock has followed does not count towards the age of anything.
 
+mod followed;
+
 use crate::ids::{Tick, WallMs};
+pub use followed::{Deadline, FollowedJumps};
 
 /// How long the system clock must disagree with the broker's time before the broker follows it.
 pub const HOLD_MS: u64 = 10 * 60_000;
@@ -54,6 +57,14 @@ pub enum ClockEvent {
     Followed { by_ms: i64 },
 }
 
+/// The broker's time and the jumps that it has followed, if any. They are read together, because a
+/// time that is ahead must not be combined with the jumps after its correction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BrokerTime {
+    pub wall: WallMs,
+    pub jumps: Option<FollowedJumps>,
+}
+
 /// A jump of the broker's time, ahead if positive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Jump {
@@ -83,6 +94,7 @@ pub struct GuardedClock {
     /// The followed jumps, newest first.
     jumps: [Jump; JUMPS_MAX],
     downtime: Jump,
+    followed: Option<FollowedJumps>,
 }
 
 impl GuardedClock {
@@ -99,6 +111,7 @@ impl GuardedClock {
             earlier_offset: None,
             jumps: [Jump::default(); JUMPS_MAX],
             downtime: Jump::default(),
+            followed: None,
         }
     }
 
@@ -142,6 +155,7 @@ impl GuardedClock {
         let is_correction = is_correction || has_caught_up;
         let has_lasted = self.ignored_since.is_some_and(|at| at.after_ms(HOLD_MS) <= self.steady);
         if is_correction || has_lasted {
+            self.summarize(by_ms, is_correction);
             self.earlier_offset = (!is_correction).then_some(self.offset);
             self.offset = offset;
             self.anchor = offset;
@@ -166,6 +180,15 @@ impl GuardedClock {
         }
     }
 
+    /// Adds a jump to the summary. Call it before the time changes.
+    fn summarize(&mut self, by_ms: i64, is_correction: bool) {
+        let from = self.now();
+        let wrong_since = self.jumps[0].at.max(self.downtime.at);
+        let wrong_for_ms = self.steady.0.saturating_sub(wrong_since.0).saturating_add(STEP_MS_MAX);
+        let followed = self.followed.get_or_insert_default();
+        followed.add(from, by_ms, is_correction.then_some(wrong_for_ms));
+    }
+
     fn remember(&mut self, jump: Jump) {
         // Merge the two oldest in a way that can only delay expiry.
         let [.., kept, oldest] = &mut self.jumps;
@@ -177,6 +200,11 @@ impl GuardedClock {
     /// Returns the broker's time at the last reading.
     pub fn now(&self) -> WallMs {
         WallMs(self.steady.0.saturating_add_signed(self.offset))
+    }
+
+    /// Returns the broker's time at the last reading, with the jumps that have led to it.
+    pub fn time(&self) -> BrokerTime {
+        BrokerTime { wall: self.now(), jumps: self.followed }
     }
 
     /// Returns whether the broker's time differs from the system's.
@@ -255,6 +283,17 @@ impl Horizon {
     /// Returns the time before which a timestamp is more than `age_ms` old.
     pub fn expired_before(&self, age_ms: u64) -> WallMs {
         WallMs(self.now.0.saturating_sub(self.apparent_age_ms(age_ms)))
+    }
+
+    /// Returns a horizon for which the downtime counts at once. Use it for what must not be
+    /// delivered once it has expired.
+    pub fn trusting_downtime(&self) -> Horizon {
+        Horizon { downtime: Jump::default(), ..*self }
+    }
+
+    /// Returns how much of the downtime may still turn out to be a clock that is ahead.
+    pub fn doubted_downtime_ms(&self) -> u64 {
+        self.gained_ms(DOUBT_MS).saturating_sub(self.trusting_downtime().gained_ms(DOUBT_MS))
     }
 
     /// Returns the broker's time without what it has gained in the last hour by jumps or downtime.

@@ -1,7 +1,7 @@
 //! The broker's monotonic clock and wall clock.
 
 use crate::wall_clock;
-use danube_core::clock::Horizon;
+use danube_core::clock::{BrokerTime, Horizon};
 use danube_core::{Tick, WallMs};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -42,6 +42,12 @@ impl Clock {
     /// that has lasted. To decide what is old, use [`horizon`](Self::horizon) instead.
     pub fn wall() -> WallMs {
         wall_clock::now()
+    }
+
+    /// Returns [`wall`](Self::wall) with the jumps that it has followed, for the deadlines and
+    /// deduplication windows of tasks.
+    pub fn time() -> BrokerTime {
+        wall_clock::time()
     }
 
     /// Returns what decides whether stored data has reached an age.

@@ -1,12 +1,12 @@
 //! The process's one [`GuardedClock`]: feeds it the machine's clocks, and logs their jumps.
 
-use danube_core::clock::{ClockEvent, GuardedClock, HOLD_MS, Reading};
+use danube_core::clock::{BrokerTime, ClockEvent, GuardedClock, HOLD_MS, Reading};
 use danube_core::{Tick, WallMs};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::LazyLock;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// How far the system clock may advance before the guard checks it again. A jump is much larger.
@@ -23,6 +23,8 @@ static GUARD: LazyLock<Mutex<GuardedClock>> =
     LazyLock::new(|| Mutex::new(GuardedClock::new(read_clocks())));
 /// The time of the guard's last check, if it agreed with the system clock.
 static AGREED_AT: AtomicU64 = AtomicU64::new(NEVER);
+/// Whether the guard has ever followed a jump. It is set before `AGREED_AT` shows the new time.
+static HAS_JUMPED: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn system() -> WallMs {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -47,18 +49,30 @@ fn read_clocks() -> Reading {
 /// Returns the broker's time. Most calls read only the system clock, and take no lock.
 pub(crate) fn now() -> WallMs {
     let system = system();
-    if system.0.wrapping_sub(AGREED_AT.load(Relaxed)) < CHECK_INTERVAL_MS {
+    if system.0.wrapping_sub(AGREED_AT.load(Acquire)) < CHECK_INTERVAL_MS {
         return system;
     }
     with_guard(|guard| guard.now())
+}
+
+/// Returns the broker's time and its jumps. Until the first jump, it costs no more than [`now`].
+pub(crate) fn time() -> BrokerTime {
+    let wall = now();
+    if HAS_JUMPED.load(Relaxed) {
+        return with_guard(|guard| guard.time());
+    }
+    BrokerTime { wall, jumps: None }
 }
 
 /// Brings the guard up to date, and calls `action` with it.
 pub(crate) fn with_guard<T>(action: impl FnOnce(&mut GuardedClock) -> T) -> T {
     let mut guard = GUARD.lock();
     let event = guard.update(read_clocks());
+    if let Some(ClockEvent::Followed { .. }) = event {
+        HAS_JUMPED.store(true, Relaxed);
+    }
     let result = action(&mut guard);
-    AGREED_AT.store(if guard.is_ignoring_jump() { NEVER } else { guard.now().0 }, Relaxed);
+    AGREED_AT.store(if guard.is_ignoring_jump() { NEVER } else { guard.now().0 }, Release);
     drop(guard);
     if let Some(event) = event {
         log(event);

@@ -6,7 +6,7 @@ pub(crate) mod test_clock;
 
 use danube_broker_telemetry::Clock;
 use danube_core::WallMs;
-use danube_core::clock::Horizon;
+use danube_core::clock::{BrokerTime, Horizon};
 
 /// Returns [`Clock::wall`].
 pub(crate) fn now() -> WallMs {
@@ -15,6 +15,21 @@ pub(crate) fn now() -> WallMs {
         return horizon.now();
     }
     Clock::wall()
+}
+
+/// Returns [`Clock::time`].
+pub(crate) fn time() -> BrokerTime {
+    #[cfg(test)]
+    if let Some(time) = test_clock::time() {
+        return time;
+    }
+    Clock::time()
+}
+
+/// Returns the time before which a message has reached the age of `expire_after`. A followed jump
+/// does not count, but a downtime does, because an expired message must not be delivered.
+pub(crate) fn outlived_before(age_ms: u64) -> WallMs {
+    horizon().trusting_downtime().expired_before(age_ms)
 }
 
 /// Returns [`Clock::horizon`].

@@ -114,6 +114,23 @@ fn a_downtime_counts_after_an_hour_and_a_quick_restart_at_once() {
 }
 
 #[test]
+fn a_downtime_is_in_doubt_for_an_hour_or_until_the_correction() {
+    for is_corrected in [false, true] {
+        let mut machine = Machine::start(DAY);
+        machine.clock.resume(WallMs(START));
+        let horizon = machine.clock.horizon();
+        assert_eq!(horizon.doubted_downtime_ms(), 24 * HOUR - MINUTE);
+        assert_eq!(horizon.trusting_downtime().apparent_age_ms(HOUR), HOUR);
+        if is_corrected {
+            machine.set_error(0);
+        } else {
+            machine.pass(HOUR);
+        }
+        assert_eq!(machine.clock.horizon().doubted_downtime_ms(), 0);
+    }
+}
+
+#[test]
 fn a_start_with_a_wrong_clock_expires_nothing_and_is_corrected_at_once() {
     for (error_ms, by_ms) in [(DAY, -DAY), (-DAY, 1_000)] {
         let before = WallMs(START - 1_000);

@@ -1,13 +1,24 @@
 //! The engine's knowledge of the time, which comes only from its driver.
 
-use crate::ids::{Tick, WallMs};
+use crate::clock::FollowedJumps;
+use crate::ids::{Offset, Tick, WallMs};
+use std::num::NonZeroU64;
+
+/// The jumps that the broker's time has followed.
+#[derive(Debug, Clone)]
+pub(super) struct SeenJumps {
+    pub jumps: FollowedJumps,
+    /// The first task whose deduplication window this engine has opened since the last jump.
+    pub first_window: Option<Offset>,
+}
 
 /// The latest pair of monotonic and wall-clock times that the driver has reported.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct EngineClock {
     read_at: Tick,
     wall: WallMs,
-    started_at: Option<Tick>,
+    /// One more than the tick of the first step, which keeps the engine within its size limit.
+    after_start: Option<NonZeroU64>,
 }
 
 impl EngineClock {
@@ -32,14 +43,14 @@ impl EngineClock {
     /// Records when the delivery engine first handles events. Returns false if that time is already
     /// recorded.
     pub fn start(&mut self, now: Tick) -> bool {
-        let is_first = self.started_at.is_none();
-        self.started_at.get_or_insert(now);
+        let is_first = self.after_start.is_none();
+        self.after_start.get_or_insert(NonZeroU64::MIN.saturating_add(now.0));
         is_first
     }
 
     /// Returns the time of the engine's first step. Redelivery delays that were restored from the
     /// journal count from there.
     pub fn started_at(&self) -> Option<Tick> {
-        self.started_at
+        self.after_start.map(|after| Tick(after.get() - 1))
     }
 }

@@ -71,6 +71,9 @@ impl DeliveryEngine {
                     return true;
                 };
                 self.record(TaskStep::Dedup(key, Some(entry)).into(), out);
+                if let Some(seen) = &mut self.seen_jumps {
+                    seen.first_window.get_or_insert(offset);
+                }
                 if existing.is_none() {
                     self.expire_dedup_keys(self.published(task), out);
                     self.dedup_expiries.insert(key, entry.until);
@@ -102,7 +105,12 @@ impl DeliveryEngine {
             after: None,
             until: WallMs(published.0.saturating_add(window_ms)),
         };
-        let Some(existing) = existing else { return Some(entry) };
+        let Some(mut existing) = existing else { return Some(entry) };
+        if let Some(seen) = &self.seen_jumps
+            && seen.first_window.is_none_or(|first| existing.offset < first)
+        {
+            existing.until = seen.jumps.window_end(existing.until, window_ms);
+        }
         if task.dedups_by_time {
             // The deduplication window also extends into the past, because a message that is
             // republished after a failover can be much older than the first one seen with its
@@ -133,9 +141,12 @@ impl DeliveryEngine {
     /// Returns a task's publish time, capped at the broker's clock so that a producer with a fast
     /// clock cannot expire other producers' deduplication windows.
     fn published(&self, task: &TaskOptions) -> WallMs {
-        Some(task.published)
-            .filter(|at| at.0 > 0)
-            .map_or(self.clock.wall(), |at| at.min(self.clock.wall()))
+        let wall = self.clock.wall();
+        match &self.seen_jumps {
+            _ if task.published.0 == 0 => wall,
+            Some(seen) => seen.jumps.producer_time(task.published, wall).min(wall),
+            None => task.published.min(wall),
+        }
     }
 
     fn has_started(&self, offset: Offset) -> bool {

@@ -238,8 +238,11 @@ impl DeliveryEngine {
         if slot_state.is_some_and(SlotState::is_out) && !self.awaits_credit(offset) {
             return State::Running;
         }
-        let has_expired =
-            |task: &SurveyedTask| task.expires_at <= wall && self.is_unstarted(offset);
+        // The survey has no publish times, so allow for the whole of a jump ahead.
+        let has_expired = |task: &SurveyedTask| {
+            task.expires_at.0.saturating_add(self.jumps().ahead_ms()) <= wall.0
+                && self.is_unstarted(offset)
+        };
         if task.is_some_and(|task| task.is_cancelled() || has_expired(task)) {
             return State::Ended;
         }

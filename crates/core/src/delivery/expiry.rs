@@ -3,6 +3,7 @@
 //! A task has *started* once a consumer may have run it. Usually its lease or its failures show
 //! that. Where nothing else would, such as after a worker has given it back, it is journaled as
 //! [`TaskStep::Started`]. The times themselves are read from the messages, also after a restart.
+//! A jump of the broker's time [postpones](FollowedJumps::expiry_time) them.
 //!
 //! Invariant: a task that has not started is not dispatched at or after its expiry time, and one
 //! that has started is never discarded for it.
@@ -12,6 +13,7 @@ use super::event::{AttemptId, EventOutcome};
 use super::records::{EndReason, TaskStep};
 use super::slot::SlotState;
 use super::{DeliveryEngine, EngineEffect};
+use crate::clock::{Deadline, FollowedJumps};
 use crate::ids::{Offset, Tick, WallMs};
 use crate::task::DiscardReason;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,10 +23,17 @@ const NOT_STARTED: EndReason = EndReason::Discarded(DiscardReason::NotStartedInT
 /// journal record.
 const EXPIRIES_PER_STEP: usize = 1_024;
 
+#[derive(Debug, Clone, Copy)]
+struct ExpiryTime {
+    deadline: Deadline,
+    /// The deadline in the broker's current time.
+    at: WallMs,
+}
+
 /// The expiry times of the unfinished tasks that have been read from the log.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Expiries {
-    times: BTreeMap<Offset, WallMs>,
+    times: BTreeMap<Offset, ExpiryTime>,
     /// The expiry times that have not been handled yet, earliest first.
     pending: BTreeSet<(WallMs, Offset)>,
     pub timer: Option<Tick>,
@@ -37,7 +46,7 @@ pub(super) struct Expiries {
 impl Expiries {
     /// Forgets the tasks in `first..end`.
     pub fn finish(&mut self, first: Offset, end: Offset) {
-        while let Some((&offset, &at)) = self.times.range(first..end).next() {
+        while let Some((&offset, &ExpiryTime { at, .. })) = self.times.range(first..end).next() {
             self.times.remove(&offset);
             self.pending.remove(&(at, offset));
         }
@@ -45,7 +54,18 @@ impl Expiries {
 
     /// Schedules a task's expiry check again, after its delivery has been taken back.
     pub fn rearm(&mut self, offset: Offset) {
-        self.pending.extend(self.times.get(&offset).map(|at| (*at, offset)));
+        self.pending.extend(self.times.get(&offset).map(|time| (time.at, offset)));
+    }
+
+    /// Converts the expiry times again, after a jump of the broker's time.
+    pub fn convert(&mut self, now: Tick, jumps: &FollowedJumps) {
+        for time in self.times.values_mut() {
+            time.at = jumps.expiry_time(time.deadline);
+        }
+        for (_, offset) in std::mem::take(&mut self.pending) {
+            self.rearm(offset);
+        }
+        self.timer = self.timer.map(|_| now);
     }
 
     fn pop_due(&mut self, wall: WallMs) -> Option<Offset> {
@@ -60,9 +80,10 @@ impl DeliveryEngine {
     pub(super) fn discard_if_expired(
         &mut self,
         offset: Offset,
-        at: WallMs,
+        deadline: Deadline,
         out: &mut Vec<EngineEffect>,
     ) -> bool {
+        let at = self.jumps().expiry_time(deadline);
         let is_expired = at <= self.clock.wall()
             && self.slots.find(offset).is_none()
             && self.is_unstarted(offset);
@@ -70,7 +91,10 @@ impl DeliveryEngine {
         if is_expired {
             self.finish_unacked(offset, NOT_STARTED, out);
         } else {
-            expiries.times.insert(offset, at);
+            // A task that is read again after a jump can get another time.
+            if let Some(earlier) = expiries.times.insert(offset, ExpiryTime { deadline, at }) {
+                expiries.pending.remove(&(earlier.at, offset));
+            }
             expiries.rearm(offset);
         }
         is_expired

@@ -292,8 +292,8 @@ impl DeliveryEngine {
             self.finish_range(offset, offset.next(), out);
             return false;
         }
-        if let Some(at) = task.and_then(|task| task.expires_at)
-            && self.discard_if_expired(offset, at, out)
+        if let Some(deadline) = task.and_then(|task| task.deadline())
+            && self.discard_if_expired(offset, deadline, out)
         {
             return false;
         }

@@ -132,6 +132,7 @@ pub use timers::DELAYED_MAX;
 pub use true_status::{MissingOffsets, RunnerRank};
 pub use wait_reason::{DeliveryStats, OverdueOperation, WaitReason};
 
+use crate::clock::{BrokerTime, FollowedJumps};
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::lazy_box::LazyBox;
 use crate::policy::{FailurePolicy, SubscriptionType};
@@ -139,7 +140,7 @@ use crate::rate::RateLimit;
 use crate::task::{DiscardReason, QueuePolicy};
 use blame::Blame;
 use bodies::BodyCache;
-use clock::EngineClock;
+use clock::{EngineClock, SeenJumps};
 use dedup::DedupExpiries;
 use deferred::DeferredMessages;
 use dispatcher::{DispatchDecision, Dispatcher};
@@ -315,6 +316,7 @@ pub struct DeliveryEngine {
     expiries: Option<Box<Expiries>>,
     lineages: LazyBox<Lineages>,
     dedup_expiries: DedupExpiries,
+    seen_jumps: Option<Box<SeenJumps>>,
     order: LazyBox<Order>,
     blame: LazyBox<Blame>,
 }
@@ -361,6 +363,7 @@ impl DeliveryEngine {
             late_receipts: LateReceipts::default(),
             deferred: LazyBox::default(),
             expiries: None,
+            seen_jumps: None,
             lineages: LazyBox::default(),
             order: LazyBox::default(),
             blame: LazyBox::default(),
@@ -371,6 +374,31 @@ impl DeliveryEngine {
     /// first event and before each [`EngineEvent::Deadline`].
     pub fn set_clock(&mut self, now: Tick, wall: WallMs) {
         self.clock.set(now, wall);
+    }
+
+    /// Like [`set_clock`](Self::set_clock), for a time that may have jumped.
+    #[inline]
+    pub fn set_time(&mut self, now: Tick, time: &BrokerTime) {
+        self.clock.set(now, time.wall);
+        if let Some(jumps) = time.jumps
+            && jumps != self.jumps()
+        {
+            self.seen_jumps = Some(Box::new(SeenJumps { jumps, first_window: None }));
+            if let Some(expiries) = &mut self.expiries {
+                expiries.convert(now, &jumps);
+            }
+        }
+    }
+
+    /// Returns whether tasks with an expiry time need their [`stored`] time.
+    ///
+    /// [`stored`]: crate::task::TaskOptions::stored
+    pub fn has_seen_jump(&self) -> bool {
+        self.seen_jumps.is_some()
+    }
+
+    fn jumps(&self) -> FollowedJumps {
+        self.seen_jumps.as_ref().map(|seen| seen.jumps).unwrap_or_default()
     }
 
     /// Handles one event and appends the resulting effects to `out`. `now` must never decrease.

@@ -23,6 +23,7 @@ pub use policy::{
 };
 pub use state::{REFUSED_CHILD, SpanKind, StateFilter, TaskState, UnknownOutcome};
 
+use crate::clock::Deadline;
 use crate::fault::Fault;
 use crate::ids::{Offset, WallMs};
 use crate::name::TopicName;
@@ -173,6 +174,9 @@ pub struct TaskOptions {
     pub deliver_at: Option<WallMs>,
     /// The time at which the task is discarded, unless it has started.
     pub expires_at: Option<WallMs>,
+    /// When the broker stored the message. Set only for a task with an expiry time, and only once
+    /// the broker has followed a jump of its clock.
+    pub stored: WallMs,
     pub priority: Priority,
     /// The task's cost in fair scheduling and rate limits; 0 is treated as 1.
     pub cost: u32,
@@ -197,6 +201,11 @@ pub struct TaskOptions {
 }
 
 impl TaskOptions {
+    /// Returns the task's expiry time, if it has one.
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.expires_at.map(|at| Deadline { at, published: self.published, stored: self.stored })
+    }
+
     /// Parses one message attribute into the task options, and ignores attributes that do not
     /// concern tasks. Attributes defined by the upstream Danube project are free text and are never
     /// rejected.

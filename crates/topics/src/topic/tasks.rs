@@ -6,6 +6,7 @@
 use super::message::{Reply, TopicMessage};
 use super::settlement::ClientSettlement;
 use super::{FeatureMark, TopicHandle};
+use crate::wall_time;
 use danube_broker_telemetry::Clock;
 use danube_catalog::EXPIRY_LEVEL;
 use danube_catalog::time_limits::check_task;
@@ -230,7 +231,7 @@ impl TopicHandle {
     }
 
     pub async fn inspect_tasks(&self, selector: TaskSelector) -> Result<TaskInspection, Fault> {
-        let asked_at = Clock::wall();
+        let asked_at = wall_time::time();
         let call = |reply| TopicMessage::Tasks(Box::new(TaskCall::Inspect { selector, reply }));
         let mut inspection = self.call(call).await?;
         if self.0.signals.has(FeatureMark::Expiry) {

@@ -5,6 +5,7 @@
 use super::TopicHandle;
 use super::tasks::{InspectedTask, TaskInspection};
 use crate::scan;
+use danube_core::clock::{BrokerTime, Deadline, FollowedJumps};
 use danube_core::delivery::TaskPhase;
 use danube_core::task::{DiscardReason, TaskId, TaskOptions};
 use danube_core::{Fault, Offset, WallMs};
@@ -21,17 +22,18 @@ impl TopicHandle {
     pub(super) async fn apply_unread_expiries(
         &self,
         inspection: &mut TaskInspection,
-        asked_at: WallMs,
+        asked_at: BrokerTime,
     ) -> Result<(), Fault> {
         let Some(log) = &self.0.log else { return Ok(()) };
         let unread_at = |task: &InspectedTask| match task.status.phase {
             TaskPhase::Finished(_) => None,
-            _ if task.subscription.is_none() => Some(asked_at),
+            _ if task.subscription.is_none() => Some(asked_at.wall),
             _ => task.status.unread_at,
         };
         let unread = inspection.tasks.iter().filter(|task| unread_at(task).is_some());
         let offsets: BTreeSet<Offset> = unread.map(|task| task.offset).collect();
-        let times = self.read_expiry_times(log, offsets).await?;
+        let jumps = asked_at.jumps.unwrap_or_default();
+        let times = self.read_expiry_times(log, offsets, jumps).await?;
         for task in &mut inspection.tasks {
             let Some((now, &at)) = unread_at(task).zip(times.get(&task.offset)) else { continue };
             if at <= now {
@@ -48,6 +50,7 @@ impl TopicHandle {
         &self,
         log: &TopicLog,
         mut offsets: BTreeSet<Offset>,
+        jumps: FollowedJumps,
     ) -> Result<BTreeMap<Offset, WallMs>, Fault> {
         let mut times = BTreeMap::new();
         while let Some(&from) = offsets.first() {
@@ -58,10 +61,11 @@ impl TopicHandle {
             offsets = offsets.split_off(&batch.next.max(from.next()));
             for (offset, stored) in batch.records {
                 if let Some(task) = Record::parse(stored).ok().and_then(|record| record.task())
-                    && let Some(at) = task.expires_at
+                    && let Some(deadline) = task.deadline()
                     && !self.is_cancelled(offset, &task)
                 {
-                    times.insert(offset, at);
+                    let stored = *log.stored_between(offset).end();
+                    times.insert(offset, jumps.expiry_time(Deadline { stored, ..deadline }));
                 }
             }
         }

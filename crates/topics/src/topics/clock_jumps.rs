@@ -24,6 +24,7 @@ use danube_catalog::{
 use danube_core::clock::HOLD_MS;
 use danube_core::delivery::PullDemand;
 use danube_core::ownership::DrainReason;
+use danube_core::task::attribute::EXPIRES_AT;
 use danube_core::task::{QueuePolicy, TaskName};
 use danube_core::{
     Delivery, Incarnation, Intent, Offset, ProducerId, SubscriptionId, SubscriptionName, Tick,
@@ -112,6 +113,14 @@ impl Broker {
 
     async fn publish(&self) {
         let task = danube_wire::record::encode(ProducerId(1), &StreamMessage::default());
+        self.handle().await.publish_anonymously(&Holder::Operator, &[task]).await.unwrap();
+    }
+
+    /// Publishes a task that expires an hour after its producer's time.
+    async fn publish_expiring(&self, published: WallMs) {
+        let mut message = StreamMessage { publish_time: published.0, ..StreamMessage::default() };
+        message.attributes.insert(EXPIRES_AT.to_owned(), (published.0 + HOUR).to_string());
+        let task = danube_wire::record::encode(ProducerId(1), &message);
         self.handle().await.publish_anonymously(&Holder::Operator, &[task]).await.unwrap();
     }
 
@@ -378,25 +387,60 @@ async fn an_event_from_a_time_that_was_behind_hides_no_earlier_result_after_a_re
 }
 
 #[tokio::test]
-async fn expire_after_drops_messages_early_while_the_time_is_ahead() {
+async fn expire_after_does_not_count_a_jump_ahead() {
     let broker = Broker::with_expire_after().await;
     broker.publish().await;
+    broker.publish().await;
     broker.clock.go_wrong(JUMP);
-    assert_eq!(broker.publish_and_work().await, 1);
+    broker.clock.pass(HOUR - MARGIN_MS);
+    assert_eq!(broker.publish_and_work().await, 0);
+    broker.clock.pass(MARGIN_MS);
+    assert_eq!(broker.publish_and_work().await, 2, "the second message is over an hour old");
     broker.clock.correct(JUMP);
-    assert_eq!(broker.publish_and_work().await, 2, "the first message stays discarded");
+    assert_eq!(broker.publish_and_work().await, 3);
     broker.topics.stop_all().await;
 }
 
 #[tokio::test]
-async fn expire_after_drops_messages_late_while_the_time_is_behind() {
+async fn expire_after_does_not_count_the_correction_of_a_jump_back() {
     let broker = Broker::with_expire_after().await;
-    broker.publish().await;
     broker.clock.go_wrong(-JUMP);
-    broker.clock.pass(2 * HOUR);
-    assert_eq!(broker.publish_and_work().await, 0);
+    broker.publish().await;
+    broker.publish().await;
+    broker.clock.pass(MARGIN_MS);
     broker.clock.correct(-JUMP);
-    assert_eq!(broker.publish_and_work().await, 2, "the second message was stamped behind");
+    assert_eq!(broker.publish_and_work().await, 0);
+    broker.clock.pass(HOUR + 1);
+    assert_eq!(broker.publish_and_work().await, 3, "the earlier messages are over an hour old");
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_task_keeps_its_lifetime_while_the_time_is_ahead_of_its_producers() {
+    let broker = Broker::start(TestClock::install(Clock::wall())).await;
+    let start = wall_time::now().0;
+    broker.publish_expiring(WallMs(start)).await;
+    broker.clock.go_wrong(JUMP);
+    assert_eq!(broker.publish_and_work().await, 0);
+    assert_eq!(broker.work().await, 1);
+
+    broker.clock.pass(2 * HOUR);
+    for _ in 0..2 {
+        broker.publish_expiring(WallMs(start + HOLD_MS + 2 * HOUR)).await;
+    }
+    broker.clock.pass(HOUR - 1);
+    assert_eq!(broker.publish_and_work().await, 2);
+    broker.clock.pass(1);
+    assert_eq!(broker.publish_and_work().await, 4);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_downtime_counts_at_once_for_the_expiry_time_of_a_task() {
+    let broker = Broker::start(TestClock::install(Clock::wall())).await;
+    broker.publish_expiring(wall_time::now()).await;
+    broker.clock.restart(2 * HOUR);
+    assert_eq!(broker.publish_and_work().await, 1);
     broker.topics.stop_all().await;
 }
 

@@ -7,6 +7,7 @@
 use super::Topics;
 use crate::scan;
 use crate::topic::{FeatureMark, SharedSurvey, TopicHandle};
+use crate::wall_time;
 use danube_broker_access::shares::{Holder, Resource};
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, Topic, TopicRole};
@@ -413,7 +414,7 @@ impl Measurement<'_> {
         let config = EngineConfig::new(SubscriptionType::Shared, FailurePolicy::default(), 1);
         let mut engine = DeliveryEngine::new(config, progress, self.end);
         let now = self.query.topics.deps.clock.now();
-        engine.set_clock(now, Clock::wall());
+        engine.set_time(now, &wall_time::time());
         Ok(self.survey.count(&engine, now, self.end))
     }
 

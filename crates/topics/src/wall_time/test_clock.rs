@@ -1,6 +1,6 @@
 //! A guarded clock whose system clock a test sets.
 
-use danube_core::clock::{GuardedClock, HOLD_MS, Horizon, Reading};
+use danube_core::clock::{BrokerTime, GuardedClock, HOLD_MS, Horizon, Reading};
 use danube_core::{Tick, WallMs};
 use parking_lot::Mutex;
 use std::cell::RefCell;
@@ -13,6 +13,11 @@ thread_local! {
 /// Returns the horizon of this thread's test clock, if it has one.
 pub(super) fn horizon() -> Option<Horizon> {
     INSTALLED.with_borrow(Weak::upgrade).map(|clock| clock.0.lock().guard.horizon())
+}
+
+/// Returns the time of this thread's test clock, if it has one.
+pub(super) fn time() -> Option<BrokerTime> {
+    INSTALLED.with_borrow(Weak::upgrade).map(|clock| clock.0.lock().guard.time())
 }
 
 pub(crate) struct TestClock(Mutex<Machine>);

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::script::config;
+use crate::clock::{BrokerTime, GuardedClock, HOLD_MS, Reading};
 use crate::task::{KeyHash, TaskOptions};
 
 const START: u64 = 1_800_000_000_000;
@@ -17,6 +18,8 @@ struct Queue {
     log: Vec<TaskOptions>,
     now: Tick,
     error_ms: i64,
+    /// The broker's clock, if it sees the jumps. Otherwise they happen as if at a restart.
+    guard: Option<GuardedClock>,
 }
 
 impl Queue {
@@ -24,7 +27,34 @@ impl Queue {
         let mut config = config("shared 5,30000,0,0,block");
         config.outcome_records = OutcomeRecords::Rare;
         let engine = DeliveryEngine::new(config, Progress::default(), Offset(0));
-        Queue { engine, log: Vec::new(), now: Tick(0), error_ms: 0 }
+        Queue { engine, log: Vec::new(), now: Tick(0), error_ms: 0, guard: None }
+    }
+
+    fn guarded() -> Queue {
+        let mut queue = Queue::new();
+        queue.guard = Some(GuardedClock::new(queue.reading()));
+        queue
+    }
+
+    fn reading(&self) -> Reading {
+        let system = WallMs(self.true_time().0.saturating_add_signed(self.error_ms));
+        Reading { system, steady: self.now }
+    }
+
+    fn time(&mut self) -> BrokerTime {
+        let reading = self.reading();
+        let Some(guard) = &mut self.guard else {
+            return BrokerTime { wall: reading.system, jumps: None };
+        };
+        guard.update(reading);
+        guard.time()
+    }
+
+    /// Shifts the system clock, and waits until the broker follows it.
+    fn go_wrong(&mut self, error_ms: i64) {
+        self.set_error(error_ms);
+        self.pass(HOLD_MS);
+        assert_eq!(self.time().wall, self.reading().system);
     }
 
     fn true_time(&self) -> WallMs {
@@ -33,8 +63,8 @@ impl Queue {
 
     /// Handles events and the reads that they cause. Returns the delivered offsets.
     fn send(&mut self, events: impl IntoIterator<Item = EngineEvent>) -> Vec<u64> {
-        let wall = WallMs(self.true_time().0.saturating_add_signed(self.error_ms));
-        self.engine.set_clock(self.now, wall);
+        let time = self.time();
+        self.engine.set_time(self.now, &time);
         let mut effects = Vec::new();
         self.engine.step_all(self.now, events, drop, &mut effects);
         let mut delivered = Vec::new();
@@ -71,7 +101,8 @@ impl Queue {
     }
 
     fn publish(&mut self, task: TaskOptions) -> Vec<u64> {
-        self.log.push(task);
+        let stored = self.time().wall;
+        self.log.push(TaskOptions { stored, ..task });
         self.send([EngineEvent::Tail { next: self.tail() }])
     }
 
@@ -143,6 +174,27 @@ impl Queue {
 
     fn runs_undated(&mut self) -> bool {
         self.runs(WallMs(0))
+    }
+
+    /// Publishes a task that expires an hour after `published`, and lets the engine read it.
+    fn publish_expiring(&mut self, published: WallMs) {
+        let expires_at = Some(WallMs(published.0 + HOUR));
+        self.publish(TaskOptions { published, expires_at, ..TaskOptions::default() });
+        self.read_all();
+    }
+
+    fn read_all(&mut self) {
+        assert_eq!(self.send([EngineEvent::UsesExpiry]), [0; 0]);
+    }
+
+    /// Passes time until the first task is discarded, and returns how many minutes that took.
+    fn minutes_until_discarded(&mut self) -> u64 {
+        let begun = self.now;
+        while !self.engine.progress().is_finished(Offset(0)) {
+            assert!(self.now < begun.after_ms(48 * HOUR), "the task does not expire");
+            self.pass(MINUTE);
+        }
+        (self.now.0 - begun.0) / MINUTE
     }
 }
 
@@ -318,7 +370,7 @@ fn with_expiring_task() -> Queue {
 }
 
 #[test]
-fn a_task_expires_early_while_the_time_is_ahead_and_stays_discarded() {
+fn a_task_expires_early_by_a_jump_that_the_broker_has_not_seen() {
     let mut queue = with_expiring_task();
     queue.set_error(DAY);
     queue.set_error(0);
@@ -354,22 +406,9 @@ fn a_dedup_window_is_exact_while_the_time_is_ahead_if_the_producer_gives_its_own
 }
 
 #[test]
-fn without_a_producers_time_a_dedup_window_ends_early_and_the_next_one_late() {
-    let mut queue = Queue::new();
-    assert!(queue.runs_undated());
-    queue.set_error(DAY);
-    assert!(queue.runs_undated());
-    queue.set_error(0);
-    queue.pass(24 * HOUR + QueuePolicy::default().dedup_window_ms - 1);
-    assert!(!queue.runs_undated());
-    queue.pass(1);
-    assert!(queue.runs_undated());
-}
-
-#[test]
 fn a_dedup_window_that_begins_while_the_time_is_behind_ends_at_the_correction() {
-    let mut queue = Queue::new();
-    queue.set_error(-DAY);
+    let mut queue = Queue::guarded();
+    queue.go_wrong(-DAY);
     assert!(queue.runs_dated());
     assert!(!queue.runs_dated());
     queue.set_error(0);
@@ -377,12 +416,90 @@ fn a_dedup_window_that_begins_while_the_time_is_behind_ends_at_the_correction() 
 }
 
 #[test]
-fn an_earlier_dedup_window_stays_open_while_the_time_is_behind() {
-    let mut queue = Queue::new();
-    assert!(queue.runs_dated());
-    queue.pass(HOUR);
-    queue.set_error(-DAY);
-    assert!(!queue.runs_dated());
-    queue.set_error(0);
-    assert!(queue.runs_dated());
+fn a_dedup_window_keeps_its_length_across_a_jump_back() {
+    // The smaller jumps make the broker's time pass through the window again.
+    for jump_ms in [-DAY, -DAY / 24, -DAY / 96] {
+        for runs in [Queue::runs_dated, Queue::runs_undated] {
+            for is_reloaded in [false, true] {
+                let mut queue = Queue::guarded();
+                let mut config = queue.engine.config().clone();
+                config.queue = QueuePolicy { dedup_window_ms: HOUR, ..Default::default() }.into();
+                queue.engine = DeliveryEngine::new(config, Progress::default(), Offset(0));
+                assert!(runs(&mut queue));
+                queue.go_wrong(jump_ms);
+                if is_reloaded {
+                    queue.restart();
+                }
+                for left_ms in [HOUR - HOLD_MS, HOUR] {
+                    queue.pass(left_ms - 1);
+                    assert!(!runs(&mut queue), "{jump_ms}, {is_reloaded}");
+                    queue.pass(1);
+                    assert!(runs(&mut queue), "{jump_ms}, {is_reloaded}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_dedup_window_that_begins_while_the_time_is_ahead_keeps_its_length() {
+    let window_ms = QueuePolicy::default().dedup_window_ms;
+    for runs in [Queue::runs_dated, Queue::runs_undated] {
+        let mut queue = Queue::guarded();
+        queue.go_wrong(DAY);
+        assert!(runs(&mut queue));
+        queue.set_error(0);
+        for _ in 0..2 {
+            queue.restart();
+            queue.pass(window_ms - 1);
+            assert!(!runs(&mut queue));
+            queue.pass(1);
+            assert!(runs(&mut queue));
+        }
+    }
+}
+
+#[test]
+fn a_task_keeps_its_lifetime_across_a_jump_ahead_and_its_correction() {
+    for is_corrected in [false, true] {
+        for is_reloaded in [false, true] {
+            let mut queue = Queue::guarded();
+            queue.publish_expiring(queue.true_time());
+            queue.go_wrong(DAY);
+            if is_reloaded {
+                queue.restart();
+                queue.read_all();
+            }
+            if is_corrected {
+                queue.set_error(0);
+            }
+            assert_eq!(queue.minutes_until_discarded(), 50, "{is_corrected}, {is_reloaded}");
+        }
+    }
+}
+
+#[test]
+fn a_task_that_is_published_after_a_jump_ahead_expires_on_time_by_either_clock() {
+    for producer_error_ms in [0, DAY] {
+        let mut queue = Queue::guarded();
+        queue.go_wrong(DAY);
+        queue.pass(48 * HOUR);
+        let published = queue.true_time().0.saturating_add_signed(producer_error_ms);
+        queue.publish_expiring(WallMs(published));
+        assert_eq!(queue.minutes_until_discarded(), 60, "{producer_error_ms}");
+    }
+}
+
+#[test]
+fn the_correction_of_a_jump_back_discards_no_task_by_either_clock() {
+    for producer_error_ms in [0, -DAY] {
+        let mut queue = Queue::guarded();
+        queue.go_wrong(-DAY);
+        let published = queue.true_time().0.saturating_add_signed(producer_error_ms);
+        queue.publish_expiring(WallMs(published));
+        queue.pass(20 * MINUTE);
+        queue.set_error(0);
+        let expected = if producer_error_ms == 0 { 60 } else { 40 };
+        assert_eq!(queue.minutes_until_discarded(), expected);
+    }
 }

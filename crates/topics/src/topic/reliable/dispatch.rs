@@ -15,6 +15,7 @@ use crate::topic::sessions::check_seek;
 use crate::topic::settlement::{ClientSettlement, JournalWaiter, SettleCallback};
 use crate::topic::stream::{ConsumerProtocol, StreamEndReason};
 use crate::topic::tasks::TaskCall;
+use crate::wall_time;
 use danube_broker_access::token_ref::TokenRef;
 use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
@@ -304,8 +305,8 @@ impl Dispatch for ReliableTopic {
         for key in self.signals.take_closed() {
             self.with_id(now, key.subscription, |sub, turn| sub.closed(turn, key));
         }
-        let wall = Clock::wall();
-        self.with_each(now, |sub, turn| sub.on_deadline(turn, wall));
+        let time = wall_time::time();
+        self.with_each(now, |sub, turn| sub.on_deadline(turn, &time));
         // Cached reads complete immediately and may trigger more reads, so repeat until none is
         // left.
         let mut has_more = true;

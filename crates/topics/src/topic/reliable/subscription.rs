@@ -39,11 +39,13 @@ use super::stall_detector::StallDetector;
 use super::task_timer::TaskTimer;
 use crate::Few;
 use crate::topic::TopicDeps;
+use crate::wall_time;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::SubscriptionMetrics;
 use danube_broker_telemetry::traces::DeliverySpans;
 use danube_catalog::Tombstones;
+use danube_core::clock::BrokerTime;
 use danube_core::delivery::task_log::LogDraft;
 use danube_core::delivery::{
     DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, EventOutcome, ProgressRecord,
@@ -55,7 +57,7 @@ use danube_core::receipts;
 use danube_core::small_map::SmallMap;
 use danube_core::{
     AttributeFilter, ConsumerId, FailurePolicy, Fault, Offset, SubscriptionId, SubscriptionName,
-    SubscriptionType, Tick, WallMs,
+    SubscriptionType, Tick,
 };
 use danube_store::{ReadBatch, TopicLog};
 use danube_wire::delivery::Envelope;
@@ -132,6 +134,8 @@ pub(super) struct ReliableSubscription {
     cancelled: Tombstones,
     /// Whether out-of-order delivery has been enabled in the engine.
     reorders: bool,
+    /// Whether a discard by expiry has been checked against the doubt in the broker's time.
+    has_discarded: bool,
     stranded: Option<Box<tasks::Stranded>>,
     offer: Option<Box<offers::PendingOffer>>,
     /// Created by the first pull.
@@ -173,7 +177,7 @@ impl ReliableSubscription {
             ..EngineConfig::new(record.kind, policy, window_max)
         };
         let mut engine = DeliveryEngine::new(config, progress, log.bounds().next);
-        engine.set_clock(deps.clock.now(), Clock::wall());
+        engine.set_time(deps.clock.now(), &wall_time::time());
         ReliableSubscription {
             id: record.id,
             name: name.clone(),
@@ -206,6 +210,7 @@ impl ReliableSubscription {
             traced: deps.traces.deliveries(),
             cancelled: Tombstones::default(),
             reorders: false,
+            has_discarded: false,
             stranded: None,
             offer: None,
             pulls: None,
@@ -407,9 +412,9 @@ impl ReliableSubscription {
         next
     }
 
-    pub(super) fn on_deadline(&mut self, turn: &mut Turn<'_>, wall: WallMs) {
+    pub(super) fn on_deadline(&mut self, turn: &mut Turn<'_>, time: &BrokerTime) {
         let now = turn.now;
-        self.engine.set_clock(now, wall);
+        self.engine.set_time(now, time);
         if self.expiry.is_some() {
             self.check_expiry(turn);
             if self.awaits_expiry() {

@@ -12,7 +12,7 @@ use super::subscription::ReliableSubscription;
 use super::watchers::WakeOn;
 use crate::Few;
 use crate::topic::FeatureMark;
-use danube_broker_telemetry::Clock;
+use crate::wall_time;
 use danube_catalog::Tombstones;
 use danube_core::delivery::records::{HOLD_BYTES, SavedTaskState};
 use danube_core::delivery::task_log::{LOG_STATE_BYTES, WaitId};
@@ -97,8 +97,8 @@ impl ReliableTopic {
         call: TaskCall,
         name: &dyn Fn(ConsumerId) -> String,
     ) {
-        let wall = Clock::wall();
-        self.with_each(now, |sub, _| sub.engine.set_clock(now, wall));
+        let time = wall_time::time();
+        self.with_each(now, |sub, _| sub.engine.set_time(now, &time));
         self.on_tail(now);
         self.on_drained(now);
         match call {

@@ -2,6 +2,7 @@
 //! journal write from losing those of unfinished parents. A *deferral* is one step log entry with
 //! deferred tasks. It is *armed* while it waits for its parent's end.
 
+use super::producer_ids::DEFERRED_PRODUCER;
 use crate::Few;
 use crate::topic::reliable::ReliableTopic;
 use crate::topic::settlement::JournalWaiter;
@@ -16,9 +17,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// How many entries with deferred tasks are queued for publishing in one iteration of the actor,
 /// which bounds its journal frame.
 const NUMBERED_PER_TURN: usize = 1_024;
-/// The bit that gives deferred tasks a different producer id than child tasks. With a shared id,
-/// they could be published before children that have already reserved lower sequence numbers.
-const DEFERRED_PRODUCER: u64 = 1 << 43;
 
 /// Newly registered or withdrawn deferred tasks, until their journal frame is known to be durable.
 pub(super) struct UnconfirmedDeferrals {

@@ -11,6 +11,7 @@ mod dead;
 mod deferrals;
 mod handovers;
 mod plan;
+mod producer_ids;
 mod signal_guard;
 #[cfg(test)]
 mod tests;

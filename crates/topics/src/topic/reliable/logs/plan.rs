@@ -2,6 +2,7 @@
 //! is a *draft*, which changes no task until it is committed.
 
 use super::commit::{Delivery, Exclusion, StagedEntries};
+use super::producer_ids::new_producer_id;
 use super::{Batch, Planned, Request};
 use crate::topic::log_entries::of_step;
 use crate::topic::reliable::ReliableTopic;
@@ -304,7 +305,7 @@ impl ReliableTopic {
     /// not know the numbers that the topic's previous actor has used.
     pub(super) fn next_spawn_id(&mut self, children: u32) -> SpawnId {
         let epoch = u64::from(self.topic.epoch.0);
-        let first = || SpawnId { producer: (epoch << 44) | Clock::wall().0, first_sequence: 1 };
+        let first = || SpawnId { producer: new_producer_id(epoch), first_sequence: 1 };
         let next = self.staging().next_spawn.get_or_insert_with(first);
         let id = *next;
         next.first_sequence += u64::from(children);

@@ -5,7 +5,7 @@ use crate::topic::dispatch::AttachRefusal;
 use crate::topic::stream::{
     ConsumerProtocol, ConsumerQueue, DeliveryTerms, QueueReader, StreamEndReason, StreamKey,
 };
-use danube_broker_telemetry::Clock;
+use crate::wall_time;
 use danube_catalog::settings::Limit;
 use danube_core::delivery::{DeliveryEngine, EngineConfig, EngineEvent};
 use danube_core::{ConsumerId, FailurePolicy, Fault, SubscriptionType, Tick};
@@ -76,7 +76,7 @@ impl ReliableSubscription {
         };
         let progress = self.engine.progress().clone();
         self.engine = DeliveryEngine::new(config, progress, turn.log.bounds().next);
-        self.engine.set_clock(turn.now, Clock::wall());
+        self.engine.set_time(turn.now, &wall_time::time());
         if self.timer.is_some() {
             self.engine.report_attempts();
         }

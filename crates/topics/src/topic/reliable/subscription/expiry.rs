@@ -9,9 +9,8 @@ use super::{ReliableSubscription, Turn};
 use crate::topic::reliable::Completion;
 use crate::topic::survey::DepthCall;
 use crate::wall_time;
-use danube_broker_telemetry::Clock;
 use danube_core::delivery::EngineEvent;
-use danube_core::{Offset, Tick, WallMs};
+use danube_core::{Offset, Tick};
 use danube_store::ReadError;
 
 /// The number of searches for expired messages per `expire_after`. Their interval stays between
@@ -122,8 +121,7 @@ impl ReliableSubscription {
             let completions = turn.completions.clone();
             let subscription = self.id;
             let age_ms = expiry.age_ms;
-            // A downtime counts at once, because an expired message must not be delivered.
-            turn.log.offset_at(WallMs(wall_time::now().0.saturating_sub(age_ms)), move |result| {
+            turn.log.offset_at(wall_time::outlived_before(age_ms), move |result| {
                 completions.send(Completion::ExpiredFound { subscription, age_ms, result });
             });
         }
@@ -153,6 +151,7 @@ impl ReliableSubscription {
                 tracing::debug!(
                     topic = %topic.name, subscription = %self.name, %to, "messages have expired"
                 );
+                self.warn_if_time_is_in_doubt(turn);
                 self.step(turn, EngineEvent::Outlived { to });
             }
             Ok(_) => {}
@@ -163,7 +162,25 @@ impl ReliableSubscription {
                 "cannot find the expired messages in the log; retrying"
             ),
         }
-        self.on_deadline(turn, Clock::wall());
+        self.on_deadline(turn, &wall_time::time());
+    }
+
+    /// Warns if the subscription's first discard by expiry relies on a downtime that may be a wrong
+    /// clock. That doubt begins only at a start, so later discards need no check.
+    pub(super) fn warn_if_time_is_in_doubt(&mut self, turn: &Turn<'_>) {
+        if std::mem::replace(&mut self.has_discarded, true) {
+            return;
+        }
+        let doubted_s = wall_time::horizon().doubted_downtime_ms() / 1_000;
+        if doubted_s > 0 {
+            tracing::warn!(
+                topic = %turn.topic.name,
+                subscription = %self.name,
+                "discarding expired messages by a clock that is over {doubted_s} s ahead of this \
+                 broker's previous run; if the broker was not down for that long, correct the \
+                 clock at once"
+            );
+        }
     }
 
     fn resume(&mut self, turn: &Turn<'_>, fetch: Option<(Offset, u32)>, counts: Vec<DepthCall>) {

@@ -133,11 +133,14 @@ impl ReliableSubscription {
                             key = record_key.into();
                         }
                     }
-                    let task = self.task(&record, turn, &mut view);
+                    let mut task = self.task(&record, turn, &mut view);
                     reorders |= task.as_ref().is_some_and(|task| task.reorders);
                     has_trees |= task.as_ref().is_some_and(|task| task.lineage().next().is_some());
-                    if task.as_ref().is_some_and(|task| task.expires_at.is_some()) {
+                    if let Some(task) = task.as_mut().filter(|task| task.expires_at.is_some()) {
                         turn.signals.mark(FeatureMark::Expiry);
+                        if self.engine.has_seen_jump() {
+                            task.stored = *turn.log.stored_between(offset).end();
+                        }
                     }
                     items.push(FetchedMessage { offset, key: Arc::clone(&key), len, task });
                     bodies.push((offset, record));
