@@ -19,7 +19,7 @@ use danube_core::clock::Horizon;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{Epoch, Offset, Retention, SubscriptionId, TopicId, WalSyncMode, WallMs};
 use limits::{KnownLimits, LimitSearch};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -189,9 +189,13 @@ impl Expirer {
         }
         let acked = AckedOffsets::new(progress(&state));
         let expired = state.expired().cloned().unwrap_or_default();
+        let tables = state.progress.iter().map(|(_, tracked)| &tracked.progress.tasks().logs);
+        // The children of a finished task get their root and ancestors from its message.
+        let parents: BTreeSet<Offset> = tables.flat_map(|logs| logs.owing_tasks()).collect();
         let epoch = Epoch(state.epoch);
         drop(state);
         let ranges = rules::newly_expired(retention, past, &acked, &expired, RANGES_PER_CHECK);
+        let ranges = rules::sparing(ranges, &parents, &expired);
         for ranges in ranges.chunks(QUEUED_RECORDS) {
             // Check again next time, because the write may fail.
             self.due = WallMs(0);

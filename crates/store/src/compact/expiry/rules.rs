@@ -6,6 +6,7 @@ use crate::format::extent::{Extent, IndexEntry};
 use crate::topic::TopicState;
 use danube_core::delivery::Progress;
 use danube_core::{Offset, Retention};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// Where a topic's size limit falls.
@@ -80,6 +81,26 @@ pub(super) fn newly_expired(
     ranges
 }
 
+/// Removes the `spared` offsets from `ranges`, and then the parts that are already `expired`.
+pub(super) fn sparing(
+    ranges: Vec<Range<u64>>,
+    spared: &BTreeSet<Offset>,
+    expired: &Progress,
+) -> Vec<Range<u64>> {
+    let mut parts = Vec::with_capacity(ranges.len());
+    for range in ranges {
+        let mut first = range.start;
+        let within = spared.range(Offset(range.start)..Offset(range.end));
+        for end in within.map(|offset| offset.0).chain([range.end]) {
+            if expired.first_unfinished(Offset(first)).0 < end {
+                parts.push(first..end);
+            }
+            first = end.saturating_add(1);
+        }
+    }
+    parts
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,6 +114,14 @@ mod tests {
             progress.apply(&ProgressStep::Finished { first, end: first.next() });
         }
         progress
+    }
+
+    #[test]
+    fn a_spared_offset_splits_its_range_and_no_part_is_recorded_twice() {
+        let spared = [2, 5].map(Offset).into();
+        let parts = |expired: &[bool]| sparing(vec![0..4, 5..7], &spared, &progress(expired));
+        assert_eq!(parts(&[]), [0..2, 3..4, 6..7]);
+        assert_eq!(parts(&[true, true, false, true, false, false, true]), []);
     }
 
     fn offsets() -> impl Strategy<Value = Vec<bool>> {
