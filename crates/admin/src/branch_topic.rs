@@ -39,6 +39,7 @@ pub(super) async fn call(
             )));
         }
     };
+    deps.topics.check_consumable(&source)?;
     let partitions = deps.catalog.partitions(&source)?;
     if let (BranchPoint::Offset(_), true) = (until, partitions.len() > 1) {
         return Err(Fault::invalid(format!(

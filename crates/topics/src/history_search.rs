@@ -173,7 +173,7 @@ impl HistorySearch {
     }
 
     /// Ends the search for the tasks that had not been published when a record was written.
-    fn end_from(&mut self, queue_end: u64) {
+    pub(crate) fn end_from(&mut self, queue_end: u64) {
         while self.wanted.last().is_some_and(|(offset, _)| offset.0 >= queue_end) {
             self.wanted.pop_last();
         }

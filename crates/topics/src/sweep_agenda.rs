@@ -83,6 +83,8 @@ pub(crate) struct Agenda {
     alarms: BTreeSet<(WallMs, TopicId)>,
     /// The time at which the alarms were last checked.
     checked_at: WallMs,
+    /// The log's setting by which the turns and alarms were set.
+    erase_after_ms: Option<u64>,
 }
 
 impl Agenda {
@@ -96,6 +98,14 @@ impl Agenda {
             self.turns.remove(&(later, queue));
         }
         self.turns.insert((tick, queue));
+    }
+
+    /// Makes all queues due if the log's setting has changed.
+    pub(crate) fn set_erase_after(&mut self, erase_after_ms: Option<u64>) {
+        if std::mem::replace(&mut self.erase_after_ms, erase_after_ms) != erase_after_ms {
+            let queues = Vec::from_iter(self.queues.keys().copied());
+            queues.into_iter().for_each(|queue| self.schedule(queue, 0));
+        }
     }
 
     /// Makes a queue due now, unless a sweep of it is already scheduled.

@@ -13,6 +13,8 @@ mod companions;
 mod copies;
 mod depth;
 mod dormant;
+#[cfg(test)]
+mod expired_logs;
 mod expiry;
 mod finished_chains;
 mod history;
@@ -23,6 +25,7 @@ mod output_copies;
 mod ownership;
 mod pending_spawns;
 mod pull;
+mod raw_reads;
 mod retries;
 mod retry_archive;
 mod revocation;
@@ -181,6 +184,14 @@ impl TopicRouter for Topics {
         head: LogHead,
     ) -> BoxFuture<'a, Result<DeadCopy, Fault>> {
         self.copy_dead_log(queue, task, head).boxed()
+    }
+
+    fn filter_read<'a>(
+        &'a self,
+        name: &'a TopicName,
+        batch: &'a mut danube_store::ReadBatch,
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        self.drop_expired(name, batch).boxed()
     }
 
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {

@@ -100,7 +100,10 @@ impl<'a> KeySearch<'a> {
             return Ok(found);
         }
         let key = self.key;
+        let published = log.end().0;
+        let mut readable = 0_u64;
         let visit_message = |offset: Offset, stored: Bytes| {
+            readable += 1;
             if let Ok(record) = Record::parse(stored)
                 && [record.fairness_key(), record.other_routing_key(), record.dedup_key()]
                     .contains(&key)
@@ -114,7 +117,7 @@ impl<'a> KeySearch<'a> {
             found.gap = Some(format!(
                 "`{name}` was searched back to offset {first}, and only a sample of older tasks"
             ));
-        } else if log.count() < log.end().0 {
+        } else if readable < published {
             self.find_in_history(deps, name, topic, &mut found).await?;
         }
         Ok(found)

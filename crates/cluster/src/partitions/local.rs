@@ -1,7 +1,7 @@
 //! Runs an operation on a partition that this broker owns.
 
 use super::{Partitions, describe};
-use danube_broker_topics::scan;
+use danube_broker_topics::{Topics, scan};
 use danube_catalog::Topic;
 use danube_core::ownership::DrainReason;
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
@@ -45,7 +45,9 @@ impl Partitions {
                 Operation::Locate(position) => {
                     locate(&log()?, topic, position).await?.encode_to_vec()
                 }
-                Operation::Read(request) => read(&log()?, topic, request).await?.encode_to_vec(),
+                Operation::Read(request) => {
+                    read(topics, name, topic, request).await?.encode_to_vec()
+                }
                 Operation::Seek(seek) => {
                     let subscription = SubscriptionName::parse(&seek.subscription)?;
                     let old = topics.get(name).await?.seek(subscription, Offset(seek.offset)).await;
@@ -152,10 +154,12 @@ async fn locate(log: &TopicLog, topic: &Topic, position: &str) -> Result<Partiti
 }
 
 async fn read(
-    log: &TopicLog,
+    topics: &Topics,
+    name: &TopicName,
     topic: &Topic,
     request: &ReadPartition,
 ) -> Result<PartitionRecords, Fault> {
+    let log = &topics.log_of(name, topic)?;
     let mut found = PartitionRecords::default();
     let mut next = match &request.start {
         None => log.bounds().start,
@@ -172,10 +176,11 @@ async fn read(
     let mut bytes = 0;
     while found.records.len() < request.records_max as usize {
         let records_max = request.records_max as usize - found.records.len();
-        let batch = scan::read(log, next, ReadLimit { records_max, bytes_max }).await?;
+        let mut batch = scan::read(log, next, ReadLimit { records_max, bytes_max }).await?;
         if batch.records.is_empty() {
             break;
         }
+        Box::pin(topics.drop_expired(name, &mut batch)).await?;
         for (offset, stored) in batch.records {
             bytes += stored.len();
             if bytes > bytes_max && !found.records.is_empty() {

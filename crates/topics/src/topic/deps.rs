@@ -23,7 +23,7 @@ use danube_catalog::SPREAD_LEVEL;
 use danube_core::Incarnation;
 use danube_core::delivery::task_log::{LogHead, Predecessor};
 use danube_core::{Epoch, Fault, FaultKind, Offset, TopicId, TopicName};
-use danube_store::Store;
+use danube_store::{ReadBatch, Store};
 use danube_wire::peer::Copies;
 use danube_wire::proto::task::HandoverRecord;
 use futures::future::BoxFuture;
@@ -41,6 +41,13 @@ pub(crate) trait TopicRouter: Send + Sync {
     /// Waits until this broker serves the internal topic `kind` of `queue`, and creates that topic
     /// if necessary.
     fn open_companion(&self, queue: TopicId, kind: Companion) -> BoxFuture<'_, Result<(), Fault>>;
+
+    /// Removes expired steps and output from what a client has read from the topic `name`.
+    fn filter_read<'a>(
+        &'a self,
+        name: &'a TopicName,
+        batch: &'a mut ReadBatch,
+    ) -> BoxFuture<'a, Result<(), Fault>>;
 
     /// Copies the step log of a task for its dead letter.
     fn keep_dead_log<'a>(

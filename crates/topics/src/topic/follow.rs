@@ -11,6 +11,7 @@ use crate::scan;
 use bytes::Bytes;
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_node::CALL_TIMEOUT;
+use danube_catalog::is_companion_topic;
 use danube_core::{Fault, Offset, Position};
 use danube_store::{ReadBatch, ReadError, ReadLimit, TopicLog};
 use std::sync::Arc;
@@ -92,9 +93,12 @@ impl TopicHandle {
         let mut next = scan::locate(log, from).await?;
         // A read may end in a gap of the offsets without having found a message.
         while next < log.bounds().next
-            && let Some(batch) =
+            && let Some(mut batch) =
                 self.read_once(log, next, limit, budget, replication_timeout).await?
         {
+            if is_companion_topic(name) {
+                self.0.deps.route()?.filter_read(name, &mut batch).await?;
+            }
             if !batch.records.is_empty() || batch.next <= next {
                 let batch = batch.compacted();
                 return Ok(FollowedBatch { records: batch.records, next: batch.next.max(next) });

@@ -94,6 +94,7 @@ impl Topics {
         request: Subscribe,
         start: Option<Offset>,
     ) -> Result<(TopicHandle, ConsumerId), Fault> {
+        self.check_consumable(topic)?;
         let handle = self.get_or_create_from_template(topic).await?;
         if let Some(record) = ephemeral(handle.identity(), &request) {
             let consumer = handle.attach(request, record).await?;

@@ -150,8 +150,9 @@ impl Topics {
                     } else {
                         Offset(end)
                     };
-                    for (index, event) in events.iter().enumerate().rev() {
-                        let is_young = young_from.0 <= start + index as u64;
+                    // Count from the end, because the first records of the run may have expired.
+                    for (offset, event) in (start..end).rev().zip(events.iter().rev()) {
+                        let is_young = young_from.0 <= offset;
                         search.visit(event, if is_young { 0 } else { kept_from });
                     }
                     start
@@ -166,11 +167,19 @@ impl Topics {
                 first_record = gap.start;
             }
         }
-        if first_record > Offset(0) {
+        let queue = view.topic_by_id(queue).map(|(name, queue)| self.log_of(name, queue));
+        let queue = queue.transpose()?;
+        if first_record > Offset(0) && !search.is_complete() {
+            if let Some(queue) = queue.as_ref().filter(|_| kind == Companion::History) {
+                // A task that is younger than every expired event has lost none.
+                let last_expired = log.stored_between(Offset(first_record.0 - 1)).end().0;
+                let after = WallMs(last_expired.max(kept_from).saturating_add(1));
+                search.end_from(scan::locate(queue, Position::Time(after)).await?.0);
+            }
             search.expire_rest();
         }
-        if let Some((name, queue)) = view.topic_by_id(queue) {
-            search.has_expired_results = ResultsMark::read(&self.log_of(name, queue)?)
+        if let Some(queue) = &queue {
+            search.has_expired_results = ResultsMark::read(queue)
                 .is_some_and(|mark| mark.has_expired(WallMs(kept_from), first_record));
         }
         Ok(())

@@ -184,7 +184,7 @@ impl Topics {
             next.repeat_by(next_review(queue.kept_ms));
         }
         if let Some(log) = self.settled_companion(view, queue.topic.id, Companion::DeadSteps) {
-            self.trim_dead_logs(view, queue, &log).await?;
+            self.trim_dead_logs(view, queue, &log, next).await?;
         }
         archived
     }
@@ -206,6 +206,18 @@ impl Topics {
         Ok(())
     }
 
+    /// Returns how long the archived step logs of a queue's dead-lettered tasks are kept.
+    pub(super) fn dead_logs_kept_ms(&self, view: &Catalog, name: &TopicName, queue: &Topic) -> u64 {
+        let subscriptions = queue.subscriptions.keys();
+        let targets = subscriptions
+            .filter_map(|name| queue.failure_policy(name)?.dead_letter_topic.clone())
+            .chain(queue.dead_letter_topic(&name.base()));
+        dead_kept_ms(targets.filter_map(|name| {
+            let settings = self.deps.catalog.settings(view, &name, view.topic(&name)?);
+            Some(settings.retention_time_ms.value)
+        }))
+    }
+
     /// Purges the archived step logs of dead-lettered tasks once they are older than the retention
     /// period of the queue's dead letters.
     async fn trim_dead_logs(
@@ -213,17 +225,17 @@ impl Topics {
         view: &Catalog,
         queue: &DueQueue<'_>,
         log: &TopicLog,
+        next: &mut FollowUp,
     ) -> Result<(), Fault> {
-        let subscriptions = queue.topic.subscriptions.keys();
-        let targets = subscriptions
-            .filter_map(|name| queue.topic.failure_policy(name)?.dead_letter_topic.clone())
-            .chain(queue.topic.dead_letter_topic(&queue.name.base()));
-        let kept_ms = dead_kept_ms(targets.filter_map(|name| {
-            let settings = self.deps.catalog.settings(view, &name, view.topic(&name)?);
-            Some(settings.retention_time_ms.value)
-        }));
+        let kept_ms = self.dead_logs_kept_ms(view, queue.name, queue.topic);
         let kept_from = wall_time::horizon().expired_before(kept_ms);
         let cursor = scan::locate(log, Position::Time(kept_from)).await?;
+        if let Some(erase_after_ms) = self.deps.store.erase_after_ms()
+            && cursor < log.end()
+        {
+            // Poll, because a shorter retention of the dead letters does not wake this queue.
+            next.repeat_by(next_review(erase_after_ms));
+        }
         let step = ProgressStep::Moved { cursor };
         let purge = ProgressRecord { subscription: SubscriptionId::PURGED, step };
         record(log, Vec::from_iter((log.bounds().start < cursor).then_some(purge))).await
