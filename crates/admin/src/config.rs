@@ -1,12 +1,12 @@
-//! Admin RPCs that configure local WAL retention and export the broker's startup configuration.
+//! Admin RPCs that configure the WAL and export the broker's startup configuration.
 //! Settings omitted from a request keep their values.
 
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::Wal;
-use danube_catalog::change::ConfigureWal;
+use danube_catalog::change::{ConfigureErasure, ConfigureWal};
 use danube_core::Fault;
-use danube_wire::proto::danube_admin as proto;
+use danube_wire::proto::{control, danube_admin as proto};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(super) async fn wal(
     request: proto::ConfigureWalRetentionRequest,
 ) -> Result<proto::ConfigureWalRetentionResponse, Fault> {
     let view = deps.catalog.view();
-    let current = view.wal();
+    let current = Wal { erase_after_ms: None, ..view.wal() };
     let next =
         |given: Option<u64>, current: Option<u64>| given.or(current).filter(|value| *value > 0);
     let retained =
@@ -35,11 +35,13 @@ pub(super) async fn wal(
         rotate_max_hours: next(request.rotate_max_hours, current.rotate_max_hours),
         flush_interval_ms: next(request.flush_interval_ms, current.flush_interval_ms),
         flush_max_batch_bytes: next(request.flush_max_batch_bytes, current.flush_max_batch_bytes),
+        erase_after_ms: None,
     };
     if set != current {
         deps.access.commit_and_wait_as(ConfigureWal { set }, &caller).await?;
     }
     let mut summary = json!(set);
+    summary["erase_after_ms"] = json!(view.wal().erase_after_ms);
     if !view.has_remote_logs() && set.retention_time_minutes.or(set.retention_size_mb).is_some() {
         summary["note"] = json!(
             "local retention removes only data that is in remote storage, and none is configured; \
@@ -52,6 +54,22 @@ pub(super) async fn wal(
             json!("ignored: all topics share one cache, sized by storage.cache_bytes");
     }
     Ok(proto::ConfigureWalRetentionResponse { success: true, message: summary.to_string() })
+}
+
+pub(super) async fn erasure(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: control::ConfigureErasureRequest,
+) -> Result<control::ConfigureErasureResponse, Fault> {
+    let given = request.erase_after_ms.ok_or_else(|| {
+        Fault::invalid("`erase_after_ms` is missing; give a time, or 0 to turn erasure off")
+    })?;
+    let after_ms = Some(given).filter(|ms| *ms > 0);
+    // Turning off what is off must not need the setting's format level, or raise a broker to it.
+    if after_ms != deps.catalog.current_view().await?.wal().erase_after_ms {
+        deps.access.commit_and_wait_as(ConfigureErasure { after_ms }, &caller).await?;
+    }
+    Ok(control::ConfigureErasureResponse {})
 }
 
 pub(super) async fn export(

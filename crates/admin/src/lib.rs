@@ -691,6 +691,12 @@ impl Control for Admin {
         control::ConfigureReplicationRequest => control::ConfigureReplicationResponse
     );
     unary_with_caller!(
+        "Control",
+        configure_erasure,
+        config::erasure,
+        control::ConfigureErasureRequest => control::ConfigureErasureResponse
+    );
+    unary_with_caller!(
         "Control", back_up, backup::call, control::BackUpRequest => control::BackUpResponse
     );
     unary_with_caller!(

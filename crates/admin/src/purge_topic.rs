@@ -4,6 +4,7 @@
 //! The position is resolved in every partition before any partition is purged.
 
 use crate::deps::AdminDeps;
+use danube_catalog::change::EraseReasons;
 use danube_core::{Fault, Offset, Position, TopicName};
 use danube_wire::proto::control;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ pub(super) async fn call(
     // Ignore a failure of this count, because the purge itself reports unresponsive partitions.
     let deferring_tasks = deps.partitions.count_deferring(&name, None).await.unwrap_or(0);
     let mut partitions = Vec::new();
+    let mut emptied = Vec::new();
     for (partition, offsets) in deps.partitions.locate(&name, position).await? {
         let start = Offset(offsets.start);
         let to = Offset(offsets.located.min(offsets.next)).max(start);
@@ -35,7 +37,19 @@ pub(super) async fn call(
                 Err(fault) => purged.error = Some(fault.message),
             }
         }
+        if !request.dry_run && purged.error.is_none() && to.0 >= offsets.next {
+            emptied.push(partition);
+        }
         partitions.push(purged);
+    }
+    if let Some(change) = EraseReasons::of_purged(&deps.catalog.view(), &emptied) {
+        deps.catalog.commit(change).await.map_err(|fault| {
+            let message = format!(
+                "topic `{name}` was purged, but the reasons of its cancellations were not erased: \
+                 {fault}; repeat the purge"
+            );
+            fault.reworded(message)
+        })?;
     }
     Ok(control::PurgeTopicResponse { partitions, deferring_tasks })
 }

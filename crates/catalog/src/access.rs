@@ -322,6 +322,7 @@ pub const CALLS: &[Access] = &[
     row("/danube.control.v1.Control/ForceMove", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/FinalizeUpgrade", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/ConfigureReplication", ManageCluster, Cluster, Destructive),
+    row("/danube.control.v1.Control/ConfigureErasure", ManageCluster, Cluster, Write),
     row("/danube.control.v1.Control/BackUp", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/RestoreTopic", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/DescribeTopicReplication", ManageTopic, Topic, Read),

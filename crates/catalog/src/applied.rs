@@ -197,7 +197,7 @@ impl TrailEntry {
     pub fn is_about(&self, key: &ObjectKey) -> bool {
         match self.change.as_str() {
             "configure_write_buffer" => *key == ObjectKey::WriteBuffer,
-            "configure_wal" => false,
+            "configure_wal" | "configure_erasure" => false,
             _ => *key == self.object,
         }
     }

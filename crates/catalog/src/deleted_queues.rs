@@ -117,6 +117,15 @@ impl DeletedQueues {
         self.namespaces.is_empty() && self.floor == 0
     }
 
+    /// Empties the reasons of all remembered cancellations.
+    pub(crate) fn erase_reasons(&mut self) {
+        for (namespace, ends) in &self.namespaces.clone() {
+            if !ends.cancelled.is_empty() {
+                self.update(namespace, |ends| ends.cancelled.erase_reasons(WallMs(u64::MAX)));
+            }
+        }
+    }
+
     fn get(&self, name: &TopicName) -> Option<&DeletedQueue> {
         self.namespaces.get(&name.namespace())?.queues.get(name)
     }
@@ -243,7 +252,10 @@ impl Catalog {
             end: topic.reached_offset().0,
             awaited: Some(AwaitedEnd { topic: topic.id, owner: topic.owner }),
         };
-        let cancelled = topic.cancelled.clone();
+        let mut cancelled = topic.cancelled.clone();
+        if self.wal.erase_after_ms.is_some() {
+            cancelled.erase_reasons(WallMs(u64::MAX));
+        }
         self.deleted_queues.update(&name.namespace(), |ends| {
             ends.cancelled.adopt(&cancelled, DELETED_TOMBSTONES_MAX);
             ends.queues.insert_mut(name.clone(), queue);

@@ -28,7 +28,7 @@ pub struct Tombstone {
     pub root: Arc<str>,
     /// When the tree was cancelled.
     pub at: WallMs,
-    /// A human-readable reason for the cancellation.
+    /// A human-readable reason for the cancellation. Empty once it has been erased.
     pub reason: String,
     /// Who cancelled the tree. Empty if that is not known. Needs format level 20.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -143,6 +143,23 @@ impl Tombstones {
             {
                 id.topic = renamed.clone();
                 self.add(&id.to_string(), &reason, &by, covers_namespace, at, WallMs(0));
+            }
+        }
+    }
+
+    /// Returns the time of the latest cancellation before `end` that still has a reason.
+    pub(crate) fn last_reason_before(&self, end: WallMs) -> Option<WallMs> {
+        let with_reason = self.by_number.values().filter(|tombstone| !tombstone.reason.is_empty());
+        with_reason.map(|tombstone| tombstone.at).filter(|at| *at < end).max()
+    }
+
+    /// Empties the reasons of the cancellations up to and including the time `until`.
+    pub(crate) fn erase_reasons(&mut self, until: WallMs) {
+        for (number, tombstone) in &self.by_number.clone() {
+            if tombstone.at <= until && !tombstone.reason.is_empty() {
+                self.bytes -= tombstone.reason.len() as u64;
+                let erased = Tombstone { reason: String::new(), ..tombstone.clone() };
+                self.by_number.insert_mut(*number, erased);
             }
         }
     }

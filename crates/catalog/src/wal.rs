@@ -27,6 +27,10 @@ pub struct Wal {
     pub flush_interval_ms: Option<u64>,
     /// Number of unsynced bytes that triggers an fsync before `flush_interval_ms` has passed.
     pub flush_max_batch_bytes: Option<u64>,
+    /// Expired, purged and deleted data leaves the brokers' files within twice this time. Only
+    /// [`ConfigureErasure`](crate::change::ConfigureErasure) sets it. Needs format level 22.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub erase_after_ms: Option<u64>,
 }
 
 impl Wal {

@@ -5,6 +5,7 @@
 //! and then renamed, so a partly created file is never opened.
 
 mod backend;
+mod rewrite;
 
 use crate::error::MetaError;
 use crate::types::{Entry, LogId, SnapshotMeta, Vote};
@@ -23,7 +24,8 @@ use std::fs::{File as OsFile, Permissions, TryLockError};
 use std::ops::{Bound, RangeBounds};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 pub(crate) const FILE: &str = "raft.redb";
 const FILE_UNFINISHED: &str = "raft.redb.new";
@@ -88,16 +90,25 @@ impl<E: Into<redb::Error>> From<E> for CatalogFileError {
     }
 }
 
+/// One open redb file.
+#[derive(Debug)]
+struct OpenDatabase {
+    database: Database,
+    /// See [`WaitingBackend::is_current`].
+    is_current: Arc<AtomicBool>,
+}
+
 /// The open catalog database, locked exclusively for this process.
 #[derive(Debug)]
 pub(crate) struct CatalogFile {
     path: PathBuf,
-    database: Database,
+    /// Locked for writing only while a rewrite replaces it.
+    current: RwLock<OpenDatabase>,
     pub flags: Arc<BackendFlags>,
     /// Held while waiting to begin a write transaction. Without it, redb lets one busy writer
     /// starve the others.
     next_writer: Mutex<()>,
-    /// Serializes snapshot writes, which span several transactions.
+    /// Serializes snapshot writes and rewrites, which span several transactions.
     saving: Mutex<()>,
     /// Exclusive lock on the catalog directory. The OS releases it when the process exits, even
     /// after a crash.
@@ -123,46 +134,32 @@ impl CatalogFile {
         std::fs::create_dir_all(dir).map_err(|error| io("create directory", dir, error))?;
         let lock = lock(dir)?;
         let path = dir.join(FILE);
-        let flags = Arc::default();
-        match path.try_exists() {
-            Ok(true) => {
-                let database = open_database(dir, &path, &flags)?;
-                let file = CatalogFile {
-                    path,
-                    database,
-                    flags,
-                    next_writer: Mutex::default(),
-                    saving: Mutex::default(),
-                    _lock: lock,
-                };
-                file.check_format()?;
-                Ok(file)
-            }
-            Ok(false) => {
-                let unfinished = dir.join(FILE_UNFINISHED);
-                match std::fs::remove_file(&unfinished) {
-                    Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                        return Err(io("remove", &unfinished, error));
-                    }
-                    _ => {}
-                }
-                let database = open_database(dir, &unfinished, &flags)?;
-                let file = CatalogFile {
-                    path: path.clone(),
-                    database,
-                    flags,
-                    next_writer: Mutex::default(),
-                    saving: Mutex::default(),
-                    _lock: lock,
-                };
-                file.initialise(node).map_err(|error| file.error("write", &error))?;
-                std::fs::rename(&unfinished, &path)
-                    .and_then(|()| OsFile::open(dir)?.sync_all())
-                    .map_err(|error| io("create", &path, error))?;
-                Ok(file)
-            }
-            Err(error) => Err(io("find", &path, error)),
+        let exists = path.try_exists().map_err(|error| io("find", &path, error))?;
+        let unfinished = dir.join(FILE_UNFINISHED);
+        if !exists {
+            remove_unfinished(dir)?;
         }
+        let flags = Arc::default();
+        let current = open_database(dir, if exists { &path } else { &unfinished }, &flags)?;
+        current.is_current.store(true, Relaxed);
+        let file = CatalogFile {
+            path: path.clone(),
+            current: RwLock::new(current),
+            flags,
+            next_writer: Mutex::default(),
+            saving: Mutex::default(),
+            _lock: lock,
+        };
+        if exists {
+            file.check_format()?;
+            remove_unfinished(dir)?;
+        } else {
+            file.initialise(node).map_err(|error| file.error("write", &error))?;
+            std::fs::rename(&unfinished, &path).map_err(|error| io("create", &path, error))?;
+        }
+        // Also for an existing file, because the process that renamed it may have been killed.
+        sync_dir(dir).map_err(|error| io("sync", dir, error))?;
+        Ok(file)
     }
 
     fn initialise(&self, node: u64) -> Result<(), CatalogFileError> {
@@ -258,7 +255,8 @@ impl CatalogFile {
     }
 
     pub(crate) fn last_entry(&self) -> Result<Option<Entry>, CatalogFileError> {
-        let read = self.database.begin_read()?;
+        let current = self.current();
+        let read = current.database.begin_read()?;
         let log = read.open_table(LOG)?;
         log.last()?.map(|(index, bytes)| decode_entry(index.value(), bytes.value())).transpose()
     }
@@ -277,7 +275,8 @@ impl CatalogFile {
         range: impl RangeBounds<u64>,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, CatalogFileError> {
-        let read = self.database.begin_read()?;
+        let current = self.current();
+        let read = current.database.begin_read()?;
         let log = read.open_table(LOG)?;
         let mut entries = Vec::new();
         let mut total_bytes = 0;
@@ -325,7 +324,8 @@ impl CatalogFile {
     }
 
     pub(crate) fn snapshot(&self) -> Result<Option<(SnapshotMeta, Vec<u8>)>, CatalogFileError> {
-        let read = self.database.begin_read()?;
+        let current = self.current();
+        let read = current.database.begin_read()?;
         let state = read.open_table(STATE)?;
         let Some(meta) = get(&state, KEY_SNAPSHOT_META)? else { return Ok(None) };
         let Some(slot) = get::<u64>(&state, KEY_PARTS)? else {
@@ -384,16 +384,28 @@ impl CatalogFile {
 
     fn begin_write(&self) -> Result<redb::WriteTransaction, CatalogFileError> {
         let _next = self.next_writer.lock();
-        let mut write = self.database.begin_write()?;
-        // With one-phase commit, redb cannot tell a corrupt last commit from one interrupted by a
-        // crash, and silently rolls it back, losing an acknowledged change. The second fsync is
-        // cheap because catalog changes are rare and batched.
-        write.set_two_phase_commit(true);
+        self.begin_write_in_turn()
+    }
+
+    /// Begins a write. The caller must hold `next_writer`.
+    fn begin_write_in_turn(&self) -> Result<redb::WriteTransaction, CatalogFileError> {
+        let write = begin_durable_write(&self.current().database)?;
+        if self.flags.has_failed.load(Relaxed) {
+            return Err(redb::Error::PreviousIo.into());
+        }
         Ok(write)
     }
 
+    /// Returns the database. A reader holds the guard until it is done, so that a rewrite does not
+    /// close the database under it.
+    fn current(&self) -> RwLockReadGuard<'_, OpenDatabase> {
+        self.current.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, CatalogFileError> {
-        get(&self.database.begin_read()?.open_table(STATE)?, key)
+        let current = self.current();
+        let read = current.database.begin_read()?;
+        get(&read.open_table(STATE)?, key)
     }
 
     fn put(&self, records: &[(&str, &[u8])]) -> Result<(), CatalogFileError> {
@@ -406,6 +418,30 @@ impl CatalogFile {
         }
         Ok(write.commit()?)
     }
+}
+
+fn begin_durable_write(database: &Database) -> Result<redb::WriteTransaction, CatalogFileError> {
+    let mut write = database.begin_write()?;
+    // With one-phase commit, redb cannot tell a corrupt last commit from one interrupted by a
+    // crash, and silently rolls it back, losing an acknowledged change. The second fsync is cheap
+    // because catalog changes are rare and batched.
+    write.set_two_phase_commit(true);
+    Ok(write)
+}
+
+/// Removes the file that an interrupted creation or rewrite has left.
+fn remove_unfinished(dir: &Path) -> Result<(), MetaError> {
+    let path = dir.join(FILE_UNFINISHED);
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(MetaError::Io { doing: "remove", path, why: error.to_string() })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn sync_dir(dir: &Path) -> std::io::Result<()> {
+    OsFile::open(dir)?.sync_all()
 }
 
 fn get<T: DeserializeOwned>(
@@ -444,7 +480,7 @@ fn open_database(
     dir: &Path,
     path: &Path,
     flags: &Arc<BackendFlags>,
-) -> Result<Database, MetaError> {
+) -> Result<OpenDatabase, MetaError> {
     let empty = std::fs::metadata(path).is_ok_and(|found| found.len() == 0);
     if empty {
         // redb would initialize an empty file as a new database, silently losing the whole catalog.
@@ -455,11 +491,15 @@ fn open_database(
     let file = file.map_err(DatabaseError::from).and_then(FileBackend::new).map_err(|error| {
         MetaError::Io { doing: "open", path: path.to_path_buf(), why: error.to_string() }
     })?;
+    let is_current = Arc::default();
+    let backend =
+        WaitingBackend { file, flags: Arc::clone(flags), is_current: Arc::clone(&is_current) };
     Builder::new()
         .set_cache_size(CACHE_BYTES_MAX)
         // Detect external modification now rather than failing later.
         .set_check_integrity_on_open(true)
-        .create_with_backend(WaitingBackend { file, flags: Arc::clone(flags) })
+        .create_with_backend(backend)
+        .map(|database| OpenDatabase { database, is_current })
         .inspect(|_| {
             // The catalog holds storage credentials, and copies inherit the file mode. This fails
             // unless the process owns the file; the broker also restricts the directory, and warns

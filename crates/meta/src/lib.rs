@@ -23,6 +23,7 @@ mod cluster;
 mod compaction;
 mod disk_activity;
 mod elections;
+mod erasure;
 mod error;
 mod file;
 mod handle;

@@ -12,6 +12,7 @@ use crate::cluster::vote_guard;
 use crate::cluster::{PeerRpcHandler, RaftCluster, into_fault};
 use crate::compaction::Compaction;
 use crate::elections;
+use crate::erasure;
 use crate::error::MetaError;
 use crate::file::{CatalogFile, ClusterIdentity};
 use crate::log::{APPEND_BYTES_MAX, RaftLogStore};
@@ -133,6 +134,7 @@ fn start(
         .map_err(read)?
         .map_err(|fault| MetaError::Unreadable { dir: options.dir.clone(), fault })?;
     let log = RaftLogStore::new(Arc::clone(&file), Arc::clone(published));
+    let backlog = machine.erasure_backlog();
     let joined = options_cluster.as_ref();
     let address = joined.map(|cluster| cluster.address.clone()).unwrap_or_default();
     let seeds = joined.map(|cluster| cluster.seeds.clone()).unwrap_or_default();
@@ -172,6 +174,7 @@ fn start(
         Some(Ok(raft)) => {
             published.set_metrics_source(raft.metrics(), term_before);
             published.watch_file(Arc::clone(&file.flags));
+            runtime.spawn(erasure::run(raft, file, backlog));
             Ok(Some((runtime, cluster)))
         }
         Some(Err(why)) => Err(match published.stopped() {

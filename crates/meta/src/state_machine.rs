@@ -5,6 +5,7 @@
 //! required format level. Skipping it would make this replica diverge.
 
 use crate::compaction::LogGrowth;
+use crate::erasure::Backlog;
 use crate::file::{CatalogFile, CatalogFileError, stored_len};
 use crate::published::PublishedState;
 use crate::stored_command::StoredCommand;
@@ -14,7 +15,7 @@ use danube_catalog::{Catalog, OWNER_CHANGES_MAX};
 use danube_core::{Fault, FaultKind};
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, RaftSnapshotBuilder};
+use openraft::{EntryPayload, LogIdOptionExt, RaftSnapshotBuilder};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -34,6 +35,7 @@ pub(crate) struct CatalogStateMachine {
     published: Arc<PublishedState>,
     state: AppliedState,
     growth: watch::Sender<LogGrowth>,
+    backlog: watch::Sender<Backlog>,
     /// The catalog version that an expensive change has replaced. It is kept until the new version
     /// is published, and then freed in the background.
     replaced: Option<Catalog>,
@@ -82,7 +84,25 @@ impl CatalogStateMachine {
         };
         published.publish(&state.catalog, state.revision(), true);
         let growth = watch::Sender::new(LogGrowth::after_snapshot(len));
-        Ok(Ok(CatalogStateMachine { file, published, state, growth, replaced: None }))
+        let backlog = watch::Sender::default();
+        let machine =
+            CatalogStateMachine { file, published, state, growth, backlog, replaced: None };
+        machine.add_to_backlog();
+        Ok(Ok(machine))
+    }
+
+    /// Returns the channel with the changes whose erasure is pending.
+    pub(crate) fn erasure_backlog(&self) -> watch::Sender<Backlog> {
+        self.backlog.clone()
+    }
+
+    /// Records that the file may have unneeded text from the log up to the last applied entry.
+    fn add_to_backlog(&self) {
+        self.backlog.send_if_modified(|backlog| {
+            backlog.erase_after_ms = self.state.catalog.wal().erase_after_ms;
+            backlog.add(self.state.applied.next_index(), tokio::time::Instant::now());
+            backlog.erase_after_ms.is_some()
+        });
     }
 
     /// Subscribes to the amount of log that was applied since the last snapshot.
@@ -94,6 +114,8 @@ impl CatalogStateMachine {
     /// decoded, which stops the state machine.
     async fn apply_entry(&mut self, entry: Entry) -> Result<Vec<Result<Outcome, Fault>>, Fault> {
         let id = entry.log_id;
+        // A new leader's blank entry counts, because it may follow the truncation of other entries.
+        let mut needs_erasure = true;
         let results = match entry.payload {
             EntryPayload::Blank => Vec::new(),
             EntryPayload::Membership(membership) => {
@@ -101,13 +123,20 @@ impl CatalogStateMachine {
                 Vec::new()
             }
             EntryPayload::Normal(batch) => {
-                self.apply_commands(&batch.commands).await.map_err(|fault| {
+                let stopped = |fault: Fault| {
                     let message = format!("catalog stopped at log entry {}: {fault}", id.index);
                     fault.reworded(message)
-                })?
+                };
+                let decoded = batch.commands.iter().map(StoredCommand::decode);
+                let commands: Vec<Command> = decoded.collect::<Result<_, _>>().map_err(stopped)?;
+                needs_erasure = !commands.iter().all(|command| command.change.is_bookkeeping());
+                self.apply_commands(commands).await.map_err(stopped)?
             }
         };
         self.state.applied = Some(id);
+        if needs_erasure {
+            self.add_to_backlog();
+        }
         Ok(results)
     }
 
@@ -115,10 +144,8 @@ impl CatalogStateMachine {
     /// topics runs on another thread, so that heartbeats and votes continue.
     async fn apply_commands(
         &mut self,
-        stored: &[StoredCommand],
+        commands: Vec<Command>,
     ) -> Result<Vec<Result<Outcome, Fault>>, Fault> {
-        let commands: Vec<Command> =
-            stored.iter().map(StoredCommand::decode).collect::<Result<_, _>>()?;
         let mut catalog = self.state.catalog.clone();
         let is_long = catalog.topic_count() > OWNER_CHANGES_MAX
             && commands.iter().any(|command| command.change.may_visit_all_topics(&catalog));
@@ -235,6 +262,7 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         let saved = tokio::task::spawn_blocking(move || file.save_snapshot(&meta, level, &bytes));
         saved.await?.map_err(io::Error::other)?;
         let replaced = std::mem::replace(&mut self.state, state);
+        self.add_to_backlog();
         // A snapshot that is still being built reports its size when it is done.
         self.growth.send_modify(|growth| {
             *growth = LogGrowth {

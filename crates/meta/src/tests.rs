@@ -4,6 +4,7 @@ mod bad_networks;
 mod cluster;
 mod compaction;
 mod damage;
+mod erasure;
 mod restarts;
 mod storage;
 

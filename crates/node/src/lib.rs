@@ -9,6 +9,7 @@ mod availability;
 mod catalog;
 mod change_turns;
 pub mod data_dir;
+mod expired_reasons;
 pub mod fault_points;
 mod options;
 mod progress_files;

@@ -1,9 +1,10 @@
 //! Applies the cluster's WAL settings (`ctl cluster wal`) to this broker's local log: rotation,
-//! sync interval and local retention.
+//! sync interval, local retention and erasure.
 //!
 //! A non-default value in the broker's own configuration overrides the catalog's.
 
 use crate::CatalogClient;
+use crate::expired_reasons;
 use crate::options::StorageOptions;
 use crate::progress_files;
 use crate::storage::RemoteStorage;
@@ -50,6 +51,8 @@ pub fn start(
     progress_files::allow_at_level(move || {
         running.upgrade().map(|tuner| (tuner.catalog.clone(), Arc::clone(&tuner.store)))
     });
+    let running = tuner.clone();
+    expired_reasons::start(move || running.upgrade().map(|tuner| tuner.catalog.clone()));
     tokio::spawn(async move {
         loop {
             let has_changed =
@@ -127,7 +130,7 @@ fn tuning(options: &StorageOptions, settings: Wal) -> Tuning {
             .flush_interval_ms
             .filter(|_| options.sync_interval_ms == default.sync_interval_ms),
         unsynced_bytes_max: settings.flush_max_batch_bytes,
-        erase_after_ms: None,
+        erase_after_ms: settings.erase_after_ms,
     }
 }
 
@@ -172,10 +175,12 @@ mod tests {
             retention_size_mb: Some(3),
             rotate_max_bytes: Some(1 << 20),
             flush_interval_ms: Some(5),
+            erase_after_ms: Some(10_000),
             ..Wal::default()
         };
         let effective = |options: &StorageOptions| {
             let tuning = tuning(options, settings);
+            assert_eq!(tuning.erase_after_ms, Some(10_000));
             let limits = retention(options, settings, WallMs(121_000));
             (tuning.file_bytes_max, tuning.sync_interval_ms, limits.bytes_max, limits.since)
         };

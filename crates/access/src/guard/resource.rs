@@ -575,7 +575,7 @@ cluster! {
     control::WhoAmIRequest, control::CheckAccessRequest, control::DescribeClusterRequest,
     control::ForceMoveRequest, control::FinalizeUpgradeRequest,
     control::ConfigureReplicationRequest, control::DescribeEdgeRequest,
-    control::DescribeLakehouseRequest, control::BackUpRequest,
+    control::DescribeLakehouseRequest, control::BackUpRequest, control::ConfigureErasureRequest,
 }
 
 /// Validates the optional namespace of a list request. The handler limits the response to topics

@@ -1,4 +1,4 @@
-//! Classifies changes by the work that applying them takes.
+//! Classifies changes by the work that they cause.
 
 use super::Change;
 use crate::Catalog;
@@ -16,6 +16,23 @@ impl Change {
                 | Change::TakeOver(_)
                 | Change::RegisterBroker(_)
         )
+    }
+
+    /// Returns whether the change only records the state of brokers or the owners of topics. It
+    /// neither carries nor removes text of users, so it leaves nothing to erase.
+    pub fn is_bookkeeping(&self) -> bool {
+        self.changes_only_owners()
+            || matches!(
+                self,
+                Change::AssignTopic(_)
+                    | Change::ReleaseTopic(_)
+                    | Change::ForgetTails(_)
+                    | Change::StartIncarnation(_)
+                    | Change::OpenLog(_)
+                    | Change::RecordLogEnd(_)
+                    | Change::SetBrokerBusy(_)
+                    | Change::UpdateReplication(_)
+            )
     }
 
     /// Returns whether the work of applying the change to `catalog` can grow with the number of

@@ -16,6 +16,7 @@ mod assign_topics;
 mod attach_consumer;
 mod branch_topic;
 mod cancel_tree;
+mod configure_erasure;
 mod configure_load_manager;
 mod configure_storage;
 mod configure_subscription;
@@ -37,6 +38,7 @@ mod delete_schema;
 mod delete_subscription;
 mod delete_template;
 mod delete_topic;
+mod erase_reasons;
 mod expire_topics;
 mod fence;
 mod finalize_upgrade;
@@ -86,6 +88,7 @@ pub use assign_topics::AssignTopics;
 pub use attach_consumer::{AttachConsumer, KEY_FILTER_LEN_MAX, KEY_FILTERS_MAX};
 pub use branch_topic::BranchTopic;
 pub use cancel_tree::CancelTree;
+pub use configure_erasure::{ConfigureErasure, ERASURE_LEVEL};
 pub use configure_load_manager::ConfigureLoadManager;
 pub use configure_storage::ConfigureStorage;
 pub use configure_subscription::{ConfigureSubscription, SubscriptionUpdate};
@@ -106,6 +109,7 @@ pub use delete_schema::DeleteSchema;
 pub use delete_subscription::DeleteSubscription;
 pub use delete_template::DeleteTemplate;
 pub use delete_topic::DeleteTopic;
+pub use erase_reasons::{EraseReasons, OldReasons};
 pub use expire_topics::{EXPIRE_TOPICS_MAX, ExpireTopics, UnusedPartition, UnusedTopic};
 pub use fence::{FENCE_LEVEL, Fence};
 pub use finalize_upgrade::FinalizeUpgrade;
@@ -331,6 +335,8 @@ pub enum Change {
     CreateDeadLetterTopic(CreateDeadLetterTopic),
     RecordLostOffsets(RecordLostOffsets),
     RecordPattern(RecordPattern),
+    ConfigureErasure(ConfigureErasure),
+    EraseReasons(EraseReasons),
 }
 
 impl Change {
@@ -485,6 +491,7 @@ impl Change {
             | Change::RemoveBroker(_) => 11,
             Change::SetBrokerBusy(_) | Change::ConfigureLoadManager(_) => 12,
             Change::ConfigureWal(_) => 14,
+            Change::ConfigureErasure(_) | Change::EraseReasons(_) => ERASURE_LEVEL,
             Change::AssignTopics(_) | Change::ReleaseTopics(_) => crate::GROUP_MOVE_LEVEL,
             Change::RecordLogEnd(_) => LOG_END_LEVEL,
             Change::RecordLostOffsets(_) => LOST_OFFSETS_LEVEL,
@@ -580,6 +587,8 @@ impl Change {
             Change::CancelTree(_) => cancel_tree::OUTCOMES,
             Change::SetBrokerBusy(_) => set_broker_busy::OUTCOMES,
             Change::ConfigureWal(_) => configure_wal::OUTCOMES,
+            Change::ConfigureErasure(_) => configure_erasure::OUTCOMES,
+            Change::EraseReasons(_) => erase_reasons::OUTCOMES,
             Change::ConfigureLoadManager(_) => configure_load_manager::OUTCOMES,
             Change::FinalizeUpgrade(_) => finalize_upgrade::OUTCOMES,
             Change::ForceMove(_) => force_move::OUTCOMES,
@@ -667,6 +676,7 @@ impl Change {
             | Change::FinalizeUpgrade(_)
             | Change::SetBrokerBusy(_)
             | Change::CancelTree(_)
+            | Change::EraseReasons(_)
             | Change::UseTasks(_)
             | Change::LoseBroker(_) => None,
             Change::ConfigureLoadManager(_) => Some(ObjectKey::LoadManager),
@@ -675,6 +685,7 @@ impl Change {
             Change::RemoveBroker(change) => Some(ObjectKey::Broker(change.broker)),
             Change::ConfigureStorage(_)
             | Change::ConfigureWriteBuffer(_)
+            | Change::ConfigureErasure(_)
             | Change::ConfigureWal(_) => Some(ObjectKey::Storage),
         }
     }
@@ -747,6 +758,8 @@ impl Change {
             Change::CancelTree(change) => change.apply(catalog, stamp),
             Change::SetBrokerBusy(change) => change.apply(catalog, stamp),
             Change::ConfigureWal(change) => change.apply(catalog, stamp),
+            Change::ConfigureErasure(change) => change.apply(catalog, stamp),
+            Change::EraseReasons(change) => change.apply(catalog, stamp),
             Change::ConfigureLoadManager(change) => change.apply(catalog, stamp),
             Change::FinalizeUpgrade(change) => change.apply(catalog, stamp),
             Change::ForceMove(change) => change.apply(catalog, stamp),
@@ -837,6 +850,8 @@ change_from!(
     ConfigureSubscription,
     CreateDeadLetterTopic,
     ConfigureWal,
+    ConfigureErasure,
+    EraseReasons,
     RemoveBroker
 );
 

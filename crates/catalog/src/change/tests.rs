@@ -6,6 +6,7 @@ mod brokers;
 mod ceilings;
 mod clock_jumps;
 mod companions;
+mod erasure;
 mod failover;
 mod histories;
 mod log_end;
@@ -757,6 +758,7 @@ fn rows() -> Vec<Row> {
         units::rows(),
         order::rows(),
         patterns::rows(),
+        erasure::rows(),
     ]
     .concat()
 }
@@ -886,6 +888,7 @@ fn samples() -> Vec<Change> {
     .chain([brokers::lost_offsets(3, 5).into()])
     .chain([brokers::verified_takeover().into()])
     .chain([patterns::sample().into()])
+    .chain(erasure::samples())
     .collect()
 }
 
@@ -919,9 +922,9 @@ fn a_name_that_older_versions_cannot_read_needs_level_6() {
 #[test]
 fn an_unreadable_command_is_rejected_with_the_reason() {
     let refusal = |stored: Value| Command::decode(&stored).expect_err("unreadable").message;
-    expect!["catalog command of level 4 cannot be read by this version of danube, which supports level 22: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `assign_topics`, `release_topic`, `release_topics`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`, `configure_wal`, `record_log_end`, `record_queue_ends`, `update_replication`, `update_queue`, `set_webhook`, `pause_webhook`, `update_backups`, `set_paused`, `restore_topics`, `configure_subscription`, `create_dead_letter_topic`, `record_lost_offsets`, `record_pattern`; it is damaged, or was written by an incompatible build"]
+    expect!["catalog command of level 4 cannot be read by this version of danube, which supports level 22: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `assign_topics`, `release_topic`, `release_topics`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`, `configure_wal`, `record_log_end`, `record_queue_ends`, `update_replication`, `update_queue`, `set_webhook`, `pause_webhook`, `update_backups`, `set_paused`, `restore_topics`, `configure_subscription`, `create_dead_letter_topic`, `record_lost_offsets`, `record_pattern`, `configure_erasure`, `erase_reasons`; it is damaged, or was written by an incompatible build"]
         .assert_eq(&refusal(serde_json::json!({"level": 4, "change": {"fly": {}}})));
-    expect!["catalog command of level 1 cannot be read by this version of danube, which supports level 22: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `assign_topics`, `release_topic`, `release_topics`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`, `configure_wal`, `record_log_end`, `record_queue_ends`, `update_replication`, `update_queue`, `set_webhook`, `pause_webhook`, `update_backups`, `set_paused`, `restore_topics`, `configure_subscription`, `create_dead_letter_topic`, `record_lost_offsets`, `record_pattern`; it is damaged, or was written by an incompatible build"]
+    expect!["catalog command of level 1 cannot be read by this version of danube, which supports level 22: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `assign_topics`, `release_topic`, `release_topics`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`, `configure_wal`, `record_log_end`, `record_queue_ends`, `update_replication`, `update_queue`, `set_webhook`, `pause_webhook`, `update_backups`, `set_paused`, `restore_topics`, `configure_subscription`, `create_dead_letter_topic`, `record_lost_offsets`, `record_pattern`, `configure_erasure`, `erase_reasons`; it is damaged, or was written by an incompatible build"]
         .assert_eq(&refusal(
             serde_json::json!({"level": 1, "stamp": {"at": 1}, "change": {"fly": {}}}),
         ));

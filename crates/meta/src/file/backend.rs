@@ -25,11 +25,17 @@ pub(crate) struct BackendFlags {
 pub(super) struct WaitingBackend {
     pub file: FileBackend,
     pub flags: Arc<BackendFlags>,
+    /// Whether this is the catalog's file, to which `flags` apply, and not an unfinished copy or a
+    /// file that was replaced.
+    pub is_current: Arc<AtomicBool>,
 }
 
 impl WaitingBackend {
     fn record<T>(&self, result: io::Result<T>) -> io::Result<T> {
-        result.inspect_err(|_| self.flags.has_failed.store(true, Relaxed))
+        if result.is_err() && self.is_current.load(Relaxed) {
+            self.flags.has_failed.store(true, Relaxed);
+        }
+        result
     }
 
     #[expect(clippy::disallowed_methods, reason = "redb's calls block, as on a slow disk")]
@@ -38,7 +44,9 @@ impl WaitingBackend {
             matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         };
         let must_wait = |result: &io::Result<()>| {
-            result.as_ref().is_err_and(is_full) && self.flags.waits_for_space.load(Relaxed)
+            result.as_ref().is_err_and(is_full)
+                && self.is_current.load(Relaxed)
+                && self.flags.waits_for_space.load(Relaxed)
         };
         let mut result = operation();
         if must_wait(&result) {

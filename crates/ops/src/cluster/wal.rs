@@ -1,4 +1,4 @@
-//! `cluster wal`: configures local retention, rotation and fsync of the log.
+//! `cluster wal`: configures local retention, rotation, fsync and erasure of the log.
 
 use super::EffectiveSettings;
 use crate::admin_client::AdminClient;
@@ -7,6 +7,9 @@ use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
 use danube_catalog::access::{self, Effect};
+use danube_catalog::manifest::duration_ms;
+use danube_core::Fault;
+use danube_wire::proto::control::ConfigureErasureRequest;
 use danube_wire::proto::danube_admin::ConfigureWalRetentionRequest;
 
 /// Configure how brokers keep the log on their local disks, then print the settings; omitted
@@ -67,6 +70,10 @@ pub struct Wal {
         value_parser = flags::quantity(Unit::Bytes, clap::value_parser!(u64))
     )]
     flush_max_batch_bytes: Option<u64>,
+    /// Erase expired, purged and deleted data from the brokers' files within twice this time, at
+    /// the cost of more writes: 10s or more, such as 12h; off unless set, and 0 turns it off
+    #[arg(long, value_name = "DURATION")]
+    erase_after: Option<String>,
     /// Clear local retention: keep the whole log on local disk and download offloaded segments
     /// again
     #[arg(long)]
@@ -83,6 +90,14 @@ impl Operation for Wal {
     };
 
     async fn run(self, admin: &AdminClient) -> Result<EffectiveSettings, OpError> {
+        let mut failed = "failed to configure the log";
+        // The compatible API has no field for this setting.
+        if let Some(after_ms) = self.erase_after.as_deref().map(erase_after_ms).transpose()? {
+            let request = admin.request(ConfigureErasureRequest { erase_after_ms: Some(after_ms) });
+            let response = call(admin.control().await?.configure_erasure(request)).await;
+            response.map_err(|status| channel::error(failed, &status))?;
+            failed = "set --erase-after, but failed to configure the rest of the log";
+        }
         let request = admin.request(ConfigureWalRetentionRequest {
             retention_time_minutes: self.retention_time_minutes,
             retention_size_mb: self.retention_size_mb,
@@ -95,8 +110,23 @@ impl Operation for Wal {
             clear_retention: self.clear_retention,
         });
         let response = call(admin.cluster().await?.configure_wal_retention(request)).await;
-        let response =
-            response.map_err(|status| channel::error("failed to configure the log", &status))?;
+        let response = response.map_err(|status| channel::error(failed, &status))?;
         Ok(EffectiveSettings::from_message(&response.message))
+    }
+}
+
+/// Parses `--erase-after`. Only 0 needs no unit.
+fn erase_after_ms(text: &str) -> Result<u64, Fault> {
+    if text.trim() == "0" { Ok(0) } else { duration_ms(text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn erase_after_needs_a_unit_unless_it_is_0() {
+        let parsed = ["12h", "0", "forever", "30"].map(|text| erase_after_ms(text).ok());
+        assert_eq!(parsed, [Some(43_200_000), Some(0), Some(0), None]);
     }
 }

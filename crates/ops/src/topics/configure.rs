@@ -35,10 +35,12 @@ struct TopicSettingChanges {
     /// spelled replicated)
     #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
-    /// Delete messages older than this: 7d, 12h, 30m, 45s, 500ms, or forever
+    /// Delete messages older than this, unless a subscription has not finished them: 7d, 12h, 30m,
+    /// 45s, 500ms, or forever
     #[arg(long, value_name = "DURATION")]
     retention_time: Option<String>,
-    /// Delete the oldest messages above this size: 10GiB, 500MB, 1048576, or unlimited
+    /// Delete the oldest messages above this size, unless a subscription has not finished them:
+    /// 10GiB, 500MB, 1048576, or unlimited
     #[arg(long, value_name = "SIZE")]
     retention_bytes: Option<String>,
     /// Dead-letter topic to use instead of the intent's default; created if it does not exist
