@@ -168,6 +168,22 @@ class Bucket(FaultCase):
         self.assertIn("adopted sealed segments", "".join(log.read_text() for log in self.home.glob("*/broker.log")))
         self.assertGreater(sum(self.store.deletes), 500 * len(self.store.deletes))
 
+    def test_move_copies_the_messages_if_the_bucket_has_corrupt_segments(self):
+        self.with_topic(self.start_cluster())
+        acknowledged = large_lines(40)
+        self.brokers[0].publish(acknowledged)
+        owner, other = self.owner_and_other()
+        segments = f"broker-{owner.id}/data/"
+        wait("three segments", lambda: len(self.store.keys(segments)) >= 3)
+        for key in self.store.keys(segments):
+            data = self.store.objects[key].data
+            self.store.objects[key] = Stored(data[:20_000] + b"rot" + data[20_003:])
+        # The command fails if the move takes more than 10 s, which does not cancel it.
+        danube("ctl", "--endpoint", owner.addresses[0], "topics", "unload", TOPIC)
+        wait("the move", lambda: self.owner_and_other()[0] is not owner)
+        self.assert_has(other, acknowledged)
+        self.assertIn("copying the messages", (owner.home / "broker.log").read_text())
+
     def test_archived_segments_are_reported_and_uploaded_again(self):
         self.config.write_text("storage: {journal_file_bytes: 262144}")
         broker = self.start_broker(environment=self.preload_faults(self.home / "unused"))

@@ -29,7 +29,7 @@ pub(super) async fn configure(
     if !is_enabled && view.replicates() {
         // Try it on a copy first, so that a refusal does not wait for the other brokers.
         Catalog::clone(&view).apply(&Command::new(change.clone().into(), Clock::wall()))?;
-        deps.storage_checks.check_no_offloaded_segments().await?;
+        deps.storage_checks.check_local_copies().await?;
     }
     deps.access.commit_and_wait_as(change, &caller).await?;
     tracing::info!(is_enabled, "replication configured");

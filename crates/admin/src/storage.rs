@@ -126,7 +126,7 @@ pub(super) async fn check_location_change(
         None => next.is_some() && view.replicates(),
     };
     if leaves_location {
-        deps.storage_checks.check_no_offloaded_segments().await?;
+        deps.storage_checks.check_local_copies().await?;
     }
     Ok(untested)
 }

@@ -192,7 +192,9 @@ impl Parts {
             catalog.clone(),
             peers.clone(),
             storage.clone(),
+            store.clone(),
             options.log_dir(),
+            stopping.clone(),
         ));
         let health = Arc::new(HealthMonitor::new(
             catalog.clone(),

@@ -19,9 +19,9 @@ use danube_wire::peer::peer_server::Peer;
 use danube_wire::peer::{
     AdoptedPart, BackupProgress, BackupStep, Copies, CopiesStored, Empty, FormerCopyPart,
     FormerCopyRequest, InspectRequest, InspectResponse, LoadReport, LogPart, LogParts,
-    OffloadedSegments, PartTaken, PartitionCall, PartitionResult, PartsTaken, PullerReport,
-    ReportRequest, SegmentOffer, SegmentsAdopted, StorageProbe, StorageProbeResult, StorageReport,
-    Tunnelled, UnusableFolders, VerifiedPart, WaitForUploadRequest,
+    LogVerification, OffloadedSegments, PartTaken, PartitionCall, PartitionResult, PartsTaken,
+    PullerReport, ReportRequest, SegmentOffer, SegmentsAdopted, StorageProbe, StorageProbeResult,
+    StorageReport, Tunnelled, UnusableFolders, VerifiedPart, WaitForUploadRequest,
 };
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
@@ -109,6 +109,10 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
         respond(
             self.storage_checks.offloaded_segments().await.map(|count| OffloadedSegments { count }),
         )
+    }
+
+    async fn verify_log(&self, _: Request<Empty>) -> Result<Response<LogVerification>, Status> {
+        respond(self.storage_checks.verify_log().await)
     }
 
     async fn check_folders(&self, _: Request<Empty>) -> Result<Response<UnusableFolders>, Status> {

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 impl StorageChecks {
     /// Fails if any broker has segments that exist only in the current remote storage, or cannot be
-    /// reached.
-    pub async fn check_no_offloaded_segments(&self) -> Result<(), Fault> {
+    /// reached. With replication, which deletes its copies, also fails unless each log is intact.
+    pub async fn check_local_copies(&self) -> Result<(), Fault> {
         let view = self.catalog.view();
         let own = self.catalog.node();
         let others = view.brokers().map(|(node, _)| node).filter(|node| *node != own);
@@ -24,7 +24,19 @@ impl StorageChecks {
         let others = others.filter(|node| {
             !view.replicates() || !view.is_declared_dead(*node) || holds_messages(&view, *node)
         });
-        let checks: Vec<_> = others.chain([own]).map(|node| self.check(node)).collect();
+        let nodes: Vec<NodeId> = others.chain([own]).collect();
+        self.check_all(&nodes).await?;
+        if view.replicates() {
+            let checks: Vec<_> = nodes.iter().map(|node| self.check_local_log(*node)).collect();
+            try_join_all(checks).await?;
+            // Segments may have been offloaded meanwhile.
+            self.check_all(&nodes).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_all(&self, nodes: &[NodeId]) -> Result<(), Fault> {
+        let checks: Vec<_> = nodes.iter().map(|node| self.check(*node)).collect();
         try_join_all(checks).await.map(drop)
     }
 

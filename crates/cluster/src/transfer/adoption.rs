@@ -3,8 +3,8 @@
 //! The topics' owner uploads a checkpoint and tells the target broker, which looks up the topics'
 //! segments in it. Those segments give the target a partial copy, and the move transfers the rest.
 //!
-//! Invariant: a move can resume from adopted segments only once a remote checkpoint of the target
-//! lists them, because the owner is about to delete its own copies.
+//! Invariant: a move can resume from adopted segments only once they are verified and a remote
+//! checkpoint of the target lists them, because the owner is about to delete its own copies.
 
 use super::Transfers;
 use super::frames::read_frames;
@@ -77,7 +77,11 @@ impl Transfers {
             // Send an empty request first, to avoid storing a remote checkpoint if the target would
             // refuse.
             let probe = SegmentOffer::default();
-            self.peers.call(adoption.to, |mut peer| async move { peer.adopt(probe).await }).await?;
+            let target =
+                self.peers.call(adoption.to, |mut peer| async move { peer.adopt(probe).await });
+            if !target.await?.verifies_buckets && self.uses_bucket()? {
+                return Err(Fault::retry("its version does not verify segments in a bucket"));
+            }
             // Pause the garbage collection of remote storage, which would delete the segments that
             // compaction replaces meanwhile.
             let kept = checkpoints.begin_adoption().await;
@@ -105,6 +109,13 @@ impl Transfers {
                 peer.adopt(offer).await
             });
         Ok(response.await?.is_adopted)
+    }
+
+    fn uses_bucket(&self) -> Result<bool, Fault> {
+        let view = self.catalog.view();
+        let Some(shared) = view.storage() else { return Ok(false) };
+        let location = storage::log_location(shared, self.catalog.node()).map_err(retry)?;
+        Ok(location.backend() != RemoteBackend::Filesystem)
     }
 
     async fn running_upload(&self) -> Result<RemoteCheckpoints, Fault> {
@@ -151,7 +162,8 @@ impl Transfers {
     ) -> Result<SegmentsAdopted, Fault> {
         self.storage.space().check_watermark()?;
         if offer.topics.is_empty() {
-            return self.running_upload().await.map(|_| SegmentsAdopted::default());
+            self.running_upload().await?;
+            return Ok(SegmentsAdopted { verifies_buckets: true, ..SegmentsAdopted::default() });
         }
         let begun = self.begin_moves(&offer.topics).await?;
         let mut attempts = Vec::new();
@@ -175,7 +187,8 @@ impl Transfers {
             }
             adopted
         });
-        Ok(SegmentsAdopted { is_adopted: adoption.await.map_err(retry)?? })
+        let is_adopted = adoption.await.map_err(retry)??;
+        Ok(SegmentsAdopted { is_adopted, ..SegmentsAdopted::default() })
     }
 
     async fn adopt(
@@ -197,12 +210,9 @@ impl Transfers {
             Ok(is_adopted.then_some((adoption, logs)))
         });
         let Some((adoption, logs)) = adopted.await?.map_err(redacted)? else { return Ok(false) };
-        // Verify only segments from a shared directory. Replicas and buckets have checksums and
-        // redundancy of their own, but a file may have neither.
-        if let Destination::Storage(shared) = &source
-            && storage::log_location(shared, owner).map_err(retry)?.backend()
-                == RemoteBackend::Filesystem
-        {
+        // Replicas check a segment before its upload, and on every read. A bucket's checksums only
+        // preserve what it has received, which may be corrupt.
+        if matches!(source, Destination::Storage(_)) {
             verify(&logs).await?;
         }
         fault_points::reach("move.after_adoption").await;

@@ -1,7 +1,8 @@
 //! Verifies the segments that a failover has adopted, once the former owner is back with its copy.
 //!
 //! A failover does not wait for that read. The former owner asks the topic's current owner for it,
-//! part by part, and the current owner repairs what is corrupt from the former owner's log.
+//! part by part, and the current owner repairs what is corrupt from the former owner's log. An
+//! owner of version 0.3.0 can do neither, so the former owner reads its segments for it.
 //!
 //! Invariant: a verification ends only once every repair is in the current owner's remote log,
 //! because the former owner then deletes its copy.
@@ -10,11 +11,13 @@ use super::Transfers;
 use super::frames::read_frames;
 use crate::background::blocking;
 use danube_broker_node::fault_points;
+use danube_broker_node::storage::Destination;
 use danube_catalog::Topic;
 use danube_core::{Epoch, Fault, NodeId, Offset, TopicId};
 use danube_protocol::takeover::not_uploading;
 use danube_store::{ExportedFrames, TopicLog, UnreadableMessages};
 use danube_wire::peer::{AdoptedPart, FormerCopyPart, FormerCopyRequest, VerifiedPart};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -33,15 +36,23 @@ pub(super) struct Verifier {
     are_repairs_uploaded: bool,
 }
 
+/// The response of a topic's owner to a request for a verification.
+pub(crate) enum Verification {
+    ContinueAt(Offset),
+    /// The former owner's copy is no longer needed for a repair.
+    Finished,
+    /// The owner has an earlier version.
+    Unsupported,
+}
+
 /// Verification on the broker that the topic has failed over from.
 impl Transfers {
-    /// Asks the owner of `topic` to verify a part of its adopted segments. Returns the offset at
-    /// which to continue, or `None` if this broker's copy is no longer needed for a repair.
+    /// Asks the owner of `topic` to verify a part of its adopted segments.
     pub(crate) async fn request_verification(
         &self,
         topic: &Topic,
         from: Offset,
-    ) -> Result<Option<Offset>, Fault> {
+    ) -> Result<Verification, Fault> {
         let part = AdoptedPart {
             former_owner: self.catalog.node().0,
             topic: topic.id.0,
@@ -51,19 +62,35 @@ impl Transfers {
         let owner = topic.owner;
         let verified = self.peers.call(owner, |mut peer| async move {
             match peer.verify_adopted(part).await {
-                // Waiting for its upgrade would keep the topic from failing over to this broker.
-                Err(status) if status.code() == Code::Unimplemented => {
-                    tracing::warn!(
-                        broker = %owner,
-                        "the new owner of a topic has an earlier version, which cannot verify its \
-                         segments; deleting this broker's copy without that check"
-                    );
-                    Ok(Response::new(VerifiedPart::default()))
-                }
-                result => result,
+                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
+                result => result.map(|response| response.map(Some)),
             }
         });
-        Ok(verified.await?.next.map(Offset))
+        Ok(match verified.await? {
+            Some(VerifiedPart { next: Some(next) }) => Verification::ContinueAt(Offset(next)),
+            Some(VerifiedPart { next: None }) => Verification::Finished,
+            None => Verification::Unsupported,
+        })
+    }
+
+    /// Reads the segments that the broker `owner` has adopted for `topics` from its remote log, and
+    /// describes the damage of each topic that has any.
+    pub(crate) async fn verify_for(
+        &self,
+        owner: NodeId,
+        topics: &[TopicId],
+    ) -> Result<BTreeMap<TopicId, String>, Fault> {
+        let view = self.catalog.view();
+        let source = Destination::of(&view, owner).ok_or_else(not_uploading)?;
+        let retry = |error: String| Fault::retry(source.redact(&error));
+        let log = source.open(owner, self.storage.replicas());
+        let log = log.map_err(|error| retry(error.to_string()))?;
+        let mut verifiers = self.verifiers_for_others.lock().await;
+        verifiers.retain(|node, _| view.broker(*node).is_some());
+        let found = verifiers.entry(owner).or_default().find_damage(&log, topics).await;
+        found.map_err(|error| {
+            retry(format!("cannot verify the segments of broker {owner}: {error}"))
+        })
     }
 
     /// Reads messages of a topic that has failed over from this broker.

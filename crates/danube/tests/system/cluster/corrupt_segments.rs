@@ -21,7 +21,7 @@ fn task(number: usize) -> String {
 
 /// Publishes the tasks, kills their owner, corrupts its segments, and waits for the failover.
 /// Returns the former owner.
-async fn fail_over_with_corrupt_segments(cluster: &mut Cluster) -> usize {
+pub(super) async fn fail_over_with_corrupt_segments(cluster: &mut Cluster) -> usize {
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
     cluster.ok(&format!("topics create-subscription {JOBS} --subscription workers"));
@@ -54,7 +54,7 @@ async fn fail_over_with_corrupt_segments(cluster: &mut Cluster) -> usize {
 }
 
 /// Receives and acknowledges tasks until it has seen them all. Returns the offset of each delivery.
-async fn drain(cluster: &Cluster) -> Vec<u64> {
+pub(super) async fn drain(cluster: &Cluster) -> Vec<u64> {
     let client = cluster.client(cluster.ctl_target);
     let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
     let mut missing: BTreeSet<Vec<u8>> = (0..TASKS).map(|number| task(number).into()).collect();

@@ -234,6 +234,23 @@ async fn the_owner_keeps_a_segment_once_and_reads_it_without_its_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_replicas_of_a_corrupt_segment_are_deleted_only_after_its_repair() {
+    const DISABLE: &str = "cluster replication --disable --force";
+    let (mut cluster, owner, segment) = with_replicated_segment().await;
+    damage_file(&segment, 500_000, false);
+    let run = cluster.ctl(DISABLE);
+    // The scrub may already have repaired the segment.
+    if run.code != 0 {
+        assert!(run.stderr.contains("restart that broker"), "{run:?}");
+        cluster.nodes[owner].kill();
+        cluster.nodes[owner].restart();
+        cluster.until_healthy();
+        cluster.until("the logs are intact", |cluster| cluster.ctl(DISABLE).code == 0);
+    }
+    cluster.consume_large("history", 0..45).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_owner_with_an_emptied_segment_rebuilds_its_log_at_its_start() {
     let (mut cluster, owner, segment) = with_replicated_segment().await;
     cluster.nodes[owner].kill();

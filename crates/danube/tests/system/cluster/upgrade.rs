@@ -1,5 +1,6 @@
 //! Rolling upgrade and rollback between the previous version and this one, under client traffic.
 
+mod corrupt_segments;
 mod durable_tasks;
 mod refusals;
 mod releases;
