@@ -207,7 +207,7 @@ export class Client implements AsyncDisposable {
     return Subscription.open(this.#backend, topicName(topic), subscription, options);
   }
 
-  /** Follows one partition without a subscription. It connects when the iteration begins. */
+  /** Follows a topic without a subscription. It connects when the iteration begins. */
   events<T = unknown>(topic: string, options: EventsOptions<T> = {}): AsyncGenerator<StoredMessage<T>, void> {
     return events(this.#backend.transport, topicName(topic), options);
   }

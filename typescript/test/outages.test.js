@@ -108,6 +108,23 @@ test("events resume after a kill without a gap or a repeat", async (t) => {
   assert.equal((await Promise.all([events.next(), client.close()]))[0].done, true);
 });
 
+test("events of a partitioned topic resume after a kill too", async (t) => {
+  const client = connect(t, broker);
+  await broker.ctl("topics", "create", "spread", "--intent", "event_stream", "--partitions", "3");
+  const events = client.events("spread", { from: "earliest" });
+  const passOn = async (numbers) => {
+    for (const number of numbers) await client.publish("spread", number, { key: String(number) });
+    const seen = [];
+    while (seen.length < numbers.length) seen.push((await events.next()).value.data);
+    assert.deepEqual(seen.toSorted(), numbers);
+  };
+  await passOn([0, 1, 2, 3]);
+  await broker.kill();
+  await broker.start();
+  await passOn([4, 5, 6, 7]);
+  await events.return();
+});
+
 test("a client tries its next address, and a timeout names the cause", async (t) => {
   const dead = await localBroker();
   await dead.close();

@@ -1,4 +1,4 @@
-// Follows one partition as server-sent events, and resumes after an outage without a gap or a repeat.
+// Follows a topic as server-sent events, and resumes after an outage without a gap or a repeat.
 
 import { Unavailable } from "../errors.js";
 import { StoredMessage } from "../message.js";
@@ -15,7 +15,7 @@ import type { Fault, Stored } from "./wire.js";
 const SILENCE_MS = 45_000;
 
 export type EventsOptions<T = unknown> = Optional<{
-  /** The first offset. The default is "latest". */
+  /** The first offset, which a partitioned topic does not take. The default is "latest". */
   from: "earliest" | "latest" | number;
   dataType: DataType<T>;
   /** The version of their schema as which messages are read. The default is the one that wrote each. */
@@ -35,11 +35,12 @@ export async function* events<T>(
   const decoder = new Decoder(transport, options.readerVersion);
   const hasEnded = () => transport.closed.aborted || signal?.aborted;
   let from = options.from ?? "latest";
+  const headers: Record<string, string> = {};
   for (let failures = 0; !hasEnded();) {
     try {
       await decoder.checkBroker(signal);
       const path = `${topicPath(topic, "events")}?from=${encodeURIComponent(from)}`;
-      const stream = await transport.openStream(path, signal);
+      const stream = await transport.openStream(path, signal, headers);
       for await (const { id, event, data } of fieldsOf(transport, stream, signal)) {
         if (hasEnded()) return;
         if (!data) continue;
@@ -50,7 +51,9 @@ export async function* events<T>(
           throw errorOf(error);
         }
         failures = 0;
-        if (id) from = Number(id) + 1;
+        // The id of a partitioned topic's event is no offset, and `from` cannot express it.
+        if (id?.startsWith("p")) headers["last-event-id"] = id;
+        else if (id) from = Number(id) + 1;
         if (event) continue;
         const stored = JSON.parse(data) as Stored;
         await decoder.decode([stored], signal);

@@ -158,8 +158,12 @@ export class Transport {
   }
 
   /** Opens a stream of server-sent events. */
-  openStream(path: string, signal: AbortSignal | undefined): Promise<EventStream> {
-    return this.exchange(path, undefined, { signal }, (response, _, url) => ({ response, url }));
+  openStream(
+    path: string,
+    signal: AbortSignal | undefined,
+    headers: Record<string, string> = {},
+  ): Promise<EventStream> {
+    return this.exchange(path, undefined, { signal, headers }, (response, _, url) => ({ response, url }));
   }
 
   /** Calls `abort` if the stream's broker is silent or cannot serve. Returns a function that ends the watch. */
