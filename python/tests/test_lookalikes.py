@@ -4,7 +4,7 @@ import json
 import threading
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import cache, partial, wraps
 
 from danube_tasks import step, workflow
 from danube_tasks.testing import Held, Parked, TestContext
@@ -21,19 +21,46 @@ strict = step(strict=True)
 
 
 class Account:
-    """An opaque object without public data."""
+    """An opaque object without public data. Its name is a private string, or else bytes, which no digest covers."""
 
     def __init__(self, name):
         self._name = name
         self._lock = threading.Lock()
 
     def __str__(self):
-        return self._name
+        return self._name if isinstance(self._name, str) else self._name.decode()
+
+
+class Wallet:
+    """An instance that its method changes."""
+
+    def __init__(self, name):
+        self.name = name
+        self.calls = 0
+
+    @strict
+    def pay(self, *_):
+        self.calls += 1
+        return self.name
 
 
 @dataclass
 class Item:
     to: str
+
+
+def counted(function):
+    calls = 0
+    totals = {}
+
+    @wraps(function)
+    def wrapper(*arguments):
+        nonlocal calls
+        calls += 1
+        totals[arguments] = calls
+        return function(*arguments)
+
+    return wrapper
 
 
 class Lookalikes(Deploying):
@@ -73,6 +100,9 @@ class Lookalikes(Deploying):
         def of_record(item):
             return (strict(lambda: self.charge(item.to)),)
 
+        def of_instance(person):
+            return (strict(lambda: self.charge(person.greet())),)
+
         def nested(name):
             def pay():
                 return self.charge(name)
@@ -92,6 +122,7 @@ class Lookalikes(Deploying):
             pay = strict(by_name)
 
         connect = cache(Connection)
+        open_account = cache(Account)
         return {
             "closure": lambda name: (strict(lambda: self.charge(name)),),
             "captured dict": lambda name: of_dict({"to": name}),
@@ -103,6 +134,9 @@ class Lookalikes(Deploying):
             ),
             "receiver": lambda name: (Payee(name).pay, 12),
             "opaque argument": lambda name: (strict(by_name), connect(name), 12),
+            "private string": lambda name: (strict(lambda to, _: self.charge(to)), open_account(name), 12),
+            "captured instance": lambda name: of_instance(Person(name)),
+            "decorated closure": lambda name: (strict(counted(lambda: self.charge(name))),),
             "partial": lambda name: (partial(strict(by_name), connect(name)), 12),
         }
 
@@ -150,7 +184,15 @@ class Lookalikes(Deploying):
         self.assertNotIn("pay#2", [entry.name for entry in self.ctx.steps])
 
     async def test_the_first_call_does_not_run_under_the_key_of_another_item(self):
-        for way in ("closure", "captured dict", "captured record", "default"):
+        for way in (
+            "closure",
+            "captured dict",
+            "captured record",
+            "default",
+            "receiver",
+            "captured instance",
+            "decorated closure",
+        ):
             with self.subTest(way):
                 self.begin()
                 self.crash_at = "a"
@@ -158,14 +200,37 @@ class Lookalikes(Deploying):
                 self.assertEqual(await self.deploy(*self.loop("ba", way)), OTHER_CLOSURE)
                 self.assertEqual(self.paid, ["a"])
 
-    async def test_a_single_call_with_another_receiver_gets_a_warning(self):
-        def single(name):
-            return lambda ctx: ctx.step(type(self).__name__, *self.ways()["receiver"](name))
+    async def test_no_later_step_runs_with_the_value_of_another_receiver(self):
+        for way in ("receiver", lambda name: (Wallet(name).pay,)):
+            with self.subTest(way):
+                self.begin()
+                await self.wait_after(*self.loop("a", way))
+                self.assertEqual(await self.deploy(*self.loop("b", way), "go", other), OTHER_CLOSURE)
 
-        await self.wait_after(single("a"))
+    async def test_a_single_call_with_another_client_gets_a_warning(self):
+        ways = {**self.ways(), "changing receiver": lambda name: (Wallet(name).pay, 12)}
+        for way in ("changing receiver", "opaque argument", "private string"):
+
+            def single(name, way=way):
+                return lambda ctx: ctx.step(f"{type(self).__name__} {way}", *ways[way](name))
+
+            with self.subTest(way):
+                self.begin()
+                await self.wait_after(single("a"))
+                with self.assertLogs("danube_tasks") as logs:
+                    self.assertIsNone(await self.deploy(single("b"), "go"))
+                self.assertIn("is replayed with other data", logs.output[0])
+
+    async def test_a_step_that_changes_what_a_replay_must_keep_gets_a_warning(self):
         with self.assertLogs("danube_tasks") as logs:
-            self.assertIsNone(await self.deploy(single("b"), "go"))
-        self.assertIn("is replayed with other data", logs.output[0])
+            await self.deploy(lambda ctx: ctx.step(type(self).__name__, Wallet("a").pay))
+        self.assertIn("has changed the data in its closure or object", logs.output[0])
+
+    async def test_the_state_of_a_decorator_or_a_client_holds_nothing(self):
+        for function in (strict(counted(note)), Wallet("shop").pay):
+            self.begin()
+            calls = self.loop("ab", lambda name, function=function: (function, name))
+            await self.ctx.run(workflow("orders")(self.handler_for(calls)), replay=True)
 
     async def test_an_acceptance_covers_one_order(self):
         await self.wait_after(*self.loop("abc"))
@@ -194,7 +259,7 @@ class Lookalikes(Deploying):
         self.assertEqual(self.paid, ["c", "b"])
 
     async def test_objects_without_public_data_run_in_one_delivery_and_hold_a_replay(self):
-        calls = self.loop("ab", lambda name: (strict(self.charge), Account(name)))
+        calls = self.loop("ab", lambda name: (strict(self.charge), Account(name.encode())))
         await self.wait_after(*calls)
         self.assertEqual(await self.deploy(*calls, "go"), UNKNOWN_ORDER)
         self.ctx.accept(UNKNOWN_ORDER)

@@ -1,24 +1,27 @@
 """Finds and hashes the inputs of a call that no fingerprint covers: a receiver, captured variables and opaque objects."""
 
+import dis
 import hashlib
+import inspect
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import date
 from decimal import Decimal
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from types import BuiltinMethodType, CodeType, FunctionType, MethodType
 from typing import Any, NamedTuple
 from uuid import UUID
 
 from .exact import exact_text_of
-from .fingerprint import fingerprint_of, is_context, simplified
+from .fingerprint import attributes_of, fingerprint_of, is_context, simplified
 
 _DIGITS = 16
 # Further variables of a call count as one.
 _VARIABLES_MAX = 32
 _IMMUTABLE = (str, int, float, bytes, tuple, Decimal, UUID, date, Enum)
+_CONSTRUCTORS = ("__init__", "__post_init__", "__setattr__", "__setstate__")
 # The values that are compared by equality. All others must be the same object, or have the same data.
 _COMPARABLE = (str, int, float, bytes, CodeType, BuiltinMethodType)
 
@@ -33,11 +36,11 @@ class Variable(NamedTuple):
     """One hidden input of a strict call, as it was at the time of the call."""
 
     digest: str
-    """The same in every process. It covers only the public data of an opaque object."""
+    """The same in every process. It covers only the public data and the private strings of an opaque object."""
     inputs: list[Input]
     is_data: bool
     is_like_argument: bool
-    """Whether it is mere data that the step's own function has captured, so that every replay must have the same."""
+    """Whether it is mere data that the step's own function has captured or is bound to. Every replay must have the same."""
 
     def is_same(self, other: "Variable") -> bool:
         return (self.is_data and other.is_data and self.digest == other.digest) or are_same(self.inputs, other.inputs)
@@ -50,23 +53,32 @@ class Identity(NamedTuple):
     hidden: dict[str, Variable]
 
 
-def variables_of(function: Any, others: dict[str, Any]) -> dict[str, Variable]:
-    """Returns the code and the variables of a function and of those that it has captured, and the values in `others`."""
+def variables_of(function: Any, others: dict[str, Any], has_arguments: bool) -> dict[str, Variable]:
+    """Returns the code and the variables of a function and of those that it has captured, and the values in `others`.
+
+    Those are its receivers and opaque arguments. Without arguments, only a receiver can say what the call is about.
+    """
     variables: dict[str, Variable] = {}
     # The values are kept, so that no other object gets the same id.
     opened: dict[int, Any] = {}
-    pending = deque([*others.items(), ("fn", function)])
+    pending = deque((name, value, not has_arguments or _is_record(value)) for name, value in others.items())
+    pending.append(("fn", function, False))
+    # The step's own function, and then each one that a decorator has wrapped.
+    own = function
     while pending and len(variables) + len(opened) < _VARIABLES_MAX:
-        name, value = pending.popleft()
+        name, value, is_fixed = pending.popleft()
         if id(value) in opened or is_context(value):
             continue
         if parts := _parts_of(value):
             opened[id(value)] = value
-            pending += [(f"{name}.{part}", member) for part, member in parts.items()]
+            is_own = value is own
+            pending += [(f"{name}.{part}", each, is_own and _is_fixed(value, part, each)) for part, each in parts.items()]
+            if is_own:
+                own = getattr(value, "__wrapped__", None)
         else:
-            variables[name] = _variable(value, is_direct=name.startswith("fn.") and name.count(".") == 1)
+            variables[name] = _variable(value, is_fixed)
     if pending:
-        variables["..."] = _variable([value for _, value in pending], is_direct=False)
+        variables["..."] = _variable([value for _, value, _ in pending], is_fixed=False)
     return variables
 
 
@@ -83,20 +95,42 @@ def _parts_of(value: Any) -> dict[str, Any]:
     return parts
 
 
-def _variable(value: Any, is_direct: bool) -> Variable:
+def _is_fixed(function: Any, name: str, value: Any) -> bool:
+    """Returns whether a variable of a step's own function must stay the same. A decorator may keep state, such as a counter."""
+    if type(function) is FunctionType and hasattr(function, "__wrapped__"):
+        return issubclass(type(value), _IMMUTABLE) and name not in _assigned_by(function.__code__, "STORE_DEREF")
+    return _is_record(value)
+
+
+def _variable(value: Any, is_fixed: bool) -> Variable:
     inputs = inputs_of([value])
     text = exact_text_of(value)
     texts = [text] if text else [each.text or _outline_of(each.value) for each in inputs]
     digest = hashlib.sha256(ascii([type(value).__qualname__, texts]).encode()).hexdigest()
-    return Variable(digest[:_DIGITS], inputs, bool(text), is_direct and bool(text) and _is_record(type(value)))
+    return Variable(digest[:_DIGITS], inputs, bool(text), is_fixed and bool(text))
 
 
-def _is_record(kind: type) -> bool:
-    """Returns whether values of this type are mere data, unlike a client or a list to which steps may add."""
+def _is_record(value: Any) -> bool:
+    """Returns whether a value is mere data, unlike a client with a counter or a list to which steps may add."""
+    kind = type(value)
     if kind is dict or issubclass(kind, _IMMUTABLE):
         return True
     bases = (base for base in kind.__mro__ if not base.__module__.startswith("pydantic"))
-    return not any(callable(member) for base in bases for name, member in vars(base).items() if not name.startswith("_"))
+    members = [(name, member) for base in bases for name, member in vars(base).items()]
+    if not any(callable(member) for name, member in members if not name.startswith("_")):
+        return True
+    fields = [field for name, field in attributes_of(value).items() if not name.startswith("__")]
+    if not fields or not all(field is None or issubclass(type(field), _IMMUTABLE) for field in fields):
+        return False
+    methods = (inspect.unwrap(member) for name, member in members if type(member) is FunctionType and name not in _CONSTRUCTORS)
+    return not any(_assigned_by(method.__code__, "STORE_ATTR") for method in methods if type(method) is FunctionType)
+
+
+@lru_cache(maxsize=1024)
+def _assigned_by(code: CodeType, operation: str) -> frozenset[str]:
+    """Returns the names to which a function, or one within it, assigns with this instruction."""
+    own = frozenset(each.argval for each in dis.get_instructions(code) if each.opname == operation)
+    return own.union(*(_assigned_by(inner, operation) for inner in code.co_consts if type(inner) is CodeType))
 
 
 def _outline_of(value: Any) -> str:
@@ -105,7 +139,9 @@ def _outline_of(value: Any) -> str:
         return ascii([value.co_qualname, value.co_code, value.co_names, *map(_outline_of, value.co_consts)])
     if issubclass(kind, (type, BuiltinMethodType)):
         return str(value.__qualname__)
-    return kind.__qualname__ + fingerprint_of([value])
+    # A private number is more often a counter than an id.
+    private = sorted((name, text) for name, text in attributes_of(value).items() if name.startswith("_") and type(text) is str)
+    return ascii([kind.__qualname__, fingerprint_of([value]), private])
 
 
 def are_same(one: list[Input], other: list[Input]) -> bool:

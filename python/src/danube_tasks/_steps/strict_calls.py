@@ -17,6 +17,10 @@ _CHANGED_ARGUMENTS = (
     'strict step "%s" has changed its own arguments, so a replay may be held; '
     "pass only data that stays the same, and let the function get its client itself"
 )
+_CHANGED_INPUTS = (
+    'strict step "%s" has changed the data in its closure or object, which a replay does not restore, '
+    "so that may be held or repeat the step; "
+)
 
 
 class StrictCalls:
@@ -56,7 +60,8 @@ class StrictCalls:
         if group.are_indistinct:
             _warn(_INDISTINCT + REMEDY, name)
         recorded = (earlier and earlier.inputs) or {}
-        if any(each.is_data and recorded.get(key, each.digest) != each.digest for key, each in identity.hidden.items()):
+        changed = [key for key, each in identity.hidden.items() if recorded.get(key, each.digest) != each.digest]
+        if any(not key.endswith(".__code__") for key in changed):
             _warn(_OTHER_DATA + REMEDY, name)
 
     def start_value(self, call: Call) -> dict[str, Any]:
@@ -68,6 +73,10 @@ class StrictCalls:
             group.note_try(after.hidden)
         if before.fingerprint != after.fingerprint:
             _warn(_CHANGED_ARGUMENTS, name)
+        if any(
+            each.is_like_argument and each.digest != after.hidden.get(key, each).digest for key, each in before.hidden.items()
+        ):
+            _warn(_CHANGED_INPUTS + REMEDY, name)
 
     def _has_start(self, numbered: str) -> bool:
         return self._replay.find("again", numbered) is not None and self._replay.path.has_start(Call("step", numbered, START))
