@@ -3,9 +3,9 @@
 import type { Context } from "./context.js";
 import { InvalidPayload } from "./errors.js";
 import { DEFAULT_SUBSCRIPTION, type Given, named, Queue, type TaskName } from "./queue.js";
-import { codeDigestOf } from "./steps/code-digest.js";
+import { codeOf } from "./steps/code-digest.js";
 import { RecentHolds, type WorkflowPolicy } from "./steps/policy.js";
-import { callerOf, stepNamesOf } from "./steps/source-names.js";
+import { callersOf, stepNamesOf } from "./steps/source-names.js";
 import { checkPositive, checkTryOptions } from "./steps/tries.js";
 import { checkDataType, type DataType } from "./values/codec.js";
 import type { Duration, Time } from "./values/duration.js";
@@ -138,12 +138,13 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
   const wrapped = isWorker(handler) ? handler.policy : undefined;
   const holdsOnError = options.onError === "hold";
   if (holdsOnError && !hasRules && !wrapped?.holdsOnError) throw new TypeError('onError: "hold" needs a `workflow`');
-  const home = hasRules ? callerOf(workflow) : "";
+  const callers = hasRules ? callersOf(workflow) : [];
+  const stepNames = hasRules ? stepNamesOf(handler, callers[0] ?? "") : [];
   const policy = hasRules
     ? {
         options: { ...options },
-        names: stepNamesOf(handler, home),
-        codeDigest: codeDigestOf(String(handler), home),
+        names: stepNames,
+        code: codeOf({ handlerSource: String(handler), callers, stepNames }),
         source: String(handler),
         recentHolds: new RecentHolds(),
         holdsOnError,

@@ -9,6 +9,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { pathToFileURL } from "node:url";
 import { workflow } from "danube-tasks";
 import { Held, Parked, TestContext } from "danube-tasks/testing";
+import { stepsIn, topLevelNamesIn } from "./node_modules/danube-tasks/dist/steps/source-shape.js";
 
 const UNKNOWN_ORDER =
   "would rely on the order of the calls of the strict step `pay`, which differ only in a closure or object; " +
@@ -30,11 +31,19 @@ const APPLICATION = {
   "lib/items.js": `
     import { createRequire } from "node:module";
     import { arrange } from "shared";
+    import "installed";
+    import "modern";
     const require = createRequire(import.meta.url);
     export const items = () => arrange(require("./items.json"));`,
   "lib/items.json": '["a", "b"]',
   "packages/shared/package.json": '{ "type": "module", "main": "index.js" }',
   "packages/shared/index.js": "export const arrange = (items) => items;",
+  "packages/modern/package.json": '{ "type": "module", "exports": { ".": { "import": "./index.js" } } }',
+  "packages/modern/index.js": "export const rate = 1;",
+  "node_modules/installed/package.json": '{ "name": "installed", "version": "1.0.0", "dependencies": { "deep": "*" } }',
+  "node_modules/installed/index.js": "",
+  "node_modules/deep/package.json": '{ "name": "deep", "version": "1.0.0" }',
+  "define.js": "export const wrap = (workflow) => (queue, handler) => workflow(queue, handler);",
 };
 
 /** Writes the application to a new directory, with these replacements in its files. */
@@ -44,8 +53,8 @@ function install(edits = {}) {
     mkdirSync(dirname(join(directory, name)), { recursive: true });
     writeFileSync(join(directory, name), edits[name] ? text.replace(...edits[name]) : text);
   }
-  mkdirSync(join(directory, "node_modules"));
-  symlinkSync(join(directory, "packages/shared"), join(directory, "node_modules/shared"));
+  for (const name of ["shared", "modern"])
+    symlinkSync(join(directory, "packages", name), join(directory, "node_modules", name));
   return directory;
 }
 
@@ -90,6 +99,32 @@ class Person {
 const greet = (person) => person.greet();
 const REVERSED = { "lib/items.json": ['"a", "b"', '"b", "a"'] };
 
+const SHIPPING_LOOP = `for (const item of items()) {
+  const receipt = await ctx.step("pay", () => paid.push(item) && item, { strict: true });
+  await ctx.wait("packed");
+  await ctx.step("ship", () => void paid.push("ship " + item + " for " + receipt));
+}`;
+
+test("the source shows which steps lie in a loop", () => {
+  const step = 'await ctx.step("pay", f)';
+  for (const [text, isInLoop] of [
+    [`for (let i = 0; i < 2; i++) { if (i) { g(); } ${step}; }`, true],
+    [`for await(const{a}of b)${step}`, true],
+    [`do { log("}"); ${step} } while (more)`, true],
+    [`Promise.all(items.map(async () => ${step}))`, true],
+    [`for (const a of b) { sum += a } ${step}`, false],
+    [`while (a) g(); items.map(g); ${step}`, false],
+    [`// for (ever)\n${step}`, false],
+  ])
+    assert.equal(stepsIn(text).get("pay"), isInLoop, text);
+  assert.deepEqual([...stepsIn("for (const a of b) await pay(ctx, a);")], [["", true]]);
+});
+
+test("a function that is also declared within another may be a closure", () => {
+  const text = "export async function charge() {}\nconst pay = () => {\n  const pay = () => {};\n  let inner;\n};";
+  assert.deepEqual(topLevelNamesIn(text), ["charge"]);
+});
+
 // A hold first waits for late branches.
 describe("lookalikes", { concurrency: true }, () => {
   for (const [place, callOf] of Object.entries({
@@ -117,6 +152,9 @@ describe("lookalikes", { concurrency: true }, () => {
     "an imported file without steps": { "lib/items.js": ['json"))', 'json")).toReversed()'] },
     "imported data": REVERSED,
     "a package of the workspace": { "packages/shared/index.js": ["=> items", "=> items.toReversed()"] },
+    "one that only `import` finds": { "packages/modern/index.js": ["1", "2"] },
+    "an installed package's version": { "node_modules/installed/package.json": ["1.0.0", "1.0.1"] },
+    "its dependency's version": { "node_modules/deep/package.json": ["1.0.0", "1.0.1"] },
   })) {
     test(`an edit of ${place} holds them until a rollback, in any directory`, async () => {
       const { paid, deploy } = await waitingOrder();
@@ -131,6 +169,53 @@ describe("lookalikes", { concurrency: true }, () => {
     await deploy({ "lib/items.json": [', "b"', ""], "orders.js": [/await ctx.wait.*/g, ""] });
     assert.equal(await deploy(REVERSED), UNKNOWN_ORDER);
     assert.deepEqual(paid, ["a"]);
+  });
+
+  test("the first call of a loop is held before a later step uses its value", async () => {
+    const shipping = { "orders.js": [/for \(const.*/, SHIPPING_LOOP] };
+    const { task, paid, deploy } = newOrder();
+    await deploy(shipping);
+    task.sendSignal("packed");
+    assert.equal(await deploy({ ...shipping, ...REVERSED }), UNKNOWN_ORDER);
+    assert.equal(await deploy(shipping), undefined);
+    assert.deepEqual(paid, ["a", "ship a for a", "b"]);
+  });
+
+  test("a deploy holds no single closure, and no loop whose calls have ids", async () => {
+    for (const change of [
+      [/for \(const.*?\)\) /, "const item = 1; "],
+      ["{ strict", "{ args: [item], strict"],
+      ['"pay"', "`pay ${item}`"],
+    ]) {
+      const { task, deploy } = newOrder();
+      await deploy({ "orders.js": change });
+      task.sendSignal("go");
+      assert.equal(await deploy({ "orders.js": change, "packages/modern/index.js": ["1", "2"] }), undefined);
+    }
+  });
+
+  test("the digest covers the caller of a function that wraps `workflow`", async () => {
+    const task = new TestContext();
+    const deploy = async (directory) => {
+      const { wrap } = await import(pathToFileURL(join(directory, "define.js")));
+      const { declare } = await import(pathToFileURL(join(directory, "orders.js")));
+      return deliver(task, declare(wrap(workflow), []));
+    };
+    await deploy(install());
+    task.sendSignal("go");
+    assert.equal(await deploy(install(REVERSED)), UNKNOWN_ORDER);
+    assert.equal(await deploy(install()), undefined);
+  });
+
+  test("writing the same files again under a running process holds nothing", async () => {
+    const { task, paid, deploy } = newOrder();
+    const directory = install();
+    const running = await load(directory, paid);
+    await sleep(50);
+    writeFileSync(join(directory, "orders.js"), APPLICATION["orders.js"]);
+    await deliver(task, running);
+    task.sendSignal("go");
+    assert.equal(await deploy(), undefined);
   });
 
   test("an acceptance covers one version of the code", async () => {
@@ -177,7 +262,7 @@ describe("lookalikes", { concurrency: true }, () => {
       const { paid, deploy } = newOrder(new TestContext(null, { log }));
       assert.equal(await deploy(), UNKNOWN_ORDER);
       assert.equal(await deploy(), UNKNOWN_ORDER);
-      assert.ok(!paid.includes("b"));
+      assert.deepEqual(paid, []);
     });
   }
 });

@@ -305,11 +305,12 @@ describe("a changed strict step", { concurrency: true }, () => {
   });
 
   test("a step that an older worker has finished is compared with its start", async () => {
-    const start = { attempt: 1, fingerprint: fingerprintOf([], "pay") };
-    const result = { attempt: 2, tag: "step", fingerprint: fingerprintOf(["the context"], "pay") };
+    const start = { attempt: 1, fingerprint: fingerprintOf([], "note") };
+    const result = { attempt: 2, tag: "step", fingerprint: fingerprintOf(["the context"], "note") };
     const order = orderWith([START, null], (index) => (index ? result : start));
-    assert.equal(await order.deploy(order.strict(13), "go"), OTHER_ARGUMENTS);
-    assert.equal(await order.deploy(order.strict(), "go"), undefined);
+    const payWith = (args) => (ctx) => ctx.step("pay", note, { args, strict: true });
+    assert.equal(await order.deploy(payWith([13]), "go"), OTHER_ARGUMENTS);
+    assert.equal(await order.deploy(payWith([]), "go"), undefined);
   });
 });
 

@@ -3,6 +3,8 @@
 import { readFileSync, realpathSync, statSync } from "node:fs";
 import { dirname, isAbsolute, resolve } from "node:path";
 import { sha256 } from "./fingerprint.js";
+import { exportsOf, isInstalled, packageOf, versionsOf } from "./packages.js";
+import { INDIRECT, stepsIn, topLevelNamesIn } from "./source-shape.js";
 
 const DIGITS = 16;
 const FILES_MAX = 2_000;
@@ -10,40 +12,81 @@ const SUFFIXES = ["", ".js", ".ts", ".tsx", ".json", "/index.js", "/index.ts"];
 const IMPORT = /\b(?:from|import|require)[\s(]{0,99}["']([^"'\s]{1,999})["']/g;
 /** A specifier that only the application's loader can resolve. */
 const ALIAS = /^[@~]\/|^#/;
-const INSTALLED = /[\\/]node_modules[\\/]/;
+const HAS_STEPS = /\.step\b/;
 
-/**
- * Returns a function that returns the digest, or an empty string if the files may not show the running code. Call this
- * while the file `home` declares the workflow. The files are read only once a strict step needs them.
- */
-export function codeDigestOf(handlerSource: string, home: string): () => string {
-  const declaredAt = Date.now();
-  let digest: string | undefined;
-  return () => {
-    try {
-      return (digest ??= sha256([handlerSource, ...hashesFrom(home, declaredAt)].join()).slice(0, DIGITS));
-    } catch {
-      return (digest = "");
-    }
-  };
+/** What the files of a workflow show. */
+export interface Code {
+  /** Empty if the files may not show the running code. */
+  digest: string;
+  /** The names of the steps that are called in a loop. */
+  looped: Set<string>;
+  /** The names of the functions that cannot be closures. */
+  topLevel: Set<string>;
 }
 
-function hashesFrom(home: string, declaredAt: number): string[] {
-  if (!isAbsolute(home)) throw new Error("the workflow has no file");
+/** A workflow at the time of its declaration. */
+export interface Declaration {
+  handlerSource: string;
+  /** The files of the calls that have led to `workflow`, innermost first. */
+  callers: string[];
+  stepNames: readonly string[];
+}
+
+/**
+ * Returns a function that returns the code of a workflow. Call this while it is declared. Unless the handler itself has
+ * a strict step, the files are read only once one needs them.
+ */
+export function codeOf(declaration: Declaration): () => Code {
+  const declaredAt = Date.now();
+  // Later, a deploy may have written the same files again.
+  let code = /\bstrict\s*:/.test(declaration.handlerSource) ? read(declaration, declaredAt) : undefined;
+  return () => (code ??= read(declaration, declaredAt));
+}
+
+function read({ handlerSource, callers, stepNames }: Declaration, declaredAt: number): Code {
+  const inHandler = stepsIn(handlerSource);
+  const looped = new Set(stepNames.filter((name) => inHandler.get(name) ?? inHandler.get(INDIRECT)));
+  const topLevel = new Set<string>();
   const hashes: string[] = [];
+  const packages = new Set<string>();
+  try {
+    for (const text of textsFrom(homesAmong(callers), declaredAt, packages)) {
+      hashes.push(sha256(text));
+      for (const name of topLevelNamesIn(text)) topLevel.add(name);
+      for (const [name, isInLoop] of HAS_STEPS.test(text) ? stepsIn(text) : []) {
+        if (isInLoop && !inHandler.has(name)) looped.add(name);
+      }
+    }
+    const parts = [handlerSource, ...hashes, ...versionsOf(packages, declaredAt)];
+    return { digest: sha256(parts.join()).slice(0, DIGITS), looped, topLevel };
+  } catch {
+    return { digest: "", looped, topLevel };
+  }
+}
+
+/** Returns the file that calls `workflow`. If that has no steps, it may only wrap `workflow` for a caller that has. */
+function homesAmong(callers: string[]): string[] {
+  if (!callers.length) throw new Error("the workflow has no file");
+  const withSteps = callers.findIndex((file) => HAS_STEPS.test(readFileSync(file, "utf8")));
+  return callers.slice(0, Math.max(withSteps, 0) + 1);
+}
+
+/** Yields the texts of the application's files, and adds the installed packages that they import to `packages`. */
+function* textsFrom(homes: string[], declaredAt: number, packages: Set<string>): Generator<string> {
   // Iterating a set also visits the members that are added meanwhile.
-  const files = new Set([home]);
+  const files = new Set(homes);
   for (const file of files) {
     if (files.size > FILES_MAX) throw new RangeError("the application has too many files");
     const text = readFileSync(file, "utf8");
     if (Math.floor(statSync(file).ctimeMs) > declaredAt) throw new Error("a deploy has replaced a file");
-    hashes.push(sha256(text));
+    yield text;
     for (const [, specifier = ""] of text.matchAll(IMPORT)) {
-      const imported = specifier.startsWith(".") ? fileAt(resolve(dirname(file), specifier)) : linked(specifier, file);
-      if (imported) files.add(imported);
+      const imported = specifier.startsWith(".")
+        ? [fileAt(resolve(dirname(file), specifier))]
+        : linked(specifier, file, packages);
+      for (const each of imported) if (each) files.add(each);
     }
   }
-  return hashes;
 }
 
 function fileAt(path: string): string | undefined {
@@ -58,14 +101,20 @@ function fileAt(path: string): string | undefined {
   return found && realpathSync(found);
 }
 
-/** Returns the file behind an alias or a package of the application's workspace. Installed packages are left out. */
-function linked(specifier: string, importer: string): string | undefined {
-  if (/^danube-tasks(\/|$)/.test(specifier)) return undefined;
+/** Returns the files behind an alias or a package of the workspace. An installed package is added to `packages`. */
+function linked(specifier: string, importer: string, packages: Set<string>): (string | undefined)[] {
+  if (/^danube-tasks(\/|$)/.test(specifier)) return [];
+  const directory = packageOf(specifier, dirname(importer));
+  if (directory && isInstalled(directory)) {
+    packages.add(directory);
+    return [];
+  }
   try {
     const file = process.getBuiltinModule("node:module").createRequire(importer).resolve(specifier);
-    return isAbsolute(file) && !INSTALLED.test(file) ? file : undefined;
+    return isAbsolute(file) && !isInstalled(file) ? [file] : [];
   } catch (error) {
     if (ALIAS.test(specifier)) throw error;
-    return undefined;
+    // `require` does not find what a package exports only to `import`.
+    return directory ? exportsOf(directory).map(fileAt) : [];
   }
 }

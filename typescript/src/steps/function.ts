@@ -106,7 +106,7 @@ export class StepFunctions {
       if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(identity) });
       const found = log.find("step", call.name);
       if (this.#strictCalls.names.has(name) && identity === fn)
-        this.#strictCalls.check(name, call, strict ?? identify(), !fn.name || fn.name.startsWith("bound "));
+        this.#strictCalls.check(name, call, strict ?? identify(), fn.name);
       const afterTry = () => strict && this.#strictCalls.warnOfChangedArguments(name, strict, identify());
       const { entry, cause, result }: Omit<Ending, "entry"> & { entry: Stored } = found
         ? { entry: found }

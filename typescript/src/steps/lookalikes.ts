@@ -28,11 +28,14 @@ export class Lookalikes {
 
   constructor(private readonly first: Identity) {}
 
-  /** Notes a call. Returns the calls, also earlier ones, that now rely on having kept their order. */
-  add(numbered: string, identity: Identity, earlier: EarlierUse | undefined): Replayed[] {
+  /**
+   * Notes a call. Returns the calls, also earlier ones, that now rely on having kept their order. `expectsOthers` says
+   * that the source shows lookalikes to come.
+   */
+  add(numbered: string, identity: Identity, earlier: EarlierUse | undefined, expectsOthers: boolean): Replayed[] {
     this.doVary ||= !!earlier?.didVary || differ(this.first, identity);
     if (earlier) (earlier.isStrict ? this.#unchecked : this.#ordinary).push({ ...earlier, numbered });
-    if (!this.doVary) return [];
+    if (!this.doVary) return expectsOthers ? this.#unchecked.splice(0) : [];
     return [...this.#unchecked.splice(0), ...(earlier ? [] : this.#ordinary.splice(0))];
   }
 }

@@ -1,5 +1,6 @@
 // The settings and state that all runs of one workflow share within a worker.
 
+import type { Code } from "./code-digest.js";
 import type { TryOptions } from "./tries.js";
 
 const REMEMBERED_MS = 60_000;
@@ -30,8 +31,8 @@ export interface WorkflowPolicy {
   names: readonly string[];
   /** The source of the handler's function. */
   source?: string;
-  /** Returns a digest of the workflow's code, or an empty string if that cannot be read. */
-  codeDigest: () => string;
+  /** Returns what the workflow's files show. The first call may read them. */
+  code: () => Code;
   recentHolds: RecentHolds;
   /** Whether the workflow has `onError: "hold"`. */
   holdsOnError: boolean;

@@ -8,6 +8,7 @@ import { dirname, isAbsolute, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { byteLength } from "../values/codec.js";
 import { COMPUTED } from "./renames.js";
+import { LITERAL } from "./source-shape.js";
 import { NAME_LEN_MAX } from "./tracker.js";
 
 const NAMES_MAX = 500;
@@ -19,7 +20,6 @@ const HELPER_LEN_MAX = 2_000;
 const CALLEE_LEN_MAX = 100;
 
 // The repetitions in these patterns are bounded, because a bundle may have megabytes in one string.
-const LITERAL = /"(?:[^"\\\n]|\\.){0,999}"|'(?:[^'\\\n]|\\.){0,999}'|`[^`\n]{0,999}`/.source;
 /** Other objects have a method `ask` too, whose first argument may be a prompt. */
 const METHOD = /(?:\.step|\b(?:ctx\d*|context|currentTask\(\)[!?]?)\.ask)/.source;
 const STEP = METHOD + /(?:<[^()]{0,999}>)?\(\s*/.source;
@@ -93,16 +93,22 @@ export function stepNamesOf(handler: AnyFunction, home: string): string[] {
 }
 
 /**
- * Returns the file from which `callee` was called. It reads the call sites, because with a source map the text of a
- * stack may name the original file.
+ * Returns the files of the calls that have led to `callee`, innermost first, up to the runtime or an `await`. It reads
+ * the call sites, because with a source map the text of a stack may name the original file.
  */
-export function callerOf(callee: AnyFunction): string {
+export function callersOf(callee: AnyFunction): string[] {
   const prepare: unknown = Reflect.get(Error, "prepareStackTrace");
-  Reflect.set(Error, "prepareStackTrace", (_: Error, sites: NodeJS.CallSite[]) => sites[0]?.getFileName());
+  Reflect.set(Error, "prepareStackTrace", (_: Error, sites: NodeJS.CallSite[]) =>
+    sites.map((site) => (site.isAsync() ? "" : (site.getFileName() ?? ""))).join("\n"),
+  );
   try {
     const trace: { stack?: string } = {};
     Error.captureStackTrace(trace, callee);
-    return trace.stack?.startsWith("file:") ? fileURLToPath(trace.stack) : (trace.stack ?? "");
+    const files = (trace.stack ?? "")
+      .split("\n")
+      .map((file) => (file.startsWith("file:") ? fileURLToPath(file) : file));
+    const end = files.findIndex((file) => !isAbsolute(file));
+    return end < 0 ? files : files.slice(0, end);
   } finally {
     Reflect.set(Error, "prepareStackTrace", prepare);
   }

@@ -37,29 +37,34 @@ export class StrictCalls {
   }
 
   /** Holds the task at its next new call if this one, or an earlier lookalike, may have the entries of another. */
-  check(name: string, call: Call, identity: Identity, isAnonymous: boolean): void {
-    const { log, host } = this.calls.run;
+  check(name: string, call: Call, identity: Identity, functionName: string): void {
+    const { log, host, owner } = this.calls.run;
     const key = `${identity.fingerprint} ${name}`;
     const group = this.#groups.get(key) ?? new Lookalikes(identity);
     this.#groups.set(key, group);
     const earlier = log.path.earlierUse(call);
     const code = this.#code();
-    for (const replayed of group.add(call.name, identity, earlier)) {
+    const source = owner.workflow()?.code();
+    const mayHideInputs = identity.hidden.length > 1 || !source?.topLevel.has(functionName);
+    // Without arguments, only a closure can tell the calls of a loop apart. The first must not wait for the second.
+    const expectsOthers = mayHideInputs && !hashIn(identity.fingerprint) && !!source?.looped.has(name);
+    for (const replayed of group.add(call.name, identity, earlier, expectsOthers)) {
       if (code && replayed.code === code) continue;
       const reason =
         `would rely on the order of the calls of the strict step \`${name}\`, ` +
         `which differ only in a closure or object; ${REMEDY}`;
-      log.path.strict.found.push(changeOf(reason, replayed.index, replayed.numbered, code));
+      // An acceptance covers this code, and so also the calls that the task reaches after a wait.
+      log.path.strict.found.push(changeOf(reason, replayed.index, code ? name : replayed.numbered, code));
     }
     const step = `strict step ${JSON.stringify(name)}`;
-    if (group.doVary) {
-      this.#lookalikes.add(call.name);
+    if (group.doVary) this.#lookalikes.add(call.name);
+    if (group.doVary || expectsOthers) {
       warnOnce(
         host,
         `${step} is repeated with equal arguments but another closure or object, so a deploy holds its task, ` +
           `and an order that changes without a deploy goes unnoticed; ${REMEDY}`,
       );
-    } else if (earlier?.isStrict && earlier.code !== code && (isAnonymous || !hashIn(identity.fingerprint))) {
+    } else if (earlier?.isStrict && (!code || earlier.code !== code) && mayHideInputs) {
       warnOnce(
         host,
         `${step} is replayed by other code, and its closure cannot be compared, so it may get the value or the key of another call; ${REMEDY}`,
@@ -81,6 +86,6 @@ export class StrictCalls {
   }
 
   #code(): string {
-    return this.calls.run.owner.workflow()?.codeDigest() ?? "";
+    return this.calls.run.owner.workflow()?.code().digest ?? "";
   }
 }
