@@ -14,6 +14,7 @@ pub mod open_children;
 mod question_log;
 mod queue_ends;
 pub mod reconcile;
+mod record_expiry;
 mod results_mark;
 pub mod scan;
 pub mod serving_thread;

@@ -5,11 +5,12 @@
 //! Invariant: a queue that changes after [`Agenda::take_due`] has returned it becomes due again.
 
 use crate::FastMap;
+use crate::record_expiry::{Periods, Schedule};
 use danube_catalog::Companion;
 use danube_core::clock::is_in_future;
-use danube_core::{Offset, TopicId, WallMs};
+use danube_core::{Epoch, Offset, TopicId, WallMs};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// How many task logs and task names a sweep visits in one queue per tick, on average.
@@ -66,6 +67,19 @@ pub(crate) struct ChainSearch {
     pub(crate) found: Offset,
 }
 
+/// What the sweep of a log that erases remembers about a steps or output topic.
+#[derive(Default)]
+pub(crate) struct ExpiryState {
+    /// The periods, the ownership epochs and the last time for which the rest is valid.
+    pub(crate) periods: Option<Periods>,
+    pub(crate) epochs: Vec<Epoch>,
+    pub(crate) checked_at: WallMs,
+    pub(crate) schedule: Schedule,
+    /// The true task of each record that names another, for the tasks below `owners_end`.
+    pub(crate) owners: BTreeMap<Offset, Offset>,
+    pub(crate) owners_end: Offset,
+}
+
 #[derive(Default)]
 struct Entry {
     turn: Option<u64>,
@@ -73,6 +87,7 @@ struct Entry {
     /// The first tick at which the queue's tasks may be scanned again.
     next_scan: u64,
     chain_search: Option<Box<ChainSearch>>,
+    expiry: Option<Box<ExpiryState>>,
 }
 
 /// The schedule of one kind of sweep: when each queue is next due.
@@ -103,6 +118,7 @@ impl Agenda {
     /// Makes all queues due if the log's setting has changed.
     pub(crate) fn set_erase_after(&mut self, erase_after_ms: Option<u64>) {
         if std::mem::replace(&mut self.erase_after_ms, erase_after_ms) != erase_after_ms {
+            self.queues.values_mut().for_each(|entry| entry.expiry = None);
             let queues = Vec::from_iter(self.queues.keys().copied());
             queues.into_iter().for_each(|queue| self.schedule(queue, 0));
         }
@@ -146,6 +162,16 @@ impl Agenda {
     pub(crate) fn set_chain_search(&mut self, queue: TopicId, search: Option<ChainSearch>) {
         if let Some(entry) = self.queues.get_mut(&queue) {
             entry.chain_search = search.map(Box::new);
+        }
+    }
+
+    pub(crate) fn take_expiry(&mut self, queue: TopicId) -> Box<ExpiryState> {
+        self.queues.get_mut(&queue).and_then(|entry| entry.expiry.take()).unwrap_or_default()
+    }
+
+    pub(crate) fn set_expiry(&mut self, queue: TopicId, state: Box<ExpiryState>) {
+        if let Some(entry) = self.queues.get_mut(&queue) {
+            entry.expiry = Some(state);
         }
     }
 

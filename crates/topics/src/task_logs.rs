@@ -183,6 +183,27 @@ impl<'a> LogReader<'a> {
         Ok(self.search(last, |link| link.first > position).await?.origin(position))
     }
 
+    /// Returns the records at the start of the step log of `task` that name another task.
+    pub(crate) async fn misnamed_records(
+        &mut self,
+        head: LogHead,
+        task: Offset,
+    ) -> Result<Vec<Offset>, Fault> {
+        let mut misnamed = Vec::new();
+        let Some(last) = self.read(head.last).await? else { return Ok(misnamed) };
+        let mut position = 1;
+        while position <= head.len {
+            let found = self.search(last.clone(), |link| link.first > position).await?;
+            let end = found.link.first.saturating_add(found.record.entries.len() as u32);
+            if found.record.task == task || end <= position {
+                break;
+            }
+            misnamed.push(found.link.record);
+            position = end;
+        }
+        Ok(misnamed)
+    }
+
     fn has_expired(&self, record: &LogRecord) -> bool {
         let since = if record.is_kept { self.ended_at } else { Some(record.at) };
         since.is_some_and(|since| since < self.kept_from)

@@ -13,6 +13,7 @@ mod companions;
 mod copies;
 mod depth;
 mod dormant;
+mod erasing_sweep;
 #[cfg(test)]
 mod expired_logs;
 mod expiry;

@@ -77,7 +77,7 @@ pub use stream::{
     ConsumerProtocol, DeliveryTerms, FANOUT_LEN_MAX, QueueNotice, QueueReader, StreamEndReason,
 };
 pub(crate) use survey::SharedSurvey;
-pub(crate) use task_logs::OrphanId;
+pub(crate) use task_logs::{OrphanId, companion_of};
 pub use tasks::{InspectedTask, PendingHandover, TaskInspection, TaskSelector, parse_task};
 pub use workers::RunningTasks;
 

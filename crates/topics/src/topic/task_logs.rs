@@ -104,6 +104,9 @@ pub(crate) enum LogCall {
         from: Offset,
         reply: Reply<bool>,
     },
+    AwaitEvents {
+        reply: Reply<bool>,
+    },
     MoveSpawn {
         subscription: SubscriptionId,
         id: OrphanId,
@@ -129,6 +132,7 @@ impl LogCall {
         | LogCall::Replace { reply, .. }
         | LogCall::ReplaceOutput { reply, .. }
         | LogCall::Fence { reply, .. }
+        | LogCall::AwaitEvents { reply }
         | LogCall::MoveSpawn { reply, .. }
         | LogCall::EndCancellations { reply, .. }
         | LogCall::RefuseSpawns { reply, .. }) = self;
@@ -137,7 +141,7 @@ impl LogCall {
 }
 
 /// Returns the topic in which a queue keeps the logs of one kind.
-fn companion_of(kind: LogKind) -> Companion {
+pub(crate) fn companion_of(kind: LogKind) -> Companion {
     match kind {
         LogKind::Steps => Companion::Steps,
         LogKind::Output => Companion::Output,
@@ -281,6 +285,15 @@ impl TopicHandle {
             rewrite.track_signals();
         }
         target.write_steps(&mut rewrite, entries).await?;
+        self.commit_steps(subscription, rewrite).await
+    }
+
+    /// Switches a task to the step log whose records are written and added to `rewrite`.
+    pub(crate) async fn commit_steps(
+        &self,
+        subscription: SubscriptionId,
+        rewrite: Box<LogRewrite>,
+    ) -> Result<bool, Fault> {
         self.call_logs(|reply| LogCall::Replace { subscription, rewrite, reply }).await
     }
 
@@ -415,6 +428,11 @@ impl TopicHandle {
     /// they can be deleted. Returns once the actor's earlier commits are journaled.
     pub(crate) async fn fence_logs(&self, kind: LogKind, from: Offset) -> Result<(), Fault> {
         self.call_logs(|reply| LogCall::Fence { kind, from, reply }).await.map(drop)
+    }
+
+    /// Returns once the history has the events that the topic's actor has made so far.
+    pub(crate) async fn await_events(&self) -> Result<(), Fault> {
+        self.call_logs(|reply| LogCall::AwaitEvents { reply }).await.map(drop)
     }
 
     /// Writes records to this steps or output topic, and passes the offset of the first to `done`.

@@ -13,14 +13,18 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::change::ConfigureTopic;
 use danube_catalog::{Companion, DEAD_LETTERS_KEPT_MS, TopicOverrides};
 use danube_core::delivery::PullDemand;
+use danube_core::delivery::task_log::LogRewrite;
 use danube_core::ownership::DrainReason;
 use danube_core::{
     Delivery, FaultKind, Incarnation, Intent, Offset, Position, ProducerId, SubscriptionName,
-    TopicId, TopicName,
+    TopicId, TopicName, WallMs,
 };
 use danube_store::{ReadLimit, Store, StoreOptions, TopicLog, Tuning};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::proto::stream::{Message, Output, Spawn, Step, TaskResult};
+use danube_wire::proto::task::StepEntry;
+use danube_wire::task_log::{LogRecord, StoredStep, kind};
+use danube_wire::unary::Message as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -28,13 +32,14 @@ const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 /// The queue's `keep_finished`. Records get the real time, so a test may take 30 minutes.
 const KEPT_MS: u64 = 16 * HOUR;
-const ERASE_AFTER_MS: u64 = 16 * HOUR;
+const ERASE_AFTER_MS: u64 = 16 * MINUTE;
 const LOGS: [Companion; 2] = [Companion::Steps, Companion::Output];
 
 struct Broker {
     topics: Arc<Topics>,
     queue: TopicId,
     clock: Arc<TestClock>,
+    began: WallMs,
     sweep_tick: u64,
     _dir: tempfile::TempDir,
 }
@@ -63,7 +68,8 @@ fn texts_in(records: &[(Offset, Bytes)]) -> Vec<&'static str> {
 
 impl Broker {
     async fn start(keep_output: &str) -> Broker {
-        let clock = TestClock::install(Clock::wall());
+        let began = Clock::wall();
+        let clock = TestClock::install(began);
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions {
             background: false,
@@ -81,7 +87,7 @@ impl Broker {
         topics.deps.catalog.commit_and_wait(configure).await.unwrap();
         topics.prepare_pull(&queue_name(), &workers(), IfMissing::CreateAtEarliest).await.unwrap();
         let queue = topics.id_of(&queue_name()).unwrap();
-        Broker { topics, queue, clock, sweep_tick: 0, _dir: dir }
+        Broker { topics, queue, clock, began, sweep_tick: 0, _dir: dir }
     }
 
     fn erase_from_now_on(&self) {
@@ -164,6 +170,46 @@ impl Broker {
         texts_in(&scan::read(&self.log(kind).await, Offset(0), limit).await.unwrap().records)
     }
 
+    async fn assert_stored(&self, texts: &[&str]) {
+        for kind in LOGS {
+            assert_eq!(self.stored(kind).await, texts, "{kind}");
+        }
+    }
+
+    /// Returns by how much the times in records can be ahead of the test's clock.
+    fn real_ms(&self) -> u64 {
+        Clock::wall().0.saturating_sub(self.began.0)
+    }
+
+    fn reads(&self) -> u64 {
+        let stats = self.topics.deps.store.stats();
+        stats.reads_cached + stats.reads_disk
+    }
+
+    /// Gives `task` a new step log with one record for each entry. They name the task `named`.
+    async fn replace_steps(&self, task: u64, named: u64, text: &str) {
+        let head = self.task_logs(task).await;
+        let mut rewrite = LogRewrite::new(Offset(task), head.heads.steps);
+        let steps = self.topics.companion_handle(self.queue, Companion::Steps).await.unwrap();
+        for index in 0..head.heads.steps_len() {
+            let kind = kind::STEP.into();
+            let step =
+                StoredStep::of(StepEntry { kind, index, name: text.into(), ..Default::default() });
+            let entries = vec![step.encode_to_vec().into()];
+            let record = LogRecord::new(Offset(named), Clock::wall(), rewrite.links(), entries);
+            let offset = steps.write_copied_record(record).await.unwrap();
+            rewrite.add_record(offset, &[(step.role(), step.encoded_len() as u32)]);
+        }
+        let subscription = head.subscription.unwrap();
+        assert!(self.handle().await.commit_steps(subscription, Box::new(rewrite)).await.unwrap());
+    }
+
+    async fn step_names(&self, task: u64) -> Vec<String> {
+        let head = self.task_logs(task).await.heads.steps.unwrap();
+        let page = self.topics.read_steps(self.queue, head, 0, &self.budget()).await.unwrap();
+        page.entries.into_iter().map(|paged| paged.entry.entry.name).collect()
+    }
+
     async fn task_logs(&self, task: u64) -> TaskLogs {
         let query = LogQuery { task: Offset(task), subscription: None, follow: None };
         self.topics.task_logs(&self.handle().await, query, &self.budget()).await.unwrap()
@@ -231,26 +277,85 @@ async fn erasing_releases_the_records_behind_a_sleeper_and_then_rests() {
     let mut broker = Broker::start("3d").await;
     broker.run(entries("sleeper", true)).await;
     broker.run_to_end().await;
+    broker.run(entries("plain", false)).await;
     broker.topics.drain(broker.queue, DrainReason::Unload).await;
     broker.pass(0).await;
     broker.erase_from_now_on();
-    let step_ms = HOUR / 2;
-    for passed in (1..=(KEPT_MS + ERASE_AFTER_MS / 4) / step_ms).map(|steps| steps * step_ms) {
-        broker.pass(step_ms).await;
-        for kind in LOGS.into_iter().filter(|_| passed <= KEPT_MS) {
-            assert_eq!(broker.stored(kind).await, ["ended", "sleeper"], "{kind} at {passed}");
-        }
+    broker.pass(KEPT_MS - MINUTE).await;
+    broker.assert_stored(&["ended", "plain", "sleeper"]).await;
+    broker.pass(MINUTE + broker.real_ms() + ERASE_AFTER_MS / 4).await;
+    broker.assert_stored(&["plain", "sleeper"]).await;
+    assert!(!broker.topics.table.contains(broker.queue));
+
+    let reads = broker.reads();
+    for _ in 0..4 {
+        broker.pass(ERASE_AFTER_MS).await;
     }
-    for _ in 0..3 {
-        for kind in LOGS {
-            assert_eq!(broker.stored(kind).await, ["sleeper"], "{kind}");
-            assert_eq!(broker.log(kind).await.end(), Offset(3), "the {kind} is copied once");
-        }
-        broker.pass(KEPT_MS).await;
+    assert_eq!(broker.reads(), reads);
+    broker.pass(2 * KEPT_MS).await;
+    broker.assert_stored(&["plain", "sleeper"]).await;
+    assert_eq!(broker.log(Companion::Steps).await.end(), Offset(3), "nothing is copied");
+    assert_eq!(broker.step_names(0).await, ["sleeper"]);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn erasing_releases_an_old_log_one_period_after_its_task_ends() {
+    let mut broker = Broker::start("3d").await;
+    broker.erase_from_now_on();
+    broker.run(entries("ended", true)).await;
+    broker.run(entries("sleeper", true)).await;
+    broker.replace_steps(0, 0, "ended").await;
+    broker.pass(KEPT_MS + HOUR).await;
+    broker.pass(5 * HOUR).await;
+    broker.handle().await.purge(Offset(1)).await.unwrap();
+    for ms in [0, KEPT_MS - 2 * HOUR, 2 * HOUR - 2 * MINUTE] {
+        broker.pass(ms).await;
+        broker.assert_stored(&["ended", "sleeper"]).await;
     }
-    let head = broker.task_logs(0).await.heads.steps.unwrap();
-    let page = broker.topics.read_steps(broker.queue, head, 0, &broker.budget()).await.unwrap();
-    assert_eq!(page.entries[0].entry.entry.name, "sleeper");
+    broker.pass(2 * MINUTE + ERASE_AFTER_MS / 4).await;
+    broker.assert_stored(&["sleeper"]).await;
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn erasing_keeps_a_first_log_that_names_another_task() {
+    for ends_early in [false, true] {
+        let mut broker = Broker::start("3d").await;
+        broker.run_to_end().await;
+        let mut dispositions = entries("sleeper", true);
+        dispositions.push(record(Step { index: 1, name: "next".into(), ..Step::default() }, ""));
+        broker.run(dispositions).await;
+        broker.replace_steps(1, 0, "plain").await;
+        broker.pass(KEPT_MS / 2).await;
+        if ends_early {
+            broker.handle().await.purge(Offset(2)).await.unwrap();
+        }
+        broker.erase_from_now_on();
+        broker.pass(KEPT_MS / 2 + HOUR).await;
+        let kept: &[&str] = if ends_early { &["plain", "sleeper"] } else { &["plain"] };
+        assert_eq!(broker.stored(Companion::Steps).await, kept);
+        if !ends_early {
+            assert_eq!(broker.step_names(1).await, ["plain", "plain"]);
+            broker.handle().await.purge(Offset(2)).await.unwrap();
+        }
+        broker.pass(KEPT_MS + ERASE_AFTER_MS / 4).await;
+        broker.assert_stored(&[]).await;
+        broker.topics.stop_all().await;
+    }
+}
+
+#[tokio::test]
+async fn erasing_keeps_the_steps_of_a_finished_task_with_a_pending_spawn() {
+    let mut broker = Broker::start("3d").await;
+    broker.erase_from_now_on();
+    let messages = vec![Message::default()];
+    let spawn = Some(Spawn { topic: queue_name().to_string(), messages, ..Spawn::default() });
+    let step = record(Step { name: "sleeper".into(), spawn, ..Step::default() }, "");
+    broker.run(vec![step, ClientDisposition::Ack]).await;
+    broker.run_to_end().await;
+    broker.pass(KEPT_MS + HOUR).await;
+    assert_eq!(broker.stored(Companion::Steps).await, ["sleeper"]);
     broker.topics.stop_all().await;
 }
 

@@ -2,6 +2,7 @@
 
 use super::Topics;
 use crate::history_search::HistorySearch;
+use crate::record_expiry::Heads;
 use crate::results_mark::ResultsMark;
 use crate::scan;
 use crate::wall_time;
@@ -11,6 +12,7 @@ use danube_core::task::history_index::{HistoryIndex, union};
 use danube_core::{Epoch, Fault, Offset, Position, TopicId, WallMs};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::task_event::StoredEvent;
+use danube_wire::task_log::heads_of;
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
@@ -105,6 +107,48 @@ impl Topics {
             end = run.records.start;
         }
         Ok(Some(union(tasks)))
+    }
+
+    /// Adds the step logs that any stored event in the history of `queue` leads to.
+    pub(super) async fn add_history_heads(
+        &self,
+        queue: TopicId,
+        heads: &mut Heads,
+        budget: &ReadBudget,
+    ) -> Result<(), Fault> {
+        let view = self.deps.catalog.view();
+        let Some(history) = view.companion(queue, Companion::History) else { return Ok(()) };
+        let log = self.log_of(&Companion::History.topic(queue), history)?;
+        let index = self.history_index(history.id, history.epoch);
+        let bounds = log.bounds();
+        let gaps = log.gaps();
+        let mut end = bounds.next.0;
+        while end > bounds.start.0 {
+            tokio::task::consume_budget().await;
+            if let Some(gap) = gaps.iter().find(|gap| gap.contains(&Offset(end - 1))) {
+                end = gap.start.0;
+                continue;
+            }
+            let Range { start: first, end: until } = heads.tasks;
+            let known = index.lock().ending_at(end).map(|run| {
+                let mut tasks = run.tasks.iter();
+                (
+                    run.records.start,
+                    tasks.any(|one| *one.start() < until.0 && first.0 <= *one.end()),
+                )
+            });
+            if let Some((start, false)) = known {
+                end = start;
+                continue;
+            }
+            let start = known.map_or((end - 1) / BLOCK_LEN * BLOCK_LEN, |(start, _)| start);
+            let (start, events) = read_last_run(&log, start..end, &index, budget).await?;
+            for event in events.iter().filter_map(StoredEvent::decode) {
+                heads.add(Offset(event.offset), heads_of(&event).steps);
+            }
+            end = start;
+        }
+        Ok(())
     }
 
     async fn search_events(

@@ -63,7 +63,7 @@ pub(super) fn extent_of(
     let first = orphans.first()?.spawn.record;
     let records = orphans.chunk_by(|a, b| a.spawn.record == b.spawn.record).count() as u64;
     let average = steps.bytes_in(first..end) / steps.count_in(first..end).max(1);
-    Some(LogExtent { first, records, bytes: records * average })
+    Some(LogExtent { first, bytes: records * average })
 }
 
 impl Topics {

@@ -5,12 +5,10 @@
 //! unloaded until the log of a task is worth copying. It also maintains the queue's
 //! [archives](super::retry_archive). [`crate::sweep_agenda`] says which queues need a sweep.
 
-use super::Topics;
-use super::pending_spawns::{self, OrphanedSpawn};
+use super::erasing_sweep::expired;
+use super::{Topics, pending_spawns};
 use crate::scan;
-use crate::step_hold::{
-    Hold, LogExtent, MARKS_PER_PERIOD, Mark, Pace, holds_back_any, should_copy_forward,
-};
+use crate::step_hold::{Hold, LogExtent, MARKS_PER_PERIOD, Mark, should_copy_forward};
 use crate::sweep_agenda::{FollowUp, Sweep};
 use crate::topic::sessions;
 use crate::wall_time;
@@ -28,6 +26,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 const TICK: Duration = Duration::from_secs(1);
+/// While the log erases, a queue gets this many turns within that setting.
+const TURNS_PER_ERASE_AFTER: u64 = 32;
+/// The longest interval between the sweeps of a queue that needs them, in ticks. A short retention
+/// period shortens it.
+const TICKS_BETWEEN_SWEEPS: u64 = 60;
 /// For how long a sweep keeps starting copies of one queue's task logs, so that other queues are
 /// not starved.
 const COPY_TIME: Duration = Duration::from_secs(10);
@@ -53,6 +56,11 @@ pub(super) fn next_review(kept_ms: u64) -> WallMs {
     WallMs(wall_time::now().0.saturating_add(kept_ms / MARKS_PER_PERIOD))
 }
 
+/// Returns the longest interval between the turns of a queue while the log erases.
+pub(super) fn erasing_turn_ms(erase_after_ms: u64) -> u64 {
+    (erase_after_ms / TURNS_PER_ERASE_AFTER).clamp(1, TICKS_BETWEEN_SWEEPS * 1_000)
+}
+
 /// Journals the sweep's own progress, if there is any, in one of a queue's internal topics.
 pub(super) async fn record(log: &TopicLog, changes: Vec<ProgressRecord>) -> Result<(), Fault> {
     if changes.is_empty() {
@@ -70,7 +78,7 @@ struct SweptQueue<'a> {
     queue: TopicLog,
     kind: LogKind,
     records: TopicLog,
-    pace: Pace,
+    kept_ms: u64,
 }
 
 /// The step log or the output of an unfinished task.
@@ -102,6 +110,12 @@ impl SweptQueue<'_> {
         count as u64
     }
 
+    fn has_expired_ranges(&self) -> bool {
+        let mut is_found = false;
+        self.records.visit_subscriptions(|id, _| is_found |= id == SubscriptionId::EXPIRED);
+        is_found
+    }
+
     fn hold(&self) -> Hold {
         let marks = self.records.read_entries(SubscriptionId::STEP_HOLD, |entries| {
             entries.values().map(Mark::of).collect()
@@ -110,30 +124,15 @@ impl SweptQueue<'_> {
     }
 
     /// Sums, for each subscription, the sizes of the step logs or task outputs that begin before
-    /// the offset `end`. Pending spawns without a log have a sum of their own.
+    /// the offset `end`.
     fn extents_before(&self, end: Offset) -> Vec<LogExtent> {
         let mut extents = Vec::new();
         self.queue.visit_subscriptions(|_, progress| {
             extents.extend(progress.tasks().logs.kept_before(self.kind, end).map(|sum| {
-                let bytes = sum.bytes + RECORD_OVERHEAD * sum.records;
-                LogExtent { first: sum.oldest, records: sum.records, bytes }
+                LogExtent { first: sum.oldest, bytes: sum.bytes + RECORD_OVERHEAD * sum.records }
             }));
         });
-        extents.extend(pending_spawns::extent_of(&self.orphans_before(end), &self.records, end));
         extents
-    }
-
-    fn orphans_before(&self, end: Offset) -> Vec<OrphanedSpawn> {
-        match self.kind {
-            LogKind::Steps => pending_spawns::orphans_before(&self.queue, end),
-            LogKind::Output => Vec::new(),
-        }
-    }
-
-    /// Returns whether a record that will expire lies behind one that is still needed.
-    fn holds_back_any(&self) -> bool {
-        let end = self.records.end();
-        holds_back_any(&self.extents_before(end), |first| self.records.count_in(first..end))
     }
 
     /// Returns the step logs or task outputs that begin before the offset `end`, oldest first.
@@ -204,7 +203,8 @@ impl Topics {
     /// Sweeps the queues that are due at `tick`.
     pub(super) async fn sweep(&self, sweep: Sweep, tick: u64) {
         let agenda = self.deps.sweeps.of(sweep);
-        agenda.lock().set_erase_after(self.deps.store.erase_after_ms());
+        let erase_after_ms = self.deps.store.erase_after_ms();
+        agenda.lock().set_erase_after(erase_after_ms);
         let queues = agenda.lock().take_due(tick, wall_time::now());
         for id in queues {
             tokio::task::consume_budget().await;
@@ -220,6 +220,13 @@ impl Topics {
             if sweep == Sweep::Steps && may_scan {
                 is_done &= run_limited(id, SWEEP_TIMEOUT, self.sweep_names(&due, &mut next)).await;
                 is_done &= run_limited(id, SWEEP_TIMEOUT, self.review_mark(&due, &mut next)).await;
+            }
+            if erase_after_ms.is_some() && sweep != Sweep::OutputCopies {
+                let kind = if sweep == Sweep::Steps { LogKind::Steps } else { LogKind::Output };
+                let mut state = agenda.lock().take_expiry(id);
+                let expiring = self.expire_records(&due, kind, &mut state, &mut next);
+                is_done &= run_limited(id, SWEEP_TIMEOUT, expiring).await;
+                agenda.lock().set_expiry(id, state);
             }
             if may_scan {
                 let limit = match sweep {
@@ -266,8 +273,7 @@ impl Topics {
         let Some(records) = self.settled_companion(view, topic.id, companion) else {
             return Ok(());
         };
-        let pace = Pace { kept_ms, erase_after_ms: self.deps.store.erase_after_ms() };
-        let swept = SweptQueue { topic, queue, kind, records, pace };
+        let swept = SweptQueue { topic, queue, kind, records, kept_ms };
         next.scanned += swept.log_count();
         if swept.records.count() > 0 {
             next.repeat_by(next_review(kept_ms));
@@ -276,13 +282,13 @@ impl Topics {
             self.advance_hold(&swept, next).await?;
         }
         if sweep != Sweep::Output {
-            self.copy_old_logs(&swept, next).await?;
+            self.copy_old_logs(&swept).await?;
         }
         Ok(())
     }
 
     /// Returns whether this broker owns the topic, and no move or failover of it is in progress.
-    fn is_settled_here(&self, topic: &Topic) -> bool {
+    pub(super) fn is_settled_here(&self, topic: &Topic) -> bool {
         topic.owner == self.deps.catalog.node()
             && topic.moving_to.is_none()
             && topic.failover.is_none()
@@ -311,21 +317,15 @@ impl Topics {
     ) -> Option<DueQueue<'a>> {
         let (name, topic) =
             view.topic_by_id(id).filter(|(_, topic)| self.is_settled_here(topic))?;
-        let erase_after_ms = self.deps.store.erase_after_ms();
-        let policy = || QueuePolicy::parse(&topic.overrides.queue).ok();
         let kept_ms = match sweep {
-            Sweep::Steps => finished_kept_ms(&policy()?),
+            Sweep::Steps => finished_kept_ms(&QueuePolicy::parse(&topic.overrides.queue).ok()?),
             Sweep::Output | Sweep::OutputCopies => {
-                let output_ms =
-                    view.companion(id, Companion::Output)?.overrides.retention_time_ms?;
-                // The shorter period also deletes the output of a plain worker's unfinished task,
-                // so it applies only if the output of finished ones must be erased.
-                let erasing = erase_after_ms.and_then(|_| policy());
-                let limiting = erasing.filter(|policy| policy.keep_finished_ms.is_some());
-                limiting.map_or(output_ms, |policy| output_ms.min(finished_kept_ms(&policy)))
+                view.companion(id, Companion::Output)?.overrides.retention_time_ms?
             }
         };
-        let interval = Pace { kept_ms, erase_after_ms }.turn_seconds();
+        let erasing_ms = self.deps.store.erase_after_ms().map(erasing_turn_ms);
+        let interval_ms = (kept_ms / MARKS_PER_PERIOD).min(erasing_ms.unwrap_or(u64::MAX));
+        let interval = (interval_ms / 1_000).clamp(1, TICKS_BETWEEN_SWEEPS);
         let phase = u64::from(id.0);
         let turn = (tick + phase).next_multiple_of(interval) - phase;
         if turn > tick {
@@ -363,8 +363,8 @@ impl Topics {
         let advance = || {
             let floor = swept.floor();
             let horizon = wall_time::horizon();
-            let kept_ms = horizon.apparent_age_ms(swept.pace.kept_ms);
-            before.advance(Mark { at: horizon.now(), floor }, Pace { kept_ms, ..swept.pace })
+            let kept_ms = horizon.apparent_age_ms(swept.kept_ms);
+            before.advance(Mark { at: horizon.now(), floor }, kept_ms)
         };
         let mut after = advance();
         // Fence the queue's actor before deleting, because it may be about to commit records that
@@ -379,48 +379,34 @@ impl Topics {
             after = advance();
             after.start = after.start.min(fence);
         }
-        if let Some(at) = after.next_change(wall_time::now(), swept.pace) {
+        if let Some(at) = after.next_change(wall_time::now(), swept.kept_ms) {
             next.repeat_by(at);
         }
-        record(&swept.records, after.changes_since(&before)).await
+        let mut changes = after.changes_since(&before);
+        if after.start > before.start && swept.has_expired_ranges() {
+            // Join the ranges below the purge, so that they take no space.
+            changes.push(expired(Offset(0)..after.start));
+        }
+        record(&swept.records, changes).await
     }
 
-    /// Returns the offset before which the logs begin that are to be copied, if there are any.
-    async fn copy_end(
-        swept: &SweptQueue<'_>,
-        next: &mut FollowUp,
-    ) -> Result<Option<Offset>, Fault> {
-        let erases = swept.pace.erase_after_ms.is_some();
-        if erases {
-            if !swept.holds_back_any() {
-                return Ok(None);
-            }
-            // Some logs may be too young yet, or change while they are copied.
-            next.repeat();
-        }
-        let young_from = wall_time::horizon().expired_before(swept.pace.copy_age_ms());
-        let old_end = scan::locate(&swept.records, Position::Time(young_from)).await?;
+    async fn copy_old_logs(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
+        let kept_from = wall_time::horizon().expired_before(swept.kept_ms);
+        let old_end = scan::locate(&swept.records, Position::Time(kept_from)).await?;
         if old_end <= swept.records.bounds().start {
-            return Ok(None);
+            return Ok(());
         }
-        let old = swept.extents_before(old_end);
-        let should_copy = if erases {
-            !old.is_empty()
-        } else {
-            should_copy_forward(old.into_iter(), old_end, |held| swept.records.bytes_in(held))
+        let extents = swept.extents_before(old_end).into_iter();
+        let orphans = match swept.kind {
+            LogKind::Steps => pending_spawns::orphans_before(&swept.queue, old_end),
+            LogKind::Output => Vec::new(),
         };
-        Ok(should_copy.then_some(old_end))
-    }
-
-    async fn copy_old_logs(
-        &self,
-        swept: &SweptQueue<'_>,
-        next: &mut FollowUp,
-    ) -> Result<(), Fault> {
-        let Some(old_end) = Topics::copy_end(swept, next).await? else { return Ok(()) };
+        let extents = extents.chain(pending_spawns::extent_of(&orphans, &swept.records, old_end));
+        if !should_copy_forward(extents, old_end, |held| swept.records.bytes_in(held)) {
+            return Ok(());
+        }
         let Some(queue) = self.get_by_id(swept.topic.id).await? else { return Ok(()) };
         let deadline = Instant::now() + COPY_TIME;
-        let orphans = swept.orphans_before(old_end);
         for orphan in orphans.into_iter().take_while(|_| Instant::now() < deadline) {
             self.copy_orphan(&queue, &swept.records, orphan).await?;
         }
@@ -437,8 +423,6 @@ impl Topics {
                 }
             }
         }
-        // The floor has risen, and needs a mark.
-        self.deps.sweeps.on_activity(swept.topic.id);
         Ok(())
     }
 }

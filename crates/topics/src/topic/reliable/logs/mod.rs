@@ -168,6 +168,9 @@ impl ReliableTopic {
                 *fence = from.max(*fence);
                 self.reply_when_journaled(reply, false);
             }
+            LogCall::AwaitEvents { reply } => {
+                self.history.when_durable(|_| true, || drop(reply.send(Ok(true))));
+            }
             LogCall::MoveSpawn { subscription, id, from, to, reply } => {
                 let event = match id {
                     OrphanId::Spawn(id) => EngineEvent::SpawnCopied { id, from, to },
