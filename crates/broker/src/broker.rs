@@ -179,6 +179,8 @@ impl Broker {
         crate::cluster_tasks::start(&options, &parts, &watchdog);
         let schedule = Arc::clone(&parts.admin_deps.backups).run_schedule();
         tokio::spawn(parts.stopping.clone().run_until_cancelled_owned(schedule));
+        let erasing = crate::catch_up::erase_leftovers(parts.catalog.clone(), options.log_dir());
+        tokio::spawn(parts.stopping.clone().run_until_cancelled_owned(erasing));
         if is_new_member {
             cluster::wait_until_formed(&parts.catalog, &parts.storage).await;
         }

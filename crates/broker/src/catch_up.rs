@@ -5,10 +5,12 @@
 //! before any write that depends on remote storage is acknowledged. After a power loss, a broker
 //! with replicas waits for them instead.
 
+mod leftovers;
 mod replace;
 mod swap;
 mod tail;
 
+pub(crate) use leftovers::erase_leftovers;
 pub(crate) use replace::{ReplaceError, Replacement};
 pub(crate) use swap::finish_interrupted_swap;
 pub(crate) use tail::wait_for_replicas;

@@ -6,13 +6,16 @@
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage;
 use danube_broker_telemetry::Clock;
-use danube_catalog::Storage;
-use danube_core::NodeId;
+use danube_catalog::{Catalog, Storage};
+use danube_core::{NodeId, WallMs};
 use danube_tier::RemoteStore;
 use std::time::{Duration, UNIX_EPOCH};
+use tokio::time::Instant;
 
 /// Interval between scans for retired logs.
 const SCAN_INTERVAL: Duration = Duration::from_mins(10);
+/// How many scans run at least within the setting `--erase-after`.
+const SCANS_PER_ERASE_AFTER: u32 = 4;
 /// How long a broker removal waits for remote storage to accept the retirement marker.
 const MARK_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -39,16 +42,50 @@ pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
 
 /// Periodically deletes the logs of removed brokers while this broker is the leader. Never returns.
 pub async fn run(catalog: CatalogClient) {
+    let mut warned_at: Option<Instant> = None;
     loop {
-        tokio::time::sleep(SCAN_INTERVAL).await;
-        if catalog.meta().stats().is_leader
-            && let Err(why) = delete(&catalog).await
+        let setting = erase_after(&catalog.view());
+        let interval = setting.map(|setting| setting / SCANS_PER_ERASE_AFTER);
+        let interval = SCAN_INTERVAL.min(interval.unwrap_or(SCAN_INTERVAL));
+        let _ = tokio::time::timeout(interval, catalog.until(|view| erase_after(view) != setting))
+            .await;
+        if !catalog.meta().stats().is_leader {
+            continue;
+        }
+        if warned_at.is_none_or(|at| at.elapsed() >= SCAN_INTERVAL)
+            && warn_of_dead_brokers(&catalog.view())
         {
+            warned_at = Some(Instant::now());
+        }
+        if let Err(why) = delete(&catalog).await {
             tracing::warn!(
                 %why, "cannot delete the logs of removed brokers; the next scan will retry"
             );
         }
     }
+}
+
+fn erase_after(view: &Catalog) -> Option<Duration> {
+    view.wal().erase_after_ms.map(Duration::from_millis)
+}
+
+/// Warns of each broker that has been unable to erase for longer than the setting allows. Returns
+/// whether there is one.
+fn warn_of_dead_brokers(view: &Catalog) -> bool {
+    let Some(setting_ms) = view.wal().erase_after_ms else { return false };
+    let is_late = |since: WallMs| Clock::wall().0.saturating_sub(since.0) > setting_ms;
+    let mut has_warned = false;
+    for (broker, _) in view.brokers().filter(|(_, one)| one.unreachable_since.is_some_and(is_late))
+    {
+        tracing::warn!(
+            %broker,
+            "expired data stays on the disk of an unreachable broker, and in the copies of its \
+             log, for longer than `--erase-after` allows; start that broker, or remove it and \
+             wipe its disk"
+        );
+        has_warned = true;
+    }
+    has_warned
 }
 
 async fn delete(catalog: &CatalogClient) -> Result<(), BoxError> {
@@ -57,10 +94,14 @@ async fn delete(catalog: &CatalogClient) -> Result<(), BoxError> {
     let prefixes = danube_tier::prefixes(&object_store_of(storage, NodeId::STANDALONE)?).await?;
     let brokers = storage::brokers(&prefixes).into_iter().chain([NodeId::STANDALONE]);
     for broker in brokers.filter(|broker| view.broker(*broker).is_none()) {
-        let store = object_store_of(storage, broker)?;
+        let location = storage::log_location(storage, broker)?;
+        let store = location.open()?;
         let now = Clock::horizon().confirmed().min(Clock::earliest());
         let now = UNIX_EPOCH + Duration::from_millis(now.0);
-        let objects = danube_tier::delete_retired(&store, now).await?;
+        let objects = danube_tier::delete_retired(&store, now, erase_after(&view)).await?;
+        if erase_after(&view).is_some() && danube_tier::is_retired(&store).await {
+            danube_tier::sweep_log_once(&location, erase_after(&view)).await;
+        }
         if objects > 0 {
             tracing::info!(%broker, objects, "deleted the log of a removed broker");
         }

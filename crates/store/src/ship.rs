@@ -158,6 +158,11 @@ impl WalReader {
         self.shared.counters.releases.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    /// Returns the current [`Tuning::erase_after_ms`](crate::Tuning::erase_after_ms).
+    pub fn erase_after_ms(&self) -> Option<u64> {
+        self.shared.tuned.erase_after_ms()
+    }
+
     /// Returns the bytes written to the journal since the log was opened.
     pub fn bytes_journaled(&self) -> u64 {
         self.shared.counters.bytes.load(std::sync::atomic::Ordering::Relaxed)
@@ -272,6 +277,11 @@ impl WalReader {
             if self.tip.lsn >= end {
                 return Ok(None);
             }
+            // While the log erases, a chunk ends with its journal file. Otherwise the next file's
+            // frames would keep the erased ones in remote storage.
+            let ends_with_file =
+                self.destination == WalDestination::ObjectStore && self.erase_after_ms().is_some();
+            let end = if ends_with_file { self.file(end).1 } else { end };
             let start = (self.tip, self.at);
             let rewrites = self.shared.durability.rewrites();
             let error = match self.read_chunk(number, id, bytes_max, end) {

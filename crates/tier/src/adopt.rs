@@ -13,7 +13,7 @@ use crate::objects::{
     ObjectKind, RemoteCheckpoint, decode_object, renumbered_segment_path, segment_path,
 };
 use crate::read_back::SegmentVerifier;
-use crate::remote_checkpoint::{GC_GRACE_PERIOD, SparedSegments, run_gc};
+use crate::remote_checkpoint::{GC_GRACE_PERIOD, GcRules, SparedSegments, run_gc};
 use crate::remote_store::RemoteStore;
 use crate::restore::{CONCURRENT_STUBS, RestoreError, write_stub};
 use crate::segment_upload::upload_segment;
@@ -23,6 +23,7 @@ use futures::future::LocalBoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
+use parking_lot::Mutex;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -89,6 +90,8 @@ pub struct RemoteCheckpoints {
     pub(crate) verifier: Option<Arc<SegmentVerifier>>,
     /// Whether the last garbage collection was skipped, has failed or was interrupted.
     is_gc_unfinished: Arc<AtomicBool>,
+    /// The oldest checkpoint that the last garbage collection has kept, once that has finished.
+    oldest_after_gc: Arc<Mutex<Option<Path>>>,
     /// Counts the copies of adopted segments, which do not go through `store`.
     pub(crate) health: Arc<RemoteStoreHealth>,
 }
@@ -122,27 +125,30 @@ impl RemoteCheckpoints {
             gc_grace: GC_GRACE_PERIOD,
             verifier: None,
             is_gc_unfinished: Arc::default(),
+            oldest_after_gc: Arc::default(),
             health: Arc::default(),
         }
     }
 
     /// Starts garbage collection in a task of its own, unless one is running or segments are being
     /// adopted. Do not call it while a checkpoint is being uploaded.
-    pub(crate) fn start_gc(&self) {
+    pub(crate) fn start_gc(&self, rules: GcRules) {
         // Subscribe first, so that an adoption that finds the lock taken always reaches this run.
         let interrupt = self.gc_lock.interrupt.subscribe();
         let running = Arc::clone(&self.gc_lock.lock).try_write_owned();
         self.is_gc_unfinished.store(running.is_err(), Relaxed);
+        *self.oldest_after_gc.lock() = None;
         let Ok(running) = running else { return };
         let is_unfinished = Arc::clone(&self.is_gc_unfinished);
         let store = self.store.clone();
-        let grace = self.gc_grace;
+        let oldest = Arc::clone(&self.oldest_after_gc);
         let verifier = self.verifier.clone();
         let spared = Arc::clone(&self.spared);
         spared.lock().clear();
         tokio::spawn(async move {
-            let has_finished = run_gc(&store, grace, verifier.as_deref(), &spared, interrupt).await;
-            is_unfinished.fetch_or(!has_finished, Relaxed);
+            let finished = run_gc(&store, rules, verifier.as_deref(), &spared, interrupt).await;
+            is_unfinished.fetch_or(finished.is_none(), Relaxed);
+            *oldest.lock() = finished.and_then(|collected| collected.oldest_checkpoint);
             drop(running);
         });
     }
@@ -156,6 +162,10 @@ impl RemoteCheckpoints {
 
     pub(crate) fn is_gc_unfinished(&self) -> bool {
         self.is_gc_unfinished.load(Relaxed)
+    }
+
+    pub(crate) fn oldest_after_gc(&self) -> Option<Path> {
+        self.oldest_after_gc.lock().clone()
     }
 
     /// Interrupts and pauses garbage collection, and starts adopting segments from another broker's
@@ -247,6 +257,7 @@ mod tests {
     use std::time::SystemTime;
 
     const GARBAGE: usize = 2000;
+    const RULES: GcRules = GcRules::with_grace(GC_GRACE_PERIOD);
 
     /// Returns a handle for a log in `dir` that has `GARBAGE` old, unreferenced segments.
     async fn log_with_garbage(dir: &std::path::Path) -> RemoteCheckpoints {
@@ -275,7 +286,7 @@ mod tests {
         // The runtime has one thread, so garbage collection advances only while this test waits.
         let start_deleting = async |checkpoints: &RemoteCheckpoints| {
             let before = left();
-            checkpoints.start_gc();
+            checkpoints.start_gc(RULES);
             while left() == before {
                 tokio::task::yield_now().await;
             }
@@ -285,7 +296,7 @@ mod tests {
         let adoption = checkpoints.clone().begin_adoption().await;
         let interrupted_at = left();
         assert!(interrupted_at > 0);
-        checkpoints.start_gc();
+        checkpoints.start_gc(RULES);
         drop(adoption);
         drop(lock.try_write().expect("no run starts during an adoption"));
         assert_eq!(left(), interrupted_at);
@@ -296,7 +307,7 @@ mod tests {
         drop(lock.read().await);
         assert!(left() > 0);
 
-        successor.start_gc();
+        successor.start_gc(RULES);
         drop(successor.gc_lock.lock.read().await);
         assert_eq!(left(), 0);
     }
@@ -309,11 +320,11 @@ mod tests {
             drop(checkpoints.gc_lock.lock.read().await);
             fs::read_dir(dir.path().join("data")).unwrap().count()
         };
-        checkpoints.start_gc();
+        checkpoints.start_gc(RULES);
         checkpoints.spare([Path::from("data/7")].into_iter());
         assert_eq!(left().await, 1);
         assert!(dir.path().join("data/7").exists());
-        checkpoints.start_gc();
+        checkpoints.start_gc(RULES);
         assert_eq!(left().await, 0, "no checkpoint has come to reference it");
     }
 }

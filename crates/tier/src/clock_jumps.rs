@@ -5,7 +5,7 @@ use crate::objects::{
     DATA, ObjectKind, RemoteCheckpoint, checkpoint_path, encode_object, log_object_path,
     random_write_id,
 };
-use crate::remote_checkpoint::{GC_GRACE_PERIOD, SparedSegments, run_gc};
+use crate::remote_checkpoint::{GC_GRACE_PERIOD, GcRules, SparedSegments, run_gc};
 use crate::remote_store::RemoteStore;
 use crate::restore::{RestoreError, RestoreMode, check_owner_idle};
 use object_store::path::Path;
@@ -67,7 +67,8 @@ impl RemoteLog {
         self.put_checkpoint(2).await;
         let interrupt = watch::Sender::new(());
         let spared = SparedSegments::default();
-        assert!(run_gc(&self.store, GC_GRACE_PERIOD, None, &spared, interrupt.subscribe()).await);
+        let rules = GcRules::with_grace(GC_GRACE_PERIOD);
+        assert!(run_gc(&self.store, rules, None, &spared, interrupt.subscribe()).await.is_some());
         (1..=3).filter(|number| self.dir.path().join(format!("{DATA}/{number}")).exists()).collect()
     }
 }

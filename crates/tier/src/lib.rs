@@ -86,7 +86,7 @@ pub use restore::{
 pub use retire::{delete_retired, is_retired, retire};
 pub use stored_catalog::{StoredCatalog, newest_catalog_snapshot, record_recoveries};
 pub use survey::{RemoteLogEnd, remote_log_end};
-pub use sweep::sweep_partial_uploads;
+pub use sweep::{sweep_log_once, sweep_partial_uploads};
 pub use tiered_disk::TieredDisk;
 pub use tiered_disk::linking::SegmentLinker;
 pub use tiered_disk::retention::LocalRetention;

@@ -13,7 +13,7 @@ use crate::objects::{
     LOGS, ObjectKind, RETRY_DELAY, create, create_with_retry, decode_object, encode_object,
     identify_object, log_object_path, random_write_id,
 };
-use crate::remote_checkpoint::newest_checkpoint;
+use crate::remote_checkpoint::{find_newest_checkpoint, is_collected, overtaken};
 use crate::remote_store::RemoteStore;
 use crate::survey::{remote_log_end, unsynced_chunk};
 use bytes::Bytes;
@@ -33,6 +33,8 @@ pub const OWNER_FILE: &str = "shipped-to";
 /// Name of an empty file that stays in a restored log's directory until its first remote checkpoint
 /// is uploaded.
 pub const RESTORED_FILE: &str = "restored";
+/// How often a fence is placed while the owner's garbage collection keeps overtaking it.
+const FENCE_ATTEMPTS: u32 = 4;
 
 /// Why a broker cannot begin a log generation at a storage location.
 #[derive(Debug, thiserror::Error)]
@@ -212,11 +214,29 @@ pub(crate) fn fence_generation(
     generation: u64,
 ) -> BoxFuture<'_, Result<GenerationEnd, Error>> {
     Box::pin(async move {
-        let newest = newest_checkpoint(store)
-            .await?
-            .filter(|(checkpoint_generation, ..)| *checkpoint_generation == generation);
-        let from = newest.map_or(1, |(.., checkpoint)| checkpoint.from);
-        // Start at the checkpoint, because garbage collection may have deleted earlier objects.
+        for _ in 0..FENCE_ATTEMPTS {
+            let newest = find_newest_checkpoint(store).await?;
+            let Some(newest) = newest.filter(|found| found.generation == generation) else {
+                return fence_from(store, generation, 1).await;
+            };
+            // Start at the checkpoint, because garbage collection may have deleted earlier objects.
+            let end = fence_from(store, generation, newest.checkpoint.from).await?;
+            // If it has deleted later ones meanwhile, the fence may have taken the place of one.
+            if !is_collected(store, &newest.at).await? {
+                return Ok(end);
+            }
+        }
+        Err(overtaken())
+    })
+}
+
+/// Creates a fence at the first free number of `generation`, searching from object `from`.
+fn fence_from(
+    store: &RemoteStore,
+    generation: u64,
+    from: u64,
+) -> BoxFuture<'_, Result<GenerationEnd, Error>> {
+    Box::pin(async move {
         let end = committed::find_end(store, generation, from).await?;
         let last = end.next.saturating_sub(1);
         if last > end.committed

@@ -51,6 +51,18 @@ pub(crate) fn listing_offset(generation: u64, number: u64) -> Path {
     pack_path(generation, &(0..=number))
 }
 
+/// Returns the numbers of the objects in the pack `at`.
+fn numbers_of(at: &Path) -> Option<ObjectRange> {
+    let (last, first) = at.filename()?.split_once('-')?;
+    Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
+}
+
+/// Returns whether `at` is a pack of `generation` that has an object before `from`.
+pub(crate) fn begins_before(at: &Path, generation: u64, from: u64) -> bool {
+    numbers_of(at)
+        .is_some_and(|range| *range.start() < from && *at == pack_path(generation, &range))
+}
+
 /// Collects the committed objects of one log generation and uploads them as packs.
 pub(crate) struct Packer {
     store: RemoteStore,
@@ -89,6 +101,20 @@ impl Packer {
     /// Forgets the sizes of the packs that end before object `from`.
     pub(crate) fn forget_before(&mut self, from: u64) {
         self.sizes = self.sizes.split_off(&listing_offset(self.generation, from));
+    }
+
+    /// Keeps the objects before `from` out of all future packs.
+    pub(crate) fn exclude_before(&mut self, from: u64) {
+        let mut excluded = 0;
+        while self.first < from
+            && let Some(len) = self.objects[excluded..].first_chunk()
+        {
+            excluded += len.len() + u32::from_le_bytes(*len) as usize;
+            self.first += 1;
+        }
+        self.objects.drain(..excluded);
+        let (number, at) = self.first_unpacked;
+        self.first_unpacked = (number.max(self.first), at.saturating_sub(excluded));
     }
 
     /// Adds the next committed log object. Returns the size of the pack upload that this started,
@@ -154,13 +180,9 @@ async fn list_with_sizes(
     from: u64,
 ) -> Result<Vec<(ObjectRange, u64)>, Error> {
     let below = Path::from(format!("{PACKS}/{generation:010}"));
-    let numbers = |path: &Path| {
-        let (last, first) = path.filename()?.split_once('-')?;
-        Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
-    };
     let listed = store.list_with_offset(Some(&below), &listing_offset(generation, from));
     let packs = listed.try_filter_map(|object| {
-        ready(Ok(numbers(&object.location).map(|range| (range, object.size))))
+        ready(Ok(numbers_of(&object.location).map(|range| (range, object.size))))
     });
     let mut packs: Vec<(ObjectRange, u64)> = packs.try_collect().await?;
     packs.sort_by_key(|(range, _)| *range.end());

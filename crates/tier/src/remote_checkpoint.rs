@@ -7,6 +7,7 @@
 //! may still be using an older checkpoint, and from an object store only after the segments that
 //! replace them have been read back.
 
+use crate::fence_record::is_fence_recorded;
 use crate::lifecycle::{ObjectState, object_state};
 use crate::objects::{
     CHECKPOINTS, DATA, LOGS, ObjectKind, PACKS, RETRY_DELAY, RemoteCheckpoint, checkpoint_path,
@@ -41,6 +42,30 @@ pub(crate) const GC_GRACE_PERIOD: Duration = Duration::from_hours(1);
 /// The segments of the checkpoints whose upload has begun during a garbage collection. Their age
 /// would not protect them if the store's clock had gone back.
 pub(crate) type SparedSegments = parking_lot::Mutex<BTreeSet<Path>>;
+
+/// What one run of garbage collection may delete.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct GcRules {
+    /// How long an object is kept once it is no longer needed.
+    pub grace: Duration,
+    /// The owner's generation, if its log erases. Packs are then deleted with their first object.
+    /// The grace period may be too short for a successor, so nothing is deleted after a fence.
+    pub erasing_generation: Option<u64>,
+}
+
+impl GcRules {
+    pub(crate) const fn with_grace(grace: Duration) -> GcRules {
+        GcRules { grace, erasing_generation: None }
+    }
+}
+
+/// The result of a run of garbage collection.
+#[derive(Debug, Default)]
+pub(crate) struct Collected {
+    deleted: usize,
+    /// The oldest checkpoint that is left. `None` if the run was not allowed to delete anything.
+    pub oldest_checkpoint: Option<Path>,
+}
 
 /// Result of uploading a remote checkpoint.
 pub(crate) struct UploadedCheckpoint {
@@ -195,6 +220,39 @@ async fn is_irreplaceable(store: &RemoteStore, file: &SnapshotSegment, error: &E
 pub(crate) async fn newest_checkpoint(
     store: &RemoteStore,
 ) -> Result<Option<(u64, std::time::SystemTime, RemoteCheckpoint)>, Error> {
+    let found = find_newest_checkpoint(store).await?;
+    Ok(found.map(|found| (found.generation, found.stored, found.checkpoint)))
+}
+
+/// A remote checkpoint that has been read.
+pub(crate) struct FoundCheckpoint {
+    pub at: Path,
+    pub generation: u64,
+    stored: std::time::SystemTime,
+    pub checkpoint: RemoteCheckpoint,
+}
+
+/// Returns whether the checkpoint `at` has been deleted. Garbage collection deletes none of its
+/// objects before that.
+pub(crate) async fn is_collected(store: &RemoteStore, at: &Path) -> Result<bool, Error> {
+    match store.head(at).await {
+        Ok(_) => Ok(false),
+        Err(Error::NotFound { .. }) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the error of a reader whose checkpoint has been deleted.
+pub(crate) fn overtaken() -> Error {
+    let why = "the log's owner has deleted the checkpoint that was being read; try again, and \
+               raise `cluster wal --erase-after` if this persists";
+    Error::Generic { store: "checkpoint", source: why.into() }
+}
+
+/// Returns the newest readable remote checkpoint.
+pub(crate) async fn find_newest_checkpoint(
+    store: &RemoteStore,
+) -> Result<Option<FoundCheckpoint>, Error> {
     let paths = store.list(Some(&Path::from(CHECKPOINTS))).map_ok(|object| object.location);
     let paths: BTreeSet<Path> = paths.try_collect().await?;
     for path in paths.iter().rev() {
@@ -208,7 +266,10 @@ pub(crate) async fn newest_checkpoint(
         let bytes = object.bytes().await?;
         let checkpoint = decode_object(&bytes).filter(|(kind, _)| *kind == ObjectKind::Checkpoint);
         match checkpoint.and_then(|(_, body)| RemoteCheckpoint::decode(&body)) {
-            Some(checkpoint) => return Ok(Some((generation, stored, checkpoint))),
+            Some(checkpoint) => {
+                let at = path.clone();
+                return Ok(Some(FoundCheckpoint { at, generation, stored, checkpoint }));
+            }
             None => {
                 tracing::warn!(
                     %path,
@@ -242,18 +303,19 @@ async fn list_uploaded(store: &RemoteStore, files: &[SnapshotSegment]) -> BTreeS
 
 /// Runs garbage collection on the object store and logs the result. Stops early when `interrupt`
 /// changes or closes. What is left after a failure or an interruption is deleted by the next run.
-/// Returns whether it has finished. `verifier` is `None` for replicas, which verify their own data.
+/// Returns `None` unless it has finished. `verifier` is `None` for replicas, which verify their own
+/// data.
 pub(crate) async fn run_gc(
     store: &RemoteStore,
-    grace: Duration,
+    rules: GcRules,
     verifier: Option<&SegmentVerifier>,
     spared: &SparedSegments,
     interrupt: watch::Receiver<()>,
-) -> bool {
-    let collected = collect_garbage(store, grace, verifier, spared, interrupt.clone()).await;
+) -> Option<Collected> {
+    let collected = collect_garbage(store, rules, verifier, spared, interrupt.clone()).await;
     match &collected {
-        Ok(0) => {}
-        Ok(deleted) => tracing::debug!(deleted, "deleted unreferenced objects"),
+        Ok(Collected { deleted: 0, .. }) => {}
+        Ok(Collected { deleted, .. }) => tracing::debug!(deleted, "deleted unreferenced objects"),
         Err(error) => {
             tracing::warn!(
                 %error,
@@ -261,7 +323,7 @@ pub(crate) async fn run_gc(
             )
         }
     }
-    collected.is_ok() && interrupt.has_changed().is_ok_and(|is_interrupted| !is_interrupted)
+    collected.ok().filter(|_| interrupt.has_changed().is_ok_and(|is_interrupted| !is_interrupted))
 }
 
 /// Returns whether a log object is a fence (header only) or an ownership claim. These are never
@@ -270,22 +332,22 @@ pub(crate) fn is_fence_or_claim(object: &ObjectMeta) -> bool {
     object.size <= crate::objects::HEADER_BYTES as u64 || is_claim_path(&object.location)
 }
 
-/// Deletes the objects that [`find_garbage`] finds, and returns their number.
+/// Deletes the objects that [`find_garbage`] finds.
 async fn collect_garbage(
     store: &RemoteStore,
-    grace: Duration,
+    rules: GcRules,
     verifier: Option<&SegmentVerifier>,
     spared: &SparedSegments,
     mut interrupt: watch::Receiver<()>,
-) -> Result<usize, Error> {
+) -> Result<Collected, Error> {
     let find = async {
-        let Some(verifier) = verifier else { return find_garbage(store, grace, None).await };
+        let Some(verifier) = verifier else { return find_garbage(store, rules, None).await };
         let Some(verified) = verifier.verify_newest().await else { return Ok(Garbage::default()) };
-        find_garbage(store, grace, Some(&verified)).await
+        find_garbage(store, rules, Some(&verified)).await
     };
     let mut garbage = tokio::select! {
         biased;
-        _ = interrupt.changed() => return Ok(0),
+        _ = interrupt.changed() => return Ok(Collected::default()),
         garbage = find => garbage?,
     };
     garbage.others.retain(|path| !spared.lock().contains(path));
@@ -299,7 +361,7 @@ async fn collect_garbage(
             paths.into_iter().take_while(move |_| interrupt.has_changed().ok() == Some(false));
         deleted += delete_all(store, paths).await?;
     }
-    Ok(deleted)
+    Ok(Collected { deleted, oldest_checkpoint: garbage.oldest_checkpoint })
 }
 
 /// Deletes objects in bulk, in no particular order, and returns their number. An object that is
@@ -332,14 +394,16 @@ struct Garbage {
     checkpoints: Vec<Path>,
     /// Segments, log objects and packs.
     others: Vec<Path>,
+    /// The oldest checkpoint that is not garbage.
+    oldest_checkpoint: Option<Path>,
 }
 
-/// Finds the objects that no live checkpoint needs and that are older than `grace`. Age is measured
-/// against the newest checkpoint's timestamp, so only the object store's clock is used. The
-/// checkpoint `verified` stays live, because no later one is known to be intact.
+/// Finds the objects that no live checkpoint needs and that are older than the grace period. Age is
+/// measured against the newest checkpoint's timestamp, so only the object store's clock is used.
+/// The checkpoint `verified` stays live, because no later one is known to be intact.
 async fn find_garbage(
     store: &RemoteStore,
-    grace: Duration,
+    GcRules { grace, erasing_generation }: GcRules,
     verified: Option<&Path>,
 ) -> Result<Garbage, Error> {
     let list =
@@ -348,6 +412,13 @@ async fn find_garbage(
     checkpoints.sort_by(|a, b| a.location.cmp(&b.location));
     let Some(newest) = checkpoints.last() else { return Ok(Garbage::default()) };
     let now = newest.last_modified;
+    // A successor records its fence before it chooses a checkpoint. If there is no record yet, it
+    // will choose none that is older than the newest one listed here.
+    if let Some(generation) = erasing_generation
+        && is_fence_recorded(store, generation).await?
+    {
+        return Ok(Garbage::default());
+    }
     let is_old = |object: &ObjectMeta| {
         (now - object.last_modified).to_std().is_ok_and(|age| age > grace || grace.is_zero())
     };
@@ -385,10 +456,14 @@ async fn find_garbage(
     };
     let entries = list(LOGS).await?.into_iter().filter(is_obsolete);
     let packs = list(PACKS).await?.into_iter().filter(|object| {
-        is_old(object) && object.location < pack::listing_offset(generation, from)
+        let at = &object.location;
+        let has_erased_part =
+            erasing_generation.is_some() && pack::begins_before(at, generation, from);
+        is_old(object) && (has_erased_part || *at < pack::listing_offset(generation, from))
     });
     let others = files.chain(entries).chain(packs).map(|object| object.location);
-    Ok(Garbage { checkpoints: superseded_paths, others: others.collect() })
+    let oldest_checkpoint = checkpoints.first().map(|object| object.location.clone());
+    Ok(Garbage { checkpoints: superseded_paths, others: others.collect(), oldest_checkpoint })
 }
 
 #[cfg(test)]
@@ -430,6 +505,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_erasing_gc_deletes_packs_with_their_first_object_and_nothing_after_a_fence() {
+        for is_fenced in [false, true] {
+            let store: RemoteStore = Arc::new(InMemory::new());
+            let pack = pack::listing_offset(1, 9);
+            write(&store, &pack, 100).await;
+            write_checkpoint(&store, 1, 1, 1, [1, 2]).await;
+            write_checkpoint(&store, 1, 9, 5, [1, 2]).await;
+            if is_fenced {
+                crate::fence_record::record_fence(&store, 1).await;
+            }
+            let interrupt = watch::Sender::new(());
+            let rules = GcRules { grace: Duration::ZERO, erasing_generation: Some(1) };
+            let spared = SparedSegments::default();
+            let collected =
+                run_gc(&store, rules, None, &spared, interrupt.subscribe()).await.unwrap();
+            assert_eq!(collected.oldest_checkpoint, (!is_fenced).then(|| checkpoint_name(1, 9)));
+            for at in [pack, checkpoint_name(1, 1)] {
+                assert_eq!(store.head(&at).await.is_ok(), is_fenced, "{at}");
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn gc_deletes_unreferenced_objects_after_the_grace_period_but_keeps_fences_and_claims() {
         let store: RemoteStore = Arc::new(InMemory::new());
         for file in 1..=4 {
@@ -459,7 +557,12 @@ mod tests {
         }
         let interrupt = watch::Sender::new(());
         let spared = SparedSegments::default();
-        let collect = |grace| collect_garbage(&store, grace, None, &spared, interrupt.subscribe());
+        let collect = async |grace| {
+            let rules = GcRules::with_grace(grace);
+            let collected =
+                collect_garbage(&store, rules, None, &spared, interrupt.subscribe()).await;
+            collected.map(|collected| collected.deleted)
+        };
         let before = objects(&store).await;
         assert_eq!(
             collect(GC_GRACE_PERIOD).await.expect("GC succeeds"),

@@ -16,10 +16,12 @@ pub(crate) use segments::{CONCURRENT_STUBS, write_stub};
 use crate::buffer::{ValkeyBuffer, WriteBufferError};
 use crate::committed;
 use crate::fence_record::record_fence;
-use crate::objects::{self, LOGS, LogObject, decode_log_object, log_object_path};
+use crate::objects::{self, CHECKPOINTS, LOGS, LogObject, decode_log_object, log_object_path};
 use crate::owner::{self, OwnershipError, newest_generation};
 use crate::pack;
-use crate::remote_checkpoint::newest_checkpoint;
+use crate::remote_checkpoint::{
+    FoundCheckpoint, find_newest_checkpoint, is_collected, is_fence_or_claim, overtaken,
+};
 use crate::remote_store::RemoteStore;
 use bytes::Bytes;
 use danube_core::Incarnation;
@@ -161,18 +163,28 @@ pub async fn restore(
     };
     let damaged = |damage| RestoreError::Damaged { location: location.to_owned(), damage };
     let marked = committed::read_marker(store).await?.map(|marker| marker.generation);
-    let newest = newest_checkpoint(store).await?;
+    let newest = find_newest_checkpoint(store).await?;
     let mut damage = marked
-        .filter(|marked| newest.as_ref().is_none_or(|(found, ..)| found < marked))
+        .filter(|marked| newest.as_ref().is_none_or(|found| found.generation < *marked))
         .map(|marked| format!("the checkpoint `state/{marked:010}-*` is missing or corrupt"));
-    let Some((checkpoint_generation, _, remote_checkpoint)) = newest else {
+    let Some(newest) = newest else {
         // Nothing can be restored, so only a failover can continue, with empty topics.
         return Err(damage.filter(|_| !mode.is_failover()).map_or_else(no_log, damaged));
     };
+    let FoundCheckpoint {
+        at: checkpoint_at,
+        generation: checkpoint_generation,
+        checkpoint: remote_checkpoint,
+        ..
+    } = newest;
     let end = match fenced.filter(|_| generation == checkpoint_generation) {
         Some(end) => end,
         None => committed::find_end(store, checkpoint_generation, remote_checkpoint.from).await?,
     };
+    // Objects that the running owner has deleted would have looked like the end of its log.
+    if mode == RestoreMode::Copy && is_collected(store, &checkpoint_at).await? {
+        return Err(overtaken().into());
+    }
     let object_error = |at: Path| move |error| RestoreError::Object { at, error };
     let rebuilder = LogRebuilder::begin(dir, &remote_checkpoint.checkpoint);
     let rebuilder =
@@ -204,7 +216,7 @@ pub async fn restore(
         let problem = match found {
             Some(LogObject::Fence) if number > end.committed => break,
             // A copy does not fence, so it ends at the owner's latest object.
-            None if number > end.committed && mode == RestoreMode::Copy => break,
+            None if number >= end.next && mode == RestoreMode::Copy => break,
             None | Some(LogObject::Fence) => Some("is missing".to_owned()),
             Some(LogObject::CatalogSnapshot(newer)) => {
                 catalog_snapshot = newer.into();
@@ -241,6 +253,9 @@ pub async fn restore(
     let is_replayed = damage.is_none();
     let lacks_segments = segment_damage.is_some();
     let damage = segment_damage.into_iter().chain(damage).reduce(|a, b| format!("{a}, and {b}"));
+    if damage.is_some() && is_collected(store, &checkpoint_at).await? {
+        return Err(overtaken().into());
+    }
     if !mode.accepts_damage()
         && let Some(damage) = damage
     {
@@ -299,11 +314,19 @@ pub async fn prefixes(store: &RemoteStore) -> Result<Vec<String>, RestoreError> 
 /// Returns the seconds since the last log object was uploaded, if that was within
 /// [`OWNER_ALIVE_WINDOW`].
 async fn seconds_since_recent_upload(store: &RemoteStore) -> Result<Option<u64>, Error> {
-    let listed = store.list(Some(&Path::from(LOGS)));
-    let last = listed.try_fold(0, |last, object| async move {
-        Ok(last.max(object.last_modified.timestamp_millis().try_into().unwrap_or(0)))
-    });
-    let last = SystemTime::UNIX_EPOCH + Duration::from_millis(last.await?);
+    let mut last = SystemTime::UNIX_EPOCH;
+    let mut has_data = false;
+    for prefix in [LOGS, CHECKPOINTS] {
+        let mut listed = store.list(Some(&Path::from(prefix)));
+        while let Some(object) = listed.try_next().await? {
+            last = last.max(object.last_modified.into());
+            has_data |= !is_fence_or_claim(&object);
+        }
+        // A log that erases deletes its last objects, soon after a checkpoint has replaced them.
+        if has_data {
+            break;
+        }
+    }
     let ago = SystemTime::now().duration_since(last).unwrap_or_default();
     Ok((ago < OWNER_ALIVE_WINDOW).then_some(ago.as_secs()))
 }

@@ -6,12 +6,13 @@
 //! another cluster.
 
 use crate::objects::{CHECKPOINTS, DATA, LOGS, PACKS};
-use crate::remote_checkpoint::{GC_GRACE_PERIOD, delete_all, is_fence_or_claim};
+use crate::remote_checkpoint::{delete_all, is_fence_or_claim};
 use crate::remote_store::RemoteStore;
+use crate::sweep::leftover_grace_period;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// Name of the empty marker object whose timestamp records when the log was retired.
 const RETIRED: &str = "retired";
@@ -31,13 +32,19 @@ pub async fn is_retired(store: &RemoteStore) -> bool {
 }
 
 /// Deletes the remote log in `store`, except fences and claims, if it was retired at least a grace
-/// period before `now`. Returns the number of objects deleted.
+/// period before `now`. The setting `erase_after` shortens that period. Returns the number of
+/// objects deleted.
 ///
 /// # Errors
 /// Stops at the first object store error; the next call deletes the rest.
-pub async fn delete_retired(store: &RemoteStore, now: SystemTime) -> Result<usize, Error> {
+pub async fn delete_retired(
+    store: &RemoteStore,
+    now: SystemTime,
+    erase_after: Option<Duration>,
+) -> Result<usize, Error> {
+    let grace = leftover_grace_period(erase_after);
     match store.head(&Path::from(RETIRED)).await {
-        Ok(mark) if SystemTime::from(mark.last_modified) + GC_GRACE_PERIOD <= now => {}
+        Ok(mark) if SystemTime::from(mark.last_modified) + grace <= now => {}
         Ok(_) | Err(Error::NotFound { .. }) => return Ok(0),
         Err(error) => return Err(error),
     }
@@ -56,11 +63,25 @@ pub async fn delete_retired(store: &RemoteStore, now: SystemTime) -> Result<usiz
 mod tests {
     use super::*;
     use crate::objects::{HEADER_BYTES, checkpoint_path, log_object_path};
+    use crate::remote_checkpoint::GC_GRACE_PERIOD;
     use danube_core::clock::{GuardedClock, Reading};
     use danube_core::{Tick, WallMs};
     use object_store::memory::InMemory;
     use std::sync::Arc;
-    use std::time::{Duration, UNIX_EPOCH};
+    use std::time::UNIX_EPOCH;
+
+    #[tokio::test]
+    async fn erasing_deletes_a_retired_log_after_half_of_its_setting() {
+        let store: RemoteStore = Arc::new(InMemory::new());
+        store.put(&"data/1".into(), vec![0; 200].into()).await.expect("writes");
+        retire(&store).await.expect("marked");
+        let mark = store.head(&Path::from(RETIRED)).await.expect("exists");
+        for (seconds, expected) in [(4, 0), (5, 1)] {
+            let now = SystemTime::from(mark.last_modified) + Duration::from_secs(seconds);
+            let deleted = delete_retired(&store, now, Some(Duration::from_secs(10))).await;
+            assert_eq!(deleted.expect("no store error"), expected);
+        }
+    }
 
     #[tokio::test]
     async fn retired_log_is_deleted_after_the_grace_period_except_claims_and_fences() {
@@ -77,7 +98,7 @@ mod tests {
             store.put(at, vec![0; *len].into()).await.expect("writes");
         }
         let delete_after = async |periods| {
-            delete_retired(&store, SystemTime::now() + periods * GC_GRACE_PERIOD).await
+            delete_retired(&store, SystemTime::now() + periods * GC_GRACE_PERIOD, None).await
         };
         assert_eq!(
             delete_after(9).await.expect("no store error"),
@@ -116,7 +137,7 @@ mod tests {
             for minute in 1..=deleted_at {
                 clock.update(reading(minute));
                 let now = UNIX_EPOCH + Duration::from_millis(clock.horizon().confirmed().0);
-                let deleted = delete_retired(&store, now).await.expect("no store error");
+                let deleted = delete_retired(&store, now, None).await.expect("no store error");
                 assert_eq!(deleted > 0, minute == deleted_at, "{jump_ms}, minute {minute}");
             }
         }

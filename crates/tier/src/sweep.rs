@@ -9,40 +9,61 @@ use crate::remote_checkpoint::GC_GRACE_PERIOD;
 use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often the sweep looks whether its interval has passed, which depends on a setting.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns how long files that nothing needs are kept, given the setting `--erase-after`.
+pub(crate) fn leftover_grace_period(erase_after: Option<Duration>) -> Duration {
+    erase_after.map_or(GC_GRACE_PERIOD, |setting| GC_GRACE_PERIOD.min(setting / 2))
+}
 
 /// Periodically removes old partial uploads from a shared directory. Does nothing for other
-/// backends, and never returns.
-pub async fn sweep_partial_uploads(location: &StorageLocation) -> Infallible {
+/// backends, and never returns. `erase_after` returns the current setting `--erase-after`.
+pub async fn sweep_partial_uploads(
+    location: &StorageLocation,
+    erase_after: impl Fn() -> Option<Duration>,
+) -> Infallible {
     while location.backend() == RemoteBackend::Filesystem {
-        location.visit_directory(sweep_log).await;
-        tokio::time::sleep(GC_GRACE_PERIOD / 6).await;
+        sweep_log_once(location, erase_after()).await;
+        let swept_at = Instant::now();
+        while swept_at.elapsed() < leftover_grace_period(erase_after()) / 6 {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
     std::future::pending().await
+}
+
+/// Removes the old partial uploads of the log at `location`, if that is a shared directory.
+pub async fn sweep_log_once(location: &StorageLocation, erase_after: Option<Duration>) {
+    let grace = leftover_grace_period(erase_after);
+    location.visit_directory(move |root| sweep_log(root, grace)).await;
 }
 
 /// Removes old partial uploads from a directory that holds backups. Does nothing for other
 /// backends.
 pub(crate) async fn sweep_backups(location: &StorageLocation) {
     if location.backend() == RemoteBackend::Filesystem {
-        location.visit_directory(|root| sweep(&root.join(BACKUP_PREFIX))).await;
+        location.visit_directory(|root| sweep(&root.join(BACKUP_PREFIX), GC_GRACE_PERIOD)).await;
     }
 }
 
 /// Sweeps each directory of the remote log at `root`.
-fn sweep_log(root: &Path) {
+fn sweep_log(root: &Path, grace: Duration) {
     for dir in [DATA, LOGS, CHECKPOINTS, PACKS] {
-        sweep(&root.join(dir));
+        sweep(&root.join(dir), grace);
     }
 }
 
 /// Recursively removes old partial uploads below `dir`. Errors are ignored; the next sweep retries.
-fn sweep(dir: &Path) {
+fn sweep(dir: &Path, grace: Duration) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            sweep(&entry.path());
-        } else if entry.file_name().to_string_lossy().contains('#') && age() > Some(GC_GRACE_PERIOD)
-        {
+            sweep(&entry.path(), grace);
+        } else if entry.file_name().to_string_lossy().contains('#') && age() > Some(grace) {
             let _ = fs::remove_file(entry.path());
         }
     }
@@ -64,7 +85,7 @@ mod tests {
                     .expect("aged");
                 dir.join(name)
             });
-            sweep_log(root.path());
+            sweep_log(root.path(), leftover_grace_period(None));
             assert_eq!(paths.map(|path| path.exists()), [true, false, true], "{kind}");
         }
     }
@@ -80,7 +101,7 @@ mod tests {
             for path in &paths {
                 fs::File::create(path).expect("created").set_modified(modified).expect("dated");
             }
-            sweep(root.path());
+            sweep(root.path(), GC_GRACE_PERIOD);
             assert_eq!(paths.map(|path| path.exists()), [true, is_kept]);
         }
     }

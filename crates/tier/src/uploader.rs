@@ -9,6 +9,7 @@
 
 mod checkpointer;
 mod chunk_queue;
+mod erasure;
 mod error;
 mod object_writer;
 mod options;
@@ -29,13 +30,14 @@ use crate::objects::generation_prefix;
 use crate::pacing::JournalMark;
 use crate::pack::Packer;
 use crate::progress::UploadProgress;
-use crate::remote_checkpoint::{self, UploadedCheckpoint};
+use crate::remote_checkpoint::{self, GcRules, UploadedCheckpoint};
 use crate::remote_store::RemoteStore;
 use crate::scrub::{ScrubStop, Scrubber};
 use crate::tiered_disk::retention::OffloadCheck;
 use checkpointer::{CheckpointStep, Checkpointer, PendingStep, TakenCheckpoint};
 use chunk_queue::{ChunkQueue, JournalRead, ReadRequest};
 use danube_store::{LogSnapshotter, MaintenanceError, WalReader};
+use erasure::{ErasureSchedule, ErasureStep};
 use object_writer::{ObjectWriter, UploadResponse};
 use replay::ReplayWindow;
 use reporter::ProgressReporter;
@@ -66,7 +68,8 @@ const MARKER_WAIT: Duration = Duration::from_secs(2);
 /// A checkpoint is taken at the start, after a number of uploaded bytes, hourly until the log has
 /// been idle for two checkpoints, on [request](Self::checkpoints), after a gap in the uploaded
 /// frames, and when the scrub needs one. [`UploaderOptions`] can add each sealed journal file. For
-/// replicas, dropped segments and damage found by a local read also cause one.
+/// replicas, dropped segments and damage found by a local read also cause one. While the log
+/// erases, so do dropped segments and changes of the catalog, until their old data is deleted.
 ///
 /// # Guarantees
 /// Log objects are committed in order, and a catalog snapshot precedes the first chunk that needs
@@ -91,6 +94,8 @@ pub struct LogUploader {
     restorability: Restorability,
     replay: ReplayWindow,
     schedule: CheckpointSchedule,
+    /// The log's setting `--erase-after`, and the schedule that follows from it.
+    erasure: Option<(Duration, ErasureSchedule)>,
     checkpointer: Checkpointer,
     reporter: ProgressReporter,
     /// Notified when a producer waits for its write to be uploaded.
@@ -155,6 +160,7 @@ impl LogUploader {
             restorability: Restorability::default(),
             replay: ReplayWindow::default(),
             schedule,
+            erasure: None,
             checkpointer,
             reporter: ProgressReporter::new(&mode, progress_tx),
             flush_requested: Arc::new(Notify::new()),
@@ -231,6 +237,7 @@ impl LogUploader {
         }
         self.chunks.start_at(wal_reader.bytes_journaled());
         loop {
+            self.watch_erasure(&wal_reader);
             wal_reader = self.read_if_due(wal_reader, &mut state.timing).await?;
             self.start_uploads();
             self.update_backpressure(&wal_reader);
@@ -296,6 +303,10 @@ impl LogUploader {
         timing.begin_read(now);
         let (wal_reader, len) = self.queue_next_chunk(wal_reader).await?;
         timing.finish_read(Instant::now(), len);
+        // The chunk may have ended with its journal file, before the frames that a producer awaits.
+        if self.erasure.is_some() && len > 0 && self.chunks.has_unread_frames() {
+            timing.set_due();
+        }
         Ok(wal_reader)
     }
 
@@ -363,6 +374,8 @@ impl LogUploader {
             self.schedule.add_uploaded(object.payload.content_length() as u64);
             if let Some(span) = object.span {
                 self.replay.add_chunk(self.objects.next_number(), span);
+            } else if let Some((_, erasure)) = &mut self.erasure {
+                erasure.on_change(Instant::now());
             }
             self.objects.start_upload(object);
         }
@@ -426,15 +439,67 @@ impl LogUploader {
             || self.checkpointer.is_requested()
             || self.scrubber.as_ref().is_some_and(Scrubber::needs_checkpoint)
             || self.schedule.is_due(Instant::now(), files_sealed)
-            || has_new_damage;
+            || has_new_damage
+            || self.advance_erasure();
         if is_due {
             self.schedule.on_started(files_sealed, wal_reader.damaged_reads());
-            return Some(self.checkpointer.take(snapshotter, &self.mode));
+            return Some(self.take_checkpoint(snapshotter));
         }
         match self.mode {
             UploadMode::ObjectStore => None,
             UploadMode::Replicas { .. } => self.shrink_replicas(wal_reader, snapshotter),
         }
+    }
+
+    fn take_checkpoint(&mut self, snapshotter: &Arc<LogSnapshotter>) -> PendingStep {
+        if let Some((_, erasure)) = &mut self.erasure {
+            erasure.on_checkpoint_started();
+        }
+        self.checkpointer.take(snapshotter, &self.mode)
+    }
+
+    /// Follows the log's setting and its erasures, and warns if remote storage lags behind them.
+    fn watch_erasure(&mut self, wal_reader: &WalReader) {
+        let Some(erase_after) = wal_reader.erase_after_ms().map(Duration::from_millis) else {
+            self.erasure = None;
+            return;
+        };
+        let now = Instant::now();
+        let (setting, erasure) =
+            self.erasure.get_or_insert_with(|| (erase_after, ErasureSchedule::new(now)));
+        *setting = erase_after;
+        erasure.on_releases(now, wal_reader.releases());
+        if let Some(oldest) = self.checkpointer.handle().oldest_after_gc() {
+            erasure.on_collected(&oldest);
+        }
+        if erasure.should_warn(now, erase_after) {
+            tracing::warn!(
+                is_replicated = self.mode.is_replicas(),
+                "expired data stays in the log's remote copy for longer than `--erase-after` \
+                 allows, because a checkpoint or garbage collection is slow, paused or failing"
+            );
+        }
+        // An erasure starts a new journal file, and waits until the last one counts as uploaded.
+        if self.is_restorable() {
+            wal_reader.mark_uploaded(self.reporter.end());
+        }
+    }
+
+    /// Repeats a garbage collection that erasing needs. Returns whether it needs a checkpoint.
+    fn advance_erasure(&mut self) -> bool {
+        let is_restorable = self.is_restorable();
+        let Some((setting, erasure)) = self.erasure.as_mut().filter(|_| is_restorable) else {
+            return false;
+        };
+        let oldest = self.checkpointer.handle().oldest_after_gc();
+        if let Some(oldest) = &oldest {
+            erasure.on_collected(oldest);
+        }
+        let step = erasure.next_step(Instant::now(), *setting, oldest.is_some());
+        if step == Some(ErasureStep::CollectGarbage) {
+            self.start_gc();
+        }
+        step == Some(ErasureStep::Checkpoint)
     }
 
     /// Frees the replicas' copies of the segments that the log has dropped, even while the log is
@@ -450,7 +515,7 @@ impl LogUploader {
         // The journal may have started a new file since the last upload.
         wal_reader.mark_uploaded(self.reporter.end());
         if self.schedule.has_new_release(wal_reader.releases()) {
-            return Some(self.checkpointer.take(snapshotter, &self.mode));
+            return Some(self.take_checkpoint(snapshotter));
         }
         if self.checkpointer.handle().is_gc_unfinished() {
             self.start_gc();
@@ -460,7 +525,18 @@ impl LogUploader {
 
     fn start_gc(&mut self) {
         self.schedule.on_gc(Instant::now());
-        self.checkpointer.handle().start_gc();
+        self.checkpointer.handle().start_gc(self.gc_rules());
+    }
+
+    fn gc_rules(&self) -> GcRules {
+        let grace = self.checkpointer.handle().gc_grace;
+        match self.erasure.as_ref().filter(|_| self.is_restorable()) {
+            Some((setting, _)) => GcRules {
+                grace: grace.min(erasure::grace_period(*setting)),
+                erasing_generation: Some(self.generation),
+            },
+            None => GcRules::with_grace(grace),
+        }
     }
 
     /// Handles a completed checkpoint step, and starts the next one, if any.
@@ -486,7 +562,14 @@ impl LogUploader {
     fn upload_checkpoint(&mut self, taken: TakenCheckpoint) -> PendingStep {
         let next_number = self.objects.next_number();
         let bytes_chunked = self.chunks.bytes_chunked();
-        let from = self.replay.begin_checkpoint(taken.snapshot.lsn, bytes_chunked);
+        let lsn = taken.snapshot.lsn;
+        if self.erasure.is_some() {
+            self.replay.skip_sealed(lsn, self.objects.stored());
+        }
+        let from = self.replay.begin_checkpoint(lsn, bytes_chunked);
+        if self.erasure.is_some() {
+            self.packer.exclude_before(from);
+        }
         self.schedule.on_taken(Instant::now(), taken.snapshot.releases);
         if let Some(scrubber) = &mut self.scrubber {
             self.checkpointer.forget_segments(&scrubber.begin_checkpoint());
@@ -501,7 +584,10 @@ impl LogUploader {
         }
         self.packer.forget_before(uploaded.from);
         let UploadedCheckpoint { at, objects, bytes, lsn, files, .. } = uploaded;
-        if self.schedule.is_gc_due(Instant::now(), self.checkpointer.handle().gc_grace) {
+        if let Some((_, erasure)) = &mut self.erasure {
+            erasure.on_checkpoint_stored(Instant::now(), &at);
+        }
+        if self.schedule.is_gc_due(Instant::now(), self.gc_rules().grace) {
             self.start_gc();
         }
         self.replay.finish_checkpoint();

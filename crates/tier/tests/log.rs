@@ -2,6 +2,8 @@
 
 #[path = "log/damage.rs"]
 mod damage;
+#[path = "log/erasure.rs"]
+mod erasure;
 #[path = "log/progress.rs"]
 mod progress;
 

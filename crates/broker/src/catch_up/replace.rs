@@ -23,7 +23,7 @@ use std::fs;
 use std::path::Path;
 
 /// The subdirectory that receives the old files of a replaced log if they are safe to delete.
-const OUTDATED_DIR: &str = "outdated";
+pub(super) const OUTDATED_DIR: &str = "outdated";
 
 /// The options for replacing the local log with the remote one.
 #[derive(Debug, Clone, Copy)]

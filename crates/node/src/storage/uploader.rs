@@ -411,7 +411,11 @@ impl UploadSupervisor {
         let progress = rx.clone();
         let upkeep = async {
             match &location {
-                Some(location) => danube_tier::sweep_partial_uploads(location).await,
+                Some(location) => {
+                    let setting = || self.meta.view().wal().erase_after_ms;
+                    let erase_after = || setting().map(Duration::from_millis);
+                    danube_tier::sweep_partial_uploads(location, erase_after).await
+                }
                 None => self.mark_complete(destination, progress).await,
             }
         };

@@ -2,7 +2,9 @@
 
 use super::{AdoptedSegmentVerifier, SegmentVerifier};
 use crate::objects::{log_object_path, segment_path};
-use crate::remote_checkpoint::{CheckpointName, SparedSegments, run_gc, upload_checkpoint};
+use crate::remote_checkpoint::{
+    CheckpointName, GcRules, SparedSegments, run_gc, upload_checkpoint,
+};
 use crate::remote_store::RemoteStore;
 use crate::{ProtectedTopics, find_damage_in_log};
 use danube_core::{Epoch, Incarnation, TopicId, WalSyncMode};
@@ -93,9 +95,12 @@ impl Log {
     async fn collect(&self, verifier: &SegmentVerifier) -> bool {
         let interrupt = watch::Sender::new(());
         let spared = SparedSegments::default();
-        let gc =
-            run_gc(&self.store, Duration::ZERO, Some(verifier), &spared, interrupt.subscribe());
-        assert!(gc.await);
+        let rules = GcRules::with_grace(Duration::ZERO);
+        assert!(
+            run_gc(&self.store, rules, Some(verifier), &spared, interrupt.subscribe())
+                .await
+                .is_some()
+        );
         self.store.head(&log_object_path(1, self.checkpoints - 1)).await.is_err()
     }
 

@@ -69,6 +69,8 @@ pub(super) struct ChunkQueue {
     marks: UnreadMarks,
     /// Approximate number of journaled bytes that have been read into WAL chunks.
     bytes_chunked: u64,
+    /// Whether the last WAL chunk ended before the frames that were written when it was read.
+    has_unread_frames: bool,
 }
 
 impl ChunkQueue {
@@ -79,6 +81,7 @@ impl ChunkQueue {
             queue: VecDeque::new(),
             marks: UnreadMarks::default(),
             bytes_chunked: 0,
+            has_unread_frames: false,
         }
     }
 
@@ -89,6 +92,10 @@ impl ChunkQueue {
 
     pub(super) fn bytes_chunked(&self) -> u64 {
         self.bytes_chunked
+    }
+
+    pub(super) fn has_unread_frames(&self) -> bool {
+        self.has_unread_frames
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -152,6 +159,7 @@ impl ChunkQueue {
         sync: Option<PendingSync>,
     ) {
         let WalChunk { bytes, begin, end, .. } = chunk;
+        self.has_unread_frames = end < mark.end;
         let bytes_before = self.bytes_chunked;
         let covers_until = self.marks.on_chunk(mark, end);
         // Cap the byte count at `mark.bytes`. That counts only this process's writes, while a chunk

@@ -42,6 +42,14 @@ impl ReplayWindow {
         self.catalog_from = next_number;
     }
 
+    /// Keeps the next checkpoint from referring to a last WAL chunk whose frames are all below
+    /// `lsn`, which would stay for as long as the log is idle. `stored` is the last committed
+    /// object. Replay must not begin after the object that follows it, where a fence may be.
+    pub(super) fn skip_sealed(&mut self, lsn: u64, stored: u64) {
+        self.chunks.retain(|chunk| chunk.span.end > lsn || chunk.number > stored);
+        self.catalog_from = self.catalog_from.min(stored + 1);
+    }
+
     /// Returns the number of the first uploaded object that a restore must replay after a
     /// checkpoint at `lsn`. `bytes_chunked` is how much of the journal has been read for upload.
     pub(super) fn begin_checkpoint(&mut self, lsn: u64, bytes_chunked: u64) -> u64 {
@@ -68,6 +76,17 @@ impl ReplayWindow {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replay_skips_the_last_chunk_only_if_it_is_sealed_and_committed() {
+        for (lsn, stored, from) in [(20, 5, 6), (20, 4, 5), (20, 3, 4), (19, 5, 4)] {
+            let mut window = ReplayWindow::default();
+            window.add_chunk(4, ChunkSpan { begin: 10, end: 20, bytes_before: 0 });
+            window.before_checkpoint(6);
+            window.skip_sealed(lsn, stored);
+            assert_eq!(window.begin_checkpoint(lsn, 100), from, "{lsn}, {stored}");
+        }
+    }
 
     #[test]
     fn a_replay_includes_the_catalog_updates_that_follow_the_capture_of_a_checkpoint() {

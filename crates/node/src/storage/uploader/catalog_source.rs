@@ -63,6 +63,10 @@ fn updates_of(
         if request != CatalogRequest::Snapshot {
             return chain.take_update();
         }
+        // Later deltas must not bring back what the checkpoint is meant to erase.
+        if view.wal().erase_after_ms.is_some() {
+            chain.sent_deltas.clear();
+        }
         if let Some(CatalogUpdate::Snapshot(_)) = chain.unsent {
             return chain.unsent.clone();
         }
@@ -71,6 +75,12 @@ fn updates_of(
         drop(chain);
         Some(CatalogUpdate::Snapshot(view.without_storage().encode_numbered(number).0))
     })
+}
+
+/// Returns how long a change that does not affect this broker's topics may wait for its upload.
+fn update_interval(view: &Catalog) -> Duration {
+    let erase_after = view.wal().erase_after_ms.map(Duration::from_millis);
+    erase_after.map_or(CLUSTER_UPDATE_INTERVAL, |time| CLUSTER_UPDATE_INTERVAL.min(time / 8))
 }
 
 /// The numbered versions of the catalog that one log generation stores, as snapshots and deltas.
@@ -108,7 +118,7 @@ impl UpdateChain {
             CatalogRequest::Snapshot => true,
             CatalogRequest::UpdateIfNeeded => {
                 view.brokers().nth(1).is_none()
-                    || now >= *at + CLUSTER_UPDATE_INTERVAL
+                    || now >= *at + update_interval(view)
                     || last.write_buffer() != view.write_buffer()
                     || affects_topics_of(node, last, view)
             }
