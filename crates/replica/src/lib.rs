@@ -10,6 +10,7 @@
 mod blobs;
 mod client;
 mod environment;
+mod erasure;
 mod group;
 mod host;
 mod index;

@@ -1,6 +1,7 @@
-//! A replica's background work: fetching missing blobs, freeing disk space and scrubbing.
+//! A replica's background work: fetching missing blobs, freeing disk space, erasing and scrubbing.
 
 use crate::client::GroupClient;
+use crate::erasure;
 use crate::group::Groups;
 use crate::replica::{Replica, retry};
 use crate::reservation_ages::ReservationAges;
@@ -62,6 +63,7 @@ pub(crate) async fn run(groups: &Arc<Groups>, replica: &Replica) -> io::Error {
         never = release_abandoned(groups, replica) => match never {},
         Err(error) = free_space(groups, replica) => error,
         Err(error) = free_space_while_behind(groups, replica) => error,
+        Err(error) = erasure::run(groups, replica) => error,
         Err(error) = scrub(groups, replica) => error,
     }
 }

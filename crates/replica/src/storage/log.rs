@@ -23,6 +23,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const PADDING_BYTES: usize = 256 << 10;
 /// How much of a file is read at once when the log is opened, unless one entry is larger.
 const SCAN_BYTES: u64 = 256 << 10;
+/// The file to which the end of the first log file is copied, before it replaces that file.
+const SUFFIX_FILE: &str = "suffix.new";
 
 pub(super) struct LogFiles {
     disk: Arc<dyn Disk>,
@@ -50,6 +52,9 @@ struct LogFile {
     /// Length of the log file in bytes, including the zero padding after its last entry.
     len: u64,
 }
+
+/// A durable copy of the last entries of the first log file.
+pub(super) struct CopiedSuffix(LogFile);
 
 impl LogFile {
     fn end(&self) -> u64 {
@@ -132,6 +137,15 @@ impl LogFiles {
             committed: Mutex::new(Committed { known: stored.committed, marked: stored.committed }),
             files: Mutex::default(),
         };
+        unless_missing(log.disk.remove(&dir.join(SUFFIX_FILE)))?;
+        // A crash can leave a file beside the copy of its suffix.
+        let replaced = firsts.partition_point(|first| *first <= start).saturating_sub(1);
+        if replaced > 0 {
+            log.disk.sync_dir(dir)?;
+        }
+        for first in firsts.drain(..replaced) {
+            log.disk.remove(&log.path(first))?;
+        }
         let mut end = start;
         let mut files = VecDeque::new();
         for first in firsts {
@@ -307,6 +321,43 @@ impl LogFiles {
             unless_missing(self.disk.remove(&self.path(file.first)))?;
         }
         Ok(())
+    }
+
+    /// Copies the entries of the first file from index `first` on, unless that is none or all of
+    /// them. A failure leaves the log as it was.
+    pub(super) fn copy_suffix(&self, first: u64) -> io::Result<Option<CopiedSuffix>> {
+        let files = self.files.lock();
+        let Some(file) = files.front().filter(|file| file.first < first && first < file.end())
+        else {
+            return Ok(None);
+        };
+        let source = Arc::clone(&file.handle);
+        let from = file.offset(first);
+        let len = file.offset(file.end()) - from;
+        let kept = &file.ends[(first - file.first) as usize..];
+        let ends = kept.iter().map(|end| end - from).collect();
+        drop(files);
+        let path = self.dir.join(SUFFIX_FILE);
+        let copy = || {
+            let handle = self.disk.create(&path)?;
+            for at in (0..len).step_by(SCAN_BYTES as usize) {
+                let bytes = record::read_part(&*source, from + at, SCAN_BYTES.min(len - at))?;
+                handle.write_at(at, &mut [IoSlice::new(&bytes)])?;
+            }
+            handle.sync_data().map(|()| handle)
+        };
+        let handle = copy().inspect_err(|_| _ = self.disk.remove(&path))?;
+        Ok(Some(CopiedSuffix(LogFile { first, handle, ends, len })))
+    }
+
+    /// Durably replaces the first file with its `suffix`. The log must not have changed since that
+    /// was copied, and the stored snapshot must cover the entries before it.
+    pub(super) fn replace_first(&self, CopiedSuffix(suffix): CopiedSuffix) -> io::Result<()> {
+        self.disk.rename(&self.dir.join(SUFFIX_FILE), &self.path(suffix.first))?;
+        self.disk.sync_dir(&self.dir)?;
+        let replaced = self.files.lock().front_mut().map(|file| std::mem::replace(file, suffix));
+        replaced.map_or(Ok(()), |file| self.disk.remove(&self.path(file.first)))?;
+        self.disk.sync_dir(&self.dir)
     }
 
     pub(super) fn verify_marker(&self) -> io::Result<()> {

@@ -394,6 +394,41 @@ impl Storage {
         self.write(|| false, purge).await
     }
 
+    /// Removes the purged entries that share a log file with later ones.
+    pub(crate) async fn erase_purged(self: &Arc<Self>) -> io::Result<()> {
+        let end = |storage: &Storage| storage.tail.lock().purged.next_index();
+        let is_done = || self.ranges().first().is_none_or(|file| file.start >= end(self));
+        let trim = move |storage: &Storage| {
+            // A full disk must not stop the replica. The next call tries again.
+            let copied = storage.files.copy_suffix(end(storage)).unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot rewrite a Raft log file of a replica");
+                None
+            });
+            let _removing = storage.removing.write();
+            copied.map_or(Ok(()), |suffix| storage.files.replace_first(suffix))
+        };
+        self.write(is_done, trim).await
+    }
+
+    /// Removes from the stored snapshot the content of the objects that `index` no longer has.
+    pub(crate) async fn erase_from_snapshot(
+        self: &Arc<Self>,
+        index: Arc<RwLock<ObjectIndex>>,
+    ) -> io::Result<()> {
+        let erase = move |storage: &Storage| {
+            let ReplicaDir { disk, .. } = &storage.dir;
+            let path = storage.dir.snapshot();
+            let mut snapshot = record::read_file(&**disk, &path)?;
+            if !index.read().erase_deleted(&mut snapshot) {
+                return Ok(());
+            }
+            // The entries that delete those objects must be on this disk first.
+            storage.flush()?;
+            record::replace_file(&**disk, &path, &record::encode(&snapshot))
+        };
+        self.write(|| false, erase).await
+    }
+
     pub(crate) async fn read_snapshot(self: &Arc<Self>) -> io::Result<ObjectIndex> {
         self.run(|Storage { dir, .. }| {
             record::read_file(&*dir.disk, &dir.snapshot()).map(ObjectIndex::from_snapshot)

@@ -116,6 +116,12 @@ impl Content {
         files.flat_map(|(_, inode)| &self.inodes[*inode].0).filter(|each| **each == byte).count()
     }
 
+    /// Returns whether any file contains `text`.
+    pub(super) fn contains(&self, text: &[u8]) -> bool {
+        let mut files = self.names.values().map(|inode| &self.inodes[*inode].0);
+        files.any(|file| file.windows(text.len()).any(|part| part == text))
+    }
+
     pub(super) fn bytes_below(&self, dir: &str) -> usize {
         let files = self.names.iter().filter(|(path, _)| path.starts_with(dir));
         files.map(|(_, inode)| self.inodes[*inode].0.len()).sum()

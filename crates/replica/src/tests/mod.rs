@@ -1,6 +1,7 @@
 //! Tests of the stored format, and a simulation of whole groups.
 
 mod disk;
+mod erasure;
 mod format;
 mod full_disks;
 mod histories;
