@@ -8,6 +8,7 @@
 //! broker stops.
 
 mod coordinator;
+mod erasure;
 mod local_log;
 mod topic_restore;
 

@@ -27,6 +27,8 @@ use tokio::time::{Instant, sleep, timeout};
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay between two attempts to take snapshots. Topic moves stay paused meanwhile.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(300);
+/// How long a backup waits for the brokers to erase expired data.
+const ERASURE_TIMEOUT: Duration = Duration::from_mins(5);
 /// How long the coordinator waits for a broker to discard a log snapshot. A broker also discards it
 /// without being asked.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
@@ -244,7 +246,11 @@ impl Coordinator<'_> {
     ) -> Result<Stored, Failure> {
         let Destination { store, owner_id, keep, previous_writer, mut warnings, .. } = destination;
         let storage = &self.request.target.storage;
+        let erased = self.erase(number).await;
         let Snapshots { attempt, brokers, catalog } = self.take_snapshots(number).await?;
+        if let Some(erased) = erased {
+            warnings.extend(not_erased(&brokers, &erased));
+        }
         let settings = serde_json::to_vec(storage).expect("storage settings serialize to JSON");
         let step = Step::Upload(BackupUpload { storage: settings.into(), owner_id });
         let step = BackupStep { number, attempt, step: Some(step) };
@@ -289,6 +295,30 @@ impl Coordinator<'_> {
             BackupGarbage::default()
         });
         Ok(Stored { store, size, garbage, warnings })
+    }
+
+    /// Has the brokers erase expired data, and returns those that have finished in time. Returns
+    /// `None` if `--erase-after` is not set.
+    async fn erase(&self, number: u64) -> Option<BTreeSet<NodeId>> {
+        let view = self.catalog.view();
+        view.wal().erase_after_ms?;
+        let mut brokers = BTreeSet::from_iter(view.brokers().map(|(broker, _)| broker));
+        brokers.insert(self.catalog.node());
+        let erase = |broker| timeout(ERASURE_TIMEOUT, self.erase_on(broker, number));
+        let erasures: Vec<_> = brokers.into_iter().map(erase).collect();
+        Some(join_all(erasures).await.into_iter().flatten().flatten().collect())
+    }
+
+    /// Returns `broker` once it has erased, or `None` once it is declared dead.
+    async fn erase_on(&self, broker: NodeId, number: u64) -> Option<NodeId> {
+        let step = BackupStep { number, attempt: 0, step: Some(Step::Erase(Empty {})) };
+        while broker == self.catalog.node() || !self.catalog.view().is_declared_dead(broker) {
+            if self.call(broker, step.clone()).await.is_ok_and(|progress| progress.is_erased) {
+                return Some(broker);
+            }
+            sleep(SNAPSHOT_RETRY_DELAY).await;
+        }
+        None
     }
 
     /// Has the brokers take log snapshots, and retries until those are consistent with the catalog.
@@ -358,6 +388,15 @@ impl Coordinator<'_> {
         };
         progress.map_err(Failure::Interrupted)
     }
+}
+
+/// Returns the warning for a backup of `brokers`, unless all of them have `erased`.
+fn not_erased(brokers: &BTreeSet<NodeId>, erased: &BTreeSet<NodeId>) -> Option<String> {
+    let broker = brokers.difference(erased).next()?;
+    Some(format!(
+        "the backup may contain expired data, because broker {broker} did not erase it in time; \
+         see that broker's log, and take another backup"
+    ))
 }
 
 fn not_expired(fault: &Fault) -> String {

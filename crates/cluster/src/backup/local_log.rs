@@ -4,6 +4,7 @@
 //! A log snapshot keeps its files open, so deleting them frees no disk space. The snapshot is
 //! dropped when the backup succeeds or fails, or earlier if the disk needs the space.
 
+use super::erasure::BackupErasure;
 use super::{failed_at, open};
 use crate::background::blocking;
 use crate::snapshot_pause::{AttemptId, PAUSE_LIMIT, SnapshotPause};
@@ -44,6 +45,7 @@ pub struct LocalLogBackup {
     stopping: CancellationToken,
     /// Held while a snapshot is taken, so that a stalled disk blocks only one thread.
     snapshot_permit: Arc<Semaphore>,
+    erasure: BackupErasure,
     job: Mutex<Option<Job>>,
 }
 
@@ -84,6 +86,7 @@ impl LocalLogBackup {
             log_dir,
             stopping,
             snapshot_permit: Arc::new(Semaphore::new(1)),
+            erasure: BackupErasure::default(),
             job: Mutex::default(),
         }
     }
@@ -94,6 +97,10 @@ impl LocalLogBackup {
     ) -> Result<BackupProgress, Fault> {
         let id = AttemptId { backup: step.number, attempt: step.attempt };
         match step.step.ok_or_else(|| Fault::invalid("the step of the backup is unknown"))? {
+            Step::Erase(_) => {
+                let is_erased = self.erasure.follow(&self.store, id.backup).await?;
+                return Ok(BackupProgress { is_erased, ..BackupProgress::default() });
+            }
             Step::Snapshot(_) => self.take_snapshot(id).await?,
             Step::Discard(_) => {
                 self.pause.abandon(id);
@@ -170,7 +177,7 @@ impl LocalLogBackup {
         };
         Ok(match ended.ok().and_then(|result| result.clone()).ok_or_else(superseded)? {
             Ok(UploadedLog { bytes, uploaded_bytes }) => {
-                BackupProgress { is_uploaded: true, bytes, uploaded_bytes, failure: None }
+                BackupProgress { is_uploaded: true, bytes, uploaded_bytes, ..Default::default() }
             }
             Err(fault) => {
                 BackupProgress { failure: Some(fault.message), ..BackupProgress::default() }
