@@ -3,12 +3,8 @@
 //! Without the setting, that content stays until a whole log file can be purged, which on an idle
 //! group is never. Each replica erases by itself, and only what its applied entries have deleted.
 
-use crate::client::GroupClient;
 use crate::group::Groups;
 use crate::replica::Replica;
-use bytes::Bytes;
-use danube_wire::peer::DeleteObjects;
-use danube_wire::peer::object_command::Command;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -21,11 +17,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const PASSES_PER_SETTING: u32 = 32;
 /// The longest interval between two passes.
 const LONGEST_INTERVAL: Duration = Duration::from_mins(1);
-/// The least time that an upload of blobs may take before it counts as abandoned.
-const UPLOAD_TIME: Duration = Duration::from_mins(10);
 
 /// Runs the passes, and returns an error once the replica's files are unusable.
-pub(crate) async fn run(groups: &Arc<Groups>, replica: &Replica) -> io::Result<Infallible> {
+pub(crate) async fn run(groups: &Groups, replica: &Replica) -> io::Result<Infallible> {
     let mut last_pass: Option<Instant> = None;
     let mut deadline = Deadline::default();
     let mut checked_snapshot = None;
@@ -57,25 +51,7 @@ pub(crate) async fn run(groups: &Arc<Groups>, replica: &Replica) -> io::Result<I
                  its Raft log cannot be purged or rewritten"
             );
         }
-        if replica.is_leader() {
-            release_abandoned_blobs(groups, replica, UPLOAD_TIME.max(setting / 2)).await;
-        }
     }
-}
-
-/// Cancels the uploads that began more than `age` ago, which a crash has most likely interrupted.
-/// One that is still running fails, and is repeated.
-async fn release_abandoned_blobs(groups: &Arc<Groups>, replica: &Replica, age: Duration) {
-    let now = Duration::from_millis(groups.options.cluster.now().0);
-    let end_us = u64::try_from(now.saturating_sub(age).as_micros()).unwrap_or(u64::MAX);
-    let reservations = replica.index.read().reserved_before(end_us);
-    if reservations.is_empty() {
-        return;
-    }
-    let client = GroupClient::new(Arc::clone(groups), replica.link.owner, Some(replica.link.epoch));
-    let release = DeleteObjects { names: Vec::new(), reservations };
-    // The next pass repeats a proposal that has failed.
-    let _ = client.propose(Command::Delete(release), Bytes::new()).await;
 }
 
 /// The time by which the log files must no longer have the entries below an index.

@@ -228,11 +228,6 @@ impl ObjectIndex {
         self.blobs.get(&blob.index) != Some(blob) && !(blob.epoch == epoch && may_be_pending)
     }
 
-    /// Returns the reservations of unfinished uploads that were made before the time `end_us`.
-    pub(crate) fn reserved_before(&self, end_us: u64) -> Vec<u64> {
-        self.reserved.iter().filter(|(_, at)| **at < end_us).map(|(index, _)| *index).collect()
-    }
-
     /// Drops from an earlier `snapshot` the content of the objects that have been deleted since,
     /// and returns whether it had any. They then look like objects whose entry was purged.
     pub(crate) fn erase_deleted(&self, snapshot: &mut IndexSnapshot) -> bool {

@@ -132,7 +132,9 @@ async fn release_abandoned(groups: &Arc<Groups>, replica: &Replica) -> Infallibl
     let mut ages = ReservationAges::default();
     loop {
         sleep(RESERVATION_INTERVAL).await;
-        let reservations = ages.expired(replica.index.read().reservations(), started.elapsed());
+        let setting = groups.options.cluster.view().wal().erase_after_ms.map(Duration::from_millis);
+        let reservations =
+            ages.expired(replica.index.read().reservations(), started.elapsed(), setting);
         if !reservations.is_empty() && replica.is_leader() {
             let release = DeleteObjects { names: Vec::new(), reservations };
             let _ = client.propose(Command::Delete(release), Bytes::new()).await;

@@ -7,19 +7,26 @@ use crate::index::RESERVATION_US;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The least time that an upload may take, so that a slow one can finish.
+const SHORTEST_LIFETIME: Duration = Duration::from_mins(10);
+
 /// When this replica first saw each reservation that the index still has.
 #[derive(Default)]
 pub(crate) struct ReservationAges(BTreeMap<u64, Duration>);
 
 impl ReservationAges {
     /// Notes the `current` reservations at the monotonic time `now`, and returns the expired ones.
+    /// The setting `erase_after` makes them expire sooner.
     pub(crate) fn expired(
         &mut self,
         current: impl Iterator<Item = u64>,
         now: Duration,
+        erase_after: Option<Duration>,
     ) -> Vec<u64> {
         self.0 = current.map(|id| (id, self.0.get(&id).copied().unwrap_or(now))).collect();
         let lifetime = Duration::from_micros(RESERVATION_US);
+        let shortened = erase_after.map(|setting| SHORTEST_LIFETIME.max(setting / 2));
+        let lifetime = lifetime.min(shortened.unwrap_or(lifetime));
         self.0.iter().filter(|(_, seen)| **seen + lifetime <= now).map(|(id, _)| *id).collect()
     }
 }
@@ -73,10 +80,10 @@ mod tests {
             let mut index = ObjectIndex::default();
             let mut ages = ReservationAges::default();
             let abandoned = reserve(&mut index, before_us);
-            assert_eq!(ages.expired(index.reservations(), Duration::ZERO), [0; 0]);
+            assert_eq!(ages.expired(index.reservations(), Duration::ZERO, None), [0; 0]);
             let running = reserve(&mut index, after_us);
-            assert_eq!(ages.expired(index.reservations(), HOUR / 2), [0; 0]);
-            let expired = ages.expired(index.reservations(), HOUR);
+            assert_eq!(ages.expired(index.reservations(), HOUR / 2, None), [0; 0]);
+            let expired = ages.expired(index.reservations(), HOUR, None);
             apply(&mut index, after_us + RESERVATION_US, release(expired));
             assert!(index.is_garbage(&abandoned, 1));
             assert!(!index.is_garbage(&running, 1));

@@ -479,10 +479,6 @@ impl LogUploader {
                  allows, because a checkpoint or garbage collection is slow, paused or failing"
             );
         }
-        // An erasure starts a new journal file, and waits until the last one counts as uploaded.
-        if self.is_restorable() {
-            wal_reader.mark_uploaded(self.reporter.end());
-        }
     }
 
     /// Repeats a garbage collection that erasing needs. Returns whether it needs a checkpoint.

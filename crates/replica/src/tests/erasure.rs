@@ -32,7 +32,7 @@ fn erase_from_now_on(world: &World) {
 async fn with_secrets() -> Arc<World> {
     let world = World::scripted();
     NODES.into_iter().for_each(|node| world.start(node));
-    wait_ms(60_000).await;
+    wait_ms(20_000).await;
     create(&world, "tiny", SECRET.to_owned()).await;
     create(&world, "chunk", SECRET.repeat(50)).await;
     let mut upload = store(&world).put_multipart(&"segment".into()).await.unwrap();
@@ -90,13 +90,13 @@ async fn an_object_in_the_snapshot_is_erased_also_on_a_replica_that_was_down() {
 
 #[tokio::test(start_paused = true)]
 async fn a_power_loss_at_any_call_of_an_erasure_loses_nothing() {
-    for calls in 0..40 {
+    for calls in (0..42).step_by(NODES.len()) {
         let world = with_secrets().await;
         delete(&world, &["tiny", "chunk", "segment"]).await;
         wait_ms(2_000).await;
         // The draws decide which unsynced writes survive.
         (0..calls).for_each(|_| _ = world.random.below(2));
-        for node in NODES {
+        for (node, calls) in NODES.into_iter().zip(calls..) {
             world.machine(node).disk.device.lock().calls_left = Some(calls);
         }
         erase_from_now_on(&world);
@@ -106,8 +106,9 @@ async fn a_power_loss_at_any_call_of_an_erasure_loses_nothing() {
             world.lose_power(node);
             world.start(node);
         }
-        wait_ms(3 * ERASE_AFTER_MS).await;
+        wait_ms(2 * ERASE_AFTER_MS).await;
         assert_erased(&world).await;
+        NODES.into_iter().for_each(|node| world.kill(node));
     }
 }
 
@@ -120,7 +121,7 @@ async fn the_blobs_of_an_interrupted_upload_are_erased() {
     upload.put_part(SECRET.into()).await.unwrap();
     wait_ms(9 * 60_000).await;
     assert!(has(&world, OWNER, SECRET));
-    wait_ms(2 * 60_000).await;
+    wait_ms(3 * 60_000).await;
     assert_erased(&world).await;
     assert!(upload.complete().await.is_err());
 }
