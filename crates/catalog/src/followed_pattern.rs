@@ -1,8 +1,8 @@
 //! Decides which topics are new to a consumer that follows a pattern.
 //!
-//! Topic IDs increase with creation, so the answer is one ID. The pattern's subscriptions store it,
-//! and a [record](crate::pattern_records) does until there is one. Only subscriptions from before
-//! format level 22 are compared with topics by their creation times.
+//! Topic IDs increase with creation, so the answer is one ID. A
+//! [record](crate::pattern_records) stores it, and so do the pattern's subscriptions. Only those
+//! from before format level 22 are compared with topics by their creation times.
 
 use crate::access::Permission;
 use crate::security::{Principal, Scope, Target};
@@ -50,10 +50,15 @@ impl FollowedPattern {
         later.map(|(_, topic)| topic.id).fold(first, TopicId::min)
     }
 
-    /// Returns whether the catalog stores an ID from which topics are new to the pattern.
+    /// Returns whether the pattern needs no new record. At the limit, a subscription stands in for
+    /// one, so that consumers do not evict each other's records whenever they subscribe.
     pub fn is_stored(&self, catalog: &Catalog) -> bool {
-        self.recorded(catalog).is_some()
-            || self.candidates(catalog).any(|(name, topic)| {
+        if self.recorded(catalog).is_some() {
+            return true;
+        }
+        let owner = self.record_owners(catalog).into_iter().next();
+        owner.is_none_or(|owner| catalog.has_full_pattern_records(owner.as_ref()))
+            && self.candidates(catalog).any(|(name, topic)| {
                 let stored = topic.subscriptions.get(&self.subscription);
                 stored.is_some_and(|stored| stored.first_new_topic.is_some())
                     && topic.delivery == Delivery::Reliable

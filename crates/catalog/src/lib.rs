@@ -653,7 +653,7 @@ impl Catalog {
         at: WallMs,
     ) -> Result<&mut Subscription, Fault> {
         let level = self.level;
-        let first_new_topic = self.take_pattern_records(topic, name).unwrap_or(self.next_topic);
+        let first_new_topic = self.recorded_first_new_topic(topic, name).unwrap_or(self.next_topic);
         self.footprints.resize_subscriptions(topic, 0, footprint::SUBSCRIPTION_BYTES);
         let record = self.topic_mut(topic).expect("the caller has found the topic");
         let start = record.allowed_start(name, start);

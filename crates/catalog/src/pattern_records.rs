@@ -1,4 +1,4 @@
-//! Records where a pattern's new topics begin, until its first subscription can store that.
+//! Records where a pattern's new topics begin, which must outlast the topics that it matches.
 //!
 //! Invariant: each namespace has its own bounded list, so one tenant cannot evict the records of
 //! another.
@@ -23,6 +23,12 @@ pub(crate) struct PatternRecord {
     pub(crate) subscription: SubscriptionName,
     /// Topics with this ID or a higher one are new to the pattern.
     pub(crate) first_new_topic: TopicId,
+}
+
+impl PatternRecord {
+    fn selects(&self, catalog: &Catalog, topic: &TopicName, name: &SubscriptionName) -> bool {
+        self.subscription == *name && catalog.pattern_selects(&self.pattern, topic)
+    }
 }
 
 fn key(namespace: Option<&NamespaceName>) -> &str {
@@ -58,23 +64,35 @@ impl Catalog {
         self.pattern_records.insert_mut(key(namespace).to_owned(), records);
     }
 
-    /// Removes the records of `subscription` whose pattern selects `topic`, and returns their
-    /// lowest first new topic. A non-reliable topic removes none, because its subscriptions end
-    /// with their consumers.
-    pub(crate) fn take_pattern_records(
-        &mut self,
+    /// Returns the lowest first new topic in the records of `subscription` that select `topic`.
+    pub(crate) fn recorded_first_new_topic(
+        &self,
         topic: &TopicName,
         subscription: &SubscriptionName,
     ) -> Option<TopicId> {
-        if self.pattern_records.is_empty() || self.topic(topic)?.delivery != Delivery::Reliable {
+        if self.pattern_records.is_empty() {
             return None;
         }
-        let selects = |catalog: &Catalog, record: &PatternRecord| {
-            record.subscription == *subscription && catalog.pattern_selects(&record.pattern, topic)
-        };
-        let mut taken = self.remove_pattern_records(Some(&topic.namespace()), selects);
-        taken.extend(self.remove_pattern_records(None, selects));
-        taken.iter().map(|record| record.first_new_topic).min()
+        let own = self.pattern_records(Some(&topic.namespace()));
+        let records = own.iter().chain(self.pattern_records(None));
+        let selecting = records.filter(|record| record.selects(self, topic, subscription));
+        selecting.map(|record| record.first_new_topic).min()
+    }
+
+    /// Removes the records of a `subscription` that is deleted from `topic`. A non-reliable topic
+    /// removes none, because its subscriptions end with their consumers.
+    pub(crate) fn end_pattern_records(
+        &mut self,
+        topic: &TopicName,
+        subscription: &SubscriptionName,
+    ) {
+        if self.topic(topic).is_some_and(|found| found.delivery == Delivery::Reliable) {
+            for owner in [Some(&topic.namespace()), None] {
+                self.remove_pattern_records(owner, |catalog, record| {
+                    record.selects(catalog, topic, subscription)
+                });
+            }
+        }
     }
 
     /// Removes the records of a deleted namespace, and those of the cluster that name it.
@@ -89,18 +107,16 @@ impl Catalog {
         &mut self,
         namespace: Option<&NamespaceName>,
         is_removed: impl Fn(&Catalog, &PatternRecord) -> bool,
-    ) -> Vec<PatternRecord> {
+    ) {
         let records = self.pattern_records(namespace);
         if !records.iter().any(|record| is_removed(self, record)) {
-            return Vec::new();
+            return;
         }
-        let (removed, kept): (Vec<_>, Vec<_>) =
-            records.iter().cloned().partition(|record| is_removed(self, record));
+        let kept = Vec::from_iter(records.iter().filter(|it| !is_removed(self, it)).cloned());
         if kept.is_empty() {
             self.pattern_records.remove_mut(key(namespace));
         } else {
             self.pattern_records.insert_mut(key(namespace).to_owned(), kept);
         }
-        removed
     }
 }

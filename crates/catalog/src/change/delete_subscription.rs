@@ -79,7 +79,7 @@ impl DeleteSubscription {
                 }
                 deleted.push((TopicRef { name: name.clone(), id: topic.id }, id));
                 catalog.footprints.resize_subscriptions(&name, bytes, 0);
-                catalog.take_pattern_records(&name, &self.subscription);
+                catalog.end_pattern_records(&name, &self.subscription);
             }
         }
         if deleted.is_empty() {

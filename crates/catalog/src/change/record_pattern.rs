@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub(super) const OUTCOMES: &[&str] = &["recorded", "unchanged", "unknown namespace: not_found"];
 
 /// Records from which ID on topics are new to a pattern and its subscription, unless there is such
-/// a record. It lasts until the subscription is created on a matching topic.
+/// a record. It lasts until the subscription is deleted from a matching topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecordPattern {

@@ -69,7 +69,7 @@ fn grant(catalog: &mut Catalog, name: &str, role: &str, scope: Scope) -> Option<
 }
 
 #[test]
-fn the_first_subscription_takes_over_the_record_of_its_pattern() {
+fn a_record_outlasts_the_topics_of_its_pattern() {
     for text in [ORDERS, "/*/*/orders"] {
         let followed = followed(text);
         let mut catalog = after(vec![create("/default/old/orders").into()]);
@@ -85,7 +85,9 @@ fn the_first_subscription_takes_over_the_record_of_its_pattern() {
         record(&mut catalog, &followed);
         assert_eq!(new_topics(&catalog), [false, true, true]);
         commit(&mut catalog, subscribe("/default/bob/orders"));
-        assert!(catalog.pattern_records.is_empty());
+        assert_eq!(new_topics(&catalog), [false, true, true]);
+        commit(&mut catalog, delete("/default/bob/orders"));
+        commit(&mut catalog, create("/default/bob/orders"));
         assert_eq!(new_topics(&catalog), [false, true, true]);
     }
 }
@@ -177,7 +179,8 @@ fn snapshots_and_deltas_keep_the_records() {
     let name = "/default/ann/orders";
     let mut catalog = after(vec![RecordPattern { namespace: None, ..sample() }.into()]);
     let (mut stored, _) = catalog.encode_numbered(1);
-    let changes: [Change; 3] = [sample().into(), create(name).into(), subscribe(name).into()];
+    let changes: [Change; 4] =
+        [sample().into(), create(name).into(), subscribe(name).into(), unsubscribe(name).into()];
     for (number, change) in (2..).zip(changes) {
         let before = catalog.clone();
         commit(&mut catalog, change);
