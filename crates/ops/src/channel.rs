@@ -48,6 +48,21 @@ pub async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) ->
     call_within(CALL_TIMEOUT, call).await
 }
 
+/// Repeats a `call` that ends replication until the brokers have verified their logs, which takes
+/// as long as reading them. The broker waits for a while before each refusal.
+pub(crate) async fn until_verified<T, F: Future<Output = Result<T, Status>>>(
+    mut call: impl FnMut() -> F,
+) -> Result<T, Status> {
+    loop {
+        match call().await {
+            Err(status)
+                if status.code() == Code::FailedPrecondition
+                    && status.message().contains(danube_wire::status::STILL_VERIFYING) => {}
+            outcome => return outcome,
+        }
+    }
+}
+
 /// Awaits a unary RPC with a custom timeout, for long-running calls.
 ///
 /// # Errors
@@ -129,6 +144,16 @@ fn reason(status: &Status) -> &str {
 mod tests {
     use super::*;
     use crate::ErrorKind;
+
+    #[tokio::test]
+    async fn a_call_is_repeated_only_while_a_log_is_being_verified() {
+        let waiting = format!("broker 2 {}", danube_wire::status::STILL_VERIFYING);
+        let mut refusals = [&waiting, &waiting, "damaged", "not reached"].into_iter();
+        let call =
+            || std::future::ready(Err(Status::failed_precondition(refusals.next().unwrap())));
+        let outcome: Result<(), Status> = until_verified(call).await;
+        assert_eq!(outcome.unwrap_err().message(), "damaged");
+    }
 
     #[test]
     fn a_rejection_includes_the_server_message() {

@@ -19,6 +19,9 @@ const RETRY_HINT: &str = "; try again in about 200 ms, and more slowly each time
 /// header, and grpcio starts to reject responses at 8 KiB of headers, which the client would see as
 /// an outage instead of the error.
 pub const STATUS_LEN_MAX: usize = 6_144;
+/// Part of the refusal to end replication while a broker reads its log. The read goes on, and a
+/// repeated request waits for it again.
+pub const STILL_VERIFYING: &str = "is still verifying its log";
 
 /// Returns the status code for faults of `kind`.
 pub fn code_of(kind: FaultKind) -> Code {

@@ -8,6 +8,7 @@ use danube_broker_node::storage::protected_topics;
 use danube_core::{Fault, NodeId};
 use danube_protocol::startup::holds_messages;
 use danube_wire::peer::{Empty, LogVerification};
+use danube_wire::status::STILL_VERIFYING;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -74,8 +75,7 @@ fn require_intact(node: NodeId, verification: LogVerification) -> Result<(), Fau
              restart that broker, which repairs its log from them, and run the command again"
         ))),
         LogVerification { is_finished: false, .. } => Err(Fault::precondition(format!(
-            "broker {node} is still verifying its log before the replicas are deleted; run the \
-             command again in a minute"
+            "broker {node} {STILL_VERIFYING} before the replicas are deleted; repeat the request"
         ))),
         LogVerification { is_finished: true, .. } => Ok(()),
     }

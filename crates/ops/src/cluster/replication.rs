@@ -43,8 +43,12 @@ impl Operation for Replication {
         let replication = if self.enable || self.disable {
             let request =
                 ConfigureReplicationRequest { enabled: Some(self.enable), force: self.force };
-            let mut control = admin.control().await?;
-            let response = call(control.configure_replication(admin.request(request))).await;
+            let control = admin.control().await?;
+            let response = channel::until_verified(|| {
+                let mut control = control.clone();
+                async move { call(control.configure_replication(admin.request(request))).await }
+            });
+            let response = response.await;
             response
                 .map_err(|status| channel::error("failed to configure replication", &status))?
                 .replication

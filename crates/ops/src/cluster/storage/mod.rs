@@ -49,10 +49,14 @@ async fn configure(
     admin: &AdminClient,
     request: ConfigureClusterStorageRequest,
 ) -> Result<StorageConfigured, OpError> {
-    let mut cluster = admin.cluster().await?;
-    let rpc = cluster.configure_cluster_storage(admin.request(request));
-    let response = call_within(CONFIGURE_TIMEOUT, rpc).await;
+    let cluster = admin.cluster().await?;
+    let response = channel::until_verified(|| {
+        let mut cluster = cluster.clone();
+        let request = admin.request(request.clone());
+        async move { call_within(CONFIGURE_TIMEOUT, cluster.configure_cluster_storage(request)).await }
+    });
     let response = response
+        .await
         .map_err(|status| channel::error("storage of the cluster cannot be configured", &status))?;
     Ok(StorageConfigured { mode: response.active_mode, message: response.message })
 }
