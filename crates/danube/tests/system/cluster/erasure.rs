@@ -156,15 +156,13 @@ impl Scene {
 
     /// Returns the topics in which a peek finds a marker of `user`.
     fn topics_with(&self, user: &str) -> Vec<String> {
-        let listed = self.json("topics list --namespace system");
-        let system = listed.as_array().expect("a list").iter();
-        let system = Vec::from_iter(system.filter_map(|topic| topic["topic"].as_str()));
-        assert!(system.iter().any(|topic| topic.starts_with("/system/steps/")), "{listed}");
+        let id = self.json("topics describe chat")["partitions"][0]["topic_id"].clone();
+        let system = ["tasks", "steps", "output"].map(|kind| format!("/system/{kind}/{id}"));
         let has_marker = |topic: &&str| {
             let peeked = self.json(&format!("topics peek {topic} --from earliest -n 100"));
             peeked.to_string().contains(&format!("MARK-{user}-"))
         };
-        let topics = system.into_iter().chain([CHAT, "visits"]);
+        let topics = system.iter().map(String::as_str).chain([CHAT, "visits"]);
         topics.filter(has_marker).map(str::to_owned).collect()
     }
 }
@@ -199,6 +197,7 @@ async fn expired_data_is_erased(scene: Scene) {
     scene.come_and_go("first").await;
     scene.until_none("expired data is readable", || scene.topics_with("first"));
     assert_stored(&scene.dirs, "first", &KINDS);
+    assert!(scene.topics_with("idle").iter().any(|topic| topic == CHAT));
 
     scene.ctl("cluster wal --erase-after 10s");
     scene.come_and_go("second").await;
