@@ -271,7 +271,7 @@ pub(crate) struct LogCounters {
     pub files_sealed: AtomicU64,
     /// Number of checkpoints that have dropped segments or erased data from the log.
     pub releases: AtomicU64,
-    /// The numbers of the last erasures that have begun, were requested, and have erased everything.
+    /// The numbers of the last erasures that were begun, requested and finished.
     pub erasures_begun: AtomicU64,
     pub erasures_wanted: AtomicU64,
     pub erasures_finished: AtomicU64,

@@ -42,8 +42,8 @@ pub(super) struct Erasures {
     /// The compacted and progress files that have nothing but their extents or parts, and metadata
     /// without users' text.
     plain_files: BTreeSet<u64>,
-    /// The files that an erasure has given up. Later ones compact each alone, so that one unreadable
-    /// file keeps no others.
+    /// The files that an erasure has given up. Later ones compact each alone, so that one
+    /// unreadable file keeps no others.
     failed_files: BTreeSet<u64>,
 }
 
@@ -256,8 +256,8 @@ impl Compactor {
         is_plain
     }
 
-    /// Returns the metadata that a new compacted or progress file stores. While the log erases, that
-    /// has no users' text, which would outlive its task.
+    /// Returns the metadata that a new compacted or progress file stores. While the log erases,
+    /// that has no users' text, which would outlive its task.
     pub(super) fn stored_directory(&self, mut topics: TopicDirectory) -> TopicDirectory {
         if self.shared.tuned.erase_after_ms().is_some() {
             remove_user_text(&mut topics);

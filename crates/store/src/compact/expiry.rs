@@ -169,7 +169,7 @@ impl Expirer {
         }
         if let Err(error) = outcome {
             // Compaction may have deleted the file. A lasting error is reported by reads of it.
-            tracing::debug!(topic = %topic.id, %error, "failed to find expired messages; will retry");
+            tracing::debug!(topic = %topic.id, %error, "failed to find expired messages");
             check.failed_reads_ms += clock.tick().0.saturating_sub(began.0);
             self.due = WallMs(0);
         }

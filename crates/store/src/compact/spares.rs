@@ -39,7 +39,7 @@ impl Compactor {
         }
     }
 
-    /// Deletes the spare files that were journal files, and keeps those that were filled with zeros.
+    /// Deletes the spare files that were journal files, and keeps the zero-filled ones.
     pub(super) fn remove_used_spares(&self) {
         let SharedLog { options, space, .. } = &*self.shared;
         let blank: Vec<PathBuf> = blank_paths(&options.dir).take(options.spare_files_max).collect();

@@ -53,7 +53,10 @@ async fn configure(
     let response = channel::until_verified(|| {
         let mut cluster = cluster.clone();
         let request = admin.request(request.clone());
-        async move { call_within(CONFIGURE_TIMEOUT, cluster.configure_cluster_storage(request)).await }
+        async move {
+            let rpc = cluster.configure_cluster_storage(request);
+            call_within(CONFIGURE_TIMEOUT, rpc).await
+        }
     });
     let response = response
         .await

@@ -5,8 +5,8 @@ use crate::format::header::{LEVEL_MAX, is_journal, level_and_count};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the groups that rewrite the `due` files, which hold data to erase. Journal files are
-/// merged up to `group_max` bytes. A compacted file is rewritten alone, so that messages that expire
-/// at different times do not come to share a file. So is one that has `failed` before.
+/// merged up to `group_max` bytes. A compacted file is rewritten alone, so that messages that
+/// expire at different times do not come to share a file. So is one that has `failed` before.
 pub(super) fn plan_erasure(
     files: &[SegmentUsage],
     due: &BTreeSet<u64>,

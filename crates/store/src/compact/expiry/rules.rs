@@ -141,12 +141,12 @@ mod tests {
             let retention = Retention { is_contiguous, ..Retention::FOREVER };
             let past = expired.cursor().0..limit;
             for range in newly_expired(&retention, past, &acked, &expired, usize::MAX) {
-                let step = ProgressStep::Finished { first: Offset(range.start), end: Offset(range.end) };
-                expired.apply(&step);
+                let first = Offset(range.start);
+                expired.apply(&ProgressStep::Finished { first, end: Offset(range.end) });
             }
             let is_finished = |at: usize| subscriptions.iter().all(|finished| finished[at]);
             for (at, had_expired) in before.into_iter().enumerate() {
-                let may_go = if is_contiguous { (0..=at).all(is_finished) } else { is_finished(at) };
+                let may_go = is_finished(at) && (!is_contiguous || (0..at).all(is_finished));
                 let wanted = had_expired || (may_go && (at as u64) < limit);
                 prop_assert_eq!(expired.is_finished(Offset(at as u64)), wanted, "offset {}", at);
             }
