@@ -9,6 +9,7 @@
 //! lets two writers create the same object is rejected.
 
 mod adopt;
+mod adopted_verifier;
 mod backup;
 mod buffer;
 mod catalog_update;
@@ -50,6 +51,7 @@ mod uploader;
 pub use adopt::{
     ObjectCopier, OfferedCheckpoint, RemoteCheckpoints, SegmentAdoption, copier_within,
 };
+pub use adopted_verifier::AdoptedSegmentVerifier;
 pub use backup::{
     BackupError, BackupGarbage, BackupManifest, BackupStore, BackupWriter, DirectoryId, UploadedLog,
 };
@@ -78,7 +80,6 @@ pub use probe::{
     PROBE_PREFIX, ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe, probe_for_backups,
 };
 pub use progress::UploadProgress;
-pub use read_back::AdoptedSegmentVerifier;
 pub use remote_store::RemoteStore;
 pub use restore::{
     RestoreError, RestoreMode, RestoredLog, check_owner_idle, prefixes, restore, salvage,

@@ -3,13 +3,11 @@
 //!
 //! One read finds damage from the disk, the upload and the store alike, and needs no local file.
 
-mod adopted;
-mod object;
+pub(crate) mod object;
 mod own;
 #[cfg(test)]
 mod tests;
 
-pub use adopted::AdoptedSegmentVerifier;
 pub(crate) use own::SegmentVerifier;
 
 use crate::objects::RemoteCheckpoint;
@@ -17,7 +15,7 @@ use danube_store::SegmentContents;
 use std::io;
 use std::sync::Arc;
 
-fn contents_of(checkpoint: &RemoteCheckpoint) -> io::Result<Arc<SegmentContents>> {
+pub(crate) fn contents_of(checkpoint: &RemoteCheckpoint) -> io::Result<Arc<SegmentContents>> {
     let contents = SegmentContents::of_checkpoint(&checkpoint.checkpoint);
     contents.map(Arc::new).ok_or_else(|| io::Error::other("the remote checkpoint is damaged"))
 }

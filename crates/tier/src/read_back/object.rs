@@ -24,7 +24,7 @@ const EDGE_BYTES: usize = 64;
 
 /// Reads the object `at`, which should be the segment `number` of `contents`, and describes its
 /// damage. Cancelling this also ends the check.
-pub(super) async fn find_damage(
+pub(crate) async fn find_damage(
     store: &RemoteStore,
     at: &Path,
     number: u64,

@@ -1,6 +1,7 @@
 //! Corrupt segments, on the disk and in the object store, before another copy is deleted.
 
-use super::{AdoptedSegmentVerifier, SegmentVerifier};
+use super::SegmentVerifier;
+use crate::AdoptedSegmentVerifier;
 use crate::objects::{log_object_path, segment_path};
 use crate::remote_checkpoint::{
     CheckpointName, GcRules, SparedSegments, run_gc, upload_checkpoint,

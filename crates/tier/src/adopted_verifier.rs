@@ -1,6 +1,6 @@
 //! Verifies the segments that another broker has adopted, in place of that broker.
 
-use super::{contents_of, object};
+use crate::read_back::{contents_of, object};
 use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
 use danube_core::TopicId;
