@@ -5,8 +5,10 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial, wraps
+from unittest.mock import patch
 
 from danube_tasks import step, workflow
+from danube_tasks._steps import strict_calls
 from danube_tasks.testing import Held, Parked, TestContext
 from support import soon
 from test_holding import Crash
@@ -17,18 +19,43 @@ UNKNOWN_ORDER = (
     "would rely on the order of the calls of the strict step `pay`, which differ only in a closure or object; "
     "pass a named function, and add an id to its arguments"
 )
+REPEATED = "is repeated with equal arguments"
+SHARED_STATE = "shares a closure or object with a replayed call"
 strict = step(strict=True)
 
 
 class Account:
-    """An opaque object without public data. Its name is a private string, or else bytes, which no digest covers."""
+    """An opaque object without public data. Its name is a private string or number, or in a list, which no digest covers."""
 
     def __init__(self, name):
         self._name = name
         self._lock = threading.Lock()
 
     def __str__(self):
-        return self._name if isinstance(self._name, str) else self._name.decode()
+        return chr(self._name) if isinstance(self._name, int) else "".join(self._name)
+
+
+class Batch:
+    def __init__(self, names, lock=None):
+        self._names = names
+        self._lock = lock
+
+    def take(self, *_):
+        return self._names.pop(0)
+
+
+class Gateway:
+    """An opaque client with a private counter."""
+
+    def __init__(self):
+        self._requests = 0
+        self._lock = threading.Lock()
+
+    def charge(self, order):
+        self._requests += 1
+
+    def refund(self, order):
+        self._requests += 1
 
 
 class Wallet:
@@ -74,6 +101,7 @@ class Lookalikes(Deploying):
     def begin(self):
         super().begin()
         self.crash_at = None
+        strict_calls._warn.cache_clear()
 
     def handler_for(self, calls):
         async def handler(ctx):
@@ -135,6 +163,7 @@ class Lookalikes(Deploying):
             "receiver": lambda name: (Payee(name).pay, 12),
             "opaque argument": lambda name: (strict(by_name), connect(name), 12),
             "private string": lambda name: (strict(lambda to, _: self.charge(to)), open_account(name), 12),
+            "private number": lambda name: (strict(lambda to, _: self.charge(to)), open_account(ord(name)), 12),
             "captured instance": lambda name: of_instance(Person(name)),
             "decorated closure": lambda name: (strict(counted(lambda: self.charge(name))),),
             "partial": lambda name: (partial(strict(by_name), connect(name)), 12),
@@ -149,11 +178,12 @@ class Lookalikes(Deploying):
 
     async def test_an_unchanged_loop_is_not_held_by_any_replay(self):
         for way in self.ways():
-            with self.subTest(way), self.assertNoLogs("danube_tasks"):
+            with self.subTest(way), self.assertLogs("danube_tasks") as logs:
                 self.begin()
                 fulfil = workflow("orders")(self.handler_for(self.loop("abac", way)))
                 self.assertEqual(await self.ctx.run(fulfil, replay=True), list("abac"))
                 self.assertEqual(self.paid, list("abac"))
+                self.assertIn(REPEATED, "".join(logs.output))
 
     async def test_nor_after_a_crash(self):
         for way in self.ways():
@@ -209,7 +239,7 @@ class Lookalikes(Deploying):
 
     async def test_a_single_call_with_another_client_gets_a_warning(self):
         ways = {**self.ways(), "changing receiver": lambda name: (Wallet(name).pay, 12)}
-        for way in ("changing receiver", "opaque argument", "private string"):
+        for way in ("changing receiver", "opaque argument", "private string", "private number"):
 
             def single(name, way=way):
                 return lambda ctx: ctx.step(f"{type(self).__name__} {way}", *ways[way](name))
@@ -225,6 +255,67 @@ class Lookalikes(Deploying):
         with self.assertLogs("danube_tasks") as logs:
             await self.deploy(lambda ctx: ctx.step(type(self).__name__, Wallet("a").pay))
         self.assertIn("has changed the data in its closure or object", logs.output[0])
+
+    async def warnings_of(self, make_calls):
+        """Runs a task that is replayed after each step. Each delivery makes its calls anew."""
+        self.begin()
+
+        async def handler(ctx):
+            for name, function, *arguments in make_calls():
+                await ctx.step(name, strict(function), *arguments)
+
+        with patch.object(strict_calls.log, "warning") as warning:
+            await self.ctx.run(workflow("orders")(handler), replay=True)
+        return "".join(call.args[0] for call in warning.call_args_list)
+
+    async def test_a_step_that_takes_its_item_from_shared_state_gets_a_warning(self):
+        def of_iterator(names):
+            remaining = iter(names)
+            return (lambda _: next(remaining),)
+
+        for way, make in {
+            "data": lambda names: (Batch(names).take,),
+            "opaque receiver": lambda names: (Batch(names, threading.Lock()).take,),
+            "captured list": lambda names: (lambda _: names.pop(),),
+            "captured iterator": of_iterator,
+            "captured method": lambda names: (partial(lambda take, _: take(), names.pop),),
+            "opaque argument": lambda names: (lambda remaining, _: next(remaining), iter(names)),
+        }.items():
+            for amounts, expected in (((12, 12), REPEATED), ((12, 13), SHARED_STATE)):
+
+                def calls(make=make, amounts=amounts):
+                    call = make(["a", "b"])
+                    return [("pay", *call, amount) for amount in amounts]
+
+                with self.subTest(way, amounts=amounts):
+                    self.assertIn(expected, await self.warnings_of(calls))
+
+    async def test_so_do_two_functions_that_share_data_or_an_iterator(self):
+        def of_list():
+            names = ["a", "b"]
+            return [("card", lambda: names.pop()), ("wire", lambda: names.pop().upper())]
+
+        def of_iterator():
+            names = iter("ab")
+            return [("card", lambda: next(names)), ("wire", lambda: next(names).upper())]
+
+        for calls in (of_list, of_iterator):
+            self.assertIn(SHARED_STATE, await self.warnings_of(calls))
+
+    async def test_calls_that_their_arguments_identify_get_no_warning(self):
+        gateway = Gateway()
+
+        def with_data():
+            order = {"euros": 12}
+            return [(f"pay {name}", lambda name=name: note(order, name)) for name in "ab"]
+
+        for calls in (
+            lambda: [("charge", gateway.charge, "order 1"), ("refund", gateway.refund, "order 1")],
+            lambda: [("pay", note, name) for name in "ab"],
+            lambda: [(f"pay {month}", note, 12) for month in (1, 2)],
+            with_data,
+        ):
+            self.assertEqual(await self.warnings_of(calls), "")
 
     async def test_the_state_of_a_decorator_or_a_client_holds_nothing(self):
         for function in (strict(counted(note)), Wallet("shop").pay):
@@ -259,7 +350,7 @@ class Lookalikes(Deploying):
         self.assertEqual(self.paid, ["c", "b"])
 
     async def test_objects_without_public_data_run_in_one_delivery_and_hold_a_replay(self):
-        calls = self.loop("ab", lambda name: (strict(self.charge), Account(name.encode())))
+        calls = self.loop("ab", lambda name: (strict(self.charge), Account([name])))
         await self.wait_after(*calls)
         self.assertEqual(await self.deploy(*calls, "go"), UNKNOWN_ORDER)
         self.ctx.accept(UNKNOWN_ORDER)

@@ -104,7 +104,7 @@ describe("exact fingerprints", { concurrency: true }, () => {
   });
 });
 
-test("a step that changes its arguments, or has another closure, gets one warning", async (t) => {
+test("a step that changes its arguments, or repeats them, gets one warning", async (t) => {
   const broker = await localBroker();
   t.after(() => broker.close());
   const warnings = [];
@@ -112,7 +112,7 @@ test("a step that changes its arguments, or has another closure, gets one warnin
   const count = (counter) => counter._amount++;
   const fulfil = workflow("orders", async (ctx) => {
     for (const euros of [20, 30, 40]) {
-      await ctx.step("data", note, { args: [new Money(12)], strict: true });
+      await ctx.step("data", note, { args: [new Money(euros)], strict: true });
       await ctx.step("count", count, { args: [new Money(euros)], strict: true });
       await ctx.step("tip", (amount) => amount + euros, { args: [1], strict: true });
     }
@@ -122,5 +122,53 @@ test("a step that changes its arguments, or has another closure, gets one warnin
   await working.close();
   assert.equal(warnings.length, 2);
   assert.match(warnings[0], /"count" has changed its own arguments/);
-  assert.match(warnings[1], /"tip" is repeated with equal arguments but another closure/);
+  assert.match(warnings[1], /"tip" is repeated with equal arguments/);
+});
+
+class Batch {
+  #names = ["a", "b"];
+  take() {
+    return this.#names.shift();
+  }
+  peek() {
+    return this.#names[0];
+  }
+}
+
+const takeFrom = (batch) => batch.take();
+const takeNothing = (id) => id;
+
+test("a step that may take its item from shared state gets a warning", async (t) => {
+  const broker = await localBroker();
+  t.after(() => broker.close());
+  const client = connect(t, broker);
+  /** Returns the warnings of a task that is replayed between its calls. Each delivery makes them anew. */
+  const warningsOf = async (queue, makeCalls) => {
+    const fulfil = workflow(queue, async (ctx) => {
+      for (const [fn, ...args] of makeCalls(new Batch())) {
+        await ctx.step(queue, fn, { args, strict: true });
+        await ctx.sleep("pause", 1);
+      }
+    });
+    const working = await client.working(fulfil);
+    await client.result(await client.submit(fulfil));
+    await working.close();
+    return client.logged.filter((line) => line.includes(`strict step "${queue}"`)).join();
+  };
+  const twice = (call, amounts) => amounts.map((amount) => [...call, amount]);
+  const cases = Object.entries({
+    closure: (batch) => [() => batch.take()],
+    receiver: (batch) => [batch.take.bind(batch)],
+    argument: (batch) => [takeFrom, batch],
+  }).flatMap(([way, callOf]) => [
+    [`${way}-equal`, (batch) => twice(callOf(batch), [12, 12]), /is repeated with equal arguments/],
+    [`${way}-other`, (batch) => twice(callOf(batch), [12, 13]), /may share a closure or object with a replayed call/],
+  ]);
+  cases.push(
+    ["ids", () => twice([takeNothing], [12, 13]), /^$/],
+    ["methods", (batch) => [batch.take, batch.peek].map((method) => [method.bind(batch), 12]), /^$/],
+  );
+  await Promise.all(
+    cases.map(async ([queue, calls, expected]) => assert.match(await warningsOf(queue, calls), expected)),
+  );
 });

@@ -9,7 +9,12 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { pathToFileURL } from "node:url";
 import { workflow } from "danube-tasks";
 import { Held, Parked, TestContext } from "danube-tasks/testing";
-import { stepsIn, topLevelNamesIn } from "./node_modules/danube-tasks/dist/steps/source-shape.js";
+import {
+  contextNameIn,
+  stepsIn,
+  stepsWithOuterFunctionIn,
+  topLevelNamesIn,
+} from "./node_modules/danube-tasks/dist/steps/source-shape.js";
 
 const UNKNOWN_ORDER =
   "would rely on the order of the calls of the strict step `pay`, which differ only in a closure or object; " +
@@ -33,6 +38,7 @@ const APPLICATION = {
     import { arrange } from "shared";
     import "installed";
     import "modern";
+    export const later = () => __require("bundled");
     const require = createRequire(import.meta.url);
     export const items = () => arrange(require("./items.json"));`,
   "lib/items.json": '["a", "b"]',
@@ -43,6 +49,7 @@ const APPLICATION = {
   "node_modules/installed/package.json": '{ "name": "installed", "version": "1.0.0", "dependencies": { "deep": "*" } }',
   "node_modules/installed/index.js": "",
   "node_modules/deep/package.json": '{ "name": "deep", "version": "1.0.0" }',
+  "node_modules/bundled/package.json": '{ "name": "bundled", "version": "1.0.0" }',
   "define.js": "export const wrap = (workflow) => (queue, handler) => workflow(queue, handler);",
 };
 
@@ -125,6 +132,14 @@ test("a function that is also declared within another may be a closure", () => {
   assert.deepEqual(topLevelNamesIn(text), ["charge"]);
 });
 
+test("a minified handler shows its helpers in loops, and the functions that it does not declare", () => {
+  for (const head of ["async t=>", "async(t,e)=>", "t=>", "async function n(t)", "async handle(t)"])
+    assert.equal(contextNameIn(`${head}{g(e)}`), "t", head);
+  const handler = 'async t=>{let e=g();await t.step("a",r,{}),await t.step("b",e,{});for(let n of i())await o(t,n)}';
+  assert.equal(stepsIn(handler, "t").get(""), true);
+  assert.deepEqual(stepsWithOuterFunctionIn(handler), ["a"]);
+});
+
 // A hold first waits for late branches.
 describe("lookalikes", { concurrency: true }, () => {
   for (const [place, callOf] of Object.entries({
@@ -154,6 +169,7 @@ describe("lookalikes", { concurrency: true }, () => {
     "a package of the workspace": { "packages/shared/index.js": ["=> items", "=> items.toReversed()"] },
     "one that only `import` finds": { "packages/modern/index.js": ["1", "2"] },
     "an installed package's version": { "node_modules/installed/package.json": ["1.0.0", "1.0.1"] },
+    "one that a bundle requires": { "node_modules/bundled/package.json": ["1.0.0", "1.0.1"] },
     "its dependency's version": { "node_modules/deep/package.json": ["1.0.0", "1.0.1"] },
   })) {
     test(`an edit of ${place} holds them until a rollback, in any directory`, async () => {

@@ -4,12 +4,13 @@ import { readFileSync, realpathSync, statSync } from "node:fs";
 import { dirname, isAbsolute, resolve } from "node:path";
 import { sha256 } from "./fingerprint.js";
 import { exportsOf, isInstalled, packageOf, versionsOf } from "./packages.js";
-import { INDIRECT, stepsIn, topLevelNamesIn } from "./source-shape.js";
+import { contextNameIn, INDIRECT, stepsIn, stepsWithOuterFunctionIn, topLevelNamesIn } from "./source-shape.js";
 
 const DIGITS = 16;
 const FILES_MAX = 2_000;
 const SUFFIXES = ["", ".js", ".ts", ".tsx", ".json", "/index.js", "/index.ts"];
-const IMPORT = /\b(?:from|import|require)[\s(]{0,99}["']([^"'\s]{1,999})["']/g;
+/** In an ES module, a bundler renames `require`. */
+const IMPORT = /\b(?:from|import|(?:__)?require)[\s(]{0,99}["']([^"'\s]{1,999})["']/g;
 /** A specifier that only the application's loader can resolve. */
 const ALIAS = /^[@~]\/|^#/;
 const HAS_STEPS = /\.step\b/;
@@ -22,6 +23,8 @@ export interface Code {
   looped: Set<string>;
   /** The names of the functions that cannot be closures. */
   topLevel: Set<string>;
+  /** The names of the steps whose function, in all their places, is declared outside the handler. */
+  withOuterFunction: Set<string>;
 }
 
 /** A workflow at the time of its declaration. */
@@ -44,24 +47,31 @@ export function codeOf(declaration: Declaration): () => Code {
 }
 
 function read({ handlerSource, callers, stepNames }: Declaration, declaredAt: number): Code {
-  const inHandler = stepsIn(handlerSource);
+  const inHandler = stepsIn(handlerSource, contextNameIn(handlerSource));
   const looped = new Set(stepNames.filter((name) => inHandler.get(name) ?? inHandler.get(INDIRECT)));
-  const topLevel = new Set<string>();
-  const hashes: string[] = [];
+  const outer = stepsWithOuterFunctionIn(handlerSource);
+  const withOuterFunction = new Set(outer.filter((name) => countOf(name, outer) === countOf(name, stepNames)));
+  const texts: string[] = [];
   const packages = new Set<string>();
+  let digest = "";
   try {
     for (const text of textsFrom(homesAmong(callers), declaredAt, packages)) {
-      hashes.push(sha256(text));
-      for (const name of topLevelNamesIn(text)) topLevel.add(name);
+      texts.push(text);
       for (const [name, isInLoop] of HAS_STEPS.test(text) ? stepsIn(text) : []) {
         if (isInLoop && !inHandler.has(name)) looped.add(name);
       }
     }
-    const parts = [handlerSource, ...hashes, ...versionsOf(packages, declaredAt)];
-    return { digest: sha256(parts.join()).slice(0, DIGITS), looped, topLevel };
+    const parts = [handlerSource, ...texts.map((text) => sha256(text)), ...versionsOf(packages, declaredAt)];
+    digest = sha256(parts.join()).slice(0, DIGITS);
   } catch {
-    return { digest: "", looped, topLevel };
+    // The files may not show the running code.
   }
+  // A closure may have the name of a function in another file.
+  return { digest, looped, topLevel: new Set(topLevelNamesIn(texts.join("\n"))), withOuterFunction };
+}
+
+function countOf(name: string, names: readonly string[]): number {
+  return names.filter((each) => each === name).length;
 }
 
 /** Returns the file that calls `workflow`. If that has no steps, it may only wrap `workflow` for a caller that has. */

@@ -1,12 +1,12 @@
-// Chooses a step's kind of fingerprint, holds lookalikes that other code has recorded, and warns of strict calls that
-// may be held.
+// Chooses a step's kind of fingerprint, holds lookalikes that other code has recorded, and warns of what no hold
+// covers.
 //
 // A closure's variables cannot be read. Each start therefore records a digest of the code, and a replay by the same
 // code is trusted to keep the order of its calls.
 
 import { changeOf } from "./acceptances.js";
 import type { Call } from "./call.js";
-import { hashIn } from "./fingerprint.js";
+import { hashIn, signatureOf } from "./fingerprint.js";
 import { type Identity, Lookalikes } from "./lookalikes.js";
 import { START_VALUE } from "./strict.js";
 import type { CallTracker } from "./tracker.js";
@@ -20,6 +20,8 @@ export class StrictCalls {
   readonly #groups = new Map<string, Lookalikes>();
   /** The numbered names of the calls that differ from an earlier one only in what no fingerprint covers. */
   readonly #lookalikes = new Set<string>();
+  /** The targets of the calls that may hide inputs and have not run, because they have a result. */
+  readonly #replayed = new Set<string>();
 
   constructor(private readonly calls: CallTracker) {}
 
@@ -40,12 +42,14 @@ export class StrictCalls {
   check(name: string, call: Call, identity: Identity, functionName: string): void {
     const { log, host, owner } = this.calls.run;
     const key = `${identity.fingerprint} ${name}`;
+    const isRepeated = this.#groups.has(key);
     const group = this.#groups.get(key) ?? new Lookalikes(identity);
     this.#groups.set(key, group);
     const earlier = log.path.earlierUse(call);
     const code = this.#code();
     const source = owner.workflow()?.code();
-    const mayHideInputs = identity.hidden.length > 1 || !source?.topLevel.has(functionName);
+    const mayBeClosure = !source?.topLevel.has(functionName) && !source?.withOuterFunction.has(name);
+    const mayHideInputs = identity.hidden.length > 1 || mayBeClosure;
     // Without arguments, only a closure can tell the calls of a loop apart. The first must not wait for the second.
     const expectsOthers = mayHideInputs && !hashIn(identity.fingerprint) && !!source?.looped.has(name);
     for (const replayed of group.add(call.name, identity, earlier, expectsOthers)) {
@@ -58,16 +62,33 @@ export class StrictCalls {
     }
     const step = `strict step ${JSON.stringify(name)}`;
     if (group.doVary) this.#lookalikes.add(call.name);
-    if (group.doVary || expectsOthers) {
+    if (isRepeated || group.doVary || expectsOthers) {
       warnOnce(
         host,
-        `${step} is repeated with equal arguments but another closure or object, so a deploy holds its task, ` +
-          `and an order that changes without a deploy goes unnoticed; ${REMEDY}`,
+        `${step} is repeated with equal arguments, which do not identify its effect, ` +
+          `so a replay may be held, repeat an effect, or give one call the value of another; ${REMEDY}`,
       );
     } else if (earlier?.isStrict && (!code || earlier.code !== code) && mayHideInputs) {
       warnOnce(
         host,
         `${step} is replayed by other code, and its closure cannot be compared, so it may get the value or the key of another call; ${REMEDY}`,
+      );
+    }
+    if (mayHideInputs) this.#checkSharedState(step, call, identity);
+  }
+
+  /** Warns if a call that will run may need what a replayed call of its function has changed. */
+  #checkSharedState(step: string, call: Call, identity: Identity): void {
+    const { log, host } = this.calls.run;
+    const { target } = signatureOf(identity.fingerprint);
+    if (log.find("step", call.name)) {
+      this.#replayed.add(target);
+    } else if (this.#replayed.has(target)) {
+      warnOnce(
+        host,
+        `${step} may share a closure or object with a replayed call, whose changes to that are lost, ` +
+          "so a step that takes its item from there repeats an effect; " +
+          "choose the item outside the step, pass it as an argument, and let a named function get its client itself",
       );
     }
   }
@@ -80,7 +101,7 @@ export class StrictCalls {
     if (before.fingerprint === after.fingerprint) return;
     warnOnce(
       this.calls.run.host,
-      `strict step ${JSON.stringify(name)} has changed its own arguments, so a replay may be held; ` +
+      `strict step ${JSON.stringify(name)} has changed its own arguments, so a replay may be held or repeat an effect; ` +
         "pass only data that stays the same, and let the function get its client itself",
     );
   }

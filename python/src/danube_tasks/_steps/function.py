@@ -17,7 +17,7 @@ from .._values.annotations import return_annotation_of
 from .._values.hints import resolve
 from .exact import exact_fingerprint_of
 from .fingerprint import fingerprint_of, hash_in
-from .hidden_inputs import Identity, variables_of
+from .hidden_inputs import Identity, opaque_in, variables_of
 from .policy import StepPolicy
 from .targets import target_of
 
@@ -64,7 +64,9 @@ def identity_for(function: Callable[..., Any], arguments: tuple[Any, ...], named
     inner, receivers = _without_receivers(function)
     others = {f"self {number}": receiver for number, receiver in enumerate(receivers)}
     others.update((f"opaque {number}", value) for number, value in enumerate(exact.opaque))
-    return Identity(exact.fingerprint, variables_of(inner, others, has_arguments=bool(hash_in(exact.fingerprint))))
+    hidden = variables_of(inner, others, has_arguments=bool(hash_in(exact.fingerprint)))
+    # What a decorator has captured is not the step's own.
+    return Identity(exact.fingerprint, hidden, opaque_in([inspect.unwrap(inner), *others.values()]))
 
 
 def _unwrapped(

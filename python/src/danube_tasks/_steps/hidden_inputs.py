@@ -10,7 +10,7 @@ from datetime import date
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
-from types import BuiltinMethodType, CodeType, FunctionType, MethodType
+from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -21,6 +21,8 @@ _DIGITS = 16
 # Further variables of a call count as one.
 _VARIABLES_MAX = 32
 _IMMUTABLE = (str, int, float, bytes, tuple, Decimal, UUID, date, Enum)
+# A private value of these types may be an id. A float or a date more often depends on the process.
+_IDS = (int, bytes, UUID)
 _CONSTRUCTORS = ("__init__", "__post_init__", "__setattr__", "__setstate__")
 # The values that are compared by equality. All others must be the same object, or have the same data.
 _COMPARABLE = (str, int, float, bytes, CodeType, BuiltinMethodType)
@@ -36,7 +38,7 @@ class Variable(NamedTuple):
     """One hidden input of a strict call, as it was at the time of the call."""
 
     digest: str
-    """The same in every process. It covers only the public data and the private strings of an opaque object."""
+    """The same in every process. It covers only the public data and the private ids of an opaque object."""
     inputs: list[Input]
     is_data: bool
     is_like_argument: bool
@@ -51,6 +53,8 @@ class Identity(NamedTuple):
 
     fingerprint: str
     hidden: dict[str, Variable]
+    opaque: list[Any]
+    """The objects that the call may change without changing a digest."""
 
 
 def variables_of(function: Any, others: dict[str, Any], has_arguments: bool) -> dict[str, Variable]:
@@ -115,15 +119,24 @@ def _is_record(value: Any) -> bool:
     kind = type(value)
     if kind is dict or issubclass(kind, _IMMUTABLE):
         return True
-    bases = (base for base in kind.__mro__ if not base.__module__.startswith("pydantic"))
-    members = [(name, member) for base in bases for name, member in vars(base).items()]
-    if not any(callable(member) for name, member in members if not name.startswith("_")):
+    if not any(callable(member) for name, member in _class_members(kind) if not name.startswith("_")):
         return True
     fields = [field for name, field in attributes_of(value).items() if not name.startswith("__")]
     if not fields or not all(field is None or issubclass(type(field), _IMMUTABLE) for field in fields):
         return False
+    return not _assigned_by_methods(kind)
+
+
+def _class_members(kind: type) -> list[tuple[str, Any]]:
+    bases = (base for base in kind.__mro__ if not base.__module__.startswith("pydantic"))
+    return [(name, member) for base in bases for name, member in vars(base).items()]
+
+
+def _assigned_by_methods(kind: type) -> set[str]:
+    """Returns the attributes to which the methods of a class assign after its construction."""
+    members = _class_members(kind)
     methods = (inspect.unwrap(member) for name, member in members if type(member) is FunctionType and name not in _CONSTRUCTORS)
-    return not any(_assigned_by(method.__code__, "STORE_ATTR") for method in methods if type(method) is FunctionType)
+    return {name for method in methods if type(method) is FunctionType for name in _assigned_by(method.__code__, "STORE_ATTR")}
 
 
 @lru_cache(maxsize=1024)
@@ -139,9 +152,21 @@ def _outline_of(value: Any) -> str:
         return ascii([value.co_qualname, value.co_code, value.co_names, *map(_outline_of, value.co_consts)])
     if issubclass(kind, (type, BuiltinMethodType)):
         return str(value.__qualname__)
-    # A private number is more often a counter than an id.
-    private = sorted((name, text) for name, text in attributes_of(value).items() if name.startswith("_") and type(text) is str)
-    return ascii([kind.__qualname__, fingerprint_of([value]), private])
+    private = [(name, field) for name, field in attributes_of(value).items() if name.startswith("_")]
+    ids = [(name, field) for name, field in private if type(field) is str or _is_id(kind, name, field)]
+    return ascii([kind.__qualname__, fingerprint_of([value]), sorted(ids)])
+
+
+def _is_id(owner: type, name: str, field: Any) -> bool:
+    # A number that a method assigns is a counter.
+    return type(field) in _IDS and name not in _assigned_by_methods(owner)
+
+
+def opaque_in(values: Iterable[Any]) -> list[Any]:
+    """Returns the objects in these values whose state cannot be read. Classes and modules count as global variables."""
+    unread = (each.value for each in inputs_of(values) if each.text is None)
+    owners = (value.__self__ if type(value) is BuiltinMethodType else value for value in unread)
+    return [owner for owner in owners if owner is not None and not issubclass(type(owner), (*_COMPARABLE, type, ModuleType))]
 
 
 def are_same(one: list[Input], other: list[Input]) -> bool:

@@ -31,8 +31,6 @@ class Lookalikes:
     """The strict calls of one delivery that have the same name and fingerprint."""
 
     def __init__(self, name: str) -> None:
-        self.are_indistinct = False
-        """Whether two of the calls differ only in what no digest covers."""
         self._name = name
         self._members: list[Member] = []
         self._varying: set[str] = set()
@@ -91,7 +89,6 @@ class Lookalikes:
             unchecked = [member] if digests in self._indistinct else equals
             yield from (self._unknown_order(each) for each in unchecked if each.earlier and each.earlier.is_strict)
             self._indistinct.add(digests)
-            self.are_indistinct = True
         if not member.earlier:
             return
         if not member.earlier.is_strict:
