@@ -151,6 +151,7 @@ pub(crate) fn replay_journal(
         expected: start_lsn,
         has_valid_header: true,
         hole: None,
+        read_error: None,
         at_close_marker: false,
         end: 0,
         ends: Vec::new(),
@@ -185,6 +186,9 @@ pub(crate) fn replay_journal(
     }
     for at in 0..files.len() {
         recovery.replay_file(&files, at)?;
+    }
+    if let Some(error) = recovery.read_error.take() {
+        return Err(error);
     }
     recovery.apply_adoptions_until(u64::MAX);
     chains::load_chains(disk, dir, &mut recovery.found.topics)?;
@@ -242,6 +246,8 @@ struct Recovery<'a> {
     /// Start of an unreadable range of the journal for which recovery has not yet determined the
     /// affected topic.
     hole: Option<JournalPosition>,
+    /// The first failed read of a progress file during the replay, which fails the recovery.
+    read_error: Option<OpenError>,
     /// Whether the last frame read is the marker of a clean close.
     at_close_marker: bool,
     /// Byte offset at which the valid data of the current file ends.

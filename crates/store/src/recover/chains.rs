@@ -9,7 +9,7 @@ use crate::format::chain::{ChainFlaw, ChainStatus, ProgressChain};
 use crate::format::header::file_path;
 use crate::topic::TopicState;
 use danube_core::delivery::{Progress, ProgressStep};
-use danube_core::{Offset, TopicId};
+use danube_core::{Offset, SubscriptionId, TopicId};
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
@@ -24,7 +24,19 @@ pub(super) fn load_chains(
         |state: &TopicState| state.progress.iter().any(|(_, tracked)| tracked.chain.is_some());
     // A deterministic order keeps simulation tests reproducible.
     let chained: BTreeMap<_, _> = topics.iter_mut().filter(|(_, state)| has_chain(state)).collect();
-    chained.into_iter().try_for_each(|(topic, state)| load_topic(disk, dir, *topic, state))
+    chained
+        .into_iter()
+        .try_for_each(|(topic, state)| load_topic(disk, dir, *topic, state, |_| true))
+}
+
+/// Loads the expired offsets of a topic during the replay, because a branch inherits them.
+pub(super) fn load_expired(
+    disk: &dyn Disk,
+    dir: &Path,
+    topic: TopicId,
+    state: &mut TopicState,
+) -> Result<(), OpenError> {
+    load_topic(disk, dir, topic, state, |id| id == SubscriptionId::EXPIRED)
 }
 
 fn load_topic(
@@ -32,8 +44,9 @@ fn load_topic(
     dir: &Path,
     topic: TopicId,
     state: &mut TopicState,
+    is_wanted: impl Fn(SubscriptionId) -> bool,
 ) -> Result<(), OpenError> {
-    for (id, tracked) in state.progress.iter_mut() {
+    for (id, tracked) in state.progress.iter_mut().filter(|(id, _)| is_wanted(**id)) {
         let unloaded = tracked.chain.as_mut().filter(|it| it.status == ChainStatus::Unloaded);
         let Some(chain) = unloaded else { continue };
         let cursor = tracked.progress.cursor();

@@ -1,7 +1,7 @@
 //! Applies replayed journal frames to the topics' state and handles missing frames. A topic that
 //! may have lost messages is marked as damaged; a possible loss of acks is only reported.
 
-use super::{JournalPosition, Recovery};
+use super::{JournalPosition, Recovery, chains};
 use crate::error::Damage;
 use crate::format::extras::AttachedProgress;
 use crate::format::frame::{FrameHeader, FrameKind, NO_TOPIC};
@@ -201,6 +201,11 @@ impl Recovery<'_> {
         let Some(BranchRecord { source, end }) = BranchRecord::decode(payload) else {
             return self.stop_topic(topic, location, "what it was branched from is not known");
         };
+        if let Some(state) = self.found.topics.get_mut(&source)
+            && let Err(error) = chains::load_expired(self.disk, self.dir, source, state)
+        {
+            self.read_error.get_or_insert(error);
+        }
         // If the source has been deleted since, the checkpoint has all the shared data.
         let shared = self.found.topics.get(&source).map(|state| state.branch(source, end));
         let state = self.found.topics.entry(topic).or_default();

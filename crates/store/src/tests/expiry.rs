@@ -193,6 +193,41 @@ fn nothing_brings_an_expired_message_back() {
 }
 
 #[test]
+fn a_replayed_branch_inherits_expired_offsets_from_a_progress_file() {
+    let dir = tempfile::tempdir().expect("directory");
+    let clock = start_clock();
+    let open = |dir: &Path| {
+        let options = StoreOptions { progress_inline_bytes_max: 0, ..options_at(dir, &clock) };
+        let store = Store::open(options, &mut |_| {}).expect("opens");
+        store.allow_progress_files();
+        store
+    };
+    let store = open(dir.path());
+    let log = kept(&store, 1, FOR_AN_HOUR, 1);
+    fill(&log, &clock);
+    finish(&log, 1, 0..5);
+    finish(&log, 1, 6..40);
+    clock.advance(58 * MINUTE);
+    store.hide_expired();
+    Place::Sealed.settle(&store);
+    assert_eq!(readable(&branch(&store, 1, 2, 39)), [5, 38]);
+
+    store.wait_idle();
+    let crashed = tempfile::tempdir().expect("directory");
+    let mut has_progress_file = false;
+    for entry in std::fs::read_dir(dir.path()).expect("lists") {
+        let entry = entry.expect("entry");
+        let number = crate::file_number(&entry.path());
+        has_progress_file |= number.is_some_and(crate::is_progress_file);
+        std::fs::copy(entry.path(), crashed.path().join(entry.file_name())).expect("copies");
+    }
+    assert!(has_progress_file);
+    let store = open(crashed.path());
+    assert_eq!(readable(&topic(&store, 1)), [5, 38, 39]);
+    assert_eq!(readable(&topic(&store, 2)), [5, 38]);
+}
+
+#[test]
 fn only_what_a_limit_lets_retention_delete_is_hidden() {
     let dir = tempfile::tempdir().expect("directory");
     let clock = start_clock();
