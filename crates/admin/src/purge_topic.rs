@@ -20,6 +20,7 @@ pub(super) async fn call(
     let deferring_tasks = deps.partitions.count_deferring(&name, None).await.unwrap_or(0);
     let mut partitions = Vec::new();
     let mut emptied = Vec::new();
+    let mut warnings = Vec::new();
     for (partition, offsets) in deps.partitions.locate(&name, position).await? {
         let start = Offset(offsets.start);
         let to = Offset(offsets.located.min(offsets.next)).max(start);
@@ -37,6 +38,7 @@ pub(super) async fn call(
                 Err(fault) => purged.error = Some(fault.message),
             }
         }
+        warnings.extend(deps.catalog.view().purge_warnings(&partition));
         if !request.dry_run && purged.error.is_none() && to.0 >= offsets.next {
             emptied.push(partition);
         }
@@ -51,5 +53,5 @@ pub(super) async fn call(
             fault.reworded(message)
         })?;
     }
-    Ok(control::PurgeTopicResponse { partitions, deferring_tasks })
+    Ok(control::PurgeTopicResponse { partitions, deferring_tasks, warnings })
 }

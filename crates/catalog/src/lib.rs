@@ -52,6 +52,7 @@ mod pattern_records;
 mod pattern_start;
 mod pause;
 mod placement;
+mod purge_warnings;
 mod recent_deletions;
 mod redundancy;
 mod replication;

@@ -43,10 +43,12 @@ fn marker(user: &str, kind: &str) -> String {
 async fn chat(task: Task) -> Result<Outcome, Box<dyn std::error::Error + Send + Sync>> {
     let payload = String::from_utf8(task.payload().to_vec())?;
     let user = payload.split('-').nth(1).ok_or("no user")?;
+    let log = task.steps().await?;
     if payload.contains("dead-letter") {
+        let step = Step::new("draft", TaskResult::text(marker(user, "step")));
+        task.record(log.next_index(), step).await?;
         return Err(TaskError::new("Refused", marker(user, "error")).permanent().into());
     }
-    let log = task.steps().await?;
     if log.named("step", "draft").next().is_none() {
         if task.attempt() == 1 {
             return Err(marker(user, "error").into());
@@ -141,7 +143,9 @@ impl Scene {
         self.ctl(&format!("tasks cancel {cancelled} --reason {reason} --yes"));
         let dead = submit(CHAT, message("dead-letter")).await;
         self.until_state(&dead, "dead_lettered");
-        self.ctl("topics purge chat-dlq --yes");
+        let purged = self.json("topics purge chat-dlq --yes");
+        let archive = purged["warnings"][0].as_str().and_then(|text| text.split('`').nth(1));
+        self.ctl(&format!("topics purge {} --yes", archive.expect("it names the dead steps")));
 
         submit("visits", message("event").key(marker(user, "key"))).await;
         submit("ledger", message("purged")).await;

@@ -267,6 +267,9 @@ fn republished_messages_survive_the_loss_of_their_new_owner() {
     cluster.ok(&format!("topics force-move {JOBS} --accept-loss"));
     cluster.until_moves_finish();
     assert_eq!(cluster.payloads(JOBS), acknowledged[..1]);
+    let purge = cluster.json(&format!("topics purge {JOBS} --dry-run"));
+    let warning = format!("broker {} still has the log", cluster.ids[former]);
+    assert!(purge["warnings"].to_string().contains(&warning), "{purge}");
 
     let successor = cluster.owner(JOBS);
     cluster.nodes[former].restart();
