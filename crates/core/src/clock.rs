@@ -65,6 +65,15 @@ pub struct BrokerTime {
     pub jumps: Option<FollowedJumps>,
 }
 
+/// How a start treats the time since the broker's previous run, which may be a clock that is ahead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Downtime {
+    /// It counts at once towards deadlines, and after an hour towards the age of stored data.
+    Counted,
+    /// It is a followed jump, and so counts towards no age or lifetime.
+    Ignored,
+}
+
 /// A jump of the broker's time, ahead if positive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Jump {
@@ -118,7 +127,7 @@ impl GuardedClock {
     /// Compares the time with the last [recorded](Self::time_to_record) time of the broker's
     /// previous run. Returns how far it is ahead of that, unless the difference is small. A time
     /// that is behind is ignored like a jump, because other brokers would take its stamps for old.
-    pub fn resume(&mut self, previous: WallMs) -> Option<i64> {
+    pub fn resume(&mut self, previous: WallMs, downtime: Downtime) -> Option<i64> {
         let ahead_ms = self.now().0.wrapping_sub(previous.0).cast_signed();
         if ahead_ms.unsigned_abs() <= MARGIN_MS {
             return None;
@@ -131,8 +140,16 @@ impl GuardedClock {
             return Some(ahead_ms);
         }
         self.earlier_offset = Some(self.offset.saturating_sub(ahead_ms));
-        let by_ms = ahead_ms.saturating_sub_unsigned(MARGIN_MS);
-        self.downtime = Jump { at: self.steady, by_ms };
+        match downtime {
+            Downtime::Counted => {
+                let by_ms = ahead_ms.saturating_sub_unsigned(MARGIN_MS);
+                self.downtime = Jump { at: self.steady, by_ms };
+            }
+            Downtime::Ignored => {
+                self.followed.get_or_insert_default().add(previous, ahead_ms, None);
+                self.remember(Jump { at: self.steady, by_ms: ahead_ms });
+            }
+        }
         Some(ahead_ms)
     }
 

@@ -1,7 +1,7 @@
 //! The broker's monotonic clock and wall clock.
 
 use crate::wall_clock;
-use danube_core::clock::{BrokerTime, Horizon};
+use danube_core::clock::{BrokerTime, Downtime, Horizon};
 use danube_core::{Tick, WallMs};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -84,8 +84,8 @@ impl Clock {
 
     /// Tells the clock the last confirmed time of the broker's previous run. Returns how many
     /// milliseconds it is ahead of that, unless the difference is small.
-    pub fn resume(previous: WallMs) -> Option<i64> {
-        wall_clock::with_guard(|guard| guard.resume(previous))
+    pub fn resume(previous: WallMs, downtime: Downtime) -> Option<i64> {
+        wall_clock::with_guard(|guard| guard.resume(previous, downtime))
     }
 }
 

@@ -187,6 +187,7 @@ section! {
         local_bytes_max: u64,
         history_cache_bytes: u64,
         cache_bytes: u64,
+        count_downtime: bool,
     }
 }
 section! {
@@ -353,6 +354,7 @@ impl Source {
                 local_bytes_max: Some(storage.local_bytes_max),
                 history_cache_bytes: Some(storage.history_cache_bytes),
                 cache_bytes: Some(storage.cache_bytes),
+                count_downtime: Some(storage.count_downtime),
             },
             policies: PoliciesLayer {
                 max_message_size: Some(policies.max_message_size),

@@ -21,7 +21,7 @@ use danube_catalog::change::{ConfigureTopic, SetTemplate};
 use danube_catalog::{
     Companion, DEAD_LETTERS_KEPT_MS, KEPT_BY_DEFAULT_MS, Template, TopicOverrides,
 };
-use danube_core::clock::HOLD_MS;
+use danube_core::clock::{Downtime, HOLD_MS};
 use danube_core::delivery::PullDemand;
 use danube_core::ownership::DrainReason;
 use danube_core::task::attribute::EXPIRES_AT;
@@ -454,5 +454,18 @@ async fn a_downtime_counts_at_once_for_expire_after_but_not_for_results() {
     assert_eq!(broker.publish_and_work().await, 2);
     broker.clock.pass(HOUR);
     assert!(!broker.has_result().await);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn an_ignored_downtime_discards_no_task() {
+    let broker = Broker::with_expire_after().await;
+    for _ in 0..2 {
+        broker.publish_expiring(wall_time::now()).await;
+    }
+    broker.clock.restart_with(JUMP.cast_unsigned(), Downtime::Ignored);
+    assert_eq!(broker.publish_and_work().await, 0);
+    broker.clock.pass(HOUR + MARGIN_MS);
+    assert_eq!(broker.publish_and_work().await, 3, "the earlier tasks are over an hour old");
     broker.topics.stop_all().await;
 }

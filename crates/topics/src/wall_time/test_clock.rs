@@ -1,6 +1,6 @@
 //! A guarded clock whose system clock a test sets.
 
-use danube_core::clock::{BrokerTime, GuardedClock, HOLD_MS, Horizon, Reading};
+use danube_core::clock::{BrokerTime, Downtime, GuardedClock, HOLD_MS, Horizon, Reading};
 use danube_core::{Tick, WallMs};
 use parking_lot::Mutex;
 use std::cell::RefCell;
@@ -61,11 +61,15 @@ impl TestClock {
 
     /// Forgets the jumps, as a broker does that starts after a downtime.
     pub(crate) fn restart(&self, downtime_ms: u64) {
+        self.restart_with(downtime_ms, Downtime::Counted);
+    }
+
+    pub(crate) fn restart_with(&self, downtime_ms: u64, downtime: Downtime) {
         let previous = self.0.lock().guard.horizon().confirmed();
         self.pass(downtime_ms);
         let Machine { guard, reading } = &mut *self.0.lock();
         *guard = GuardedClock::new(*reading);
-        guard.resume(previous);
+        guard.resume(previous, downtime);
     }
 }
 

@@ -178,7 +178,7 @@ impl ReliableSubscription {
                 subscription = %self.name,
                 "discarding expired messages by a clock that is over {doubted_s} s ahead of this \
                  broker's previous run; if the broker was not down for that long, correct the \
-                 clock at once"
+                 clock at once; `storage.count_downtime: false` prevents this"
             );
         }
     }
