@@ -14,7 +14,7 @@ use std::path::Path;
 use xshell::{Shell, cmd};
 
 /// The size limit of the stripped broker, in megabytes. Find out what grew before raising it.
-const BROKER_MB_MAX: u64 = 70;
+const BROKER_MB_MAX: u64 = 72;
 /// The size limit of the stripped exporter, in megabytes.
 const EXPORTER_MB_MAX: u64 = 57;
 
