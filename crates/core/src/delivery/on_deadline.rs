@@ -3,7 +3,6 @@
 //! Timers use the monotonic clock. A late deadline event handles all timers that expired in the
 //! meantime, with the same result.
 
-use super::blame::Buffer;
 use super::lease::RECONNECT_GRACE_MS_MAX;
 use super::slot::{DISCONNECTED, PULLED, SlotState};
 use super::suspects::Death;
@@ -51,9 +50,7 @@ impl DeliveryEngine {
             SlotState::InFlight { stream, .. } => {
                 let buffer = self.buffer_of(id);
                 self.suspect(id, buffer);
-                // A library that reports nothing extends the leases in its buffer, so there a
-                // timeout is the application's.
-                if buffer == Buffer::Reporting && !self.is_blamable(id, buffer) {
+                if !self.counts_timeout(id, buffer) {
                     self.restore_order_after_release();
                     return self.requeue_uncounted(id, out);
                 }

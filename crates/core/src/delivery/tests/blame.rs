@@ -210,3 +210,27 @@ fn a_silent_consumer_that_never_acks_uses_up_every_message() {
         "#]],
     );
 }
+
+#[test]
+fn with_reported_blame_a_silent_consumer_uses_a_last_retry_only_by_a_nack() {
+    check(
+        "
+        shared 1,2000,0,0,dlq blame=reported
+        join a silent; publish k; +5s
+        kill a; restart; join a silent; kill a
+        join a silent; nack 0
+        ",
+        expect![[r#""#]],
+    );
+}
+
+#[test]
+fn reported_blame_keeps_delivery_without_retries_at_most_once() {
+    check(
+        "
+        shared 0,2000,0,0,dlq blame=reported
+        join a silent; publish k; +3s; publish k; kill a
+        ",
+        expect![[r#""#]],
+    );
+}

@@ -226,7 +226,8 @@ impl ReliableSubscription {
             tracing::warn!(%topic, %subscription, %offset, "a message has used its last attempt \
                 without an answer, but may only have waited in a consumer's buffer: a client of \
                 this subscription does not report which messages reach its application. The \
-                libraries do so from version 0.4.0");
+                libraries do so from version 0.4.0. To keep retrying such messages, use `danube \
+                ctl topics configure TOPIC --queue blame=reported`");
         }
         match note {
             DeliveryNotice::Unmatched(_) => {
