@@ -4,7 +4,7 @@
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::last_retries::{ConsumerKey, LastRetries, LastRetry};
-use danube_core::delivery::{DeliveryNotice, EngineEvent};
+use danube_core::delivery::{DeliveryNotice, EngineConfig, EngineEvent};
 use danube_core::small_map::SmallMap;
 use danube_core::{ConsumerId, Offset};
 use std::sync::Arc;
@@ -51,6 +51,18 @@ impl Doubt {
             _ => {}
         }
         None
+    }
+}
+
+/// Returns how to keep a message that was only buffered from using its last attempt. Returns `None`
+/// if the settings already rule that out.
+pub(super) fn remedy_for_doubt(config: &EngineConfig) -> Option<&'static str> {
+    if config.policy.max_redelivery_count == 0 {
+        Some("Upgrade that client, or allow a retry in the failure policy")
+    } else if config.queue.blames_only_reported {
+        None
+    } else {
+        Some("To keep retrying, use `danube ctl topics configure TOPIC --queue blame=reported`")
     }
 }
 
@@ -109,9 +121,22 @@ impl ReliableSubscription {
 mod tests {
     use super::*;
     use DeliveryNotice::{AckTimeout, ConsumerGone, Nack, RetryExhausted};
+    use danube_core::{FailurePolicy, SubscriptionType};
 
     fn reported(doubt: &mut Doubt, notices: &[fn(Offset) -> DeliveryNotice]) -> usize {
         notices.iter().filter_map(|notice| doubt.on_notice(notice(Offset(7)))).count()
+    }
+
+    #[test]
+    fn the_setting_is_recommended_only_where_it_helps() {
+        let remedy = |max_redelivery_count, blames_only_reported| {
+            let policy = FailurePolicy { max_redelivery_count, ..FailurePolicy::default() };
+            let mut config = EngineConfig::new(SubscriptionType::Shared, policy, 1);
+            Arc::make_mut(&mut config.queue).blames_only_reported = blames_only_reported;
+            remedy_for_doubt(&config).map(|text| text.contains("blame=reported"))
+        };
+        assert_eq!([remedy(1, false), remedy(1, true)], [Some(true), None]);
+        assert_eq!([remedy(0, false), remedy(0, true)], [Some(false); 2]);
     }
 
     #[test]
