@@ -68,10 +68,10 @@ pub(crate) fn time() -> BrokerTime {
 pub(crate) fn with_guard<T>(action: impl FnOnce(&mut GuardedClock) -> T) -> T {
     let mut guard = GUARD.lock();
     let event = guard.update(read_clocks());
-    if let Some(ClockEvent::Followed { .. }) = event {
+    let result = action(&mut guard);
+    if guard.time().jumps.is_some() {
         HAS_JUMPED.store(true, Relaxed);
     }
-    let result = action(&mut guard);
     AGREED_AT.store(if guard.is_ignoring_jump() { NEVER } else { guard.now().0 }, Release);
     drop(guard);
     if let Some(event) = event {

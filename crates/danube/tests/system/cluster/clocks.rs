@@ -19,10 +19,14 @@ struct Scene {
 
 impl Scene {
     fn start() -> Scene {
+        Scene::start_with("storage: {journal_file_bytes: 65536}")
+    }
+
+    fn start_with(settings: &str) -> Scene {
         let faults = Faults::build();
         let config = tempfile::tempdir().expect("a directory");
         let file = config.path().join("danube.yml");
-        std::fs::write(&file, "storage: {journal_file_bytes: 65536}").expect("written");
+        std::fs::write(&file, settings).expect("written");
         let wrapper = faults.wrapper(0);
         let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));
         let node = Node::start_under(&wrapper, &["--config-file", file.to_str().expect("UTF-8")]);
@@ -193,4 +197,21 @@ fn a_start_with_a_clock_that_is_ahead_deletes_nothing_and_leaves_nothing_behind(
 #[test]
 fn a_start_with_a_clock_that_is_behind_deletes_nothing_and_leaves_nothing_behind() {
     start_with_wrong_clock(-DAY_S, "behind the time of this broker's previous run");
+}
+
+#[test]
+fn without_counting_downtime_a_start_with_a_clock_that_is_ahead_discards_no_task() {
+    let mut scene = Scene::start_with("storage: {count_downtime: false}");
+    ctl(&scene.node, "topics create jobs --intent task_queue");
+    ctl(&scene.node, "topics create-subscription jobs -s workers");
+    ctl(&scene.node, "topics configure jobs --queue expire_after=workers=6h");
+    ctl(&scene.node, "tasks submit jobs -m before --expires 6h");
+    for (waiting, fault) in [(2, Fault::Clock(DAY_S)), (3, Fault::Clock(DAY_S)), (4, Fault::None)] {
+        scene.node.kill();
+        scene.faults.set_standalone(0, fault);
+        scene.node.restart();
+        ctl(&scene.node, "tasks submit jobs -m during --expires 6h");
+        let states = scene.json("tasks list -t jobs")["states"].clone();
+        assert_eq!(states, serde_json::json!({"waiting": waiting}));
+    }
 }
