@@ -220,7 +220,17 @@ fn with_reported_blame_a_silent_consumer_uses_a_last_retry_only_by_a_nack() {
         kill a; restart; join a silent; kill a
         join a silent; nack 0
         ",
-        expect![[r#""#]],
+        expect![[r#"
+            join a silent          |
+            publish k              | a<-0#1
+            +5s                    | 2.000s:failed:0#1(ack timeout) 2.000s:a<-0#2 4.000s:a<-0#2
+            kill a                 |
+            restart                |
+            join a silent          | a<-0#2
+            kill a                 |
+            join a silent          | a<-0#2
+            nack 0                 | failed:0#2 DLQ:0#2
+        "#]],
     );
 }
 
@@ -231,6 +241,12 @@ fn reported_blame_keeps_delivery_without_retries_at_most_once() {
         shared 0,2000,0,0,dlq blame=reported
         join a silent; publish k; +3s; publish k; kill a
         ",
-        expect![[r#""#]],
+        expect![[r#"
+            join a silent          |
+            publish k              | a<-0#1
+            +3s                    | 2.000s:failed:0#1(ack timeout) 2.000s:DLQ:0#1(ack timeout)
+            publish k              | a<-1#1
+            kill a                 | failed:1#1(consumer gone) DLQ:1#1(consumer gone)
+        "#]],
     );
 }
