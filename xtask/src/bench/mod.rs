@@ -77,6 +77,8 @@ fn build(shell: &Shell, workspace: &Workspace) -> Result<PathBuf> {
     // Naming the binary's package too gives the dependencies the features that they ship with.
     let mut build =
         cmd!(shell, "cargo build --locked --release -p danube -p danube-broker --bench path")
+            // Otherwise rustix asks the kernel for the vDSO, which valgrind 3.19 has unmapped.
+            .arg("--features=rustix/use-libc-auxv")
             .arg("--message-format=json-render-diagnostics")
             .env("CARGO_PROFILE_RELEASE_LTO", "off")
             .env("CARGO_TARGET_DIR", workspace.target.join("bench"));
