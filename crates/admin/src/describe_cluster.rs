@@ -5,6 +5,7 @@ use super::cluster::state;
 use crate::deps::AdminDeps;
 use danube_broker_api::replication_report;
 use danube_broker_cluster::ClusterReport;
+use danube_broker_cluster::retired::late_erasures;
 use danube_catalog::change::LEVEL;
 use danube_catalog::{Catalog, Diagnosis, Finding, Topic};
 use danube_core::{Fault, NodeId, TopicName};
@@ -24,6 +25,7 @@ pub(super) async fn call(
     let view = deps.catalog.view();
     let findings = findings
         .into_iter()
+        .chain(late_erasures(&view))
         .map(|Finding { description: what, remedy: next }| ClusterFinding { what, next });
     let mut leaving: Vec<_> = view
         .brokers()

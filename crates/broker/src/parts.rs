@@ -275,6 +275,7 @@ impl Parts {
         let log_backup = Arc::new(LocalLogBackup::new(
             catalog.clone(),
             store.clone(),
+            topics.clone(),
             storage.clone(),
             transfers.pause(),
             options.log_dir(),

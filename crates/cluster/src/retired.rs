@@ -6,7 +6,7 @@
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage;
 use danube_broker_telemetry::Clock;
-use danube_catalog::{Catalog, Storage};
+use danube_catalog::{Catalog, Finding, Storage};
 use danube_core::{NodeId, WallMs};
 use danube_tier::RemoteStore;
 use std::time::{Duration, UNIX_EPOCH};
@@ -52,10 +52,11 @@ pub async fn run(catalog: CatalogClient) {
         if !catalog.meta().stats().is_leader {
             continue;
         }
-        if warned_at.is_none_or(|at| at.elapsed() >= SCAN_INTERVAL)
-            && warn_of_dead_brokers(&catalog.view())
-        {
-            warned_at = Some(Instant::now());
+        if warned_at.is_none_or(|at| at.elapsed() >= SCAN_INTERVAL) {
+            for Finding { description, remedy } in late_erasures(&catalog.view()) {
+                tracing::warn!("{description}; {}", remedy.unwrap_or_default());
+                warned_at = Some(Instant::now());
+            }
         }
         if let Err(why) = delete(&catalog).await {
             tracing::warn!(
@@ -69,23 +70,22 @@ fn erase_after(view: &Catalog) -> Option<Duration> {
     view.wal().erase_after_ms.map(Duration::from_millis)
 }
 
-/// Warns of each broker that has been unable to erase for longer than the setting allows. Returns
-/// whether there is one.
-fn warn_of_dead_brokers(view: &Catalog) -> bool {
-    let Some(setting_ms) = view.wal().erase_after_ms else { return false };
+/// Returns a finding for each broker that has been unable to erase for longer than the setting.
+pub fn late_erasures(view: &Catalog) -> Vec<Finding> {
+    let Some(setting_ms) = view.wal().erase_after_ms else { return Vec::new() };
     let is_late = |since: WallMs| Clock::wall().0.saturating_sub(since.0) > setting_ms;
-    let mut has_warned = false;
-    for (broker, _) in view.brokers().filter(|(_, one)| one.unreachable_since.is_some_and(is_late))
-    {
-        tracing::warn!(
-            %broker,
-            "expired data stays on the disk of an unreachable broker, and in the copies of its \
-             log, for longer than `--erase-after` allows; start that broker, or remove it and \
-             wipe its disk"
-        );
-        has_warned = true;
-    }
-    has_warned
+    let late = view.brokers().filter(|(_, one)| one.unreachable_since.is_some_and(is_late));
+    let finding = |(broker, _)| Finding {
+        description: format!(
+            "expired data stays on the disk of the unreachable broker {broker}, and in the copies \
+             of its log, for longer than `--erase-after` allows"
+        ),
+        remedy: Some(format!(
+            "start that broker, or wipe its disk after: danube ctl cluster remove-node --node-id \
+             {broker}"
+        )),
+    };
+    late.map(finding).collect()
 }
 
 async fn delete(catalog: &CatalogClient) -> Result<(), BoxError> {

@@ -22,7 +22,9 @@ pub(crate) fn start(catalog: impl Fn() -> Option<CatalogClient> + Send + 'static
             let now = tokio::time::Instant::now();
             if interval.is_some_and(|interval| last_search.is_none_or(|at| at + interval <= now)) {
                 last_search = Some(now);
-                if let Err(error) = erase_expired(&client).await {
+                if client.meta().stats().is_leader
+                    && let Err(error) = erase_expired_reasons(&client).await
+                {
                     tracing::debug!(%error, "failed to erase reasons of cancellations; will retry");
                 }
             }
@@ -46,16 +48,19 @@ fn interval(erase_after_ms: u64) -> Duration {
     Duration::from_millis(erase_after_ms / 4).min(INTERVAL_LONGEST)
 }
 
-async fn erase_expired(catalog: &CatalogClient) -> Result<(), Fault> {
+/// Erases the reasons that have expired by now, if the setting is on.
+///
+/// # Errors
+/// Fails if the catalog does not commit a change.
+pub async fn erase_expired_reasons(catalog: &CatalogClient) -> Result<(), Fault> {
     // One horizon for all changes, so that the loop ends although more reasons expire meanwhile.
     let horizon = Clock::horizon();
-    while catalog.meta().stats().is_leader {
+    loop {
         let view = catalog.view();
         let search = tokio::task::spawn_blocking(move || EraseReasons::of_expired(&view, &horizon));
-        let Ok(Some(change)) = search.await else { break };
+        let Ok(Some(change)) = search.await else { return Ok(()) };
         catalog.commit(change).await?;
     }
-    Ok(())
 }
 
 #[cfg(test)]

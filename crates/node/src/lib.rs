@@ -25,6 +25,7 @@ pub mod watchdog;
 pub use addresses::Addresses;
 pub use availability::Availability;
 pub use catalog::CatalogClient;
+pub use expired_reasons::erase_expired_reasons;
 pub use options::StorageOptions;
 pub use proposal::Hold;
 pub use rejoin::mark_alive;

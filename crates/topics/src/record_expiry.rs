@@ -122,6 +122,11 @@ impl Schedule {
         }
     }
 
+    /// Makes the records due at once that would be due by `until`.
+    pub(crate) fn bring_forward(&mut self, until: WallMs) {
+        self.runs.iter_mut().filter(|run| run.due <= until).for_each(|run| run.due = WallMs(0));
+    }
+
     pub(crate) fn next_due(&self) -> Option<WallMs> {
         self.runs.iter().map(|run| run.due).min()
     }

@@ -15,6 +15,8 @@ use std::ops::Range;
 
 /// How many task logs and task names a sweep visits in one queue per tick, on average.
 const SCANNED_PER_TICK: u64 = 2_000;
+/// How many turns a queue gets in a [`Round`], before the round ends without it.
+const TURNS_PER_ROUND: u32 = 30;
 
 /// The kinds of periodic cleanup (sweep) of task logs. They run concurrently.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,6 +92,15 @@ struct Entry {
     expiry: Option<Box<ExpiryState>>,
 }
 
+/// A sweep of all queues that may have expired data, ahead of their turns.
+#[derive(Default)]
+struct Round {
+    number: u64,
+    /// The queues that are not yet swept, and how many turns each has left.
+    left: BTreeMap<TopicId, u32>,
+    is_incomplete: bool,
+}
+
 /// The schedule of one kind of sweep: when each queue is next due.
 #[derive(Default)]
 pub(crate) struct Agenda {
@@ -100,6 +111,9 @@ pub(crate) struct Agenda {
     checked_at: WallMs,
     /// The log's setting by which the turns and alarms were set.
     erase_after_ms: Option<u64>,
+    /// The number of the latest round that was requested.
+    round_wanted: u64,
+    round: Round,
 }
 
 impl Agenda {
@@ -124,6 +138,39 @@ impl Agenda {
         }
     }
 
+    /// Requests the round `number`, unless it has been requested. Once it has ended, returns whether
+    /// it has swept all queues.
+    pub(crate) fn follow_round(&mut self, number: u64) -> Option<bool> {
+        self.round_wanted = self.round_wanted.max(number);
+        let Round { number: begun, left, is_incomplete } = &self.round;
+        (*begun >= number && left.is_empty()).then_some(!is_incomplete)
+    }
+
+    /// Returns whether a round waits for the queue, which is then swept out of turn.
+    pub(crate) fn is_in_round(&self, queue: TopicId) -> bool {
+        self.round.left.contains_key(&queue)
+    }
+
+    /// Notes a queue's turn for the round. Unless it `is_done`, the queue is due again at once.
+    pub(crate) fn note_round(&mut self, queue: TopicId, is_done: bool) {
+        let Some(turns) = self.round.left.remove(&queue).filter(|_| !is_done) else { return };
+        if turns > 1 {
+            self.round.left.insert(queue, turns - 1);
+            self.schedule(queue, 0);
+        } else {
+            self.round.is_incomplete = true;
+        }
+    }
+
+    /// Begins the requested round. A queue with neither a turn nor an alarm has nothing to expire.
+    fn begin_round(&mut self) {
+        let busy = self.queues.iter().filter(|(_, one)| one.turn.is_some() || one.alarm.is_some());
+        let queues = Vec::from_iter(busy.map(|(queue, _)| *queue));
+        let left = queues.iter().map(|queue| (*queue, TURNS_PER_ROUND)).collect();
+        self.round = Round { number: self.round_wanted, left, is_incomplete: false };
+        queues.into_iter().for_each(|queue| self.schedule(queue, 0));
+    }
+
     /// Makes a queue due now, unless a sweep of it is already scheduled.
     fn wake(&mut self, queue: TopicId) {
         if self.queues.get(&queue).is_some_and(|entry| entry.turn.is_none()) {
@@ -133,6 +180,9 @@ impl Agenda {
 
     /// Returns the queues that are due for a sweep, and clears their due state.
     pub(crate) fn take_due(&mut self, tick: u64, now: WallMs) -> Vec<TopicId> {
+        if self.round_wanted > self.round.number {
+            self.begin_round();
+        }
         // Alarms that were set before the clock went back would be late by the size of the jump.
         let is_set_back = is_in_future(self.checked_at, now);
         self.checked_at = now;
@@ -152,7 +202,7 @@ impl Agenda {
 
     /// Returns whether a sweep at `tick` may visit all tasks and names of a queue.
     pub(crate) fn may_scan(&self, queue: TopicId, tick: u64) -> bool {
-        self.queues.get(&queue).is_none_or(|entry| entry.next_scan <= tick)
+        self.is_in_round(queue) || self.queues.get(&queue).is_none_or(|one| one.next_scan <= tick)
     }
 
     pub(crate) fn chain_search(&self, queue: TopicId) -> Option<ChainSearch> {
@@ -186,6 +236,7 @@ impl Agenda {
     }
 
     fn remove(&mut self, queue: TopicId) {
+        self.round.left.remove(&queue);
         let Some(entry) = self.queues.remove(&queue) else { return };
         if let Some(turn) = entry.turn {
             self.turns.remove(&(turn, queue));
@@ -284,6 +335,27 @@ mod tests {
         assert_eq!(take(&agendas, 1, 499), []);
         assert_eq!(take(&agendas, 2, 500), [QUEUE]);
         assert_eq!(take(&agendas, 3, 900), []);
+    }
+
+    #[test]
+    fn a_round_ends_once_each_queue_with_an_alarm_is_swept_or_has_used_its_turns() {
+        let agendas = with_swept_queue();
+        let mut agenda = agendas.of(Sweep::Steps).lock();
+        assert_eq!(agenda.follow_round(1), None);
+        assert_eq!(agenda.take_due(1, WallMs(0)), []);
+        assert_eq!(agenda.follow_round(1), Some(true));
+
+        agenda.finish(QUEUE, 1, &FollowUp { due: Some(WallMs(900)), scanned: u64::MAX });
+        for (number, failures) in [(2, TURNS_PER_ROUND), (3, 1)] {
+            for turn in 0..TURNS_PER_ROUND.min(failures + 1) {
+                assert_eq!(agenda.follow_round(number), None);
+                assert_eq!(agenda.take_due(2, WallMs(0)), [QUEUE]);
+                assert!(agenda.may_scan(QUEUE, 2));
+                agenda.note_round(QUEUE, turn == failures);
+            }
+            assert_eq!(agenda.follow_round(number), Some(failures < TURNS_PER_ROUND));
+            assert_eq!(agenda.take_due(3, WallMs(0)), []);
+        }
     }
 
     #[test]

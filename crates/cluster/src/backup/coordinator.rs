@@ -3,8 +3,8 @@
 use super::local_log::LocalLogBackup;
 use super::{BackupRequest, check_location, current_catalog, failed_at, open};
 use crate::client::Peers;
-use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::log_location;
+use danube_broker_node::{CatalogClient, erase_expired_reasons};
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::UpdateBackups;
 use danube_catalog::{
@@ -306,7 +306,13 @@ impl Coordinator<'_> {
         brokers.insert(self.catalog.node());
         let erase = |broker| timeout(ERASURE_TIMEOUT, self.erase_on(broker, number));
         let erasures: Vec<_> = brokers.into_iter().map(erase).collect();
-        Some(join_all(erasures).await.into_iter().flatten().flatten().collect())
+        let mut erased =
+            BTreeSet::from_iter(join_all(erasures).await.into_iter().flatten().flatten());
+        if let Err(fault) = erase_expired_reasons(self.catalog).await {
+            tracing::warn!(%fault, "cannot erase the expired reasons of cancellations for a backup");
+            erased.clear();
+        }
+        Some(erased)
     }
 
     /// Returns `broker` once it has erased, or `None` once it is declared dead.

@@ -16,33 +16,67 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Runs one erasure for each backup.
 #[derive(Default)]
 pub(super) struct BackupErasure {
-    /// The number of the latest backup, and its erasure.
-    requested: Arc<Mutex<Option<(u64, ErasureTicket)>>>,
+    latest: Arc<Mutex<Requested>>,
+}
+
+#[derive(Default)]
+struct Requested {
+    backup: u64,
+    /// `None` until the task logs are swept.
+    erasure: Option<ErasureTicket>,
 }
 
 impl BackupErasure {
     /// Starts the erasure for the backup `number` unless it has started, and waits briefly. Returns
-    /// whether it has finished.
-    pub(super) async fn follow(&self, store: &Arc<Store>, number: u64) -> Result<bool, Fault> {
-        timeout(RESPONSE_WAIT, self.until_erased(store, number)).await.unwrap_or(Ok(false))
+    /// whether it has finished. `sweep` releases the expired task logs, and says if it has failed.
+    pub(super) async fn follow(
+        &self,
+        store: &Arc<Store>,
+        number: u64,
+        sweep: impl Future<Output = bool>,
+    ) -> Result<bool, Fault> {
+        timeout(RESPONSE_WAIT, self.until_erased(store, number, sweep)).await.unwrap_or(Ok(false))
     }
 
-    async fn until_erased(&self, store: &Arc<Store>, number: u64) -> Result<bool, Fault> {
-        // The blocking task keeps the lock, so that a stalled disk blocks only one thread.
-        let mut requested = Arc::clone(&self.requested).lock_owned().await;
-        let log = Arc::clone(store);
-        let request = blocking(move || {
-            if requested.is_none_or(|(backup, _)| backup != number) {
-                *requested = log.erase_soon().map(|ticket| (number, ticket));
-            }
-            *requested
-        });
+    async fn until_erased(
+        &self,
+        store: &Arc<Store>,
+        number: u64,
+        sweep: impl Future<Output = bool>,
+    ) -> Result<bool, Fault> {
         // The setting may not have reached this broker's log yet.
-        let Some((_, ticket)) = request.await? else { return Ok(false) };
+        if store.erase_after_ms().is_none() {
+            return Ok(false);
+        }
+        // The sweep keeps the logs of a task until its history is hidden.
+        self.update(store, move |requested, store| {
+            if requested.backup != number {
+                store.hide_expired();
+                *requested = Requested { backup: number, erasure: None };
+            }
+        })
+        .await?;
+        let is_swept = sweep.await;
+        let erasure = self.update(store, |requested, store| {
+            requested.erasure = requested.erasure.or_else(|| store.erase_soon());
+            requested.erasure
+        });
+        let Some(ticket) = erasure.await? else { return Ok(false) };
         while !store.has_erased(ticket) {
             sleep(POLL_INTERVAL).await;
         }
-        Ok(true)
+        Ok(is_swept)
+    }
+
+    async fn update<T: Send + 'static>(
+        &self,
+        store: &Arc<Store>,
+        change: impl FnOnce(&mut Requested, &Store) -> T + Send + 'static,
+    ) -> Result<T, Fault> {
+        // The blocking task keeps the lock, so that a stalled disk blocks only one thread.
+        let mut requested = Arc::clone(&self.latest).lock_owned().await;
+        let store = Arc::clone(store);
+        blocking(move || change(&mut requested, &store)).await
     }
 }
 
@@ -51,22 +85,29 @@ mod tests {
     use super::*;
     use danube_core::Incarnation;
     use danube_store::{StoreOptions, Tuning};
+    use std::future::{pending, ready};
 
     #[tokio::test]
-    async fn each_backup_waits_for_one_erasure_of_its_own() {
+    async fn each_backup_waits_for_a_sweep_and_then_for_one_erasure_of_its_own() {
         let dir = tempfile::tempdir().unwrap();
         let mut options = StoreOptions::new(dir.path(), Incarnation(1));
         options.background = false;
         let store = Arc::new(Store::open(options, &mut |_| {}).unwrap());
         let erasure = BackupErasure::default();
-        assert_eq!(erasure.until_erased(&store, 1).await, Ok(false));
+        assert_eq!(erasure.until_erased(&store, 1, ready(true)).await, Ok(false));
         store.tune(Tuning { erase_after_ms: Some(3_600_000), ..Tuning::default() });
-        for number in 1..=2 {
-            while erasure.requested.lock().await.is_none_or(|(backup, _)| backup != number) {
-                assert!(timeout(POLL_INTERVAL, erasure.follow(&store, number)).await.is_err());
+        for (number, is_swept) in [(1, true), (2, false)] {
+            while erasure.latest.lock().await.backup != number {
+                let following = erasure.follow(&store, number, pending());
+                assert!(timeout(POLL_INTERVAL, following).await.is_err());
+            }
+            assert_eq!(erasure.latest.lock().await.erasure, None);
+            while erasure.latest.lock().await.erasure.is_none() {
+                let following = erasure.follow(&store, number, ready(is_swept));
+                assert!(timeout(POLL_INTERVAL, following).await.is_err());
             }
             store.run_maintenance().unwrap();
-            assert_eq!(erasure.until_erased(&store, number).await, Ok(true));
+            assert_eq!(erasure.until_erased(&store, number, ready(is_swept)).await, Ok(is_swept));
         }
     }
 }

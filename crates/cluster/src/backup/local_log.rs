@@ -11,6 +11,7 @@ use crate::snapshot_pause::{AttemptId, PAUSE_LIMIT, SnapshotPause};
 use danube_broker_node::CatalogClient;
 use danube_broker_node::fault_points::reach;
 use danube_broker_node::storage::RemoteStorage;
+use danube_broker_topics::Topics;
 use danube_catalog::Storage;
 use danube_core::Fault;
 use danube_store::disk::is_missing;
@@ -39,6 +40,7 @@ type UploadResult = Result<UploadedLog, Fault>;
 pub struct LocalLogBackup {
     catalog: CatalogClient,
     store: Arc<Store>,
+    topics: Arc<Topics>,
     storage: Arc<RemoteStorage>,
     pub(crate) pause: Arc<SnapshotPause>,
     log_dir: PathBuf,
@@ -73,6 +75,7 @@ impl LocalLogBackup {
     pub fn new(
         catalog: CatalogClient,
         store: Arc<Store>,
+        topics: Arc<Topics>,
         storage: Arc<RemoteStorage>,
         pause: Arc<SnapshotPause>,
         log_dir: PathBuf,
@@ -81,6 +84,7 @@ impl LocalLogBackup {
         LocalLogBackup {
             catalog,
             store,
+            topics,
             storage,
             pause,
             log_dir,
@@ -98,7 +102,8 @@ impl LocalLogBackup {
         let id = AttemptId { backup: step.number, attempt: step.attempt };
         match step.step.ok_or_else(|| Fault::invalid("the step of the backup is unknown"))? {
             Step::Erase(_) => {
-                let is_erased = self.erasure.follow(&self.store, id.backup).await?;
+                let sweep = self.topics.sweep_now(id.backup);
+                let is_erased = self.erasure.follow(&self.store, id.backup, sweep).await?;
                 return Ok(BackupProgress { is_erased, ..BackupProgress::default() });
             }
             Step::Snapshot(_) => self.take_snapshot(id).await?,

@@ -90,6 +90,7 @@ impl Operation for Backup {
         // Report the backup that this command took. The status may already show a later one from
         // another command.
         status.last_good = response.taken.map(Into::into).or(status.last_good);
+        status.note = response.note;
         Ok(status)
     }
 }

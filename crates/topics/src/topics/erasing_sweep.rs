@@ -9,7 +9,7 @@ use super::Topics;
 use super::step_sweep::{DueQueue, erasing_turn_ms, record};
 use crate::history_search::{DELETED_SUBSCRIPTION, Detail, HistorySearch};
 use crate::record_expiry::{Heads, OldRecord, Periods, TaskUses};
-use crate::sweep_agenda::{ExpiryState, FollowUp};
+use crate::sweep_agenda::{ExpiryState, FollowUp, Sweep};
 use crate::task_logs::LogReader;
 use crate::topic::{TopicHandle, companion_of};
 use crate::{scan, wall_time};
@@ -26,10 +26,11 @@ use danube_wire::task_log::LogRecord;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// For how long a turn keeps reading one topic, so that other queues are not starved.
 const TURN_TIME: Duration = Duration::from_secs(10);
+const ROUND_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of records at which a batch is complete. One lookup serves all its tasks.
 const BATCH_LEN: usize = 16_384;
 const READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
@@ -101,7 +102,20 @@ impl Topics {
         are_whole.then_some(Terms { periods: Periods { kind, finished_ms, output_ms }, epochs })
     }
 
-    /// Records the expired records of a queue's steps or output topic, if the log erases.
+    /// Sweeps all queues at once, so that the next erasure drops everything that has expired by now.
+    /// Calls with the same `number` share the work. Returns whether no queue has failed.
+    pub async fn sweep_now(&self, number: u64) -> bool {
+        loop {
+            let follow = |sweep| self.deps.sweeps.of(sweep).lock().follow_round(number);
+            if let [Some(steps), Some(output)] = [Sweep::Steps, Sweep::Output].map(follow) {
+                return steps && output;
+            }
+            sleep(ROUND_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Records the expired records of a queue's steps or output topic, if the log erases. In a
+    /// round, this fails unless it has checked all that may have expired.
     pub(super) async fn expire_records(
         &self,
         due: &DueQueue<'_>,
@@ -125,17 +139,25 @@ impl Topics {
             *state = ExpiryState { periods, epochs: terms.epochs.clone(), ..Default::default() };
         }
         state.checked_at = now;
+        let resolution_ms = erasing_turn_ms(erase_after_ms);
+        if due.is_in_round {
+            state.schedule.bring_forward(WallMs(now.0.saturating_add(resolution_ms)));
+        }
         let turn = Turn {
             topics: self,
             queue: &due.log,
             history,
             records,
             terms,
-            resolution_ms: erasing_turn_ms(erase_after_ms),
+            resolution_ms,
             budget: self.deps.access.shares().read_budget(Holder::Namespace(due.name.namespace())),
             deadline: Instant::now() + TURN_TIME,
         };
-        turn.run(state, next).await
+        turn.run(state, next).await?;
+        if due.is_in_round && state.schedule.next_due() == Some(WallMs(0)) {
+            return Err(Fault::retry("further records may have expired"));
+        }
+        Ok(())
     }
 }
 

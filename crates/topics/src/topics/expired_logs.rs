@@ -319,6 +319,30 @@ async fn erasing_releases_an_old_log_one_period_after_its_task_ends() {
 }
 
 #[tokio::test]
+async fn a_round_releases_expired_logs_before_their_turn() {
+    let mut broker = Broker::start("3d").await;
+    broker.erase_from_now_on();
+    broker.run(entries("ended", true)).await;
+    broker.run(entries("sleeper", true)).await;
+    broker.pass(HOUR).await;
+    broker.handle().await.purge(Offset(1)).await.unwrap();
+    for ms in [0, KEPT_MS - 2 * MINUTE] {
+        broker.pass(ms).await;
+    }
+    broker.assert_stored(&["ended", "sleeper"]).await;
+    broker.clock.pass(2 * MINUTE + broker.real_ms() + 1);
+    broker.topics.deps.store.hide_expired();
+    let turn = async {
+        for sweep in Sweep::ALL {
+            broker.topics.sweep(sweep, broker.sweep_tick + 1).await;
+        }
+    };
+    assert!(tokio::join!(biased; broker.topics.sweep_now(1), turn).0);
+    broker.assert_stored(&["sleeper"]).await;
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
 async fn erasing_keeps_a_first_log_that_names_another_task() {
     for ends_early in [false, true] {
         let mut broker = Broker::start("3d").await;

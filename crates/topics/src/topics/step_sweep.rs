@@ -48,6 +48,8 @@ pub(super) struct DueQueue<'a> {
     pub(super) topic: &'a Topic,
     pub(super) log: TopicLog,
     pub(super) kept_ms: u64,
+    /// Whether [`Topics::sweep_now`] waits for it.
+    pub(super) is_in_round: bool,
 }
 
 /// Returns the time of the next sweep of an unchanged queue whose data has the retention period
@@ -209,7 +211,10 @@ impl Topics {
         for id in queues {
             tokio::task::consume_budget().await;
             let view = self.deps.catalog.view();
-            let Some(due) = self.due_queue(&view, id, sweep, tick) else { continue };
+            let Some(due) = self.due_queue(&view, id, sweep, tick) else {
+                agenda.lock().note_round(id, true);
+                continue;
+            };
             let may_scan = agenda.lock().may_scan(id, tick);
             let mut next = FollowUp::default();
             let mut is_done = may_scan;
@@ -239,6 +244,7 @@ impl Topics {
                 next.repeat();
             }
             agenda.lock().finish(id, tick, &next);
+            agenda.lock().note_round(id, is_done);
         }
     }
 
@@ -328,12 +334,13 @@ impl Topics {
         let interval = (interval_ms / 1_000).clamp(1, TICKS_BETWEEN_SWEEPS);
         let phase = u64::from(id.0);
         let turn = (tick + phase).next_multiple_of(interval) - phase;
-        if turn > tick {
+        let is_in_round = self.deps.sweeps.of(sweep).lock().is_in_round(id);
+        if turn > tick && !is_in_round {
             self.deps.sweeps.of(sweep).lock().schedule(id, turn);
             return None;
         }
         let log = self.log_of(name, topic).ok().filter(|log| log.damage().is_none())?;
-        Some(DueQueue { name, topic, log, kept_ms })
+        Some(DueQueue { name, topic, log, kept_ms, is_in_round })
     }
 
     /// Wakes the queue's actor if a task with deferred tasks is older than `expire_after`, because

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::task::block_in_place;
 
 const CHAT: &str = "/default/chat";
+const KEEP_FINISHED: Duration = Duration::from_secs(5);
 const KINDS: [&str; 18] = [
     "attribute",
     "cancel-reason",
@@ -158,6 +159,13 @@ impl Scene {
         self.ctl("tasks unschedule ledger yearly");
     }
 
+    /// Takes a backup. Returns its directory, and what the command has printed.
+    fn back_up(&self) -> (tempfile::TempDir, String) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let report = self.ctl(&format!("cluster backup --to file://{}", dir.path().display()));
+        (dir, report)
+    }
+
     /// Returns the topics in which a peek finds a marker of `user`.
     fn topics_with(&self, user: &str) -> Vec<String> {
         let id = self.json("topics describe chat")["partitions"][0]["topic_id"].clone();
@@ -189,7 +197,7 @@ fn assert_stored(dirs: &[PathBuf], user: &str, kinds: &[&str]) {
 
 async fn expired_data_is_erased(scene: Scene) {
     scene.ctl("topics create chat --intent task_queue");
-    scene.ctl("topics configure chat --queue keep_finished=5s");
+    scene.ctl(&format!("topics configure chat --queue keep_finished={}s", KEEP_FINISHED.as_secs()));
     scene.ctl("topics create visits --intent event_stream");
     scene.ctl("topics configure visits --retention-time 2s");
     scene.ctl("topics create ledger --intent audit_log");
@@ -202,6 +210,8 @@ async fn expired_data_is_erased(scene: Scene) {
     scene.until_none("expired data is readable", || scene.topics_with("first"));
     assert_stored(&scene.dirs, "first", &KINDS);
     assert!(scene.topics_with("idle").iter().any(|topic| topic == CHAT));
+    let (_unerased, report) = scene.back_up();
+    assert!(report.contains("Note: backups can contain expired and deleted data"), "{report}");
 
     scene.ctl("cluster wal --erase-after 10s");
     scene.come_and_go("second").await;
@@ -210,12 +220,12 @@ async fn expired_data_is_erased(scene: Scene) {
     }
     assert_stored(&scene.dirs, "idle", &OF_IDLE_SESSION);
 
-    // A backup does not wait for the next erasure.
+    // A backup waits for neither the next erasure nor the next search for expired reasons.
     scene.ctl("cluster wal --erase-after 1d");
-    scene.ctl(&format!("tasks submit ledger -m {}", marker("third", "purged")));
-    scene.ctl("topics purge ledger --yes");
-    let backups = tempfile::tempdir().expect("a directory");
-    scene.ctl(&format!("cluster backup --to file://{}", backups.path().display()));
+    scene.come_and_go("third").await;
+    tokio::time::sleep(KEEP_FINISHED + Duration::from_secs(1)).await;
+    let (backups, report) = scene.back_up();
+    assert!(!report.contains("expired"), "{report}");
     let backups = [backups.path().to_owned()];
     for user in ["first", "second", "third"] {
         assert_eq!(search(&backups, user), [""; 0]);
@@ -257,4 +267,30 @@ async fn a_cluster_with_shared_storage_erases_expired_data() {
     let mut cluster = block_in_place(Cluster::start_without_replication);
     block_in_place(|| cluster.share_storage());
     expired_data_is_erased(scene_of(&cluster)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_of_a_dead_broker_is_reported_and_leaves_the_replicas_with_its_removal() {
+    let mut cluster = block_in_place(Cluster::start);
+    block_in_place(|| cluster.until_healthy());
+    let mut scene = scene_of(&cluster);
+    scene.ctl("cluster wal --erase-after 10s");
+    scene.ctl("topics create ledger --intent audit_log");
+    scene.ctl(&format!("tasks submit ledger -m {}", marker("first", "purged")));
+    let owner = block_in_place(|| cluster.owner("/default/ledger"));
+    block_in_place(|| cluster.nodes[owner].kill());
+    scene.dirs.remove(owner);
+    scene.admin = cluster.nodes[(owner + 1) % 3].addresses().admin.clone();
+
+    let status = |cluster: &Cluster| {
+        let admin = &cluster.nodes[(owner + 1) % 3].addresses().admin;
+        danube(&["ctl", "cluster", "status", "--endpoint", admin]).stdout
+    };
+    let remedy = "or wipe its disk after: danube ctl ";
+    block_in_place(|| cluster.until("the report", |cluster| status(cluster).contains(remedy)));
+    scene.ctl("topics purge ledger --yes");
+    let report = block_in_place(|| status(&cluster));
+    let command = report.split(remedy).nth(1).and_then(|rest| rest.lines().next());
+    scene.ctl(&format!("{} --yes", command.expect("it names a command")));
+    scene.until_none("purged data is stored", || search(&scene.dirs, "first"));
 }
