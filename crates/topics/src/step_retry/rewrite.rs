@@ -7,7 +7,7 @@ use super::cut::Cut;
 use super::entries::{Cause, calls, fan_out, has_own_index, is_workflow};
 use super::is_watched_again;
 use super::signals::{UsedSignals, forgotten_from_start};
-use super::strict::{USED_KEY, marks_used_key, strict_steps};
+use super::strict::{marks_used_key, strict_steps};
 use danube_core::Offset;
 use danube_core::delivery::task_log::LogHead;
 use danube_wire::proto::task::StepEntry;
@@ -18,6 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const JSON: &str = "application/json";
 /// The name of the `again` entry in which a worker lists the changes that an acceptance covers.
 const ACCEPTED_CHANGES: &str = "accepted changes";
+/// The name of the `again` entry in which a worker records what a strict step did to its inputs.
+const CHANGED_INPUTS: &str = "changed inputs";
 
 /// The content of an `again` entry that replaces an entry of the failed task.
 struct Marker {
@@ -183,9 +185,9 @@ impl Cut {
         // A call can have several `again` entries, which mark it to be rerun, because a worker also
         // writes them at shutdown. Keep the first.
         for entry in log.iter().rev().map(|step| &step.entry) {
-            // Acceptances stay, and without this entry they would cover another change.
-            let limits_acceptance = !self.from_start && entry.name == ACCEPTED_CHANGES;
-            let is_kept = is_reached(entry) || limits_acceptance;
+            // Acceptances and results stay, and would be unsafe without these entries.
+            let is_guard = [ACCEPTED_CHANGES, CHANGED_INPUTS].contains(&entry.name.as_str());
+            let is_kept = is_reached(entry) || (is_guard && !self.from_start);
             if tag::of(entry) == tag::AGAIN && is_kept && !marks_used_key(entry) {
                 marked.insert((&entry.name, entry.value.clone()), entry);
             }
@@ -200,7 +202,7 @@ impl Cut {
     }
 
     /// Adds one entry for each strict step that keeps its key: a start if the retry must reach the
-    /// step, and otherwise [`USED_KEY`].
+    /// step, and otherwise a used key.
     fn mark_strict_steps(
         &self,
         log: &[StoredStep],
@@ -213,7 +215,7 @@ impl Cut {
             if self.new_keys.contains(name) {
                 continue;
             }
-            let fingerprint = step.fingerprint.to_owned();
+            let fingerprint = step.fingerprint();
             match step.first_start.filter(|start| is_reached(start) || with_result.contains(name)) {
                 Some(start) => {
                     let value = start.value.clone();
@@ -222,7 +224,7 @@ impl Cut {
                 None => markers.used_keys.push(StepEntry {
                     name: name.to_owned(),
                     fingerprint,
-                    value: USED_KEY.to_vec(),
+                    value: step.used_key(),
                     content_type: JSON.to_owned(),
                     is_workflow: true,
                     ..broker_entry(tag::AGAIN)

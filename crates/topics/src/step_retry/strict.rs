@@ -5,19 +5,33 @@
 
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{StoredStep, tag};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
-
-/// The value of the `again` entry that only says that a step's key was used. Unlike a start, it
-/// does not require the retry to reach that step.
-pub(super) const USED_KEY: &[u8] = br#"{"used_key":true}"#;
 
 /// What a step log says about one strict step.
 pub(super) struct StrictStep<'a> {
-    /// `None` if an earlier retry has kept only [`USED_KEY`].
+    /// `None` if an earlier retry has kept only a used key.
     pub(super) first_start: Option<&'a StepEntry>,
-    /// The fingerprint with which it was last started.
-    pub(super) fingerprint: &'a str,
+    /// Its last start or used key.
+    last: &'a StepEntry,
+}
+
+impl StrictStep<'_> {
+    /// Returns the fingerprint with which it was last started.
+    pub(super) fn fingerprint(&self) -> String {
+        self.last.fingerprint.clone()
+    }
+
+    /// Returns the value of a *used key*: the `again` entry that only says that the step's key was
+    /// used. Unlike a start, it does not require the retry to reach the step. It keeps the start's
+    /// other fields, by which a worker tells apart calls with one fingerprint.
+    pub(super) fn used_key(&self) -> Vec<u8> {
+        let source = &self.first_start.unwrap_or(self.last).value;
+        let mut fields: Map<String, Value> = serde_json::from_slice(source).unwrap_or_default();
+        fields.retain(|name, _| name != "tag" && name != "start");
+        fields.insert("used_key".to_owned(), Value::Bool(true));
+        Value::Object(fields).to_string().into_bytes()
+    }
 }
 
 fn has_flag(entry: &StepEntry, flag: &str) -> bool {
@@ -25,7 +39,7 @@ fn has_flag(entry: &StepEntry, flag: &str) -> bool {
         && serde_json::from_slice::<Value>(&entry.value).is_ok_and(|value| value[flag] == true)
 }
 
-/// Returns whether the entry is the start of a strict step, or has the value [`USED_KEY`].
+/// Returns whether the entry is the start of a strict step, or a used key.
 pub(super) fn marks_used_key(entry: &StepEntry) -> bool {
     has_flag(entry, "start") || has_flag(entry, "used_key")
 }
@@ -37,8 +51,7 @@ pub(super) fn strict_steps(log: &[StoredStep]) -> BTreeMap<&str, StrictStep<'_>>
         let earlier: Option<StrictStep<'_>> = steps.remove(entry.name.as_str());
         let start = has_flag(entry, "start").then_some(entry);
         let first_start = earlier.and_then(|step| step.first_start).or(start);
-        let step = StrictStep { first_start, fingerprint: &entry.fingerprint };
-        steps.insert(entry.name.as_str(), step);
+        steps.insert(entry.name.as_str(), StrictStep { first_start, last: entry });
     }
     steps
 }

@@ -70,6 +70,20 @@ fn a_used_key_outlasts_retries_until_the_next_start() {
 }
 
 #[test]
+fn a_used_key_keeps_the_digests_of_its_start() {
+    let mut log = workflow("step quote");
+    start(&mut log, "pay", "10");
+    let value = json!({"tag": "step", "start": true, "inputs": {"fn.to": "01"}});
+    log.last_mut().unwrap().entry.value = value.to_string().into_bytes();
+    for _ in 0..2 {
+        retry(&mut log, "start").unwrap();
+        let used = log.iter().map(|step| &step.entry).find(|entry| entry.tag == "again").unwrap();
+        let value: Value = serde_json::from_slice(&used.value).unwrap();
+        assert_eq!(value, json!({"used_key": true, "inputs": {"fn.to": "01"}}));
+    }
+}
+
+#[test]
 fn a_step_that_reacted_to_the_failure_need_not_be_reached_unless_its_result_is_kept() {
     let mut log = workflow("step ship !");
     start(&mut log, "refund", "10");
@@ -80,11 +94,13 @@ fn a_step_that_reacted_to_the_failure_need_not_be_reached_unless_its_result_is_k
 }
 
 #[test]
-fn the_record_of_accepted_changes_stays_although_it_follows_the_failure() {
-    let mut log = workflow("step ship !, again accepted");
-    let entry = &mut log.last_mut().unwrap().entry;
-    "accepted changes".clone_into(&mut entry.name);
-    entry.value = br#"{"changes": {}}"#.to_vec();
-    record(&mut log, "step refund, failed ship step continued", true);
-    assert_eq!(markers(&mut log, "ship"), "again ship, again accepted changes");
+fn the_records_of_changes_stay_although_they_follow_the_failure() {
+    for name in ["accepted changes", "changed inputs"] {
+        let mut log = workflow("step ship !, again accepted");
+        let entry = &mut log.last_mut().unwrap().entry;
+        name.clone_into(&mut entry.name);
+        entry.value = b"{}".to_vec();
+        record(&mut log, "step refund, failed ship step continued", true);
+        assert_eq!(markers(&mut log, "ship"), format!("again ship, again {name}"));
+    }
 }
