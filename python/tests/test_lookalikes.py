@@ -44,6 +44,16 @@ class Batch:
         return self._names.pop(0)
 
 
+class Cursor(Batch):
+    def __init__(self, names, lock=None):
+        super().__init__(names, lock)
+        self.position = 0
+
+    def take(self, *_):
+        self.position += 1
+        return self._names[self.position - 1]
+
+
 class Gateway:
     """An opaque client with a private counter."""
 
@@ -268,39 +278,22 @@ class Lookalikes(Deploying):
             await self.ctx.run(workflow("orders")(handler), replay=True)
         return "".join(call.args[0] for call in warning.call_args_list)
 
-    async def test_a_step_that_takes_its_item_from_shared_state_gets_a_warning(self):
-        def of_iterator(names):
-            remaining = iter(names)
-            return (lambda _: next(remaining),)
+    async def test_a_position_that_only_arguments_or_functions_may_override_gets_a_warning(self):
+        def with_amounts():
+            cursor = Cursor(["a", "b"])
+            return [("pay", cursor.take, amount) for amount in (12, 13)]
 
-        for way, make in {
-            "data": lambda names: (Batch(names).take,),
-            "opaque receiver": lambda names: (Batch(names, threading.Lock()).take,),
-            "captured list": lambda names: (lambda _: names.pop(),),
-            "captured iterator": of_iterator,
-            "captured method": lambda names: (partial(lambda take, _: take(), names.pop),),
-            "opaque argument": lambda names: (lambda remaining, _: next(remaining), iter(names)),
-        }.items():
-            for amounts, expected in (((12, 12), REPEATED), ((12, 13), SHARED_STATE)):
+        def of_two_functions():
+            cursor = Cursor(["a", "b"], threading.Lock())
+            return [("card", lambda: cursor.take()), ("wire", lambda: cursor.take().upper())]
 
-                def calls(make=make, amounts=amounts):
-                    call = make(["a", "b"])
-                    return [("pay", *call, amount) for amount in amounts]
+        def deep_in_an_opaque_object():
+            service = Batch(Cursor(["a", "b"], threading.Lock()), threading.Lock())
+            return [("pay", lambda held, _: held._names.take(), service, amount) for amount in (12, 13)]
 
-                with self.subTest(way, amounts=amounts):
-                    self.assertIn(expected, await self.warnings_of(calls))
-
-    async def test_so_do_two_functions_that_share_data_or_an_iterator(self):
-        def of_list():
-            names = ["a", "b"]
-            return [("card", lambda: names.pop()), ("wire", lambda: names.pop().upper())]
-
-        def of_iterator():
-            names = iter("ab")
-            return [("card", lambda: next(names)), ("wire", lambda: next(names).upper())]
-
-        for calls in (of_list, of_iterator):
-            self.assertIn(SHARED_STATE, await self.warnings_of(calls))
+        for calls in (with_amounts, of_two_functions, deep_in_an_opaque_object):
+            with self.subTest(calls.__name__):
+                self.assertIn(SHARED_STATE, await self.warnings_of(calls))
 
     async def test_calls_that_their_arguments_identify_get_no_warning(self):
         gateway = Gateway()
@@ -340,14 +333,39 @@ class Lookalikes(Deploying):
         await self.ctx.run(workflow("orders")(self.handler_for(self.loop("abc", appending))), replay=True)
         self.assertEqual(ledger, list("abc"))
 
-    async def test_unless_nothing_else_tells_the_calls_apart(self):
-        def popping(names):
-            return self.loop("123", lambda _: (strict(lambda: self.charge(names.pop())),))
+    async def test_a_list_into_which_the_calls_index_is_compared(self):
+        def indexing(names):
+            return self.loop((0, 1), lambda at: (strict(lambda: self.charge(names[at])),))
 
-        self.crash_at = "b"
-        await self.deploy(*popping(list("abc")))
-        self.assertEqual(await self.deploy(*popping(list("abc"))), OTHER_CLOSURE)
-        self.assertEqual(self.paid, ["c", "b"])
+        await self.deploy(*indexing(["a", "b"])[:1])
+        self.assertEqual(await self.deploy(*indexing(["b", "a"])), OTHER_CLOSURE)
+        self.assertIsNone(await self.deploy(*indexing(["a", "b"])))
+        self.assertEqual(self.paid, ["a", "b"])
+
+    async def test_the_variables_around_a_handler_are_no_inputs(self):
+        calls = 0
+        state = {"runs": 0}
+        outcomes = ["ok", "ok", "ok"]
+
+        def count():
+            nonlocal calls
+            calls += 1
+            state["runs"] += 1
+
+        @strict
+        def pay(euros):
+            count()
+            return outcomes.pop(), calls, state["runs"]
+
+        @workflow("orders")
+        async def fulfil(ctx):
+            await ctx.step("pay", pay, 12)
+            await ctx.step("pay", pay, 12)
+            await ctx.step("tip", strict(lambda: [pay(1), calls]))
+
+        await self.ctx.run(fulfil, replay=True)
+        self.assertEqual(calls, 3)
+        self.assertEqual({entry.name for entry in self.ctx.steps}, {"pay", "pay#2", "tip"})
 
     async def test_objects_without_public_data_run_in_one_delivery_and_hold_a_replay(self):
         calls = self.loop("ab", lambda name: (strict(self.charge), Account([name])))
@@ -365,15 +383,19 @@ class Lookalikes(Deploying):
                 entry.value = json.dumps(of_typescript).encode()
         self.assertEqual(await self.deploy(*self.loop("ab"), "go"), UNKNOWN_ORDER)
 
-    async def test_so_does_a_used_key_in_every_delivery(self):
-        await self.deploy(*self.loop("a"))
-        used = self.ctx._store.entries[0]
-        used.value = b'{"used_key": true}'
+    async def test_used_keys_hold_only_another_order(self):
+        await self.deploy(*self.loop("ab"))
+        used = [entry for entry in self.ctx._store.entries if entry.tag == "again" and entry.name.startswith("pay")]
         self.begin()
-        self.ctx._store.entries.append(used)
+        for index, entry in enumerate(used):
+            fields = {name: value for name, value in json.loads(entry.value).items() if name not in ("tag", "start")}
+            entry.value = json.dumps({**fields, "used_key": True}).encode()
+            entry.index, entry.position = index, index + 1
+            self.ctx._store.entries.append(entry)
         for _ in range(2):
-            self.assertEqual(await self.deploy(*self.loop("ba")), UNKNOWN_ORDER)
-        self.assertNotIn("a", self.paid)
+            self.assertEqual(await self.deploy(*self.loop("ba")), OTHER_CLOSURE)
+        self.assertIsNone(await self.deploy(*self.loop("ab")))
+        self.assertEqual(self.paid, ["a", "b"])
 
     async def test_calls_that_were_recorded_as_ordinary_hold_a_further_one(self):
         await self.deploy(*self.loop("ab", lambda name: (lambda: self.charge(name),)))

@@ -109,7 +109,7 @@ class StrictSteps(Deploying):
         return [entry.tag for entry in self.ctx._store.entries]
 
     async def test_only_a_strict_step_records_its_start(self):
-        await self.deploy(self.strict(12), other)
+        await self.deploy(lambda ctx: ctx.step("pay", Person("a").pay, 12), other)
         self.assertEqual(self.tags(), ["again", "step", "step"])
         self.assertEqual(self.ctx.steps[0].value, {"tag": "step", "start": True, "inputs": ANY})
 
@@ -140,7 +140,7 @@ class StrictSteps(Deploying):
         self.assertEqual(await self.deploy(self.strict(12, name="pay_card")), skipping("pay_card", "pay"))
         self.assertEqual(await self.deploy(self.strict(13)), OTHER_ARGUMENTS + UNDER_OLD_KEY)
         self.assertIsNone(await self.deploy(patched))
-        self.assertEqual({entry.name for entry in self.ctx.steps}, {"pay", "rename"})
+        self.assertEqual({entry.name for entry in self.ctx.steps}, {"pay", "rename", "changed inputs"})
 
     async def test_other_arguments_hold_until_they_are_accepted(self):
         for changed in (self.strict(13), self.plain(13), self.strict(), self.strict(12, "EUR")):

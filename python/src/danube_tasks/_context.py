@@ -321,7 +321,7 @@ class Context(MessageFields, Generic[T]):
             steps.note_opaque_arguments(name)
         identify = partial(identity_for, fn, args, kwargs)
         value: R = await steps.functions.step(
-            name, kind, call, fingerprint, policy, has_named_function=partial(has_name, fn), trial=trial, identify=identify
+            name, kind, call, fingerprint, policy, has_named_function=partial(has_name, fn), trial=trial, identify_in=identify
         )
         return value
 

@@ -93,7 +93,7 @@ class Worker(Declaration[T_co, R_co]):
         if not self.is_workflow:
             return None
         policy = policy_of(self.retries, self.backoff, self.timeout)
-        return replace(policy, names=self._step_names, holds_on_error=self.on_error == "hold")
+        return replace(policy, names=self._step_names, handler=self.function, holds_on_error=self.on_error == "hold")
 
     def __call__(self, ctx: Context[Any] | SyncContext[Any]) -> Any:
         if isinstance(ctx, SyncContext):

@@ -16,8 +16,9 @@ from .._transport.io import Promise, block, is_blocking, log, unblocked
 from .._values.annotations import return_annotation_of
 from .._values.hints import resolve
 from .exact import exact_fingerprint_of
-from .fingerprint import fingerprint_of, hash_in
+from .fingerprint import fingerprint_of, hash_in, is_context
 from .hidden_inputs import Identity, opaque_in, variables_of
+from .outer_scope import OuterScope
 from .policy import StepPolicy
 from .targets import target_of
 
@@ -58,15 +59,21 @@ def fingerprint_for(function: Callable[..., Any], arguments: tuple[Any, ...], na
     return fingerprint_of(*_unwrapped(function, arguments, named))
 
 
-def identity_for(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Identity:
+def identity_for(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any], outer: OuterScope) -> Identity:
     """Returns what tells a strict call from others. Its fingerprint covers the same arguments as that of `fingerprint_for`."""
-    exact = exact_fingerprint_of(*_unwrapped(function, arguments, named))
+    arguments, named, target = _unwrapped(function, arguments, named)
+    exact = exact_fingerprint_of(arguments, named, target)
     inner, receivers = _without_receivers(function)
     others = {f"self {number}": receiver for number, receiver in enumerate(receivers)}
     others.update((f"opaque {number}", value) for number, value in enumerate(exact.opaque))
-    hidden = variables_of(inner, others, has_arguments=bool(hash_in(exact.fingerprint)))
+    hidden, values = variables_of(inner, others, bool(hash_in(exact.fingerprint)), outer)
+    values.update((f"argument {key}", value) for key, value in (*enumerate(arguments), *named.items()))
+    if contexts := list(filter(is_context, values.values())):
+        # The handler gets an error of its data itself, if it reads that.
+        with suppress(Exception):
+            values["data"] = contexts[0].data
     # What a decorator has captured is not the step's own.
-    return Identity(exact.fingerprint, hidden, opaque_in([inspect.unwrap(inner), *others.values()]))
+    return Identity(exact.fingerprint, hidden, opaque_in([inspect.unwrap(inner), *others.values()], outer), values)
 
 
 def _unwrapped(

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import date
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, auto
 from functools import lru_cache, partial
 from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
@@ -16,6 +16,7 @@ from uuid import UUID
 
 from .exact import exact_text_of
 from .fingerprint import attributes_of, fingerprint_of, is_context, simplified
+from .outer_scope import OuterScope
 
 _DIGITS = 16
 # Further variables of a call count as one.
@@ -26,6 +27,7 @@ _IDS = (int, bytes, UUID)
 _CONSTRUCTORS = ("__init__", "__post_init__", "__setattr__", "__setstate__")
 # The values that are compared by equality. All others must be the same object, or have the same data.
 _COMPARABLE = (str, int, float, bytes, CodeType, BuiltinMethodType)
+_NO_SCOPE = OuterScope()
 
 
 class Input(NamedTuple):
@@ -43,6 +45,8 @@ class Variable(NamedTuple):
     is_data: bool
     is_like_argument: bool
     """Whether it is mere data that the step's own function has captured or is bound to. Every replay must have the same."""
+    may_be_like_argument: bool
+    """Whether that holds once a try has left it unchanged, as for a list, which may also be one that the step adds to."""
 
     def is_same(self, other: "Variable") -> bool:
         return (self.is_data and other.is_data and self.digest == other.digest) or are_same(self.inputs, other.inputs)
@@ -55,38 +59,62 @@ class Identity(NamedTuple):
     hidden: dict[str, Variable]
     opaque: list[Any]
     """The objects that the call may change without changing a digest."""
+    values: dict[str, Any]
+    """All inputs by name: the hidden ones, the arguments, and the task's data if the call has the context."""
 
 
-def variables_of(function: Any, others: dict[str, Any], has_arguments: bool) -> dict[str, Variable]:
+class _Role(Enum):
+    FIXED = auto()
+    """A replay must have the same value, if that is data."""
+    OWN = auto()
+    """It is another input of the step's own function."""
+    OF_DECORATOR = auto()
+    """It is state, such as a counter, from which no item comes."""
+    OTHER = auto()
+
+
+def variables_of(
+    function: Any, others: dict[str, Any], has_arguments: bool, outer: OuterScope
+) -> tuple[dict[str, Variable], dict[str, Any]]:
     """Returns the code and the variables of a function and of those that it has captured, and the values in `others`.
 
     Those are its receivers and opaque arguments. Without arguments, only a receiver can say what the call is about.
+    The second result has their values, and any context among them.
     """
     variables: dict[str, Variable] = {}
+    values: dict[str, Any] = {}
     # The values are kept, so that no other object gets the same id.
     opened: dict[int, Any] = {}
-    pending = deque((name, value, not has_arguments or _is_record(value)) for name, value in others.items())
-    pending.append(("fn", function, False))
+    pending = deque(
+        (name, value, _Role.FIXED if not has_arguments or _is_record(value) else _Role.OWN) for name, value in others.items()
+    )
+    pending.append(("fn", function, _Role.OTHER))
     # The step's own function, and then each one that a decorator has wrapped.
     own = function
     while pending and len(variables) + len(opened) < _VARIABLES_MAX:
-        name, value, is_fixed = pending.popleft()
-        if id(value) in opened or is_context(value):
+        name, value, role = pending.popleft()
+        if id(value) in opened:
             continue
-        if parts := _parts_of(value):
+        if parts := _parts_of(value, outer):
             opened[id(value)] = value
             is_own = value is own
-            pending += [(f"{name}.{part}", each, is_own and _is_fixed(value, part, each)) for part, each in parts.items()]
+            pending += [
+                (f"{name}.{key}", each, _role_of(value, key, each) if is_own else _Role.OTHER) for key, each in parts.items()
+            ]
             if is_own:
                 own = getattr(value, "__wrapped__", None)
         else:
-            variables[name] = _variable(value, is_fixed)
+            if role is not _Role.OF_DECORATOR:
+                values[name] = value
+            if not is_context(value):
+                variables[name] = _variable(value, role)
     if pending:
-        variables["..."] = _variable([value for _, value, _ in pending], is_fixed=False)
-    return variables
+        values["..."] = [value for _, value, _ in pending]
+        variables["..."] = _variable(values["..."], _Role.OTHER)
+    return variables, values
 
 
-def _parts_of(value: Any) -> dict[str, Any]:
+def _parts_of(value: Any, outer: OuterScope) -> dict[str, Any]:
     kind = type(value)
     if issubclass(kind, partial):
         return {"func": value.func, "args": value.args, **value.keywords}
@@ -94,24 +122,29 @@ def _parts_of(value: Any) -> dict[str, Any]:
         return {"__func__": value.__func__, "__self__": value.__self__}
     if kind is not FunctionType:
         return {}
-    parts = {"__code__": value.__code__, **(value.__kwdefaults__ or {}), **dict(_captured_by(value))}
+    parts = {"__code__": value.__code__, **(value.__kwdefaults__ or {}), **dict(_captured_by(value, outer))}
     parts.update((str(number), default) for number, default in enumerate(value.__defaults__ or ()))
     return parts
 
 
-def _is_fixed(function: Any, name: str, value: Any) -> bool:
-    """Returns whether a variable of a step's own function must stay the same. A decorator may keep state, such as a counter."""
-    if type(function) is FunctionType and hasattr(function, "__wrapped__"):
-        return issubclass(type(value), _IMMUTABLE) and name not in _assigned_by(function.__code__, "STORE_DEREF")
-    return _is_record(value)
+def _role_of(function: Any, name: str, value: Any) -> _Role:
+    """Returns the role of a variable of a step's own function. That may keep state, such as a counter, and so may a decorator."""
+    if type(function) is FunctionType:
+        is_assigned = name in _assigned_by(function.__code__, "STORE_DEREF")
+        if hasattr(function, "__wrapped__"):
+            return _Role.FIXED if issubclass(type(value), _IMMUTABLE) and not is_assigned else _Role.OF_DECORATOR
+        if is_assigned:
+            return _Role.OTHER
+    return _Role.FIXED if _is_record(value) else _Role.OWN
 
 
-def _variable(value: Any, is_fixed: bool) -> Variable:
+def _variable(value: Any, role: _Role) -> Variable:
     inputs = inputs_of([value])
     text = exact_text_of(value)
     texts = [text] if text else [each.text or _outline_of(each.value) for each in inputs]
     digest = hashlib.sha256(ascii([type(value).__qualname__, texts]).encode()).hexdigest()
-    return Variable(digest[:_DIGITS], inputs, bool(text), is_fixed and bool(text))
+    is_known_data = bool(text) and (issubclass(type(value), (list, deque, set, frozenset)) or simplified(value) is not None)
+    return Variable(digest[:_DIGITS], inputs, bool(text), role is _Role.FIXED and bool(text), role is _Role.OWN and is_known_data)
 
 
 def _is_record(value: Any) -> bool:
@@ -162,9 +195,9 @@ def _is_id(owner: type, name: str, field: Any) -> bool:
     return type(field) in _IDS and name not in _assigned_by_methods(owner)
 
 
-def opaque_in(values: Iterable[Any]) -> list[Any]:
+def opaque_in(values: Iterable[Any], outer: OuterScope) -> list[Any]:
     """Returns the objects in these values whose state cannot be read. Classes and modules count as global variables."""
-    unread = (each.value for each in inputs_of(values) if each.text is None)
+    unread = (each.value for each in inputs_of(values, outer) if each.text is None)
     owners = (value.__self__ if type(value) is BuiltinMethodType else value for value in unread)
     return [owner for owner in owners if owner is not None and not issubclass(type(owner), (*_COMPARABLE, type, ModuleType))]
 
@@ -173,7 +206,7 @@ def are_same(one: list[Input], other: list[Input]) -> bool:
     return len(one) == len(other) and all(map(_is_same, one, other))
 
 
-def inputs_of(values: Iterable[Any]) -> list[Input]:
+def inputs_of(values: Iterable[Any], outer: OuterScope = _NO_SCOPE) -> list[Input]:
     """Returns the scalars and the objects of unknown classes in these values, including those that functions have bound."""
     inputs = []
     # The values are kept, so that no other object gets the same id.
@@ -186,7 +219,7 @@ def inputs_of(values: Iterable[Any]) -> list[Input]:
         members = None
         # Errors are ignored, because another thread may be changing the value.
         with suppress(Exception):
-            members = _members_of(value)
+            members = _members_of(value, outer)
         if members is None:
             inputs.append(Input(value, None if issubclass(type(value), _COMPARABLE) else exact_text_of(value)))
         else:
@@ -195,7 +228,7 @@ def inputs_of(values: Iterable[Any]) -> list[Input]:
     return inputs
 
 
-def _members_of(value: Any) -> list[Any] | None:
+def _members_of(value: Any, outer: OuterScope) -> list[Any] | None:
     # `isinstance` would make a lazy proxy load its object.
     kind = type(value)
     if issubclass(kind, _COMPARABLE):
@@ -209,16 +242,17 @@ def _members_of(value: Any) -> list[Any] | None:
     if kind is MethodType:
         return [value.__func__, value.__self__]
     if kind is FunctionType:
-        return [value.__code__, value.__defaults__, value.__kwdefaults__, *dict(_captured_by(value)).values()]
+        return [value.__code__, value.__defaults__, value.__kwdefaults__, *dict(_captured_by(value, outer)).values()]
     known = simplified(value)
     return None if known is None else [known]
 
 
-def _captured_by(function: FunctionType) -> Iterator[tuple[str, Any]]:
+def _captured_by(function: FunctionType, outer: OuterScope) -> Iterator[tuple[str, Any]]:
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         # A variable that is not assigned yet has no contents.
         with suppress(ValueError):
-            yield name, cell.cell_contents
+            if not outer.has(function, cell):
+                yield name, cell.cell_contents
 
 
 def _is_same(one: Input, other: Input) -> bool:

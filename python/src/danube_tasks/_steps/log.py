@@ -111,6 +111,11 @@ class StepLog:
                 step.fingerprint = call.stored_fingerprint
         await self._queue(step, check_size(step))
 
+    def record_before_next(self, step: Any) -> None:
+        """Queues a small entry without waiting. It is stored no later than the next one, whose caller gets any error."""
+        step.is_workflow = self._is_workflow
+        self._enqueue(step, step.ByteSize())
+
     async def record_names(self, call: Call) -> None:
         """Records the current code's step names in the step log, and waits for the write. Concurrent callers share one entry."""
         with self.lock:

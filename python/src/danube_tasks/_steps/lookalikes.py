@@ -22,6 +22,8 @@ class Member(NamedTuple):
     hidden: Hidden
     earlier: EarlierUse | None
     """What the log had of this call when it began."""
+    fixed: set[str]
+    """The hidden inputs that every replay must have, like arguments."""
 
     def digest_of(self, name: str) -> str:
         return self.hidden[name].digest if name in self.hidden else ""
@@ -57,7 +59,7 @@ class Lookalikes:
             changes += [change for each in unchecked for change in self._check(each)]
         if len(self._members) == 1 or not self._varying:
             # The first call cannot know in what later ones will differ.
-            changes += self._changed_inputs(member, {name for name, each in member.hidden.items() if each.is_like_argument})
+            changes += self._changed_inputs(member, member.fixed)
         if not member.earlier:
             changes += map(self._unknown_order, self._ordinary)
             self._ordinary.clear()
@@ -77,8 +79,6 @@ class Lookalikes:
             self._varying.update(member.earlier.varies)
         if self._members:
             self._varying |= _differing(self._after_latest, member.hidden)
-            # What a step has changed counts only if nothing else tells the calls apart.
-            self._varying = self._varying or _differing(self._members[-1].hidden, member.hidden)
         self._after_latest = member.hidden
 
     def _check(self, member: Member) -> Iterator[Change]:

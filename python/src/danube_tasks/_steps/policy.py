@@ -1,6 +1,8 @@
 """Decides whether and when a step is tried again."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 from .._message import whole
 from .._values.duration import Duration, millis
@@ -23,6 +25,8 @@ class StepPolicy:
     is_strict: bool = False
     names: tuple[str, ...] = field(default=(), compare=False)
     """The step names that were found in a workflow's source. Only the workflow's default policy has them."""
+    handler: Callable[..., Any] | None = field(default=None, compare=False)
+    """The workflow's function. Only its default policy has it."""
     holds_on_error: bool = False
     """Whether the workflow has `on_error="hold"`. Only its default policy says so."""
 

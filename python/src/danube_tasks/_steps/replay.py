@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from .._step_types import Child
 from .._workers.outcome import Parked, StepWait
 from .deferrals import Deferrals
+from .lost_changes import RecordedChanges
 from .park_reasons import reason_of
 from .path import Path
 from .questions import is_answer
@@ -64,6 +65,7 @@ class Replay:
         self.deferrals = Deferrals()
         self.races = RaceResults()
         self.skips = SkippedSignals()
+        self.input_changes = RecordedChanges()
         self.usage = Usage()
         # The signal that each recorded wait has consumed, by the name of the wait.
         self.recorded_waits: dict[str, SignalKey] = {}
@@ -112,7 +114,9 @@ class Replay:
                 self._count(entry)
             if entry.position:
                 self._times.append(max(entry.at, self._times[-1] if self._times else 0))
-            if self.path.renames.add(entry) or self.skips.add(entry) or (entry.tag == "again" and is_used_key(entry)):
+            if self.path.renames.add(entry) or self.skips.add(entry) or self.input_changes.add(entry):
+                return
+            if entry.tag == "again" and is_used_key(entry):
                 return
             if entry.position or is_new or (entry.tag, entry.name) not in self._recorded:
                 self._recorded[entry.tag, entry.name] = entry

@@ -11,6 +11,7 @@ from .._values.sorted_sets import with_sorted_sets
 from .._workers.outcome import Failure, Parked, of_exception
 from .entries import json_step
 from .hidden_inputs import Identity
+from .outer_scope import OuterScope
 from .path import Call, has_written_name
 from .policy import StepPolicy
 from .refused_tries import refusal_in
@@ -37,6 +38,7 @@ class StepCalls:
         self._tries = calls.tries
         self._policy = policy
         self._holds_on_error = policy is not None and policy.holds_on_error
+        self._outer = OuterScope(policy.handler if policy else None)
         self._strict_calls = StrictCalls(calls.log, calls.store.dry_run is not None)
 
     async def step(
@@ -50,33 +52,34 @@ class StepCalls:
         mark: int | None = None,
         has_named_function: Callable[[], bool] = bool,
         trial: Trial | None = None,
-        identify: Callable[[], Identity] | None = None,
+        identify_in: Callable[[OuterScope], Identity] | None = None,
     ) -> Any:
         """Runs a step, or returns its recorded value.
 
         Without a `policy`, an error that is not permanent is raised without being recorded. With `may_insert`, the step runs even
-        if it diverges from the step log. `has_named_function` is called only if the step differs from its entry, and `identify`
-        only if it is strict or was recorded as such.
+        if it diverges from the step log. `has_named_function` is called only if the step differs from its entry, and
+        `identify_in` only if it is strict or was recorded as such.
         """
         cause = None
         is_strict = policy is not None and policy.is_strict
         if is_strict and not self._calls.is_workflow:
             raise StepRefused(name, "Invalid", "a strict step needs a workflow; use @workflow instead of @worker")
+        identify = partial(identify_in, self._outer) if identify_in else None
         identity = identify() if identify and is_strict else None
         choose = partial(self._strict_calls.fingerprint_of, name, fingerprint, identity, identify) if identify else None
         async with self._calls.open("step", name):
             call = await self._calls.ask("step", name, fingerprint, mark, choose)
             if name in self._strict_calls.names and identify and not call.is_repeat:
-                self._strict_calls.check(name, call, identity or identify())
+                identity = identity or identify()
+                self._strict_calls.check(name, call, identity)
             if not (call.is_new or call.is_repeat):
                 with self._lock:
                     self._path.compare(call, is_strict, has_named_function)
+            watch = partial(self._strict_calls.watch_try, name, call, identity, identify) if identify and identity else None
             while not (entry := self._replay.find("step", call.name)):
-                try:
-                    cause = await self._try(call, function, policy, may_insert)
-                finally:
-                    if identify and identity:
-                        self._strict_calls.note_try(name, call, identity, identify())
+                cause = await self._try(call, function, policy, may_insert, watch)
+            if identity and entry.is_failure and cause is None:
+                self._strict_calls.note_failure(name, identity, entry)
             await self._races.take_turn(call, self._replay.end_of("step", call.name))
             if entry.is_failure:
                 await self._branches.await_siblings()
@@ -119,7 +122,12 @@ class StepCalls:
             self._tries.unrecorded.pop(name, None)
 
     async def _try(
-        self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None, may_insert: bool
+        self,
+        call: Call,
+        function: Callable[[], Awaitable[Any]],
+        policy: StepPolicy | None,
+        may_insert: bool,
+        watch: Callable[[], Callable[[], None]] | None,
     ) -> Exception | None:
         if self._replay.tries(call.name):
             call.is_new = False
@@ -139,8 +147,9 @@ class StepCalls:
             await self._log.record_names(call)
         if is_strict:
             await self._log.record(json_step("again", call.name, self._strict_calls.start_value(call)), call)
+        on_end = watch() if watch else None
         try:
-            cause = await self._tries.run(call, function, policy, outlasts_refusal=self._holds_on_error and not is_strict)
+            cause = await self._tries.run(call, function, policy, self._holds_on_error and not is_strict, on_end)
         except Exception as error:
             self._calls.raised_by("step", call.name, error, is_recorded=False)
             raise

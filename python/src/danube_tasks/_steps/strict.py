@@ -1,7 +1,7 @@
 """Reads the *starts* that a strict step records before each of its tries. It does no I/O.
 
 A start is an `again` entry, so the broker and older workers take it for a call that may have had its effect. An operator's retry
-keeps the last start of each step, without its attempt. A retry from the start keeps only a *used key* with its fingerprint.
+keeps the last start of each step, without its attempt. A retry from the start keeps only a *used key* with its digests.
 """
 
 import json
@@ -27,13 +27,13 @@ class EarlierUse(NamedTuple):
     entry_index: int
     is_strict: bool
     inputs: dict[str, str] | None = None
-    """The digests of its hidden inputs, by name. A used key and a start by the TypeScript package have none."""
+    """The digests of its hidden inputs, by name. The TypeScript package records others."""
     varies: tuple[str, ...] = ()
     """The hidden inputs in which the lookalikes up to that call differed."""
 
 
 def use_in(start: Any, fingerprint: str) -> EarlierUse:
-    """Reads a start, for a call with this fingerprint."""
+    """Reads a start or a used key, for a call with this fingerprint."""
     value = json.loads(start.value)
     inputs = value.get("inputs")
     # Other arguments hold the task anyway, and may be what now tells the calls apart.

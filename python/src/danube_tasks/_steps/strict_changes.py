@@ -33,12 +33,14 @@ class StrictChanges:
         self._renames = renames
         self._shown = shown
         self._used_keys: dict[str, _Earlier] = {}
+        self._used_key_entries: dict[str, Any] = {}
         # By function: the first strict step from which it was displaced, and the names of the steps that would newly run it.
         self._displaced: dict[str, _Earlier] = {}
         self._newcomers: dict[str, dict[str, None]] = {}
 
     def add_used_key(self, entry: Any) -> None:
         self._used_keys[entry.name] = _Earlier(entry.name, entry.index, entry.fingerprint)
+        self._used_key_entries[entry.name] = entry
         self.are_possible = True
 
     def began(self, name: str, fingerprint: str, recorded: Recorded | None) -> None:
@@ -55,8 +57,8 @@ class StrictChanges:
             self._note_move(function, self._shown(name))
 
     def earlier_use(self, name: str, fingerprint: str, recorded: Recorded | None) -> EarlierUse | None:
-        if used := self._used_keys.get(name):
-            return EarlierUse(used.entry_index, is_strict=True)
+        if name in self._used_key_entries:
+            return use_in(self._used_key_entries[name], fingerprint)
         if recorded and recorded.has_start:
             return use_in(recorded.first_start, fingerprint)
         # After a retry, a marker without a start may belong to a step that has got a new key.

@@ -69,12 +69,17 @@ class Tries:
             await self._log.record(json_step("again", call.name, {"tag": "step"}), call)
 
     async def run(
-        self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None, outlasts_refusal: bool
+        self,
+        call: Call,
+        function: Callable[[], Awaitable[Any]],
+        policy: StepPolicy | None,
+        outlasts_refusal: bool,
+        on_end: Callable[[], None] | None,
     ) -> Exception | None:
         """Runs a step's function once, and records the outcome in the step log. Returns the recorded error, if any.
 
         Without a retry `policy`, a transient error is raised instead of recorded. With `outlasts_refusal`, a `StepRefused` fails
-        only this try.
+        only this try. `on_end` is called before the outcome is recorded.
         """
         self._calls.add(call)
         if self._is_shutting_down:
@@ -111,6 +116,8 @@ class Tries:
             self._calls.discard(call)
             _running.reset(token)
         step.ran_ms = round(1000 * (time.monotonic() - began))
+        if on_end:
+            on_end()
         return await self._record(call, step, policy) or cause
 
     def entry_of(self, call: Call, failure: Failure, policy: StepPolicy | None) -> Any:
