@@ -3,6 +3,7 @@
 import type { Context } from "./context.js";
 import { InvalidPayload } from "./errors.js";
 import { DEFAULT_SUBSCRIPTION, type Given, named, Queue, type TaskName } from "./queue.js";
+import { OuterScopes } from "./steps/closures.js";
 import { codeOf } from "./steps/code-digest.js";
 import { RecentHolds, type WorkflowPolicy } from "./steps/policy.js";
 import { callersOf, stepNamesOf } from "./steps/source-names.js";
@@ -144,7 +145,8 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
     ? {
         options: { ...options },
         names: stepNames,
-        code: codeOf({ handlerSource: String(handler), callers, stepNames }),
+        code: codeOf(String(handler), callers),
+        outer: new OuterScopes(handler),
         source: String(handler),
         recentHolds: new RecentHolds(),
         holdsOnError,

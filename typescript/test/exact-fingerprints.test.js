@@ -125,13 +125,17 @@ test("a step that changes its arguments, or repeats them, gets one warning", asy
   assert.match(warnings[1], /"tip" is repeated with equal arguments/);
 });
 
+/** Its position lies within an opaque field, where no change is seen. */
 class Batch {
-  #names = ["a", "b"];
+  #cursor = new (class {
+    names = ["a", "b"];
+    close = () => {};
+  })();
   take() {
-    return this.#names.shift();
+    return this.#cursor.names.shift();
   }
   peek() {
-    return this.#names[0];
+    return this.#cursor.names[0];
   }
 }
 

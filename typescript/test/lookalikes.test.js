@@ -1,6 +1,7 @@
 // Strict calls of one name that differ only in a closure, a receiver or an opaque object.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
@@ -9,13 +10,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { pathToFileURL } from "node:url";
 import { workflow } from "danube-tasks";
 import { Held, Parked, TestContext } from "danube-tasks/testing";
-import {
-  contextNameIn,
-  stepsIn,
-  stepsWithOuterFunctionIn,
-  topLevelNamesIn,
-} from "./node_modules/danube-tasks/dist/steps/source-shape.js";
 
+const OTHER_CLOSURE = "would call the strict step `pay` with another closure or object than it has recorded";
 const UNKNOWN_ORDER =
   "would rely on the order of the calls of the strict step `pay`, which differ only in a closure or object; " +
   "pass a named function, and add an id to its arguments";
@@ -23,13 +19,18 @@ const UNKNOWN_ORDER =
 const root = mkdtempSync(join(tmpdir(), "lookalikes-"));
 after(() => rmSync(root, { recursive: true }));
 
+/** Its calls differ only in the `this` of an arrow function, so only its code shows their order. */
 const APPLICATION = {
   "package.json": '{ "type": "module" }',
   "orders.js": `
     import { items } from "./lib/items.js";
+    function payerOf() {
+      return () => void this.paid.push(this.item);
+    }
+    const hidden = (item, paid) => payerOf.call({ item, paid });
     export const declare = (workflow, paid) =>
       workflow("orders", async (ctx) => {
-        for (const item of items()) await ctx.step("pay", () => void paid.push(item), { strict: true });
+        for (const item of items()) await ctx.step("pay", hidden(item, paid), { strict: true });
         await ctx.wait("go");
         await ctx.wait("end");
       });`,
@@ -103,42 +104,38 @@ class Person {
   }
 }
 
+class Account {
+  constructor(name) {
+    this.name = name;
+    this.connect = () => {};
+  }
+}
+
+class Gateway {
+  token = "";
+  charge() {
+    return (this.token = String(Math.random()));
+  }
+}
+
+function makeClient() {
+  let requests = 0;
+  const count = () => requests++;
+  return { charge: (euros) => [count(), requests, euros] };
+}
+
+const sharedGateway = new Gateway();
+const sharedClient = makeClient();
 const greet = (person) => person.greet();
 const REVERSED = { "lib/items.json": ['"a", "b"', '"b", "a"'] };
+
+const CAPTURING = { "orders.js": ["hidden(item, paid), {", "() => void paid.push(item), {"] };
 
 const SHIPPING_LOOP = `for (const item of items()) {
   const receipt = await ctx.step("pay", () => paid.push(item) && item, { strict: true });
   await ctx.wait("packed");
   await ctx.step("ship", () => void paid.push("ship " + item + " for " + receipt));
 }`;
-
-test("the source shows which steps lie in a loop", () => {
-  const step = 'await ctx.step("pay", f)';
-  for (const [text, isInLoop] of [
-    [`for (let i = 0; i < 2; i++) { if (i) { g(); } ${step}; }`, true],
-    [`for await(const{a}of b)${step}`, true],
-    [`do { log("}"); ${step} } while (more)`, true],
-    [`Promise.all(items.map(async () => ${step}))`, true],
-    [`for (const a of b) { sum += a } ${step}`, false],
-    [`while (a) g(); items.map(g); ${step}`, false],
-    [`// for (ever)\n${step}`, false],
-  ])
-    assert.equal(stepsIn(text).get("pay"), isInLoop, text);
-  assert.deepEqual([...stepsIn("for (const a of b) await pay(ctx, a);")], [["", true]]);
-});
-
-test("a function that is also declared within another may be a closure", () => {
-  const text = "export async function charge() {}\nconst pay = () => {\n  const pay = () => {};\n  let inner;\n};";
-  assert.deepEqual(topLevelNamesIn(text), ["charge"]);
-});
-
-test("a minified handler shows its helpers in loops, and the functions that it does not declare", () => {
-  for (const head of ["async t=>", "async(t,e)=>", "t=>", "async function n(t)", "async handle(t)"])
-    assert.equal(contextNameIn(`${head}{g(e)}`), "t", head);
-  const handler = 'async t=>{let e=g();await t.step("a",r,{}),await t.step("b",e,{});for(let n of i())await o(t,n)}';
-  assert.equal(stepsIn(handler, "t").get(""), true);
-  assert.deepEqual(stepsWithOuterFunctionIn(handler), ["a"]);
-});
 
 // A hold first waits for late branches.
 describe("lookalikes", { concurrency: true }, () => {
@@ -192,9 +189,121 @@ describe("lookalikes", { concurrency: true }, () => {
     const { task, paid, deploy } = newOrder();
     await deploy(shipping);
     task.sendSignal("packed");
-    assert.equal(await deploy({ ...shipping, ...REVERSED }), UNKNOWN_ORDER);
+    assert.equal(await deploy({ ...shipping, ...REVERSED }), OTHER_CLOSURE);
     assert.equal(await deploy(shipping), undefined);
     assert.deepEqual(paid, ["a", "ship a for a", "b"]);
+  });
+
+  test("calls whose captured variables show their order need no digest of the code", async () => {
+    const { task, paid, deploy } = newOrder();
+    await deploy(CAPTURING);
+    task.sendSignal("go");
+    assert.equal(await deploy({ ...CAPTURING, ...REVERSED }), OTHER_CLOSURE);
+    const minified = [
+      'item of items()) await ctx.step("pay", hidden(item, paid)',
+      'e of items()) await ctx.step("pay", () => void paid.push(e)',
+    ];
+    assert.equal(await deploy({ "orders.js": minified, ...REVERSED }), OTHER_CLOSURE);
+    assert.equal(await deploy({ ...CAPTURING, "packages/modern/index.js": ["1", "2"] }), undefined);
+    assert.deepEqual(paid, ["a", "b"]);
+  });
+
+  for (const [place, callOf] of Object.entries({
+    "a string": (name, pay) => [() => pay(name)],
+    "a number": (name, pay) => ((code) => [() => pay(String.fromCharCode(code))])(name.charCodeAt(0)),
+    "a template": (name, pay) => [() => pay(`${name}`)],
+    "a field": (name, pay) => ((item) => [() => pay({ ...item }.to)])({ to: name }),
+    "a private field": (name, pay) => ((person) => [() => pay(person.greet())])(new Person(name)),
+    "a bound argument": (name, pay) => [pay.bind(null, name)],
+    "a captured function": (name, pay) => ((inner) => [() => inner()])(() => pay(name)),
+    "an opaque argument": (name, pay) => [(account) => pay(account.name), { args: [new Account(name)] }],
+  })) {
+    test(`another order of ${place} is held although the code is the same`, async () => {
+      for (const [recorded, edited] of [
+        ["a", "ba"],
+        ["ab", "ba"],
+        ["ab", "aab"],
+      ]) {
+        const task = new TestContext();
+        const paid = [];
+        let names = recorded;
+        const pay = (name) => void paid.push(name);
+        const fulfil = workflow("orders", async (ctx) => {
+          for (const name of names) {
+            const [fn, options] = callOf(name, pay);
+            await ctx.step("pay", fn, { ...options, strict: true });
+            await ctx.wait("go");
+          }
+        });
+        for (let more = 1; more < recorded.length; more++) task.sendSignal("go");
+        await deliver(task, fulfil);
+        task.sendSignal("go");
+        names = edited;
+        assert.equal(await deliver(task, fulfil), OTHER_CLOSURE);
+        names = recorded;
+        assert.equal(await deliver(task, fulfil), undefined);
+        assert.deepEqual(paid, [...recorded]);
+      }
+    });
+  }
+
+  test("a single closure is held with another value, but not with another name for its variable", async () => {
+    const task = new TestContext();
+    const version = (cents) =>
+      workflow("orders", async (ctx) => {
+        const amount = cents;
+        await ctx.step("pay", () => amount, { strict: true });
+        await ctx.wait("go");
+      });
+    const renamed = (cents) =>
+      workflow("orders", async (ctx) => {
+        const total = cents;
+        await ctx.step("pay", () => total, { strict: true });
+        await ctx.wait("go");
+      });
+    await deliver(task, version(12));
+    task.sendSignal("go");
+    assert.equal(await deliver(task, version(1_200)), OTHER_CLOSURE);
+    assert.equal(await deliver(task, renamed(1_200)), OTHER_CLOSURE);
+    assert.equal(await deliver(task, renamed(12)), undefined);
+  });
+
+  test("the variables around a handler, and the state of a client, are not compared", async () => {
+    let calls = 0;
+    const state = { runs: 0 };
+    const outcomes = ["ok", "ok", "ok"];
+    const pay = () => [outcomes.pop(), calls++, state.runs++];
+    const fulfil = workflow("orders", async (ctx) => {
+      const gateway = sharedGateway;
+      const startedAt = Math.random();
+      const elapsed = () => startedAt;
+      await ctx.step("pay", pay, { strict: true });
+      await ctx.step("pay", pay, { strict: true });
+      await ctx.step("tip", () => ({ startedAt: "startedAt", paid: [pay(), calls, gateway.charge()] }), {
+        strict: true,
+      });
+      await ctx.step("fee", sharedClient.charge, { args: [1], strict: true });
+      await ctx.step("elapsed", elapsed);
+    });
+    await new TestContext().run(fulfil, { replay: true });
+    assert.equal(calls, 3);
+  });
+
+  test("without an inspector, the code still shows the order", () => {
+    const program = `
+      import { workflow } from "danube-tasks";
+      import { TestContext } from "danube-tasks/testing";
+      const fulfil = workflow("orders", async (ctx) => {
+        for (const name of ["a", "b"]) await ctx.step("pay", () => console.log(name), { strict: true });
+      });
+      await new TestContext().run(fulfil, { replay: true });`;
+    const file = join(import.meta.dirname, "without-inspector.js");
+    writeFileSync(file, program);
+    const permission = process.allowedNodeEnvironmentFlags.has("--permission")
+      ? "--permission"
+      : "--experimental-permission";
+    const printed = execFileSync(process.execPath, [permission, "--allow-fs-read=*", file], { encoding: "utf8" });
+    assert.equal(printed, "a\nb\n");
   });
 
   test("a deploy holds no single closure, and no loop whose calls have ids", async () => {
@@ -256,29 +365,39 @@ describe("lookalikes", { concurrency: true }, () => {
     assert.equal(await deliver(task, await load(replacement, paid)), UNKNOWN_ORDER);
   });
 
-  for (const [origin, value] of Object.entries({
-    "starts by the Python package": { tag: "step", start: true, inputs: { "fn.item": "0123456789abcdef" } },
-    "used keys": { used_key: true },
-  })) {
-    test(`${origin} hold them in every delivery`, async () => {
-      const entry = {
-        kind: "step",
-        tag: "again",
-        name: "pay",
-        index: 0,
-        position: 1,
-        at: 0,
-        attempt: value.start ? 1 : 0,
-        is_failure: false,
-        is_workflow: true,
-        value: { text: JSON.stringify(value), content_type: "application/json" },
-      };
-      const log = join(install(), "log.json");
-      writeFileSync(log, JSON.stringify({ entries: [entry], len: 1, now: 0 }));
-      const { paid, deploy } = newOrder(new TestContext(null, { log }));
-      assert.equal(await deploy(), UNKNOWN_ORDER);
-      assert.equal(await deploy(), UNKNOWN_ORDER);
-      assert.deepEqual(paid, []);
-    });
+  /** Returns an order whose log has only an entry of `pay` with this value. */
+  function orderAfter(value) {
+    const entry = {
+      kind: "step",
+      tag: "again",
+      name: "pay",
+      index: 0,
+      position: 1,
+      at: 0,
+      attempt: value.start ? 1 : 0,
+      is_failure: false,
+      is_workflow: true,
+      value: { text: JSON.stringify(value), content_type: "application/json" },
+    };
+    const log = join(install(), "log.json");
+    writeFileSync(log, JSON.stringify({ entries: [entry], len: 1, now: 0 }));
+    return newOrder(new TestContext(null, { log }));
   }
+
+  test("starts by the Python package hold them in every delivery", async () => {
+    const { paid, deploy } = orderAfter({ tag: "step", start: true, inputs: { "fn.item": "0123456789abcdef" } });
+    assert.equal(await deploy(CAPTURING), UNKNOWN_ORDER);
+    assert.equal(await deploy(CAPTURING), UNKNOWN_ORDER);
+    assert.deepEqual(paid, ["a"]);
+  });
+
+  test("a used key holds only another order", async () => {
+    const first = newOrder();
+    await first.deploy(CAPTURING);
+    const { captured } = first.task.steps.find(({ value }) => value?.start).value;
+    const { paid, deploy } = orderAfter({ used_key: true, captured });
+    assert.equal(await deploy({ ...CAPTURING, ...REVERSED }), OTHER_CLOSURE);
+    assert.equal(await deploy(CAPTURING), undefined);
+    assert.deepEqual(paid, ["a", "b"]);
+  });
 });

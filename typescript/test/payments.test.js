@@ -80,9 +80,10 @@ describe("strict steps", { concurrency: true }, () => {
       await other(ctx);
     });
     await task.run(fulfil, { replay: true });
+    const { code, captured } = task.steps[0].value;
     assert.deepEqual(
       task.steps.map(({ value }) => value),
-      [{ tag: "step", start: true, code: task.steps[0].value.code }, 12, null],
+      [{ tag: "step", start: true, code, captured }, 12, null],
     );
   });
 

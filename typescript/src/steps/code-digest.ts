@@ -4,7 +4,6 @@ import { readFileSync, realpathSync, statSync } from "node:fs";
 import { dirname, isAbsolute, resolve } from "node:path";
 import { sha256 } from "./fingerprint.js";
 import { exportsOf, isInstalled, packageOf, versionsOf } from "./packages.js";
-import { contextNameIn, INDIRECT, stepsIn, stepsWithOuterFunctionIn, topLevelNamesIn } from "./source-shape.js";
 
 const DIGITS = 16;
 const FILES_MAX = 2_000;
@@ -15,63 +14,26 @@ const IMPORT = /\b(?:from|import|(?:__)?require)[\s(]{0,99}["']([^"'\s]{1,999})[
 const ALIAS = /^[@~]\/|^#/;
 const HAS_STEPS = /\.step\b/;
 
-/** What the files of a workflow show. */
-export interface Code {
-  /** Empty if the files may not show the running code. */
-  digest: string;
-  /** The names of the steps that are called in a loop. */
-  looped: Set<string>;
-  /** The names of the functions that cannot be closures. */
-  topLevel: Set<string>;
-  /** The names of the steps whose function, in all their places, is declared outside the handler. */
-  withOuterFunction: Set<string>;
-}
-
-/** A workflow at the time of its declaration. */
-export interface Declaration {
-  handlerSource: string;
-  /** The files of the calls that have led to `workflow`, innermost first. */
-  callers: string[];
-  stepNames: readonly string[];
-}
-
 /**
- * Returns a function that returns the code of a workflow. Call this while it is declared. Unless the handler itself has
- * a strict step, the files are read only once one needs them.
+ * Returns a function that returns the digest of a workflow's code, which is empty if the files may not show the running
+ * code. Call this while it is declared, with the files of the calls that have led to `workflow`, innermost first. Unless
+ * the handler itself has a strict step, the files are read only once one needs them.
  */
-export function codeOf(declaration: Declaration): () => Code {
+export function codeOf(handlerSource: string, callers: string[]): () => string {
   const declaredAt = Date.now();
   // Later, a deploy may have written the same files again.
-  let code = /\bstrict\s*:/.test(declaration.handlerSource) ? read(declaration, declaredAt) : undefined;
-  return () => (code ??= read(declaration, declaredAt));
+  let digest = /\bstrict\s*:/.test(handlerSource) ? read(handlerSource, callers, declaredAt) : undefined;
+  return () => (digest ??= read(handlerSource, callers, declaredAt));
 }
 
-function read({ handlerSource, callers, stepNames }: Declaration, declaredAt: number): Code {
-  const inHandler = stepsIn(handlerSource, contextNameIn(handlerSource));
-  const looped = new Set(stepNames.filter((name) => inHandler.get(name) ?? inHandler.get(INDIRECT)));
-  const outer = stepsWithOuterFunctionIn(handlerSource);
-  const withOuterFunction = new Set(outer.filter((name) => countOf(name, outer) === countOf(name, stepNames)));
-  const texts: string[] = [];
+function read(handlerSource: string, callers: string[], declaredAt: number): string {
   const packages = new Set<string>();
-  let digest = "";
   try {
-    for (const text of textsFrom(homesAmong(callers), declaredAt, packages)) {
-      texts.push(text);
-      for (const [name, isInLoop] of HAS_STEPS.test(text) ? stepsIn(text) : []) {
-        if (isInLoop && !inHandler.has(name)) looped.add(name);
-      }
-    }
-    const parts = [handlerSource, ...texts.map((text) => sha256(text)), ...versionsOf(packages, declaredAt)];
-    digest = sha256(parts.join()).slice(0, DIGITS);
+    const files = Array.from(textsFrom(homesAmong(callers), declaredAt, packages), (text) => sha256(text));
+    return sha256([handlerSource, ...files, ...versionsOf(packages, declaredAt)].join()).slice(0, DIGITS);
   } catch {
-    // The files may not show the running code.
+    return "";
   }
-  // A closure may have the name of a function in another file.
-  return { digest, looped, topLevel: new Set(topLevelNamesIn(texts.join("\n"))), withOuterFunction };
-}
-
-function countOf(name: string, names: readonly string[]): number {
-  return names.filter((each) => each === name).length;
 }
 
 /** Returns the file that calls `workflow`. If that has no steps, it may only wrap `workflow` for a caller that has. */

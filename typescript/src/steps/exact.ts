@@ -19,6 +19,13 @@ export function exactFingerprintOf(args: readonly unknown[], target: string): Ex
   return { fingerprint: fingerprintOfTexts(texts, target), opaque: writer.opaque };
 }
 
+/** Returns the text of a value that is data throughout. */
+export function exactTextOf(value: unknown): string | undefined {
+  const writer = new Writer();
+  const text = writer.argument(value);
+  return writer.opaque.length ? undefined : text;
+}
+
 class Writer {
   readonly opaque: unknown[] = [];
 
@@ -74,7 +81,7 @@ function isTypedArray(value: unknown): value is Iterable<unknown> {
 }
 
 /** Only the source of a class shows its private fields. */
-function hasPrivateFields(instance: object): boolean {
+export function hasPrivateFields(instance: object): boolean {
   for (let kind: unknown = instance.constructor; typeof kind === "function"; kind = Object.getPrototypeOf(kind)) {
     if (Function.prototype.toString.call(kind).includes(".#")) return true;
   }

@@ -10,14 +10,15 @@ import { checkNames, type Optional } from "../values/options.js";
 import { valueLenMax } from "../values/sizes.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
+import { OuterScopes } from "./closures.js";
 import { fingerprintOf, hashIn, hasName, isContext, targetOf } from "./fingerprint.js";
-import { identityOf } from "./lookalikes.js";
+import { identityOf } from "./hidden-inputs.js";
 import { warningOfLostType } from "./lost-types.js";
 import { refusalIn, refusedTry } from "./refused-tries.js";
 import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { fieldsOf } from "./replay.js";
 import { INTERRUPTED } from "./strict.js";
-import { StrictCalls } from "./strict-calls.js";
+import { StrictCalls, UNWATCHED, type Watch } from "./strict-calls.js";
 import type { CallTracker } from "./tracker.js";
 import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries.js";
 
@@ -39,8 +40,8 @@ export type StepOptions<R = unknown> = Optional<{
   timeout: Duration;
   /**
    * For a workflow's step that must not be repeated, such as a payment. It is recorded before each try, an interruption
-   * uses one of its tries, and the task is held unless each replay reaches it with the same arguments. Calls with one
-   * name should differ in their `args`: a deploy holds those that differ only in a client or a captured variable.
+   * uses one of its tries, and the task is held unless each replay reaches it with the same arguments. The data that its
+   * function captures counts as arguments, so get timestamps and tokens inside it.
    */
   strict: boolean;
 }>;
@@ -97,7 +98,7 @@ export class StepFunctions {
     if (isStrict && !owner.workflow())
       throw new StepRefused(name, "Invalid", "a strict step needs a workflow; use workflow() instead of worker()");
     const run = this.#watched(name, fn, args, isStrict);
-    const identify = () => identityOf(identity, args);
+    const identify = () => identityOf(identity, args, owner.workflow()?.outer ?? new OuterScopes(identity));
     // The steps of `ask` wrap their functions, and are told from others by their question.
     const strict = isStrict && identity === fn ? identify() : undefined;
     const choose = (call: Call) => this.#strictCalls.fingerprintOf(name, call, strict, identify);
@@ -105,12 +106,12 @@ export class StepFunctions {
       if (call.name !== name && !hashIn(call.fingerprint) && !args.every(isContext)) this.#warnOfOpaqueArguments(name);
       if (log.path.replayLength) log.path.compare(call, { isStrict, hasNamedFunction: hasName(identity) });
       const found = log.find("step", call.name);
-      if (this.#strictCalls.names.has(name) && identity === fn)
-        this.#strictCalls.check(name, call, strict ?? identify(), fn.name);
-      const afterTry = () => strict && this.#strictCalls.warnOfChangedArguments(name, strict, identify());
+      const isChecked = this.#strictCalls.names.has(name) && identity === fn;
+      const watch = isChecked ? this.#strictCalls.check(name, call, strict ?? identify(), identify) : UNWATCHED;
       const { entry, cause, result }: Omit<Ending, "entry"> & { entry: Stored } = found
         ? { entry: found }
-        : await this.#tryUntilEnd(call, run, policy, isStrict, afterTry);
+        : await this.#tryUntilEnd(call, run, policy, isStrict, watch);
+      if (entry.is_failure) watch.noteFailure();
       if (!found && !entry.is_failure && !options.resultType) this.#warnOfLostType(name, fn, result);
       await calls.takeTurn(call, log.endOf("step", call.name));
       if (!entry.is_failure) return calls.typed("step", call.name, entry.value, options.resultType);
@@ -169,11 +170,11 @@ export class StepFunctions {
     await writer.record(this.calls.entryOf(call, { tag: "again", value: encode({ tag: "step" }) }));
   }
 
-  async #recordStart(call: Call): Promise<void> {
+  async #recordStart(call: Call, watch: Watch): Promise<void> {
     const { run } = this.calls;
     throwIfCancelled(call);
     run.check();
-    const value = encode(this.#strictCalls.startValue(call));
+    const value = encode(watch.startValue());
     await run.writer.record(this.calls.entryOf(call, { tag: "again", value }));
     run.check();
   }
@@ -199,7 +200,7 @@ export class StepFunctions {
     fn: () => unknown,
     policy: TryPolicy | undefined,
     isStrict: boolean,
-    afterTry: () => void,
+    watch: Watch,
   ): Promise<Ending> {
     const { run } = this.calls;
     // The log carries the rule, so it also applies to code that has lost the option.
@@ -222,9 +223,10 @@ export class StepFunctions {
         continue;
       }
       if (run.owner.workflow() && !run.host.simulation) await (this.#namesRecorded ??= this.#recordNames(call));
-      if (recordsStart) await this.#recordStart(call);
+      if (recordsStart) await this.#recordStart(call, watch);
       if (this.#isShuttingDown) await this.#recordMarker(call);
       throwIfCancelled(call);
+      const afterTry = watch.beginTry();
       const began = performance.now();
       this.#running.add(call);
       const ending = await this.#try(call, fn, policy, number).finally(() => this.#running.delete(call));

@@ -1,74 +1,136 @@
-// Detects *lookalikes*: strict steps that have the same name and fingerprint, but are different calls. It does no I/O.
+// Checks that a replay makes its *lookalikes* in their recorded order. It does no I/O.
 //
-// A fingerprint leaves out what a function has bound or captured, opaque objects, and private fields. If two calls
-// differ only in those, a replay in another order would give one the result of the other, and run that one again.
+// Lookalikes are strict calls that have the same name and fingerprint, but other hidden inputs. A replay in another
+// order would give one the result of the other, and run that one again. Each start therefore records a digest of every
+// hidden input. Where those cannot tell the calls apart, a replay by the same code is trusted to keep their order.
 
-import { exactFingerprintOf } from "./exact.js";
-import { isContext, isRecord, targetOf } from "./fingerprint.js";
+import { type Change, changeOf } from "./acceptances.js";
+import { differing, type Hidden, SOURCE } from "./hidden-inputs.js";
 import type { EarlierUse } from "./strict.js";
 
-/** The exact fingerprint of a call, and what that leaves out. */
-export interface Identity {
-  fingerprint: string;
-  hidden: unknown[];
-}
+export const REMEDY = "pass a named function, and add an id to its arguments";
 
-/** A call whose key was used before it began. */
-export interface Replayed extends EarlierUse {
+export interface Member {
   numbered: string;
+  hidden: Hidden;
+  /** What the log had of this call when it began. */
+  earlier: EarlierUse | undefined;
+  /** The hidden inputs that every replay must have, like arguments. */
+  fixed: string[];
 }
 
 /** The strict calls of one delivery that have the same name and fingerprint. */
 export class Lookalikes {
-  /** Whether they are different calls. */
-  doVary = false;
-  readonly #unchecked: Replayed[] = [];
+  readonly #members: Member[] = [];
+  readonly #varying = new Set<string>();
+  #afterLatest: Hidden = new Map();
+  /** The calls by their digests of the varying inputs, and those digests that stand for different calls. */
+  readonly #byDigests = new Map<string, Member[]>();
+  readonly #indistinct = new Set<string>();
   /** The calls that were recorded as ordinary steps. Their order matters only once a new call would run. */
-  readonly #ordinary: Replayed[] = [];
+  readonly #ordinary: Member[] = [];
 
-  constructor(private readonly first: Identity) {}
+  /** `code` returns the digest of the running code. */
+  constructor(
+    private readonly name: string,
+    private readonly code: () => string,
+  ) {}
 
-  /**
-   * Notes a call. Returns the calls, also earlier ones, that now rely on having kept their order. `expectsOthers` says
-   * that the source shows lookalikes to come.
-   */
-  add(numbered: string, identity: Identity, earlier: EarlierUse | undefined, expectsOthers: boolean): Replayed[] {
-    this.doVary ||= !!earlier?.didVary || differ(this.first, identity);
-    if (earlier) (earlier.isStrict ? this.#unchecked : this.#ordinary).push({ ...earlier, numbered });
-    if (!this.doVary) return expectsOthers ? this.#unchecked.splice(0) : [];
-    return [...this.#unchecked.splice(0), ...(earlier ? [] : this.#ordinary.splice(0))];
+  /** Notes a call. Returns the changes that it reveals, also in earlier calls. */
+  add(member: Member): Change[] {
+    const known = this.#varying.size;
+    const differences = this.#members.length ? differing(this.#afterLatest, member.hidden) : [];
+    for (const name of [...(member.earlier?.varies ?? []), ...differences]) this.#varying.add(name);
+    this.#afterLatest = member.hidden;
+    this.#members.push(member);
+    let unchecked = [member];
+    if (this.#varying.size > known) {
+      unchecked = this.#members;
+      this.#byDigests.clear();
+      this.#indistinct.clear();
+      this.#ordinary.length = 0;
+    }
+    const changes = this.#varying.size ? unchecked.flatMap((each) => this.#check(each)) : [];
+    // The first call cannot know in what later ones will differ.
+    if (this.#members.length === 1 || !this.#varying.size) changes.push(...this.#changedFixed(member));
+    if (!member.earlier) changes.push(...this.#ordinary.splice(0).flatMap((each) => this.#unknownOrder(each)));
+    return changes;
+  }
+
+  /** Notes the inputs of the latest call as its function has left them. */
+  noteTry(hidden: Hidden): void {
+    this.#afterLatest = hidden;
+  }
+
+  /** Returns what the start of a call records. */
+  startFields(hidden: Hidden): object {
+    const captured = Object.fromEntries([...hidden].map(([name, { digest }]) => [name, digest]));
+    return { code: this.code(), captured, ...(this.#varying.size ? { varies: [...this.#varying].sort() } : {}) };
+  }
+
+  #check(member: Member): Change[] {
+    const digests = this.#tellingDigests(member);
+    const equals = this.#byDigests.get(digests) ?? [];
+    this.#byDigests.set(digests, equals);
+    equals.push(member);
+    const changes: Change[] = [];
+    const wasIndistinct = this.#indistinct.has(digests);
+    const [first = member] = equals;
+    if (wasIndistinct || differing(first.hidden, member.hidden).some((name) => this.#varying.has(name))) {
+      const unproven = (wasIndistinct ? [member] : equals).filter(({ earlier }) => earlier?.isStrict);
+      changes.push(...unproven.flatMap((each) => (this.#hasSameCode(each) ? [] : this.#unknownOrder(each))));
+      this.#indistinct.add(digests);
+    }
+    const { earlier } = member;
+    if (earlier && !earlier.isStrict) this.#ordinary.push(member);
+    if (!earlier?.isStrict) return changes;
+    if (!earlier.captured) return [...changes, ...this.#unknownOrder(member)];
+    const changed = [...this.#varying].filter((name) => (earlier.captured?.[name] ?? "") !== digestOf(member, name));
+    return [...changes, ...changed.flatMap((name) => this.#otherInput(member, name))];
+  }
+
+  /** A number may be a position in a global array, which only the code shows. */
+  #tellingDigests(member: Member): string {
+    const isTelling = (name: string) => typeof member.hidden.get(name)?.value !== "number";
+    return [...this.#varying].map((name) => (isTelling(name) ? digestOf(member, name) : "")).join();
+  }
+
+  #hasSameCode({ earlier }: Member): boolean {
+    return !!earlier?.code && earlier.code === this.code();
+  }
+
+  #changedFixed(member: Member): Change[] {
+    const recorded = member.earlier?.captured;
+    if (!recorded) return [];
+    if (recorded[SOURCE] === digestOf(member, SOURCE) && member.fixed.every((name) => name in recorded))
+      return member.fixed.flatMap((name) =>
+        recorded[name] === digestOf(member, name) ? [] : this.#otherInput(member, name),
+      );
+    // An edit or a minifier may have renamed the variables, so a value counts only if it has replaced another.
+    const digests = [...member.hidden.values()].map(({ digest }) => digest);
+    const hasLostValue = Object.entries(recorded).some(
+      ([name, digest]) => name !== SOURCE && !digests.includes(digest),
+    );
+    const added = member.fixed.filter((name) => !Object.values(recorded).includes(digestOf(member, name)));
+    return hasLostValue ? added.flatMap((name) => this.#otherInput(member, name)) : [];
+  }
+
+  #otherInput(member: Member, name: string): Change[] {
+    const reason = `would call the strict step \`${this.name}\` with another closure or object than it has recorded`;
+    return member.earlier
+      ? [changeOf(reason, member.earlier.index, member.numbered, name, digestOf(member, name))]
+      : [];
+  }
+
+  #unknownOrder({ earlier, numbered }: Member): Change[] {
+    const reason =
+      `would rely on the order of the calls of the strict step \`${this.name}\`, ` +
+      `which differ only in a closure or object; ${REMEDY}`;
+    // An acceptance covers this code, and so also the calls that the task reaches after a wait.
+    return earlier ? [changeOf(reason, earlier.index, this.code() ? this.name : numbered, this.code())] : [];
   }
 }
 
-export function identityOf(fn: (...args: never[]) => unknown, args: readonly unknown[]): Identity {
-  const { fingerprint, opaque } = exactFingerprintOf(args, targetOf(fn));
-  return { fingerprint, hidden: hiddenIn([fn, ...opaque]) };
-}
-
-function differ(a: Identity, b: Identity): boolean {
-  return a.hidden.length !== b.hidden.length || a.hidden.some((value, at) => value !== b.hidden[at]);
-}
-
-/** Returns the functions, symbols and instances in these values, whose fingerprint may not show all of their state. */
-function hiddenIn(values: readonly unknown[]): unknown[] {
-  const hidden: unknown[] = [];
-  // Iterating a set also visits the members that are added meanwhile.
-  const found = new Set(values);
-  for (const value of found) {
-    const members = membersOf(value);
-    if (!members) hidden.push(value);
-    for (const member of members ?? []) found.add(member);
-  }
-  return hidden;
-}
-
-function membersOf(value: unknown): unknown[] | undefined {
-  if (typeof value === "function" || typeof value === "symbol") return undefined;
-  if (typeof value !== "object" || !value || isContext(value)) return [];
-  if (value instanceof Date || value instanceof URL || ArrayBuffer.isView(value)) return [];
-  if (Array.isArray(value) || value instanceof Set) return [...(value as Iterable<unknown>)];
-  if (value instanceof Map) return [...(value as Map<unknown, unknown>)].flat();
-  if (!isRecord(value)) return undefined;
-  // A getter is not called, because it may throw.
-  return Object.values(Object.getOwnPropertyDescriptors(value)).map((field): unknown => field.value);
+function digestOf(member: Member, name: string): string {
+  return member.hidden.get(name)?.digest ?? "";
 }

@@ -1,6 +1,6 @@
 // The settings and state that all runs of one workflow share within a worker.
 
-import type { Code } from "./code-digest.js";
+import type { OuterScopes } from "./closures.js";
 import type { TryOptions } from "./tries.js";
 
 const REMEMBERED_MS = 60_000;
@@ -31,8 +31,9 @@ export interface WorkflowPolicy {
   names: readonly string[];
   /** The source of the handler's function. */
   source?: string;
-  /** Returns what the workflow's files show. The first call may read them. */
-  code: () => Code;
+  /** Returns the digest of the workflow's files. The first call may read them. */
+  code: () => string;
+  outer: OuterScopes;
   recentHolds: RecentHolds;
   /** Whether the workflow has `onError: "hold"`. */
   holdsOnError: boolean;

@@ -5,6 +5,7 @@
 import type { Indexed, LogEntry, LogPage, NewStep, StepWait } from "../transport/wire.js";
 import { decode, JSON_TYPE, textOf } from "../values/codec.js";
 import { ACCEPTED_ENTRY_NAME } from "./acceptances.js";
+import { CHANGES_ENTRY_NAME, RecordedChanges } from "./lost-changes.js";
 import { Deferrals } from "./deferrals.js";
 import { reasonOf } from "./park-reasons.js";
 import { Path } from "./path.js";
@@ -85,6 +86,7 @@ export class StepLog {
   readonly deferrals = new Deferrals();
   readonly races = new RaceResults();
   readonly skips = new SkippedSignals();
+  readonly inputChanges = new RecordedChanges();
   readonly usage = new LogUsage();
   /** The position of the last entry that was read. */
   seen = 0;
@@ -317,7 +319,8 @@ export class StepLog {
     const fields = fieldsOf(entry);
     if (name === ACCEPTED_ENTRY_NAME) this.path.acceptances.add(fields, entry.index);
     if (fields.used_key === true) {
-      this.path.strict.addUsedKey({ name, index: entry.index, fingerprint: entry.fingerprint ?? "" });
+      const used = { name, index: entry.index, fingerprint: entry.fingerprint ?? "" };
+      this.path.strict.addUsedKey(used, useIn(fields, entry.index));
       this.path.frontier.inherited++;
     }
     const start = startIn(fields, entry);
@@ -337,6 +340,7 @@ export class StepLog {
     if (entry.index >= this.nextIndex) {
       this.path.renames.noteIfError(tag, name, entry.attempt ?? 0);
       if (tag === "again" && name === SKIP_ENTRY_NAME) this.skips.add(fieldsOf(entry));
+      else if (tag === "again" && name === CHANGES_ENTRY_NAME) this.inputChanges.add(fieldsOf(entry));
       else if (tag === "again") this.#addAgain(name, entry);
       else if (tag === "race") this.#addRace(entry);
       else if (tag === "patch") this.#addPatch(name, entry);

@@ -8,7 +8,6 @@ import { dirname, isAbsolute, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { byteLength } from "../values/codec.js";
 import { COMPUTED } from "./renames.js";
-import { LITERAL } from "./source-shape.js";
 import { NAME_LEN_MAX } from "./tracker.js";
 
 const NAMES_MAX = 500;
@@ -20,6 +19,7 @@ const HELPER_LEN_MAX = 2_000;
 const CALLEE_LEN_MAX = 100;
 
 // The repetitions in these patterns are bounded, because a bundle may have megabytes in one string.
+const LITERAL = /"(?:[^"\\\n]|\\.){0,999}"|'(?:[^'\\\n]|\\.){0,999}'|`[^`\n]{0,999}`/.source;
 /** Other objects have a method `ask` too, whose first argument may be a prompt. */
 const METHOD = /(?:\.step|\b(?:ctx\d*|context|currentTask\(\)[!?]?)\.ask)/.source;
 const STEP = METHOD + /(?:<[^()]{0,999}>)?\(\s*/.source;

@@ -1,27 +1,56 @@
-// Chooses a step's kind of fingerprint, holds lookalikes that other code has recorded, and warns of what no hold
-// covers.
-//
-// A closure's variables cannot be read. Each start therefore records a digest of the code, and a replay by the same
-// code is trusted to keep the order of its calls.
+// Chooses a step's kind of fingerprint, compares the hidden inputs of strict calls, and warns of what no hold covers.
 
+import { encode } from "../values/codec.js";
 import { changeOf } from "./acceptances.js";
 import type { Call } from "./call.js";
 import { hashIn, signatureOf } from "./fingerprint.js";
-import { type Identity, Lookalikes } from "./lookalikes.js";
-import { START_VALUE } from "./strict.js";
+import type { Identity } from "./hidden-inputs.js";
+import { stateOf } from "./input-state.js";
+import { Lookalikes, REMEDY } from "./lookalikes.js";
+import { type Changes, CHANGES_ENTRY_NAME, changesBetween, LostChanges, possibleChanges } from "./lost-changes.js";
+import { fieldsOf } from "./replay.js";
+import { INTERRUPTED, START_VALUE } from "./strict.js";
 import type { CallTracker } from "./tracker.js";
 import { warnOnce } from "./warn-once.js";
 
-const REMEDY = "pass a named function, and add an id to its arguments";
+const PASS_ITEM = "choose the item outside the step, and pass it as an argument";
+const REPEATED =
+  "is repeated with equal arguments, which do not identify its effect, " +
+  `so a replay may be held, repeat an effect, or give one call the value of another; ${REMEDY}`;
+const SHARED_STATE =
+  "may share a closure or object with a replayed call, whose changes to that are lost, " +
+  "so a step that takes its item from there repeats an effect; " +
+  "choose the item outside the step, pass it as an argument, and let a named function get its client itself";
+const OTHER_DATA = `is replayed with other data in its closure or object, so it may get the value of another call; ${REMEDY}`;
+const UNCOMPARED = `is replayed by other code, and its closure cannot be compared, so it may get the value or the key of another call; ${REMEDY}`;
+const CHANGED_ARGUMENTS =
+  "has changed its own arguments, so a replay may be held or repeat an effect; " +
+  "pass only data that stays the same, and let the function get its client itself";
+const CHANGED_INPUTS = `has changed the data in its closure or object, which a replay does not restore, so that may be held; ${PASS_ITEM}`;
+
+/** What a strict step does around each of its tries. */
+export interface Watch {
+  /** Returns the value of the step's start. */
+  startValue(): object;
+  /** Call this before a try. Returns the function that records what the try has changed in its inputs. */
+  beginTry(): () => void;
+  /** Call this with the step's failure. An interrupted try has not recorded its changes. */
+  noteFailure(): void;
+}
+
+export const UNWATCHED: Watch = {
+  startValue: () => START_VALUE,
+  beginTry: () => () => undefined,
+  noteFailure: () => undefined,
+};
 
 export class StrictCalls {
   /** The names of this delivery's steps that are strict, in the code or in the log. Later uses are checked too. */
   readonly names = new Set<string>();
   readonly #groups = new Map<string, Lookalikes>();
-  /** The numbered names of the calls that differ from an earlier one only in what no fingerprint covers. */
-  readonly #lookalikes = new Set<string>();
-  /** The targets of the calls that may hide inputs and have not run, because they have a result. */
-  readonly #replayed = new Set<string>();
+  readonly #lost = new LostChanges();
+  /** The opaque inputs of the calls that have a result, by the target of their function. */
+  readonly #replayed = new Map<string, Set<unknown>>();
 
   constructor(private readonly calls: CallTracker) {}
 
@@ -38,75 +67,102 @@ export class StrictCalls {
     return (strict ?? identify()).fingerprint;
   }
 
-  /** Holds the task at its next new call if this one, or an earlier lookalike, may have the entries of another. */
-  check(name: string, call: Call, identity: Identity, functionName: string): void {
-    const { log, host, owner } = this.calls.run;
+  /** Holds the task at its next new call if this one, or an earlier lookalike, may have the entries or item of another. */
+  check(name: string, call: Call, identity: Identity, identify: () => Identity): Watch {
+    const { log } = this.calls.run;
     const key = `${identity.fingerprint} ${name}`;
-    const isRepeated = this.#groups.has(key);
-    const group = this.#groups.get(key) ?? new Lookalikes(identity);
+    if (this.#groups.has(key)) this.#warn(name, REPEATED);
+    const group = this.#groups.get(key) ?? new Lookalikes(name, () => this.#code());
     this.#groups.set(key, group);
     const earlier = log.path.earlierUse(call);
-    const code = this.#code();
-    const source = owner.workflow()?.code();
-    const mayBeClosure = !source?.topLevel.has(functionName) && !source?.withOuterFunction.has(name);
-    const mayHideInputs = identity.hidden.length > 1 || mayBeClosure;
-    // Without arguments, only a closure can tell the calls of a loop apart. The first must not wait for the second.
-    const expectsOthers = mayHideInputs && !hashIn(identity.fingerprint) && !!source?.looped.has(name);
-    for (const replayed of group.add(call.name, identity, earlier, expectsOthers)) {
-      if (code && replayed.code === code) continue;
-      const reason =
-        `would rely on the order of the calls of the strict step \`${name}\`, ` +
-        `which differ only in a closure or object; ${REMEDY}`;
-      // An acceptance covers this code, and so also the calls that the task reaches after a wait.
-      log.path.strict.found.push(changeOf(reason, replayed.index, code ? name : replayed.numbered, code));
+    const result = log.find("step", call.name);
+    const recorded = log.inputChanges.byStep.get(call.name);
+    const fixed = fixedIn(identity, !!result, recorded);
+    const changes = group.add({ numbered: call.name, hidden: identity.hidden, earlier, fixed });
+    let sharesState = this.#noteOpaque(identity, !!result);
+    if (result && recorded) {
+      this.#lost.add(result.index, likenessOf(name, identity), stateOf(identity.values), recorded);
+    } else if (!result && !this.#lost.isEmpty) {
+      const state = stateOf(identity.values);
+      sharesState ||= this.#lost.mayMatterTo(state);
+      const entryIndex = this.#lost.repeatedBy(likenessOf(name, identity), state);
+      const reason = `would run the strict step \`${name}\` without the changes that a replayed step has made to its inputs; ${PASS_ITEM}`;
+      if (entryIndex !== undefined) changes.push(changeOf(reason, entryIndex, call.name));
     }
-    const step = `strict step ${JSON.stringify(name)}`;
-    if (group.doVary) this.#lookalikes.add(call.name);
-    if (isRepeated || group.doVary || expectsOthers) {
-      warnOnce(
-        host,
-        `${step} is repeated with equal arguments, which do not identify its effect, ` +
-          `so a replay may be held, repeat an effect, or give one call the value of another; ${REMEDY}`,
-      );
-    } else if (earlier?.isStrict && (!code || earlier.code !== code) && mayHideInputs) {
-      warnOnce(
-        host,
-        `${step} is replayed by other code, and its closure cannot be compared, so it may get the value or the key of another call; ${REMEDY}`,
-      );
-    }
-    if (mayHideInputs) this.#checkSharedState(step, call, identity);
+    log.path.strict.found.push(...changes);
+    if (!changes.length && sharesState) this.#warn(name, SHARED_STATE);
+    if (!changes.length && earlier?.isStrict) this.#warnOfReplay(name, identity, earlier.captured ?? {}, earlier.code);
+    const startValue = { ...START_VALUE, ...(result ? {} : group.startFields(identity.hidden)) };
+    return {
+      startValue: () => startValue,
+      beginTry: () => this.#beginTry(name, call, group, identity, identify),
+      noteFailure: () => this.#noteFailure(name, call, identity),
+    };
   }
 
-  /** Warns if a call that will run may need what a replayed call of its function has changed. */
-  #checkSharedState(step: string, call: Call, identity: Identity): void {
-    const { log, host } = this.calls.run;
+  #beginTry(name: string, call: Call, group: Lookalikes, before: Identity, identify: () => Identity): () => void {
+    const state = stateOf(before.values);
+    return () => {
+      const after = identify();
+      group.noteTry(after.hidden);
+      const changes = changesBetween(state, stateOf(after.values));
+      if (!changes) return;
+      const entry = { tag: "again", name: CHANGES_ENTRY_NAME, value: encode({ step: call.name, ...changes }) };
+      // It is stored no later than the try's outcome, whose caller gets any error.
+      this.calls.run.writer.record(this.calls.flagged(entry)).catch(() => undefined);
+      if (before.fingerprint !== after.fingerprint) this.#warn(name, CHANGED_ARGUMENTS);
+      else if (changes.taken.length || fixedIn(before, false).some((input) => input in changes.changed))
+        this.#warn(name, CHANGED_INPUTS);
+    };
+  }
+
+  #noteFailure(name: string, call: Call, identity: Identity): void {
+    const result = this.calls.run.log.find("step", call.name);
+    if (!result || fieldsOf(result).type !== INTERRUPTED.type) return;
+    const state = stateOf(identity.values);
+    const changes = possibleChanges(state, [...identity.hidden.keys(), "data"]);
+    if (changes) this.#lost.add(result.index, likenessOf(name, identity), state, changes);
+  }
+
+  /** Notes the opaque inputs of a replayed call. Returns whether a call that will run may share one, and its function. */
+  #noteOpaque(identity: Identity, isReplayed: boolean): boolean {
     const { target } = signatureOf(identity.fingerprint);
-    if (log.find("step", call.name)) {
-      this.#replayed.add(target);
-    } else if (this.#replayed.has(target)) {
-      warnOnce(
-        host,
-        `${step} may share a closure or object with a replayed call, whose changes to that are lost, ` +
-          "so a step that takes its item from there repeats an effect; " +
-          "choose the item outside the step, pass it as an argument, and let a named function get its client itself",
-      );
-    }
+    const known = this.#replayed.get(target) ?? new Set();
+    this.#replayed.set(target, known);
+    const opaque = [...identity.hidden.values()].filter(({ isData }) => !isData);
+    // What cannot be read has no digest, and may be the same in all calls.
+    const objects = opaque.map(({ digest, value }) => (digest ? value : undefined));
+    if (isReplayed) objects.forEach((object) => known.add(object));
+    return !isReplayed && objects.some((object) => known.has(object));
   }
 
-  startValue(call: Call): object {
-    return { ...START_VALUE, code: this.#code(), ...(this.#lookalikes.has(call.name) ? { varies: ["fn"] } : {}) };
+  #warnOfReplay(name: string, identity: Identity, recorded: Record<string, string>, code: string | undefined): void {
+    const inputs = [...identity.hidden].filter(([, { value, digest }]) => !digest || typeof value !== "function");
+    if (inputs.some(([input, { digest }]) => (recorded[input] ?? digest) !== digest)) this.#warn(name, OTHER_DATA);
+    else if (inputs.some(([, { digest }]) => !digest) && (!code || code !== this.#code())) this.#warn(name, UNCOMPARED);
   }
 
-  warnOfChangedArguments(name: string, before: Identity, after: Identity): void {
-    if (before.fingerprint === after.fingerprint) return;
-    warnOnce(
-      this.calls.run.host,
-      `strict step ${JSON.stringify(name)} has changed its own arguments, so a replay may be held or repeat an effect; ` +
-        "pass only data that stays the same, and let the function get its client itself",
-    );
+  #warn(name: string, text: string): void {
+    warnOnce(this.calls.run.host, `strict step ${JSON.stringify(name)} ${text}`);
   }
 
   #code(): string {
-    return this.calls.run.owner.workflow()?.code().digest ?? "";
+    return this.calls.run.owner.workflow()?.code() ?? "";
   }
+}
+
+function fixedIn({ hidden }: Identity, hasResult: boolean, changes?: Changes): string[] {
+  const isUnchanged = (name: string) => hasResult && !changes?.changed[name];
+  return [...hidden].flatMap(([name, { fixed }]) =>
+    fixed === "always" || (fixed === "ifUnchanged" && isUnchanged(name)) ? [name] : [],
+  );
+}
+
+function likenessOf(name: string, { fingerprint, hidden }: Identity): string {
+  // Equal arguments under two names may be two instalments. Without arguments, a name does not reach the function.
+  return JSON.stringify([
+    hashIn(fingerprint) && name,
+    fingerprint,
+    ...[...hidden.values()].map(({ digest }) => digest),
+  ]);
 }

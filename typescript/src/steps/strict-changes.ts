@@ -37,8 +37,9 @@ export class StrictChanges {
     private readonly unnumbered: (name: string) => string,
   ) {}
 
-  addUsedKey(used: Earlier): void {
+  addUsedKey(used: Earlier, use: EarlierUse): void {
     this.#usedKeys.set(used.name, used);
+    this.addStart(used, use);
     this.arePossible = true;
   }
 
@@ -47,11 +48,9 @@ export class StrictChanges {
   }
 
   earlierUse({ name, fingerprint }: Step, recorded: RecordedCall | undefined): EarlierUse | undefined {
-    const used = this.#usedKeys.get(name);
-    if (used) return { index: used.index, isStrict: true };
     const start = this.#firstStarts.get(name);
     // Other arguments hold the task anyway, and may be what now tells the calls apart.
-    if (start) return hashIn(start.fingerprint) === hashIn(fingerprint) ? start.use : { ...start.use, didVary: false };
+    if (start) return hashIn(start.fingerprint) === hashIn(fingerprint) ? start.use : { ...start.use, varies: [] };
     // After a retry, a marker without a start may belong to a step that has got a new key.
     return recorded && !recorded.endsWithMarker ? { index: recorded.firstIndex, isStrict: false } : undefined;
   }

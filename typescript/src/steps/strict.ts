@@ -2,7 +2,7 @@
 //
 // A start is an `again` entry, so the broker and older workers take it for a call that may have had its effect. An
 // operator's retry keeps the last start of each step, without its attempt. A retry from the start keeps only a *used
-// key* with its fingerprint.
+// key* with its digests.
 
 import type { Failure } from "../transport/wire.js";
 
@@ -20,15 +20,23 @@ export type Start = "ofWorker" | "fromRetry";
 export interface EarlierUse {
   index: number;
   isStrict: boolean;
-  /** The digest of the code that made it. A used key and a start by the Python package have none. */
+  /** The digest of the code that made it. A start by the Python package has none. */
   code?: string | undefined;
-  /** Whether it differed from an earlier call with its name and fingerprint. */
-  didVary?: boolean;
+  /** The digests of its hidden inputs, by name. The Python package records others. */
+  captured?: Record<string, string> | undefined;
+  /** The hidden inputs in which the lookalikes up to that call differed. */
+  varies?: string[];
 }
 
-/** Reads the fields of a start. */
-export function useIn({ code, varies }: Record<string, unknown>, index: number): EarlierUse {
-  return { index, isStrict: true, code: typeof code === "string" ? code : undefined, didVary: Array.isArray(varies) };
+/** Reads the fields of a start or a used key. */
+export function useIn({ code, captured, varies }: Record<string, unknown>, index: number): EarlierUse {
+  return {
+    index,
+    isStrict: true,
+    code: typeof code === "string" ? code : undefined,
+    captured: captured && typeof captured === "object" ? (captured as Record<string, string>) : undefined,
+    varies: Array.isArray(varies) ? varies.map(String) : [],
+  };
 }
 
 /** Returns which kind of start an `again` entry with these fields is, if it is one. */
