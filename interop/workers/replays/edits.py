@@ -59,7 +59,7 @@ class Edit:
             case "take_over":
                 return (replace(node, id=self.new[0].id, function="named"), renamed)
             case "swap_items":
-                return (replace(node, mode="acb"),)
+                return (replace(node, mode=("acb", "bac", "cab")[node.id % 3]),)
             case "toggle_strict":
                 return (replace(node, is_strict=not node.is_strict),)
             case "rename_patched":

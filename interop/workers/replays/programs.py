@@ -218,8 +218,7 @@ def _scopes(node: Node, scope: Scope) -> Iterator[tuple[Block, Scope]]:
 def spell_steps(code: list[Json]) -> str:
     """Returns the step calls as a list in either language. A library reads a handler's source, where an interpreter has none."""
     calls = [f'ctx.step("{name}", effect)' for name, _ in sorted(set(_step_places(code)))]
-    # The source must also change with the order of a loop over closures.
-    return "[" + ", ".join(calls + [f'"{node["call"]}"' for node in code if node.get("is_closure")]) + "]"
+    return "[" + ", ".join(calls) + "]"
 
 
 def _step_places(code: list[Json]) -> Iterator[tuple[str, int]]:
