@@ -40,14 +40,14 @@ class Fingerprints(unittest.TestCase):
 
     def test_an_opaque_object_is_left_out_whole(self):
         cycle = Money(None)
-        cycle._amount = [cycle, cycle]
+        cycle._amount = [cycle, Connection("a")]
         with socket.socket() as unconnected:
             for value in (Connection("a"), Money({"in": [Connection("a")]}), Money(other), cycle, unconnected, Mock(), object()):
                 with self.subTest(value):
                     self.assertEqual(exact(value, 12), exact(12))
                     self.assertEqual(exact(Order(12, value)), exact(Order(12, None)))
 
-    def test_a_known_class_that_contains_itself_keeps_its_outline(self):
+    def test_a_value_that_contains_itself_is_data(self):
         orders = [Order(12, None), Order(13, None)]
         for order in orders:
             order.other = order

@@ -1,10 +1,11 @@
 """Strict calls of one name that differ only in a closure, a receiver or an opaque object."""
 
 import json
+import logging
 import threading
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache, partial, wraps
+from functools import cache, cached_property, partial, wraps
 from unittest.mock import patch
 
 from danube_tasks import step, workflow
@@ -280,7 +281,7 @@ class Lookalikes(Deploying):
 
     async def test_a_position_that_only_arguments_or_functions_may_override_gets_a_warning(self):
         def with_amounts():
-            cursor = Cursor(["a", "b"])
+            cursor = Cursor(["a", "b"], threading.Lock())
             return [("pay", cursor.take, amount) for amount in (12, 13)]
 
         def of_two_functions():
@@ -332,6 +333,55 @@ class Lookalikes(Deploying):
 
         await self.ctx.run(workflow("orders")(self.handler_for(self.loop("abc", appending))), replay=True)
         self.assertEqual(ledger, list("abc"))
+
+    async def test_a_logger_or_a_reference_to_the_parent_hides_no_data(self):
+        class Invoice:
+            def __init__(self, name):
+                self.name = name
+                self.log = logging.getLogger(__name__)
+
+        def with_lines(name):
+            order = Item(name)
+            order.to = [Item(order), name]
+            return (strict(lambda order: self.charge(order.to[1])), order)
+
+        def by_name(owner, *_):
+            return self.charge(owner.name)
+
+        for way, reason in (
+            (lambda name: (strict(by_name), Invoice(name), 12), OTHER_CLOSURE),
+            (lambda name: (strict(by_name), Connection(name)), OTHER_CLOSURE),
+            (with_lines, OTHER_ARGUMENTS),
+        ):
+            await self.wait_after(*self.loop("a", way))
+            self.assertEqual(await self.deploy(*self.loop("b", way), "go", other), reason)
+            self.assertIsNone(await self.deploy(*self.loop("a", way), "go", other))
+
+    async def test_a_long_list_is_compared_in_full(self):
+        def indexing(names):
+            return self.loop([50], lambda at: (strict(lambda: self.charge(names[at])),))
+
+        names = list(map(str, range(100)))
+        await self.wait_after(*indexing(names))
+        names[50], names[51] = names[51], names[50]
+        self.assertEqual(await self.deploy(*indexing(names), "go", other), OTHER_CLOSURE)
+        self.assertIsNone(await self.deploy(*indexing(list(map(str, range(100)))), "go", other))
+
+    async def test_a_cached_property_is_no_part_of_an_argument(self):
+        class Order(Person):
+            @cached_property
+            def total(self):
+                return 12
+
+        @workflow("orders")
+        async def fulfil(ctx):
+            order = Order("a")
+            await ctx.step("quote", lambda: order.total)
+            await ctx.step("pay", strict(note), order)
+
+        for _ in range(2):
+            await self.ctx.run(fulfil)
+        self.assertEqual([entry.name for entry in self.ctx.steps], ["quote", "pay", "pay"])
 
     async def test_a_list_into_which_the_calls_index_is_compared(self):
         def indexing(names):

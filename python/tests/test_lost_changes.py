@@ -4,9 +4,11 @@ import queue
 import threading
 from collections import deque
 from contextlib import suppress
-from functools import partial
+from dataclasses import dataclass
+from functools import cache, cached_property, partial
 from itertools import count
 from unittest.mock import Mock
+from uuid import uuid4
 
 from danube_tasks import StepFailed, step, workflow
 from danube_tasks._steps import strict_calls
@@ -18,7 +20,7 @@ from test_payments import Deploying
 
 LOST_CHANGES = (
     "would run the strict step `{}` without the changes that a replayed step has made to its inputs; "
-    "choose the item outside the step, and pass it as an argument"
+    "pass a step its item, and make changes outside it"
 )
 PAID = []
 CRASHES = []
@@ -29,6 +31,32 @@ def charge(name):
     if name in CRASHES:
         CRASHES.remove(name)
         raise Crash
+
+
+@dataclass
+class Order:
+    to: str
+    is_paid: bool = False
+
+    def charge(self, _):
+        charge(self.to)
+        self.is_paid = True
+
+
+@dataclass
+class Client:
+    token: str | None = None
+
+    @cached_property
+    def session(self):
+        return threading.Lock()
+
+    def charge(self, *_):
+        with self.session:
+            self.token = self.token or uuid4().hex
+
+
+client = cache(Client)
 
 
 def of_queue(names):
@@ -149,6 +177,58 @@ class LostChanges(Deploying):
         self.assertEqual(await self.deliver(of_data), LOST_CHANGES.format("pay 2"))
         self.assertEqual(PAID, ["a"])
 
+    async def test_a_lost_change_of_the_handlers_data_holds_any_strict_call(self):
+        def of_receiver(_):
+            order = Order("a")
+            yield "card", order.charge, "card"
+            if not order.is_paid:
+                yield "wire", charge, "a"
+
+        def of_argument(_):
+            order = {"to": "a"}
+            yield "card", lambda order: order.update(receipt=charge(order["to"])), order
+            if "receipt" not in order:
+                yield "wire", charge, "a"
+
+        def of_variable(_):
+            due = 2
+
+            def deposit():
+                nonlocal due
+                due -= 1
+                charge("a")
+
+            yield "card", deposit
+            yield "wire", charge, due * "a"
+
+        for calls in (of_receiver, of_argument, of_variable):
+            with self.subTest(calls.__name__):
+                await self.assert_held(calls, "wire")
+
+    async def test_unless_the_handler_makes_that_change_too(self):
+        def calls(_):
+            order = Order("a")
+            yield "card", order.charge, "card"
+            order.is_paid = True
+            yield "fee", charge, "b"
+
+        for signals in (0, 1, 1):
+            self.assertIsNone(await self.deliver(calls, signals))
+        self.assertEqual(PAID, ["a", "b"])
+
+    async def test_a_global_client_may_lose_its_state_in_a_restart(self):
+        def calls(_):
+            return [("pay", client().charge, 12), ("pay", client().charge, 12), ("close", client().charge)]
+
+        for is_logged_in in (False, True):
+            self.begin()
+            client.cache_clear()
+            if is_logged_in:
+                client().charge()
+            for signals in (0, 1, 1, 1):
+                self.assertIsNone(await self.deliver(calls, signals))
+                client.cache_clear()
+
     async def test_a_crash_in_any_call_repeats_no_item_under_another_key(self):
         for way, make in {**REMOVING, **COUNTING}.items():
             for crash_at, retries, paid in (("a", 0, "a"), ("b", 0, "ab"), ("b", 1, "ab")):
@@ -187,12 +267,12 @@ class LostChanges(Deploying):
                 return next(self._ids)
 
         def with_ids(_):
-            client = Pooled()
-            return [("pay", client.charge, "order 1"), ("pay", client.charge, "order 2"), ("back", client.refund, "order 1")]
+            pooled = Pooled()
+            return [("pay", pooled.charge, "order 1"), ("pay", pooled.charge, "order 2"), ("back", pooled.refund, "order 1")]
 
         def instalments(_):
-            client = Pooled()
-            return [(f"pay {month}", client.charge, 12) for month in (1, 2)]
+            pooled = Pooled()
+            return [(f"pay {month}", pooled.charge, 12) for month in (1, 2)]
 
         def mocked(_):
             return [("pay", lambda client: client(), Mock(side_effect=[1, 2]))] * 2

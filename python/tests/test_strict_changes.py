@@ -142,8 +142,16 @@ class StrictChanges(Deploying):
         self.assertIsNone(await self.deploy(self.strict(13)))
         self.assertEqual(self.paid, [13])
 
+    async def test_a_retry_does_not_run_a_renamed_step_under_another_key(self):
+        self.retry_with(USED_KEY)
+        renamed = self.strict(12, name="charge")
+        await self.accept("would run the strict step `pay` as `charge`, which has another key", renamed)
+        self.assertEqual(self.paid, [])
+        self.assertIsNone(await self.deploy(renamed))
+        self.assertEqual(self.paid, [12])
+
     async def test_a_used_key_affects_no_other_call(self):
-        for calls in ([], [other], [self.strict(12, name="charge")], [other, self.strict(12, retries=0)]):
+        for calls in ([], [other], [self.strict(13, name="charge")], [other, self.strict(12, retries=0)]):
             self.retry_with(USED_KEY)
             with self.assertNoLogs("danube_tasks"):
                 self.assertIsNone(await self.deploy(*calls))

@@ -4,17 +4,23 @@ An instance of an unknown class is data if all its attributes are. Otherwise it 
 or a function, and is left out whole. JSON values have the same text as in the TypeScript package.
 """
 
+import hashlib
 import json
 import math
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
+from functools import lru_cache
+from logging import Logger, LoggerAdapter
 from types import BuiltinFunctionType, MappingProxyType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from .fingerprint import attributes_of, fingerprint_of_texts, is_context, simplified, text_of
 
 _DEPTH_MAX = 100
+# The references from within a value to what contains it, such as those of its lines to an order.
+_CYCLES_MAX = 10_000
+_SHORT_LEN_MAX = 64
 # JavaScript writes a smaller number with an exponent.
 _DECIMAL_MIN = 1e-6
 
@@ -33,25 +39,61 @@ def exact_fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any], tar
 
 
 def exact_text_of(value: Any) -> str | None:
-    """Returns the text of a value that is data throughout, and else None."""
-    writer = _Writer()
+    """Returns the text of a hidden input that is data throughout, apart from loggers, and else None.
+
+    A long collection is hashed again only if it has other items. A change within one of those can go unnoticed.
+    """
+    return _text_if_data(value, _Writer(is_for_hidden=True, reuses_texts=True))
+
+
+def is_long(value: Any) -> bool:
+    return issubclass(type(value), (dict, list, tuple, deque, set, frozenset)) and len(value) > _SHORT_LEN_MAX
+
+
+def _text_if_data(value: Any, writer: "_Writer") -> str | None:
     text = writer.argument(value)
     return None if writer.opaque else text
 
 
+class _Items:
+    """Is equal for collections of the same objects. It keeps those, so that no others get their ids."""
+
+    def __init__(self, collection: Any) -> None:
+        self.collection = collection
+        self._items = (type(collection), *collection, *(collection.values() if isinstance(collection, dict) else ()))
+        self._ids = tuple(map(id, self._items))
+
+    def __hash__(self) -> int:
+        return hash(self._ids)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Items) and self._ids == other._ids
+
+
+@lru_cache(maxsize=8)
+def _digest_of_long(items: _Items) -> str | None:
+    text = _text_if_data(items.collection, _Writer(is_for_hidden=True))
+    return text and hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()
+
+
 class _NotData(Exception):
-    """A value is nested too deeply, contains itself, or is an opaque attribute of an instance."""
+    """A value is nested too deeply, has too many cycles, or is an opaque attribute of an instance."""
 
 
 class _Writer:
-    def __init__(self) -> None:
+    def __init__(self, is_for_hidden: bool = False, reuses_texts: bool = False) -> None:
         self.opaque: list[Any] = []
+        self._is_for_hidden = is_for_hidden
+        self._reuses_texts = reuses_texts
+        # The depth of each value that is being written, by its id.
+        self._ancestors: dict[int, int] = {}
+        self._cycles = 0
 
     def argument(self, value: Any) -> str | None:
         try:
             text = self._text(value, 0, is_attribute=False)
         except Exception:
-            # The argument contains itself, or another thread is changing it. Its outline is the best that remains.
+            # The argument is too tangled, or another thread is changing it. Its outline is the best that remains.
             self.opaque.append(value)
             return text_of(value)
         return text if text != "null" or value is None else None
@@ -64,29 +106,51 @@ class _Writer:
             return _number(value)
         if issubclass(kind, (str, int, type(None))):
             return _write(value)
-        if depth > _DEPTH_MAX:
+        if depth > _DEPTH_MAX or self._cycles > _CYCLES_MAX:
             raise _NotData
+        if id(value) in self._ancestors:
+            self._cycles += 1
+            return f"^{self._ancestors[id(value)]}"
+        if self._reuses_texts and is_long(value):
+            return _digest_of_long(_Items(value)) or self._leave_out(value, is_attribute)
+        self._ancestors[id(value)] = depth
+        try:
+            return self._composite(value, depth, is_attribute)
+        finally:
+            del self._ancestors[id(value)]
 
+    def _composite(self, value: Any, depth: int, is_attribute: bool) -> str:
         def nested(item: Any) -> str:
             return self._text(item, depth + 1, is_attribute)
 
+        kind = type(value)
         if issubclass(kind, (dict, MappingProxyType)):
             return _object((key if issubclass(type(key), str) else nested(key), nested(item)) for key, item in value.items())
         if issubclass(kind, (list, tuple, deque)):
             return f"[{','.join(map(nested, value))}]"
         if issubclass(kind, (set, frozenset)):
             return f"[{','.join(sorted(map(nested, value), key=_as_utf16))}]"
-        if is_context(value):
+        if is_context(value) or (self._is_for_hidden and depth and issubclass(kind, (Logger, LoggerAdapter))):
             return "null"
         if (known := simplified(value)) is not None:
             return nested(known)
         try:
             return self._text(_state_of(value), depth, is_attribute=True)
         except _NotData:
-            if is_attribute:
-                raise
-            self.opaque.append(value)
-            return "null"
+            return self._leave_out(value, is_attribute)
+
+    def _leave_out(self, value: Any, is_attribute: bool) -> str:
+        if is_attribute:
+            raise _NotData
+        self.opaque.append(value)
+        return "null"
+
+
+def stored_attributes_of(instance: Any) -> dict[str, Any]:
+    """Returns the attributes of an instance, without the values of cached properties, which depend on who has read them."""
+    members = (each for base in type(instance).__mro__ for each in vars(base).items())
+    cached = {name for name, member in members if type(member).__name__ == "cached_property"}
+    return {name: value for name, value in attributes_of(instance).items() if name not in cached}
 
 
 def _state_of(instance: Any) -> dict[str, Any]:
@@ -95,7 +159,7 @@ def _state_of(instance: Any) -> dict[str, Any]:
     # A class that is written in C, such as that of a socket or a file, keeps state outside the attributes.
     bases = (base for base in kind.__mro__ if base not in (object, SimpleNamespace))
     is_native = any(type(vars(base).get("__new__")) is BuiltinFunctionType for base in bases)
-    if is_native or callable(instance) or hasattr(kind, "get_secret_value") or not (attributes := attributes_of(instance)):
+    if is_native or callable(instance) or hasattr(kind, "get_secret_value") or not (attributes := stored_attributes_of(instance)):
         raise _NotData
     return attributes
 

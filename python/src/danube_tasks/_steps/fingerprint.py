@@ -79,7 +79,8 @@ def hash_in(fingerprint: str) -> str:
 
 
 def is_context(argument: Any) -> bool:
-    return hasattr(type(argument), _CONTEXT_MARK)
+    # `hasattr` would call the `__getattr__` of a metaclass.
+    return any(_CONTEXT_MARK in vars(base) for base in type(argument).__mro__)
 
 
 def has_other_target(one: str, other: str) -> bool:

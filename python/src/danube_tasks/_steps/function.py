@@ -66,14 +66,15 @@ def identity_for(function: Callable[..., Any], arguments: tuple[Any, ...], named
     inner, receivers = _without_receivers(function)
     others = {f"self {number}": receiver for number, receiver in enumerate(receivers)}
     others.update((f"opaque {number}", value) for number, value in enumerate(exact.opaque))
-    hidden, values = variables_of(inner, others, bool(hash_in(exact.fingerprint)), outer)
+    hidden, values, functions = variables_of(inner, others, bool(hash_in(exact.fingerprint)), outer)
     values.update((f"argument {key}", value) for key, value in (*enumerate(arguments), *named.items()))
     if contexts := list(filter(is_context, values.values())):
         # The handler gets an error of its data itself, if it reads that.
         with suppress(Exception):
             values["data"] = contexts[0].data
     # What a decorator has captured is not the step's own.
-    return Identity(exact.fingerprint, hidden, opaque_in([inspect.unwrap(inner), *others.values()], outer), values)
+    opaque = opaque_in([inspect.unwrap(inner), *others.values()], outer)
+    return Identity(exact.fingerprint, hidden, opaque, values, functions)
 
 
 def _unwrapped(

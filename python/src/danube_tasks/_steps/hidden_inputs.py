@@ -14,7 +14,7 @@ from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleT
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from .exact import exact_text_of
+from .exact import exact_text_of, is_long, stored_attributes_of
 from .fingerprint import attributes_of, fingerprint_of, is_context, simplified
 from .outer_scope import OuterScope
 
@@ -36,6 +36,17 @@ class Input(NamedTuple):
     """The data that an instance had at the time of the call, unless it is opaque."""
 
 
+class Fixed(Enum):
+    """When every replay must have the same value of a hidden input, as for an argument."""
+
+    ALWAYS = auto()
+    IF_UNCHANGED = auto()
+    """Once a try has left it unchanged. A list may also be one that the step adds to."""
+    IF_LOCAL = auto()
+    """Unless it outlasts the delivery, as a client may."""
+    NEVER = auto()
+
+
 class Variable(NamedTuple):
     """One hidden input of a strict call, as it was at the time of the call."""
 
@@ -43,10 +54,7 @@ class Variable(NamedTuple):
     """The same in every process. It covers only the public data and the private ids of an opaque object."""
     inputs: list[Input]
     is_data: bool
-    is_like_argument: bool
-    """Whether it is mere data that the step's own function has captured or is bound to. Every replay must have the same."""
-    may_be_like_argument: bool
-    """Whether that holds once a try has left it unchanged, as for a list, which may also be one that the step adds to."""
+    fixed: Fixed
 
     def is_same(self, other: "Variable") -> bool:
         return (self.is_data and other.is_data and self.digest == other.digest) or are_same(self.inputs, other.inputs)
@@ -61,11 +69,20 @@ class Identity(NamedTuple):
     """The objects that the call may change without changing a digest."""
     values: dict[str, Any]
     """All inputs by name: the hidden ones, the arguments, and the task's data if the call has the context."""
+    functions: dict[str, Any]
+    """The step's function and those that it has captured. The name of each of their variables begins with theirs."""
+
+
+class Found(NamedTuple):
+    variables: dict[str, Variable]
+    values: dict[str, Any]
+    """Their values, and any context among them."""
+    functions: dict[str, Any]
 
 
 class _Role(Enum):
-    FIXED = auto()
-    """A replay must have the same value, if that is data."""
+    SUBJECT = auto()
+    """It is the receiver or an opaque argument of a call without other arguments."""
     OWN = auto()
     """It is another input of the step's own function."""
     OF_DECORATOR = auto()
@@ -73,30 +90,28 @@ class _Role(Enum):
     OTHER = auto()
 
 
-def variables_of(
-    function: Any, others: dict[str, Any], has_arguments: bool, outer: OuterScope
-) -> tuple[dict[str, Variable], dict[str, Any]]:
+def is_immutable(value: Any) -> bool:
+    return value is None or issubclass(type(value), _IMMUTABLE)
+
+
+def variables_of(function: Any, others: dict[str, Any], has_arguments: bool, outer: OuterScope) -> Found:
     """Returns the code and the variables of a function and of those that it has captured, and the values in `others`.
 
     Those are its receivers and opaque arguments. Without arguments, only a receiver can say what the call is about.
-    The second result has their values, and any context among them.
     """
     variables: dict[str, Variable] = {}
     values: dict[str, Any] = {}
-    # The values are kept, so that no other object gets the same id.
-    opened: dict[int, Any] = {}
-    pending = deque(
-        (name, value, _Role.FIXED if not has_arguments or _is_record(value) else _Role.OWN) for name, value in others.items()
-    )
+    functions: dict[str, Any] = {}
+    pending = deque((name, value, _Role.OWN if has_arguments else _Role.SUBJECT) for name, value in others.items())
     pending.append(("fn", function, _Role.OTHER))
     # The step's own function, and then each one that a decorator has wrapped.
     own = function
-    while pending and len(variables) + len(opened) < _VARIABLES_MAX:
+    while pending and len(variables) + len(functions) < _VARIABLES_MAX:
         name, value, role = pending.popleft()
-        if id(value) in opened:
+        if any(value is opened for opened in functions.values()):
             continue
         if parts := _parts_of(value, outer):
-            opened[id(value)] = value
+            functions[name] = value
             is_own = value is own
             pending += [
                 (f"{name}.{key}", each, _role_of(value, key, each) if is_own else _Role.OTHER) for key, each in parts.items()
@@ -111,7 +126,7 @@ def variables_of(
     if pending:
         values["..."] = [value for _, value, _ in pending]
         variables["..."] = _variable(values["..."], _Role.OTHER)
-    return variables, values
+    return Found(variables, values, functions)
 
 
 def _parts_of(value: Any, outer: OuterScope) -> dict[str, Any]:
@@ -132,10 +147,10 @@ def _role_of(function: Any, name: str, value: Any) -> _Role:
     if type(function) is FunctionType:
         is_assigned = name in _assigned_by(function.__code__, "STORE_DEREF")
         if hasattr(function, "__wrapped__"):
-            return _Role.FIXED if issubclass(type(value), _IMMUTABLE) and not is_assigned else _Role.OF_DECORATOR
+            return _Role.OWN if issubclass(type(value), _IMMUTABLE) and not is_assigned else _Role.OF_DECORATOR
         if is_assigned:
             return _Role.OTHER
-    return _Role.FIXED if _is_record(value) else _Role.OWN
+    return _Role.OWN
 
 
 def _variable(value: Any, role: _Role) -> Variable:
@@ -143,8 +158,21 @@ def _variable(value: Any, role: _Role) -> Variable:
     text = exact_text_of(value)
     texts = [text] if text else [each.text or _outline_of(each.value) for each in inputs]
     digest = hashlib.sha256(ascii([type(value).__qualname__, texts]).encode()).hexdigest()
-    is_known_data = bool(text) and (issubclass(type(value), (list, deque, set, frozenset)) or simplified(value) is not None)
-    return Variable(digest[:_DIGITS], inputs, bool(text), role is _Role.FIXED and bool(text), role is _Role.OWN and is_known_data)
+    return Variable(digest[:_DIGITS], inputs, bool(text), _fixed_of(value, role, is_data=bool(text)))
+
+
+def _fixed_of(value: Any, role: _Role, is_data: bool) -> Fixed:
+    kind = type(value)
+    if role not in (_Role.SUBJECT, _Role.OWN):
+        return Fixed.NEVER
+    if is_data and _is_record(value):
+        return Fixed.ALWAYS
+    if role is _Role.SUBJECT:
+        return Fixed.IF_LOCAL if _assigned_by_methods(kind) or not is_data else Fixed.ALWAYS
+    if not is_data:
+        return Fixed.NEVER
+    is_model = simplified(value) is not None and not _assigned_by_methods(kind)
+    return Fixed.IF_UNCHANGED if is_model or issubclass(kind, (list, deque, set, frozenset)) else Fixed.NEVER
 
 
 def _is_record(value: Any) -> bool:
@@ -154,8 +182,8 @@ def _is_record(value: Any) -> bool:
         return True
     if not any(callable(member) for name, member in _class_members(kind) if not name.startswith("_")):
         return True
-    fields = [field for name, field in attributes_of(value).items() if not name.startswith("__")]
-    if not fields or not all(field is None or issubclass(type(field), _IMMUTABLE) for field in fields):
+    fields = [field for name, field in stored_attributes_of(value).items() if not name.startswith("__")]
+    if not fields or not all(map(is_immutable, fields)):
         return False
     return not _assigned_by_methods(kind)
 
@@ -168,7 +196,8 @@ def _class_members(kind: type) -> list[tuple[str, Any]]:
 def _assigned_by_methods(kind: type) -> set[str]:
     """Returns the attributes to which the methods of a class assign after its construction."""
     members = _class_members(kind)
-    methods = (inspect.unwrap(member) for name, member in members if type(member) is FunctionType and name not in _CONSTRUCTORS)
+    functions = (member.fget if type(member) is property else member for name, member in members if name not in _CONSTRUCTORS)
+    methods = (inspect.unwrap(function) for function in functions if type(function) is FunctionType)
     return {name for method in methods if type(method) is FunctionType for name in _assigned_by(method.__code__, "STORE_ATTR")}
 
 
@@ -231,7 +260,7 @@ def inputs_of(values: Iterable[Any], outer: OuterScope = _NO_SCOPE) -> list[Inpu
 def _members_of(value: Any, outer: OuterScope) -> list[Any] | None:
     # `isinstance` would make a lazy proxy load its object.
     kind = type(value)
-    if issubclass(kind, _COMPARABLE):
+    if issubclass(kind, _COMPARABLE) or is_long(value):
         return None
     if issubclass(kind, dict):
         return [*value.keys(), *value.values()]

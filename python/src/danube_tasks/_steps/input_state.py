@@ -8,11 +8,12 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
+from logging import Logger
 from types import AsyncGeneratorType, BuiltinMethodType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from .exact import exact_text_of
-from .fingerprint import attributes_of, is_context
+from .exact import exact_text_of, is_long, stored_attributes_of
+from .fingerprint import is_context
 
 ITERATOR = "iterator"
 """The digest of an iterator. Its position cannot be read, so every call is assumed to take from it."""
@@ -72,7 +73,7 @@ def short_digest(text: str) -> str:
 def _is_left_out(value: Any) -> bool:
     kind = type(value)
     is_mock = any(base.__module__ == "unittest.mock" for base in kind.__mro__)
-    return is_mock or is_context(value) or issubclass(kind, (type, ModuleType, FunctionType, Enum))
+    return is_mock or is_context(value) or issubclass(kind, (type, ModuleType, FunctionType, Enum, Logger))
 
 
 def _digest_and_size(value: Any, text: str | None) -> tuple[str, int] | None:
@@ -95,9 +96,11 @@ def _digest_and_size(value: Any, text: str | None) -> tuple[str, int] | None:
 
 def _members_of(value: Any) -> Iterator[tuple[object, Any]]:
     kind = type(value)
+    if is_long(value):
+        return
     if issubclass(kind, dict):
         yield from ((key, item) for key, item in value.items() if type(key) in (str, int))
     elif not issubclass(kind, _COLLECTIONS):
-        yield from attributes_of(value).items()
+        yield from stored_attributes_of(value).items()
     elif issubclass(kind, (list, tuple)) and len(value) <= _OPENED_LEN_MAX:
         yield from enumerate(value)

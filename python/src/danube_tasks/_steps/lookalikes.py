@@ -23,7 +23,7 @@ class Member(NamedTuple):
     earlier: EarlierUse | None
     """What the log had of this call when it began."""
     fixed: set[str]
-    """The hidden inputs that every replay must have, like arguments."""
+    """The hidden inputs that must be as recorded, like arguments, but are not."""
 
     def digest_of(self, name: str) -> str:
         return self.hidden[name].digest if name in self.hidden else ""

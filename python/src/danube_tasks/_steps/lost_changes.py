@@ -1,11 +1,13 @@
 """Finds the strict calls that would run on state which a replayed strict call has changed. It does no I/O.
 
 A replay returns a step's value, but does not repeat what the step did to its inputs. If it has taken its item from a list, the
-next call would take that item again, under another key. A try that changes its inputs therefore records how they were before.
+next call would take that item again, under another key. If it has marked an order as paid, the handler would charge again.
+A try that changes its inputs therefore records how they were before.
 """
 
 import json
-from collections.abc import Hashable, Iterable
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -66,46 +68,72 @@ class RecordedChanges:
         return False
 
 
-class _Replayed(NamedTuple):
+class Replayed(NamedTuple):
+    """A call that has a result, and has changed its inputs."""
+
     entry_index: int
     likeness: Hashable
+    """It is equal to that of the calls from which nothing but those changes tells it apart."""
+    is_local: Callable[[str], bool]
+    """Returns whether an input is made anew in each delivery."""
+    data_now: Callable[[], State] | None
+    """Returns the present state of the inputs that are data. It is None if the changes are only assumed."""
 
 
 class LostChanges:
-    """The parts that are as they were before a replayed call has changed them.
-
-    A call's *likeness* is equal to that of the calls from which nothing but those changes tells it apart.
-    """
+    """The parts that are as they were before a replayed call has changed them."""
 
     def __init__(self) -> None:
         # The states are kept, so that no other object gets the same id.
         self._states: list[State] = []
         self._taken: dict[tuple[int, str], int] = {}
-        self._changed: dict[tuple[int, str], list[_Replayed]] = {}
+        self._changed: dict[tuple[int, str], list[tuple[Replayed, str]]] = {}
+        # The calls whose changes the handler may still miss.
+        self._open: deque[tuple[Replayed, Changes]] = deque()
 
     def __bool__(self) -> bool:
         return bool(self._taken or self._changed)
 
-    def add(self, entry_index: int, likeness: Hashable, state: State, changes: Changes) -> None:
-        """Notes a call whose result is the entry `entry_index`."""
+    def add(self, call: Replayed, state: State, changes: Changes) -> None:
         self._states.append(state)
-        for path, part in state.items():
+        for part in state.values():
             if part.digest in changes.taken:
-                self._taken[id(part.value), part.digest] = entry_index
-            if (digest := _digest_at(path, state)) in changes.changed.get(part.input_name, ()):
-                self._changed.setdefault((id(part.input_value), digest), []).append(_Replayed(entry_index, likeness))
+                self._taken[id(part.value), part.digest] = call.entry_index
+        stale = _stale_in(state, changes)
+        for path in stale:
+            part = state[path]
+            self._changed.setdefault((id(part.input_value), _digest_at(path, state)), []).append((call, part.input_name))
+        if stale:
+            self._open.append((call, changes))
 
-    def repeated_by(self, likeness: Hashable, state: State) -> int | None:
-        """Returns the entry of a replayed call whose item this call would take again."""
+    def missed_by(self, likeness: Hashable, state: State) -> int | None:
+        """Returns the entry of a replayed call without whose changes this one must not run."""
         for part in state.values():
             if (id(part.value), part.digest) in self._taken:
                 return self._taken[id(part.value), part.digest]
-        return next((each.entry_index for each in self._changers_of(state) if each.likeness == likeness), None)
+        if (entry_index := self._first_with_stale_data()) is not None:
+            return entry_index
+        alike = ((call, name) for call, name in self._changers_of(state) if call.likeness == likeness)
+        return next((call.entry_index for call, name in alike if call.is_local(name)), None)
 
     def may_matter_to(self, state: State) -> bool:
         """Returns whether a call has both items and a part whose change is lost, which may be its position among them."""
         return any(part.size for part in state.values()) and bool(self._changers_of(state))
 
-    def _changers_of(self, state: State) -> list[_Replayed]:
+    def _first_with_stale_data(self) -> int | None:
+        """The handler may have chosen a call or its amount by such data. It is safe if it has made the change itself."""
+        while self._open:
+            call, changes = self._open[0]
+            state = call.data_now() if call.data_now else {}
+            if any(map(call.is_local, {state[path].input_name for path in _stale_in(state, changes)})):
+                return call.entry_index
+            self._open.popleft()
+        return None
+
+    def _changers_of(self, state: State) -> list[tuple[Replayed, str]]:
         keys = ((id(part.input_value), _digest_at(path, state)) for path, part in state.items())
         return [each for key in keys for each in self._changed.get(key, ())]
+
+
+def _stale_in(state: State, changes: Changes) -> list[str]:
+    return [path for path, part in state.items() if _digest_at(path, state) in changes.changed.get(part.input_name, ())]

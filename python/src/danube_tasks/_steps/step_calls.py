@@ -39,7 +39,7 @@ class StepCalls:
         self._policy = policy
         self._holds_on_error = policy is not None and policy.holds_on_error
         self._outer = OuterScope(policy.handler if policy else None)
-        self._strict_calls = StrictCalls(calls.log, calls.store.dry_run is not None)
+        self._strict_calls = StrictCalls(calls.log, self._outer, calls.store.dry_run is not None)
 
     async def step(
         self,
@@ -71,7 +71,7 @@ class StepCalls:
             call = await self._calls.ask("step", name, fingerprint, mark, choose)
             if name in self._strict_calls.names and identify and not call.is_repeat:
                 identity = identity or identify()
-                self._strict_calls.check(name, call, identity)
+                self._strict_calls.check(name, call, identity, identify)
             if not (call.is_new or call.is_repeat):
                 with self._lock:
                     self._path.compare(call, is_strict, has_named_function)

@@ -1,23 +1,25 @@
 """Chooses a step's kind of fingerprint, compares the hidden inputs of strict calls, and warns of what no hold covers."""
 
 import json
-from collections.abc import Callable, Hashable
-from functools import lru_cache
+from collections.abc import Callable, Hashable, Iterable
+from functools import lru_cache, partial
 from typing import Any
 
 from .._transport.io import log
 from .acceptances import change_of
 from .entries import json_step
+from .exact import exact_text_of
 from .fingerprint import hash_in, signature_of
-from .hidden_inputs import Identity
-from .input_state import state_of
+from .hidden_inputs import Fixed, Identity, is_immutable
+from .input_state import State, state_of
 from .log import StepLog
 from .lookalikes import REMEDY, Lookalikes, Member
-from .lost_changes import ENTRY_NAME, Changes, LostChanges, changes_between, possible_changes
+from .lost_changes import ENTRY_NAME, Changes, LostChanges, Replayed, changes_between, possible_changes
+from .outer_scope import OuterScope
 from .path import START, Call
 from .strict import INTERRUPTED, START_VALUE
 
-_PASS_ITEM = "choose the item outside the step, and pass it as an argument"
+_PASS_ITEM = "pass a step its item, and make changes outside it"
 _LOST_CHANGES = "would run the strict step `{}` without the changes that a replayed step has made to its inputs; " + _PASS_ITEM
 _REPEATED = (
     'strict step "%s" is repeated with equal arguments, which do not identify its effect, '
@@ -28,7 +30,9 @@ _SHARED_STATE = (
     "so a step that takes its item from there repeats an effect; "
     "choose the item outside the step, pass it as an argument, and let a named function get its client itself"
 )
-_OTHER_DATA = 'strict step "%s" is replayed with other data in its closure or object, so it may get the value of another call; '
+_OTHER_DATA = (
+    'strict step "%s" is replayed with other data in its closure or object (%s), so it may get the value of another call; '
+)
 _CHANGED_ARGUMENTS = (
     'strict step "%s" has changed its own arguments, so a replay may be held or repeat an effect; '
     "pass only data that stays the same, and let the function get its client itself"
@@ -40,11 +44,12 @@ _CHANGED_INPUTS = (
 
 
 class StrictCalls:
-    def __init__(self, step_log: StepLog, is_dry_run: bool) -> None:
+    def __init__(self, step_log: StepLog, outer: OuterScope, is_dry_run: bool) -> None:
         self.names: set[str] = set()
         """The names of this delivery's steps that are strict, in the code or in the log. Later uses are checked too."""
         self._log = step_log
         self._replay = step_log.replay
+        self._outer = outer
         self._is_dry_run = is_dry_run
         self._groups: dict[tuple[str, str], Lookalikes] = {}
         self._by_call: dict[str, Lookalikes] = {}
@@ -67,7 +72,7 @@ class StrictCalls:
             return ordinary
         return (strict or identify()).fingerprint
 
-    def check(self, name: str, call: Call, identity: Identity) -> None:
+    def check(self, name: str, call: Call, identity: Identity, identify: Callable[[], Identity]) -> None:
         """Holds the task at its next new call if this one, or an earlier lookalike, may have the entries or item of another."""
         with self._log.lock:
             earlier = self._replay.path.earlier_use(call)
@@ -76,27 +81,27 @@ class StrictCalls:
             is_repeated = (name, identity.fingerprint) in self._groups
             shares_state = self._note_objects(identity, is_replayed=bool(result))
             group = self._by_call[call.name] = self._groups.setdefault((name, identity.fingerprint), Lookalikes(name))
-            changes = group.add(Member(call.name, identity.hidden, earlier, _fixed_in(identity, bool(result), recorded)))
+            digests = (earlier and earlier.inputs) or {}
+            differing = [key for key, each in identity.hidden.items() if digests.get(key, each.digest) != each.digest]
+            fixed = {key for key in differing if self._is_fixed(identity, key, bool(result), recorded)}
+            changes = group.add(Member(call.name, identity.hidden, earlier, fixed))
             if result and recorded:
-                self._lost.add(result.index, _likeness_of(name, identity), state_of(identity.values), recorded)
+                replayed = self._replayed(name, identity, result)._replace(data_now=partial(_data_now, identity, identify))
+                self._lost.add(replayed, state_of(identity.values), recorded)
             elif not result and self._lost:
                 state = state_of(identity.values)
                 shares_state |= self._lost.may_matter_to(state)
-                if (entry_index := self._lost.repeated_by(_likeness_of(name, identity), state)) is not None:
-                    changes.append(change_of(_LOST_CHANGES.format(name), entry_index, call.name))
+                if (entry_index := self._lost.missed_by(_likeness_of(name, identity), state)) is not None:
+                    changes.append(change_of(_LOST_CHANGES.format(name), entry_index, str(entry_index)))
             self._replay.path.strict.found.update(dict.fromkeys(changes))
         if self._is_dry_run:
             return
         if is_repeated:
             _warn(_REPEATED + REMEDY, name)
-        if changes:
-            return
-        if shares_state:
+        if shares_state and not changes:
             _warn(_SHARED_STATE, name)
-        digests = (earlier and earlier.inputs) or {}
-        changed = [key for key, each in identity.hidden.items() if digests.get(key, each.digest) != each.digest]
-        if any(not key.endswith(".__code__") for key in changed):
-            _warn(_OTHER_DATA + REMEDY, name)
+        if variables := [key.rpartition(".")[2] for key in differing if not key.endswith(".__code__")]:
+            _warn(_OTHER_DATA + REMEDY, name, ", ".join(variables))
 
     def start_value(self, call: Call) -> dict[str, Any]:
         group = self._by_call.get(call.name)
@@ -112,9 +117,10 @@ class StrictCalls:
                 group.note_try(after.hidden)
             if changes := changes_between(state, state_of(after.values)):
                 self._log.record_before_next(json_step("again", ENTRY_NAME, {"step": call.name, **changes._asdict()}))
+            data = _data_in(before, changes.changed) if changes else []
             if before.fingerprint != after.fingerprint:
                 _warn(_CHANGED_ARGUMENTS, name)
-            elif changes and (changes.taken or _fixed_in(before, False, None) & changes.changed.keys()):
+            elif changes and (changes.taken or any(_is_local(self._outer, before, key) for key in data)):
                 _warn(_CHANGED_INPUTS, name)
 
         return on_end
@@ -125,7 +131,22 @@ class StrictCalls:
             state = state_of(identity.values)
             if changes := possible_changes(state, [*identity.hidden, "data"]):
                 with self._log.lock:
-                    self._lost.add(result.index, _likeness_of(name, identity), state, changes)
+                    self._lost.add(self._replayed(name, identity, result), state, changes)
+
+    def _replayed(self, name: str, identity: Identity, result: Any) -> Replayed:
+        return Replayed(result.index, _likeness_of(name, identity), partial(_is_local, self._outer, identity), None)
+
+    def _is_fixed(self, identity: Identity, name: str, has_result: bool, changes: Changes | None) -> bool:
+        is_changed = changes is not None and name in changes.changed
+        match identity.hidden[name].fixed:
+            case Fixed.ALWAYS if not is_changed:
+                return True
+            case Fixed.ALWAYS | Fixed.IF_LOCAL:
+                return _is_local(self._outer, identity, name)
+            case Fixed.IF_UNCHANGED:
+                return has_result and not is_changed
+            case _:
+                return False
 
     def _note_objects(self, identity: Identity, is_replayed: bool) -> bool:
         """Notes the opaque objects of a replayed call. Returns whether a call that will run shares one and its function."""
@@ -139,13 +160,20 @@ class StrictCalls:
         return self._replay.find("again", numbered) is not None and self._replay.path.has_start(Call("step", numbered, START))
 
 
-def _fixed_in(identity: Identity, has_result: bool, changes: Changes | None) -> set[str]:
-    unchanged = identity.hidden.keys() - (changes.changed if changes else ()) if has_result else ()
-    return {
-        name
-        for name, each in identity.hidden.items()
-        if each.is_like_argument or (each.may_be_like_argument and name in unchanged)
-    }
+def _is_local(outer: OuterScope, identity: Identity, name: str) -> bool:
+    """Returns whether an input is made anew in each delivery, like the function that has captured it."""
+    owners = (identity.values.get(name), identity.functions.get(name.rpartition(".")[0]))
+    return not outer.leads_to(*(owner for owner in owners if not is_immutable(owner)))
+
+
+def _data_in(identity: Identity, names: Iterable[str]) -> list[str]:
+    return [name for name in names if name in identity.values and exact_text_of(identity.values[name])]
+
+
+def _data_now(identity: Identity, identify: Callable[[], Identity]) -> State:
+    # A variable may have got another value since the call, but a loop's must not hide the object that the call had.
+    values = {**identify().values, **{name: value for name, value in identity.values.items() if not is_immutable(value)}}
+    return state_of({name: values[name] for name in _data_in(identity, values)})
 
 
 def _likeness_of(name: str, identity: Identity) -> Hashable:
@@ -155,5 +183,5 @@ def _likeness_of(name: str, identity: Identity) -> Hashable:
 
 
 @lru_cache(maxsize=256)
-def _warn(text: str, name: str) -> None:
-    log.warning(text, name)
+def _warn(text: str, *names: str) -> None:
+    log.warning(text, *names)

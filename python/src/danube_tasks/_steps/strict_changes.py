@@ -34,6 +34,8 @@ class StrictChanges:
         self._shown = shown
         self._used_keys: dict[str, _Earlier] = {}
         self._used_key_entries: dict[str, Any] = {}
+        # By fingerprint: the names of the used keys for which the handler has not called a step yet.
+        self._unreached_keys: dict[str, dict[str, None]] = {}
         # By function: the first strict step from which it was displaced, and the names of the steps that would newly run it.
         self._displaced: dict[str, _Earlier] = {}
         self._newcomers: dict[str, dict[str, None]] = {}
@@ -41,6 +43,7 @@ class StrictChanges:
     def add_used_key(self, entry: Any) -> None:
         self._used_keys[entry.name] = _Earlier(entry.name, entry.index, entry.fingerprint)
         self._used_key_entries[entry.name] = entry
+        self._unreached_keys.setdefault(entry.fingerprint, {})[entry.name] = None
         self.are_possible = True
 
     def began(self, name: str, fingerprint: str, recorded: Recorded | None) -> None:
@@ -48,6 +51,9 @@ class StrictChanges:
         used = None if recorded and recorded.has_start else self._used_keys.get(name)
         if used and hash_in(used.fingerprint) != hash_in(fingerprint):
             self._note_arguments(used, fingerprint, _UNDER_OLD_KEY)
+        if not (used or recorded) and fingerprint and (former := next(iter(self._unreached_keys.get(fingerprint, ())), None)):
+            reason = f"would run the strict step `{self._shown(former)}` as `{self._shown(name)}`, which has another key"
+            self.found[change_of(reason, self._used_keys[former].entry_index, former, name)] = None
         target = _target_in(fingerprint)
         if used and has_other_target(used.fingerprint, fingerprint):
             self._note(used, "another function", _UNDER_OLD_KEY, _target_in(used.fingerprint), target)
@@ -66,7 +72,10 @@ class StrictChanges:
 
     def called(self, name: str, fingerprint: str) -> None:
         """Notes any step. Its function may have displaced the one that used its key before a retry."""
-        if (used := self._used_keys.get(name)) and has_other_target(used.fingerprint, fingerprint):
+        if not (used := self._used_keys.get(name)):
+            return
+        self._unreached_keys[used.fingerprint].pop(name, None)
+        if has_other_target(used.fingerprint, fingerprint):
             self._displace(_target_in(used.fingerprint), used)
 
     def compare(self, recorded: Recorded, fingerprint: str, has_named_function: Callable[[], bool]) -> None:
