@@ -3,7 +3,7 @@
 import type { Context } from "./context.js";
 import { InvalidPayload } from "./errors.js";
 import { DEFAULT_SUBSCRIPTION, type Given, named, Queue, type TaskName } from "./queue.js";
-import { OuterScopes } from "./steps/closures.js";
+import { OuterScopes } from "./steps/outer-scopes.js";
 import { codeOf } from "./steps/code-digest.js";
 import { RecentHolds, type WorkflowPolicy } from "./steps/policy.js";
 import { callersOf, stepNamesOf } from "./steps/source-names.js";

@@ -59,11 +59,20 @@ describe("exact fingerprints", { concurrency: true }, () => {
 
   test("an opaque object is left out whole", () => {
     const cycle = new Money(null);
-    cycle._amount = [cycle, cycle];
+    cycle._amount = [cycle, new Gateway()];
     for (const value of [new Gateway(), new Money({ in: [new Gateway()] }), cycle, new Socket(), Promise.resolve()]) {
       assert.equal(exact(value, 12), exact(12));
       assert.equal(exact({ euros: 12, value }), exact({ euros: 12, value: null }));
     }
+  });
+
+  test("a value that contains itself is data", () => {
+    const [a, b] = [12, 13].map((euros) => {
+      const order = { euros, lines: [] };
+      order.lines.push({ order });
+      return exact(order);
+    });
+    assert.notEqual(a, b);
   });
 
   test("an instance with private fields counts by its public ones, and may be a lookalike", () => {

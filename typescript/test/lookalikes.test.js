@@ -10,6 +10,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { pathToFileURL } from "node:url";
 import { workflow } from "danube-tasks";
 import { Held, Parked, TestContext } from "danube-tasks/testing";
+import { namesIn } from "./node_modules/danube-tasks/dist/steps/source-words.js";
 
 const OTHER_CLOSURE = "would call the strict step `pay` with another closure or object than it has recorded";
 const UNKNOWN_ORDER =
@@ -136,6 +137,16 @@ const SHIPPING_LOOP = `for (const item of items()) {
   await ctx.wait("packed");
   await ctx.step("ship", () => void paid.push("ship " + item + " for " + receipt));
 }`;
+
+test("the source shows the variables that a function names", () => {
+  for (const [source, names] of [
+    ["() => log(`a ${text({ b })} c`) + d + `e ${f ? `g ${h}` : i}`", "log text b d f h i"],
+    ['() => { a("b \\" c", \'d\'); // e\n return f.g({ h: i, ...j }) /* k */ }', "a return f i j"],
+    ["() => a(/[\"'`]/, b, 'c') / d / e", "a b d e"],
+    ["() => { if (a) /`/.test(b) }", "if a test b"],
+  ])
+    assert.equal(namesIn(source).join(" "), names, source);
+});
 
 // A hold first waits for late branches.
 describe("lookalikes", { concurrency: true }, () => {
@@ -287,6 +298,26 @@ describe("lookalikes", { concurrency: true }, () => {
     });
     await new TestContext().run(fulfil, { replay: true });
     assert.equal(calls, 3);
+  });
+
+  test("nor are those around a wrapped handler, those of a helper, or a shadowed one", async () => {
+    const traced = (handler) => (ctx) => handler(ctx);
+    const make = (config) =>
+      workflow(
+        "orders",
+        traced(async (ctx) => {
+          const id = Math.random();
+          const log = () => id;
+          await ctx.step("pay", () => [config.token, ctx.data], { strict: true });
+          await ctx.step("tip", () => [log(), ctx.data], { strict: true });
+          await ctx.step("fee", () => [{ id: 1 }].map(({ id }) => id), { strict: true });
+          await ctx.wait("go");
+        }),
+      );
+    const task = new TestContext();
+    await deliver(task, make({ token: "old" }));
+    task.sendSignal("go");
+    assert.equal(await deliver(task, make({ token: "new" })), undefined);
   });
 
   test("without an inspector, the code still shows the order", () => {

@@ -9,7 +9,7 @@ import { stateOf } from "./node_modules/danube-tasks/dist/steps/input-state.js";
 
 const lostChanges = (name) =>
   `would run the strict step \`${name}\` without the changes that a replayed step has made to its inputs; ` +
-  "choose the item outside the step, and pass it as an argument";
+  "pass a step its item, and make changes outside it";
 
 class Batch {
   #names;
@@ -31,6 +31,13 @@ class Cursor {
     return this.names[this.position++];
   }
 }
+
+function createPayments() {
+  const stats = { charges: 0 };
+  return { stats, charge: () => () => stats.charges++ };
+}
+
+let payments = createPayments();
 
 const method = (instance) => instance.take.bind(instance);
 
@@ -142,6 +149,56 @@ describe("lost changes", { concurrency: true }, () => {
     await assertHeld(ofData, "pay 2", ["a", "b"]);
   });
 
+  test("a lost change of the handler's data holds any strict call, unless the handler makes it too", async () => {
+    const callsWith = (afterCard) =>
+      function* (charge) {
+        const order = { to: "a", isPaid: false };
+        yield ["card", () => void (order.isPaid = !charge(order.to))];
+        afterCard(order);
+        yield ["wire", charge, order.isPaid ? "fee" : "a"];
+      };
+    await assertHeld(
+      callsWith(() => {}),
+      "wire",
+    );
+    const { paid, deliver } = taskOf(callsWith((order) => (order.isPaid = true)));
+    for (const signals of [0, 1, 1]) assert.equal(await deliver(signals), undefined);
+    assert.deepEqual(paid, ["a", "fee"]);
+  });
+
+  test("the source shows that an arrow function takes its item from `this`", async () => {
+    class Payroll {
+      pending = ["a", "b"];
+      calls = (charge) => [1, 2].map((number) => [`pay ${number}`, () => charge(this.pending.shift())]);
+    }
+    await assertHeld((charge) => new Payroll().calls(charge), "pay 2");
+  });
+
+  test("the objects of a module may lose their state in a restart", async () => {
+    const { deliver } = taskOf(() => Array(3).fill(["pay", payments.charge()]));
+    for (const signals of [0, 1, 1]) assert.equal(await deliver(signals), undefined);
+    const restarted = taskOf(() => Array(3).fill(["pay", (payments = createPayments()).charge()]));
+    for (const signals of [0, 1, 1]) assert.equal(await restarted.deliver(signals), undefined);
+  });
+
+  test("no getter or proxy runs for the sake of a comparison", async () => {
+    const { paid, deliver } = taskOf((charge) => {
+      let count = 0;
+      const invoices = {
+        get next() {
+          return ++count;
+        },
+      };
+      const refuse = () => assert.fail("a trap has run");
+      const traps = { get: refuse, has: refuse, ownKeys: refuse, getPrototypeOf: refuse };
+      const api = new Proxy(() => {}, traps);
+      const database = new Proxy({}, traps);
+      return [["pay", () => charge([invoices.next, typeof api, typeof database].join())]];
+    });
+    assert.equal(await deliver(1), undefined);
+    assert.deepEqual(paid, ["1,function,object"]);
+  });
+
   test("the first run is not held", async () => {
     const { paid, deliver } = taskOf(callsOf(REMOVING["an array"], ...Array(3).fill(["pay", "card"])));
     assert.equal(await deliver(3), undefined);
@@ -194,9 +251,9 @@ test("an interrupted try may have changed any hidden input, if those have items"
   const lost = new LostChanges();
   assert.equal(changesBetween(state, stateOf(inputs)), undefined);
   assert.equal(possibleChanges(stateOf(new Map([["fn.order", { euros: 12 }]])), ["fn.order"]), undefined);
-  lost.add(7, "pay", state, possibleChanges(state, [...inputs.keys()]));
+  lost.add({ entryIndex: 7, likeness: "pay", isLocal: () => true }, state, possibleChanges(state, [...inputs.keys()]));
   assert.deepEqual(
-    ["pay", "other"].map((likeness) => lost.repeatedBy(likeness, stateOf(inputs))),
+    ["pay", "other"].map((likeness) => lost.missedBy(likeness, stateOf(inputs))),
     [7, undefined],
   );
 });

@@ -294,8 +294,18 @@ describe("a changed strict step", { concurrency: true }, () => {
   test("a used key affects no other call", async () => {
     const order = orderWith([USED_KEY]);
     assert.equal(await order.deploy(), undefined);
-    assert.equal(await order.deploy(other, calling(order.pay, "charge"), order.strict(12)), undefined);
+    assert.equal(await order.deploy(other, order.strict(12), calling(order.pay, "charge")), undefined);
     assert.deepEqual(order.paid, [12, 12]);
+  });
+
+  test("a retry does not run a renamed step under another key", async () => {
+    const order = orderWith([USED_KEY]);
+    const reason = "would run the strict step `pay` as `charge`, which has another key";
+    assert.equal(await order.deploy(calling(order.pay, "charge")), reason);
+    assert.deepEqual(order.paid, []);
+    order.task.accept(reason);
+    assert.equal(await order.deploy(calling(order.pay, "charge")), undefined);
+    assert.deepEqual(order.paid, [12]);
   });
 
   test("the reason says which argument differs", async () => {

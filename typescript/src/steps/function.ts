@@ -10,7 +10,7 @@ import { checkNames, type Optional } from "../values/options.js";
 import { valueLenMax } from "../values/sizes.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
-import { OuterScopes } from "./closures.js";
+import { OuterScopes } from "./outer-scopes.js";
 import { fingerprintOf, hashIn, hasName, isContext, targetOf } from "./fingerprint.js";
 import { identityOf } from "./hidden-inputs.js";
 import { warningOfLostType } from "./lost-types.js";

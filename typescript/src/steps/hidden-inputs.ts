@@ -1,23 +1,28 @@
 // Finds and hashes the inputs of a call that no fingerprint covers: a receiver, captured variables and opaque objects.
 
-import { assigns, type OuterScopes, sourceOf, UNREADABLE } from "./closures.js";
-import { exactFingerprintOf, exactTextOf } from "./exact.js";
+import { UNREADABLE } from "./closures.js";
+import { exactFingerprintOf, exactTextOf, isLong } from "./exact.js";
 import { hashIn, isContext, isRecord, sha256, targetOf } from "./fingerprint.js";
 import { changesItself, fieldsIn, isObject, isProxy, isScalar } from "./instances.js";
-
-type AnyFunction = (...args: never[]) => unknown;
+import type { OuterScopes } from "./outer-scopes.js";
+import { assignsOrDeclares, sourceOf, takesFromThis } from "./source-words.js";
 
 const DIGITS = 16;
 /** Further variables of a call count as one that cannot be read. */
 const VARIABLES_MAX = 32;
 /** The name of the input that is the source of the step's own function. */
 export const SOURCE = "fn";
+/** Stands for the `this` of the arrow functions that take items from it. They may all have the same. */
+const TAKEN_FROM_THIS = [].values();
 
 /**
  * When every replay must have the same value, as for an argument. An array may be one that the step adds to, so it
- * counts only once a try has left it unchanged.
+ * counts only once a try has left it unchanged. An object that may be a client counts unless it outlasts the delivery.
  */
-type Fixed = "always" | "ifUnchanged" | "never";
+type Fixed = "always" | "ifUnchanged" | "ifLocal" | "never";
+
+/** The *subject* is the receiver or an opaque argument of a call without other arguments. */
+type Role = "subject" | "own" | "other";
 
 /** One hidden input of a strict call, as it was at the time of the call. */
 export interface Variable {
@@ -41,33 +46,36 @@ export interface Identity {
 interface Pending {
   name: string;
   value: unknown;
-  /** Whether the call has it for its own sake, and not for that of a wrapper or a client. */
-  isOwn: boolean;
+  /** It is "other" if the call has the value only for the sake of a wrapper, a helper or a client. */
+  role: Role;
 }
 
-export function identityOf(fn: AnyFunction, args: readonly unknown[], outer: OuterScopes): Identity {
+export function identityOf(fn: (...args: never[]) => unknown, args: readonly unknown[], outer: OuterScopes): Identity {
   const { fingerprint, opaque } = exactFingerprintOf(args, targetOf(fn));
   const hasArguments = !!hashIn(fingerprint);
   const hidden: Hidden = new Map();
   const values = new Map(args.map((value, at) => [`argument ${at}`, value]));
   const opened = new Set<unknown>();
-  const pending: Pending[] = opaque.map((value, at) => ({ name: `opaque ${at}`, value, isOwn: true }));
-  pending.push({ name: SOURCE, value: fn, isOwn: true });
+  const role = hasArguments ? "own" : "subject";
+  const pending: Pending[] = opaque.map((value, at) => ({ name: `opaque ${at}`, value, role }));
+  pending.push({ name: SOURCE, value: fn, role: "own" });
   // Iterating an array also visits the members that are added meanwhile.
-  for (const { name, value, isOwn } of pending) {
+  for (const input of pending) {
+    const { name, value } = input;
     if (hidden.size === VARIABLES_MAX) {
       hidden.set(UNREADABLE, unreadable(fn));
       break;
     }
-    if (name.endsWith(`.${UNREADABLE}`)) {
-      hidden.set(name, unreadable(value));
-    } else if (typeof value === "function") {
-      hidden.set(name, { value, digest: digestOf(sourceOf(value)), isData: true, fixed: "never" });
-      if (!opened.has(value)) pending.push(...partsOf({ name, value, isOwn }, hasArguments, outer));
-      opened.add(value);
-    } else {
+    if (typeof value !== "function" || isProxy(value)) {
       values.set(name, value);
-      if (!isContext(value)) hidden.set(name, variableOf(value, isOwn));
+      if (isProxy(value) || !isContext(value)) hidden.set(name, variableOf(input));
+    } else if (name.endsWith(`.${UNREADABLE}`)) {
+      hidden.set(name, unreadable(value));
+      if (takesFromThis(sourceOf(value))) values.set(name, TAKEN_FROM_THIS);
+    } else {
+      hidden.set(name, { value, digest: digestOf(sourceOf(value)), isData: true, fixed: "never" });
+      if (!opened.has(value)) pending.push(...partsOf(value, input, hasArguments, outer));
+      opened.add(value);
     }
   }
   addData(values);
@@ -86,19 +94,27 @@ function isSame(a: Variable | undefined, b: Variable | undefined): boolean {
   return a.isData && b.isData && a.digest === b.digest;
 }
 
-function partsOf({ name, value, isOwn }: Pending, hasArguments: boolean, outer: OuterScopes): Pending[] {
-  const fn = value as AnyFunction;
-  const captured = [...outer.capturedBy(fn)];
-  const isBound = fn.name.startsWith("bound ");
-  const isWrapper = captured.some(([, each]) => typeof each === "function");
-  // A function from elsewhere that takes arguments may be a client's, whose variables depend on the process.
-  const areOwn = outer.isInHandler(fn) || (isOwn && name === SOURCE && (isBound || !(hasArguments || isWrapper)));
-  return captured.map(([key, each]) => ({ name: `${name}.${key}`, value: each, isOwn: areOwn && !assigns(fn, key) }));
+function partsOf(fn: object, { name, role }: Pending, hasArguments: boolean, outer: OuterScopes): Pending[] {
+  const captured = [...outer.localsOf(fn)];
+  const source = sourceOf(fn);
+  const isBound = source.endsWith("{ [native code] }");
+  const isInHandler = outer.isInHandler(fn);
+  const functions = captured.filter(([key, each]) => typeof each === "function" && key !== UNREADABLE);
+  const isWrapper = !isBound && functions.length > 0 && (!isInHandler || functions.length === captured.length);
+  const roleOf = (key: string, value: unknown): Role => {
+    if (role === "other" || assignsOrDeclares(source, key)) return "other";
+    if (isBound) return key === "receiver" && !hasArguments ? "subject" : "own";
+    if (typeof value === "function") return isWrapper && !(isInHandler && hasArguments) ? "own" : "other";
+    // A function from elsewhere may be a client's, whose variables depend on the process.
+    return isInHandler || (name === SOURCE && !hasArguments && !isWrapper) ? "own" : "other";
+  };
+  return captured.map(([key, value]) => ({ name: `${name}.${key}`, value, role: roleOf(key, value) }));
 }
 
 function addData(values: Map<string, unknown>): void {
   try {
-    const context = [...values.values()].find(isContext) as { data: unknown } | undefined;
+    const context = [...values.values()].find((value) => !isProxy(value) && isContext(value)) as
+      { data: unknown } | undefined;
     if (context) values.set("data", context.data);
   } catch {
     // The handler gets an error of its data itself, if it reads that.
@@ -109,19 +125,12 @@ function unreadable(fn: unknown): Variable {
   return { value: fn, digest: "", isData: false, fixed: "never" };
 }
 
-function variableOf(value: unknown, isOwn: boolean): Variable {
-  const text = dataTextOf(value);
-  if (text === undefined) return { value, digest: digestOf(outlineOf(value)), isData: false, fixed: "never" };
-  return { value, digest: digestOf(text), isData: true, fixed: isOwn ? fixedOf(value) : "never" };
-}
-
-/** Returns the text of a value that is data throughout, including the private fields of an instance. */
-export function dataTextOf(value: unknown): string | undefined {
-  if (isProxy(value)) return undefined;
+function variableOf({ value, role }: Pending): Variable {
   const text = exactTextOf(value);
-  if (text !== undefined || !isInstance(value) || Symbol.toStringTag in value) return text;
-  const fields = fieldsIn(value);
-  return fields.some(([name]) => name.startsWith("#")) ? exactTextOf(Object.fromEntries(fields)) : undefined;
+  const isData = text !== undefined;
+  const fixed = role === "other" || !isData ? "never" : fixedOf(value);
+  const digest = digestOf(text ?? outlineOf(value));
+  return { value, digest, isData, fixed: fixed === "never" && role === "subject" ? "ifLocal" : fixed };
 }
 
 function isInstance(value: unknown): value is object {
@@ -139,8 +148,8 @@ function fixedOf(value: unknown): Fixed {
 
 /** Returns what may identify an opaque value. Its other numbers are more often counters. */
 function outlineOf(value: unknown, depth = 0): string {
-  if (!isObject(value) || ArrayBuffer.isView(value)) return "";
-  const isContainer = !isProxy(value) && (Array.isArray(value) || isRecord(value));
+  if (!isObject(value) || isProxy(value) || ArrayBuffer.isView(value) || isLong(value)) return "";
+  const isContainer = Array.isArray(value) || isRecord(value);
   const texts = fieldsIn(value).flatMap(([name, field]) => {
     const isId = typeof field === "string" || (isScalar(field) && (isContainer || /^[#_]?id$|Id$|_id$/.test(name)));
     if (isId) return [name, exactTextOf(field)];

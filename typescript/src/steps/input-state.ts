@@ -1,7 +1,7 @@
 // Hashes the parts of a strict call's inputs one by one, to find what a try has changed.
 
-import { isContext, isRecord, sha256 } from "./fingerprint.js";
-import { dataTextOf } from "./hidden-inputs.js";
+import { countOf, exactTextOf, isLong } from "./exact.js";
+import { isContext, sha256 } from "./fingerprint.js";
 import { fieldsIn, isObject, isProxy } from "./instances.js";
 
 /** The digest of an iterator. Its position cannot be read, so every call is assumed to take from it. */
@@ -32,7 +32,7 @@ export function stateOf(inputs: ReadonlyMap<string, unknown>): State {
   // Iterating an array also visits the members that are added meanwhile.
   for (const { inputName, path, value, depth } of pending) {
     if (typeof value === "function" || isProxy(value) || isContext(value)) continue;
-    const text = dataTextOf(value);
+    const text = exactTextOf(value);
     const count = countOf(value);
     const found = digestAndSize(value, text, count);
     if (found) state.set(path, { inputName, inputValue: inputs.get(inputName), value, ...found });
@@ -48,12 +48,6 @@ export function shortDigest(text: string): string {
   return sha256(text).slice(0, DIGITS);
 }
 
-function countOf(value: unknown): number | undefined {
-  if (Array.isArray(value)) return value.length;
-  if (value instanceof Set || value instanceof Map) return value.size;
-  return isRecord(value) ? Object.keys(value).length : undefined;
-}
-
 function digestAndSize(value: unknown, text?: string, count?: number): Pick<Part, "digest" | "size"> | undefined {
   if (text !== undefined) return { digest: shortDigest(text), size: count ?? 0 };
   if (count !== undefined) return { digest: shortDigest(`${count} objects`), size: 0 };
@@ -62,7 +56,7 @@ function digestAndSize(value: unknown, text?: string, count?: number): Pick<Part
 }
 
 function membersOf(value: unknown): [string, unknown][] {
-  if (!isObject(value) || ArrayBuffer.isView(value)) return [];
+  if (!isObject(value) || ArrayBuffer.isView(value) || isLong(value)) return [];
   if (value instanceof Map) return [...(value as Map<unknown, unknown>)].flatMap(withNamedKey);
   if (Array.isArray(value)) return value.length <= OPENED_LEN_MAX ? Object.entries(value) : [];
   return fieldsIn(value);

@@ -12,7 +12,7 @@ export interface Scope {
 
 const SLOT_NAME = "danube-tasks.inspected";
 const SLOT = `globalThis[Symbol.for("${SLOT_NAME}")]`;
-const WANTED = ["[[Scopes]]", "[[TargetFunction]]", "[[BoundThis]]", "[[BoundArgs]]", "[[Target]]"];
+const WANTED = ["[[Scopes]]", "[[TargetFunction]]", "[[BoundThis]]", "[[BoundArgs]]"];
 
 let isAvailable = true;
 

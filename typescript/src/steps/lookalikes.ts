@@ -15,7 +15,7 @@ export interface Member {
   hidden: Hidden;
   /** What the log had of this call when it began. */
   earlier: EarlierUse | undefined;
-  /** The hidden inputs that every replay must have, like arguments. */
+  /** The hidden inputs that must be as recorded, like arguments, but are not. */
   fixed: string[];
 }
 
@@ -103,9 +103,7 @@ export class Lookalikes {
     const recorded = member.earlier?.captured;
     if (!recorded) return [];
     if (recorded[SOURCE] === digestOf(member, SOURCE) && member.fixed.every((name) => name in recorded))
-      return member.fixed.flatMap((name) =>
-        recorded[name] === digestOf(member, name) ? [] : this.#otherInput(member, name),
-      );
+      return member.fixed.flatMap((name) => this.#otherInput(member, name));
     // An edit or a minifier may have renamed the variables, so a value counts only if it has replaced another.
     const digests = [...member.hidden.values()].map(({ digest }) => digest);
     const hasLostValue = Object.entries(recorded).some(

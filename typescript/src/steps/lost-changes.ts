@@ -1,8 +1,8 @@
 // Finds the strict calls that would run on state which a replayed strict call has changed. It does no I/O.
 //
 // A replay returns a step's value, but does not repeat what the step did to its inputs. If it has taken its item from
-// an array, the next call would take that item again, under another key. A try that changes its inputs therefore
-// records how they were before.
+// an array, the next call would take that item again, under another key. If it has marked an order as paid, the handler
+// would charge again. A try that changes its inputs therefore records how they were before.
 
 import { ITERATOR, type Part, shortDigest, type State } from "./input-state.js";
 
@@ -64,44 +64,53 @@ function textsIn(value: unknown): string[] {
   return Array.isArray(value) ? value.map(String) : [];
 }
 
-/** A part as it was before a replayed call has changed it. */
-interface Stale {
+/** A call that has a result, and has changed its inputs. */
+export interface Replayed {
   entryIndex: number;
+  /** It is equal to that of the calls from which nothing but those changes tells it apart. */
   likeness: string;
-  /** The collection that has lost an item, or else the input that has changed. */
-  owner: unknown;
+  /** Returns whether an input is made anew in each delivery. */
+  isLocal: (input: string) => boolean;
+  /** Returns the present state of the inputs that are data. It is missing if the changes are only assumed. */
+  dataNow?: () => State;
 }
 
-/**
- * The parts that are as they were before a replayed call has changed them. A call's *likeness* is equal to that of the
- * calls from which nothing but those changes tells it apart.
- */
+/** A part as it was before a replayed call has changed it. */
+interface Stale {
+  call: Replayed;
+  part: Part;
+}
+
+/** The parts that are as they were before a replayed call has changed them. */
 export class LostChanges {
   readonly #taken = new Map<string, Stale[]>();
   readonly #changed = new Map<string, Stale[]>();
+  /** The calls whose changes the handler may still miss. */
+  readonly #open = new Map<Replayed, Changes>();
 
   get isEmpty(): boolean {
     return !this.#taken.size && !this.#changed.size;
   }
 
-  /** Notes a call whose result is the entry `entryIndex`. */
-  add(entryIndex: number, likeness: string, state: State, changes: Changes): void {
-    const note = (byDigest: Map<string, Stale[]>, digest: string, owner: unknown) =>
-      byDigest.set(digest, [...(byDigest.get(digest) ?? []), { entryIndex, likeness, owner }]);
-    for (const [path, part] of state) {
-      if (changes.taken.includes(part.digest)) note(this.#taken, part.digest, part.value);
-      const digest = digestAt([path, part]);
-      if (changes.changed[part.inputName]?.includes(digest)) note(this.#changed, digest, part.inputValue);
+  add(call: Replayed, state: State, changes: Changes): void {
+    const note = (byDigest: Map<string, Stale[]>, digest: string, part: Part) => {
+      if (!byDigest.get(digest)?.push({ call, part })) byDigest.set(digest, [{ call, part }]);
+    };
+    for (const part of state.values()) if (changes.taken.includes(part.digest)) note(this.#taken, part.digest, part);
+    for (const located of staleIn(state, changes)) {
+      note(this.#changed, digestAt(located), located[1]);
+      this.#open.set(call, changes);
     }
   }
 
-  /** Returns the entry of a replayed call whose item this call would take again. */
-  repeatedBy(likeness: string, state: State): number | undefined {
+  /** Returns the entry of a replayed call without whose changes this one must not run. */
+  missedBy(likeness: string, state: State): number | undefined {
     for (const { digest, value } of state.values()) {
-      const taker = this.#taken.get(digest)?.find(({ owner }) => owner === value);
-      if (taker) return taker.entryIndex;
+      const taker = this.#taken.get(digest)?.find(({ part }) => part.value === value);
+      if (taker) return taker.call.entryIndex;
     }
-    return this.#changersOf(state).find((stale) => stale.likeness === likeness)?.entryIndex;
+    const isAlike = ({ call, part }: Stale) => call.likeness === likeness && call.isLocal(part.inputName);
+    return (this.#firstWithStaleData() ?? this.#changersOf(state).find(isAlike)?.call)?.entryIndex;
   }
 
   /** Returns whether a call has both items and a part whose change is lost, which may be its position among them. */
@@ -109,9 +118,24 @@ export class LostChanges {
     return [...state.values()].some(hasItems) && this.#changersOf(state).length > 0;
   }
 
+  /** The handler may have chosen a call or its amount by such data. It is safe if it has made the change itself. */
+  #firstWithStaleData(): Replayed | undefined {
+    for (const [call, changes] of this.#open) {
+      const stale = call.dataNow ? staleIn(call.dataNow(), changes) : [];
+      if ([...new Set(stale.map(([, part]) => part.inputName))].some(call.isLocal)) return call;
+      this.#open.delete(call);
+    }
+    return undefined;
+  }
+
   #changersOf(state: State): Stale[] {
     return [...state].flatMap(
-      (located) => this.#changed.get(digestAt(located))?.filter(({ owner }) => owner === located[1].inputValue) ?? [],
+      (located) =>
+        this.#changed.get(digestAt(located))?.filter(({ part }) => part.inputValue === located[1].inputValue) ?? [],
     );
   }
+}
+
+function staleIn(state: State, changes: Changes): Located[] {
+  return [...state].filter((located) => changes.changed[located[1].inputName]?.includes(digestAt(located)));
 }

@@ -1,6 +1,6 @@
 // The settings and state that all runs of one workflow share within a worker.
 
-import type { OuterScopes } from "./closures.js";
+import type { OuterScopes } from "./outer-scopes.js";
 import type { TryOptions } from "./tries.js";
 
 const REMEMBERED_MS = 60_000;

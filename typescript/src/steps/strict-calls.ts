@@ -3,17 +3,26 @@
 import { encode } from "../values/codec.js";
 import { changeOf } from "./acceptances.js";
 import type { Call } from "./call.js";
+import { exactTextOf } from "./exact.js";
 import { hashIn, signatureOf } from "./fingerprint.js";
 import type { Identity } from "./hidden-inputs.js";
-import { stateOf } from "./input-state.js";
+import { type State, stateOf } from "./input-state.js";
+import { isObject } from "./instances.js";
 import { Lookalikes, REMEDY } from "./lookalikes.js";
-import { type Changes, CHANGES_ENTRY_NAME, changesBetween, LostChanges, possibleChanges } from "./lost-changes.js";
+import {
+  type Changes,
+  CHANGES_ENTRY_NAME,
+  changesBetween,
+  LostChanges,
+  possibleChanges,
+  type Replayed,
+} from "./lost-changes.js";
 import { fieldsOf } from "./replay.js";
 import { INTERRUPTED, START_VALUE } from "./strict.js";
 import type { CallTracker } from "./tracker.js";
 import { warnOnce } from "./warn-once.js";
 
-const PASS_ITEM = "choose the item outside the step, and pass it as an argument";
+const PASS_ITEM = "pass a step its item, and make changes outside it";
 const REPEATED =
   "is repeated with equal arguments, which do not identify its effect, " +
   `so a replay may be held, repeat an effect, or give one call the value of another; ${REMEDY}`;
@@ -21,7 +30,6 @@ const SHARED_STATE =
   "may share a closure or object with a replayed call, whose changes to that are lost, " +
   "so a step that takes its item from there repeats an effect; " +
   "choose the item outside the step, pass it as an argument, and let a named function get its client itself";
-const OTHER_DATA = `is replayed with other data in its closure or object, so it may get the value of another call; ${REMEDY}`;
 const UNCOMPARED = `is replayed by other code, and its closure cannot be compared, so it may get the value or the key of another call; ${REMEDY}`;
 const CHANGED_ARGUMENTS =
   "has changed its own arguments, so a replay may be held or repeat an effect; " +
@@ -77,21 +85,30 @@ export class StrictCalls {
     const earlier = log.path.earlierUse(call);
     const result = log.find("step", call.name);
     const recorded = log.inputChanges.byStep.get(call.name);
-    const fixed = fixedIn(identity, !!result, recorded);
+    const differing = [...identity.hidden].filter(
+      ([input, { digest }]) => earlier?.captured && earlier.captured[input] !== digest,
+    );
+    const fixed = differing
+      .map(([input]) => input)
+      .filter((input) => this.#isFixed(identity, input, !!result, recorded));
     const changes = group.add({ numbered: call.name, hidden: identity.hidden, earlier, fixed });
     let sharesState = this.#noteOpaque(identity, !!result);
     if (result && recorded) {
-      this.#lost.add(result.index, likenessOf(name, identity), stateOf(identity.values), recorded);
+      const replayed = {
+        ...this.#asReplayed(name, identity, result.index),
+        dataNow: () => dataNow(identity, identify()),
+      };
+      this.#lost.add(replayed, stateOf(identity.values), recorded);
     } else if (!result && !this.#lost.isEmpty) {
       const state = stateOf(identity.values);
       sharesState ||= this.#lost.mayMatterTo(state);
-      const entryIndex = this.#lost.repeatedBy(likenessOf(name, identity), state);
+      const entryIndex = this.#lost.missedBy(likenessOf(name, identity), state);
       const reason = `would run the strict step \`${name}\` without the changes that a replayed step has made to its inputs; ${PASS_ITEM}`;
-      if (entryIndex !== undefined) changes.push(changeOf(reason, entryIndex, call.name));
+      if (entryIndex !== undefined) changes.push(changeOf(reason, entryIndex, String(entryIndex)));
     }
     log.path.strict.found.push(...changes);
     if (!changes.length && sharesState) this.#warn(name, SHARED_STATE);
-    if (!changes.length && earlier?.isStrict) this.#warnOfReplay(name, identity, earlier.captured ?? {}, earlier.code);
+    if (earlier?.isStrict) this.#warnOfReplay(name, identity, earlier.captured ?? {}, earlier.code);
     const startValue = { ...START_VALUE, ...(result ? {} : group.startFields(identity.hidden)) };
     return {
       startValue: () => startValue,
@@ -111,7 +128,10 @@ export class StrictCalls {
       // It is stored no later than the try's outcome, whose caller gets any error.
       this.calls.run.writer.record(this.calls.flagged(entry)).catch(() => undefined);
       if (before.fingerprint !== after.fingerprint) this.#warn(name, CHANGED_ARGUMENTS);
-      else if (changes.taken.length || fixedIn(before, false).some((input) => input in changes.changed))
+      else if (
+        changes.taken.length ||
+        dataIn(before.values, Object.keys(changes.changed)).some((input) => this.#isLocal(before, input))
+      )
         this.#warn(name, CHANGED_INPUTS);
     };
   }
@@ -121,7 +141,26 @@ export class StrictCalls {
     if (!result || fieldsOf(result).type !== INTERRUPTED.type) return;
     const state = stateOf(identity.values);
     const changes = possibleChanges(state, [...identity.hidden.keys(), "data"]);
-    if (changes) this.#lost.add(result.index, likenessOf(name, identity), state, changes);
+    if (changes) this.#lost.add(this.#asReplayed(name, identity, result.index), state, changes);
+  }
+
+  #asReplayed(name: string, identity: Identity, entryIndex: number): Replayed {
+    return { entryIndex, likeness: likenessOf(name, identity), isLocal: (input) => this.#isLocal(identity, input) };
+  }
+
+  /** Returns whether an input is made anew in each delivery, like the function that has captured it. */
+  #isLocal({ values, hidden }: Identity, input: string): boolean {
+    const owners = [values.get(input), hidden.get(input.replace(/\.?[^.]*$/, ""))?.value];
+    const objects = owners.filter((owner) => isObject(owner) || typeof owner === "function");
+    return !this.calls.run.owner.workflow()?.outer.leadsTo(objects);
+  }
+
+  #isFixed(identity: Identity, input: string, hasResult: boolean, changes: Changes | undefined): boolean {
+    const fixed = identity.hidden.get(input)?.fixed;
+    const isChanged = !!changes?.changed[input];
+    if (fixed === "ifUnchanged") return hasResult && !isChanged;
+    if (fixed === "always" && !isChanged) return true;
+    return fixed !== "never" && this.#isLocal(identity, input);
   }
 
   /** Notes the opaque inputs of a replayed call. Returns whether a call that will run may share one, and its function. */
@@ -138,8 +177,14 @@ export class StrictCalls {
 
   #warnOfReplay(name: string, identity: Identity, recorded: Record<string, string>, code: string | undefined): void {
     const inputs = [...identity.hidden].filter(([, { value, digest }]) => !digest || typeof value !== "function");
-    if (inputs.some(([input, { digest }]) => (recorded[input] ?? digest) !== digest)) this.#warn(name, OTHER_DATA);
-    else if (inputs.some(([, { digest }]) => !digest) && (!code || code !== this.#code())) this.#warn(name, UNCOMPARED);
+    const changed = inputs.filter(([input, { digest }]) => (recorded[input] ?? digest) !== digest);
+    if (changed.length) {
+      const variables = changed.map(([input]) => input.split(".").at(-1)).join(", ");
+      const risk = `so it may get the value of another call; ${REMEDY}`;
+      this.#warn(name, `is replayed with other data in its closure or object (${variables}), ${risk}`);
+    } else if (inputs.some(([, { digest }]) => !digest) && (!code || code !== this.#code())) {
+      this.#warn(name, UNCOMPARED);
+    }
   }
 
   #warn(name: string, text: string): void {
@@ -151,11 +196,14 @@ export class StrictCalls {
   }
 }
 
-function fixedIn({ hidden }: Identity, hasResult: boolean, changes?: Changes): string[] {
-  const isUnchanged = (name: string) => hasResult && !changes?.changed[name];
-  return [...hidden].flatMap(([name, { fixed }]) =>
-    fixed === "always" || (fixed === "ifUnchanged" && isUnchanged(name)) ? [name] : [],
-  );
+function dataIn(values: ReadonlyMap<string, unknown>, names: Iterable<string>): string[] {
+  return [...names].filter((name) => values.has(name) && exactTextOf(values.get(name)) !== undefined);
+}
+
+function dataNow(atCall: Identity, now: Identity): State {
+  // A variable may have got another value since the call, but a loop's must not hide the object that the call had.
+  const values = new Map([...now.values, ...[...atCall.values].filter(([, value]) => isObject(value))]);
+  return stateOf(new Map(dataIn(values, values.keys()).map((name) => [name, values.get(name)])));
 }
 
 function likenessOf(name: string, { fingerprint, hidden }: Identity): string {

@@ -26,6 +26,8 @@ export class StrictChanges {
   /** Whether `began` can find a change, even if no recorded call is unused. */
   arePossible = false;
   readonly #usedKeys = new Map<string, Earlier>();
+  /** By fingerprint: the used keys for which the handler has not called a step yet. */
+  readonly #unreachedKeys = new Map<string, Set<Earlier>>();
   readonly #firstStarts = new Map<string, { fingerprint: string; use: EarlierUse }>();
   /** By function: the first strict step from which it was displaced. */
   readonly #displaced = new Map<string, Earlier>();
@@ -39,6 +41,7 @@ export class StrictChanges {
 
   addUsedKey(used: Earlier, use: EarlierUse): void {
     this.#usedKeys.set(used.name, used);
+    this.#unreachedKeys.set(used.fingerprint, (this.#unreachedKeys.get(used.fingerprint) ?? new Set()).add(used));
     this.addStart(used, use);
     this.arePossible = true;
   }
@@ -59,6 +62,12 @@ export class StrictChanges {
   began({ name, fingerprint }: Step, recorded: RecordedCall | undefined): void {
     const used = recorded?.hasStart ? undefined : this.#usedKeys.get(name);
     if (used && hashIn(used.fingerprint) !== hashIn(fingerprint)) this.#noteArguments(used, fingerprint, UNDER_OLD_KEY);
+    const [former] = used || recorded || !fingerprint ? [] : (this.#unreachedKeys.get(fingerprint) ?? []);
+    if (former) {
+      const [old, renamed] = [former.name, name].map(this.unnumbered);
+      const reason = `would run the strict step \`${old}\` as \`${renamed}\`, which has another key`;
+      this.found.push(changeOf(reason, former.index, former.name, name));
+    }
     const target = targetIn(fingerprint);
     if (used && hasOtherTarget(used.fingerprint, fingerprint))
       this.#note(used, "another function", UNDER_OLD_KEY, targetIn(used.fingerprint), target);
@@ -73,6 +82,7 @@ export class StrictChanges {
   /** Notes any step. Its function may have displaced the one that used its key before a retry. */
   called({ name, fingerprint }: Step): void {
     const used = this.#usedKeys.get(name);
+    if (used) this.#unreachedKeys.get(used.fingerprint)?.delete(used);
     if (used && hasOtherTarget(used.fingerprint, fingerprint)) this.#displace(targetIn(used.fingerprint), used);
   }
 
