@@ -96,10 +96,27 @@ impl Expirer {
         if !has_written && !has_new_policy && horizon.now() < self.due {
             return;
         }
+        let resolution_ms = u64::try_from(Expirer::interval(&shared).as_millis() / 2).unwrap_or(0);
+        self.visit_topics(horizon, resolution_ms);
+    }
+
+    /// Also hides the messages that have expired within the resolution of [`Expirer::check`]. It
+    /// reads each extent in which an age limit falls.
+    pub(crate) fn check_exactly(&mut self) {
+        self.check();
+        // The known times are rounded up, but only they say when a future time was first seen.
+        let known = std::mem::take(&mut self.known);
+        self.visit_topics(self.shared.options.clock.horizon(), 0);
+        self.known = known;
+        self.due = WallMs(0);
+    }
+
+    fn visit_topics(&mut self, horizon: Horizon, resolution_ms: u64) {
+        let shared = Arc::clone(&self.shared);
         self.due = WallMs(u64::MAX);
         let mut check = Check {
             horizon,
-            resolution_ms: u64::try_from(Expirer::interval(&shared).as_millis() / 2).unwrap_or(0),
+            resolution_ms,
             erases: shared.tuned.erase_after_ms().is_some(),
             failed_reads_ms: 0,
             queued: 0,

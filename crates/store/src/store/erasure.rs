@@ -14,6 +14,11 @@ impl Store {
         self.expirer.lock().check();
     }
 
+    /// As [`Store::hide_expired`], but without its delay of a few seconds. It reads more.
+    pub fn hide_expired_exactly(&self) {
+        self.expirer.lock().check_exactly();
+    }
+
     /// Returns the current [`Tuning::erase_after_ms`](crate::Tuning::erase_after_ms).
     pub fn erase_after_ms(&self) -> Option<u64> {
         self.shared.tuned.erase_after_ms()
@@ -23,7 +28,7 @@ impl Store {
     /// Returns `None` if the log does not erase. Blocks on the disk, but not for the erasure.
     pub fn erase_soon(&self) -> Option<ErasureTicket> {
         self.erase_after_ms()?;
-        self.hide_expired();
+        self.hide_expired_exactly();
         let counters = &self.shared.counters;
         let number = counters.erasures_begun.load(Acquire) + 1;
         counters.erasures_wanted.fetch_max(number, AcqRel);

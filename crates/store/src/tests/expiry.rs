@@ -118,6 +118,27 @@ fn each_message_expires_at_its_own_time() {
 }
 
 #[test]
+fn an_exact_check_hides_what_has_only_just_expired() {
+    for place in Place::ALL {
+        let dir = tempfile::tempdir().expect("directory");
+        let clock = start_clock();
+        let store = place.open(dir.path(), &clock);
+        let log = kept(&store, 1, FOR_AN_HOUR, 0);
+        for _ in 0..40 {
+            put(&log, &"x".repeat(10_000));
+            clock.advance(200);
+        }
+        place.settle(&store);
+        clock.advance(60 * MINUTE - 40 * 200);
+        for first in 0..=40 {
+            store.hide_expired_exactly();
+            assert_eq!(readable(&log), Vec::from_iter(first..40), "{place:?}");
+            clock.advance(200);
+        }
+    }
+}
+
+#[test]
 fn a_dense_segment_expires_by_its_index_and_never_early() {
     let dir = tempfile::tempdir().expect("directory");
     let clock = start_clock();
