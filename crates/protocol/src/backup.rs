@@ -63,6 +63,20 @@ pub fn check_snapshots(
     }
 }
 
+/// Returns a topic that has changed its owner between the catalogs `before` and `after`, or is
+/// about to. Its new owner may have copied data after it has erased its log.
+pub fn moved_since(
+    before: &Catalog,
+    after: &Catalog,
+    brokers: &BTreeSet<NodeId>,
+) -> Option<TopicName> {
+    if let Err(Obstacle::Moving(name)) = check_snapshots(before, after, brokers) {
+        return Some(name);
+    }
+    let moving = |node: &NodeId| after.topics_leaving(*node).next();
+    brokers.iter().find_map(moving).map(|(name, _)| name.clone())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,9 +120,11 @@ mod tests {
         let both = [FIRST, SECOND].into();
         for (before, after) in [(&empty, &created), (&created, &deleted), (&away, &away)] {
             assert_eq!(check_snapshots(before, after, &both), Ok(()));
+            assert_eq!(moved_since(before, after, &both), None);
         }
         for (before, after) in [(&created, &away), (&created, &back), (&empty, &away)] {
             assert_eq!(check_snapshots(before, after, &both), Err(Obstacle::Moving(jobs())));
+            assert_eq!(moved_since(before, after, &both), Some(jobs()));
         }
         assert_eq!(check_snapshots(&away, &away, &[FIRST].into()), Err(Obstacle::Moving(jobs())));
     }

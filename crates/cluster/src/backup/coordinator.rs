@@ -1,5 +1,6 @@
 //! Coordinates one backup, from its beginning in the catalog to the deletion of expired backups.
 
+use super::erasure::ERASURES_PER_BACKUP;
 use super::local_log::LocalLogBackup;
 use super::{BackupRequest, check_location, current_catalog, failed_at, open};
 use crate::client::Peers;
@@ -10,8 +11,8 @@ use danube_catalog::change::UpdateBackups;
 use danube_catalog::{
     BACKUP_WARNINGS_LEVEL, BACKUPS_KEPT_BY_DEFAULT, BackupSize, Catalog, GoodBackup,
 };
-use danube_core::{Fault, FaultKind, NodeId, WallMs, text};
-use danube_protocol::backup::{Obstacle, brokers_to_snapshot, check_snapshots};
+use danube_core::{Fault, FaultKind, NodeId, TopicName, WallMs, text};
+use danube_protocol::backup::{Obstacle, brokers_to_snapshot, check_snapshots, moved_since};
 use danube_tier::{BackupError, BackupGarbage, BackupManifest, BackupStore, BackupWriter};
 use danube_wire::peer::backup_step::Step;
 use danube_wire::peer::{BackupProgress, BackupStep, BackupUpload, Empty};
@@ -246,11 +247,8 @@ impl Coordinator<'_> {
     ) -> Result<Stored, Failure> {
         let Destination { store, owner_id, keep, previous_writer, mut warnings, .. } = destination;
         let storage = &self.request.target.storage;
-        let erased = self.erase(number).await;
-        let Snapshots { attempt, brokers, catalog } = self.take_snapshots(number).await?;
-        if let Some(erased) = erased {
-            warnings.extend(not_erased(&brokers, &erased));
-        }
+        let Snapshots { attempt, brokers, catalog } =
+            self.take_erased_snapshots(number, &mut warnings).await?;
         let settings = serde_json::to_vec(storage).expect("storage settings serialize to JSON");
         let step = Step::Upload(BackupUpload { storage: settings.into(), owner_id });
         let step = BackupStep { number, attempt, step: Some(step) };
@@ -297,27 +295,52 @@ impl Coordinator<'_> {
         Ok(Stored { store, size, garbage, warnings })
     }
 
-    /// Has the brokers erase expired data, and returns those that have finished in time. Returns
-    /// `None` if `--erase-after` is not set.
-    async fn erase(&self, number: u64) -> Option<BTreeSet<NodeId>> {
-        let view = self.catalog.view();
-        view.wal().erase_after_ms?;
+    /// Has the brokers erase expired data, if `--erase-after` is set, and then take snapshots. Adds
+    /// a warning if those may contain expired data.
+    async fn take_erased_snapshots(
+        &self,
+        number: u64,
+        warnings: &mut Vec<String>,
+    ) -> Result<Snapshots, Failure> {
+        let mut erasure = 0;
+        let mut attempts = 0;
+        loop {
+            let before = self.catalog.view();
+            if before.wal().erase_after_ms.is_none() {
+                return self.take_snapshots(number, attempts).await;
+            }
+            let erased = self.erase(&before, number, erasure).await;
+            let snapshots = self.take_snapshots(number, attempts).await?;
+            let Snapshots { attempt, brokers, catalog } = &snapshots;
+            let late = not_erased(brokers, &erased);
+            let moved = moved_since(&before, catalog, brokers);
+            erasure += 1;
+            if late.is_some() || moved.is_none() || erasure == ERASURES_PER_BACKUP {
+                warnings.extend(late.or(moved.as_ref().map(moved_during_erasure)));
+                return Ok(snapshots);
+            }
+            attempts = *attempt;
+            self.discard_snapshots(brokers, number, attempts).await;
+        }
+    }
+
+    /// Has the brokers erase expired data, and returns those that have finished in time.
+    async fn erase(&self, view: &Catalog, number: u64, erasure: u32) -> BTreeSet<NodeId> {
         let mut brokers = BTreeSet::from_iter(view.brokers().map(|(broker, _)| broker));
         brokers.insert(self.catalog.node());
-        let erase = |broker| timeout(ERASURE_TIMEOUT, self.erase_on(broker, number));
+        let step = BackupStep { number, attempt: erasure, step: Some(Step::Erase(Empty {})) };
+        let erase = |broker| timeout(ERASURE_TIMEOUT, self.erase_on(broker, &step));
         let erasures: Vec<_> = brokers.into_iter().map(erase).collect();
-        let mut erased =
-            BTreeSet::from_iter(join_all(erasures).await.into_iter().flatten().flatten());
+        let erased = join_all(erasures).await.into_iter().flatten().flatten().collect();
         if let Err(fault) = erase_expired_reasons(self.catalog).await {
-            tracing::warn!(%fault, "cannot erase the expired reasons of cancellations for a backup");
-            erased.clear();
+            tracing::warn!(%fault, "cannot erase the reasons of cancellations for a backup");
+            return BTreeSet::new();
         }
-        Some(erased)
+        erased
     }
 
     /// Returns `broker` once it has erased, or `None` once it is declared dead.
-    async fn erase_on(&self, broker: NodeId, number: u64) -> Option<NodeId> {
-        let step = BackupStep { number, attempt: 0, step: Some(Step::Erase(Empty {})) };
+    async fn erase_on(&self, broker: NodeId, step: &BackupStep) -> Option<NodeId> {
         while broker == self.catalog.node() || !self.catalog.view().is_declared_dead(broker) {
             if self.call(broker, step.clone()).await.is_ok_and(|progress| progress.is_erased) {
                 return Some(broker);
@@ -328,9 +351,9 @@ impl Coordinator<'_> {
     }
 
     /// Has the brokers take log snapshots, and retries until those are consistent with the catalog.
-    async fn take_snapshots(&self, number: u64) -> Result<Snapshots, Failure> {
+    async fn take_snapshots(&self, number: u64, earlier: u32) -> Result<Snapshots, Failure> {
         let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
-        let mut attempt = 0;
+        let mut attempt = earlier;
         loop {
             attempt += 1;
             match self.try_snapshots(number, attempt).await {
@@ -351,12 +374,10 @@ impl Coordinator<'_> {
     async fn try_snapshots(&self, number: u64, attempt: u32) -> Result<Snapshots, Failure> {
         let before = current_catalog(self.catalog).await.map_err(Failure::Interrupted)?;
         let brokers = brokers_to_snapshot(&before)?;
-        let to_all = |step: Step| {
-            let step = BackupStep { number, attempt, step: Some(step) };
-            brokers.iter().map(|broker| self.call(*broker, step.clone())).collect::<Vec<_>>()
-        };
+        let step = BackupStep { number, attempt, step: Some(Step::Snapshot(Empty {})) };
+        let calls: Vec<_> = brokers.iter().map(|broker| self.call(*broker, step.clone())).collect();
         let taken = async {
-            try_join_all(to_all(Step::Snapshot(Empty {}))).await?;
+            try_join_all(calls).await?;
             let after = current_catalog(self.catalog).await.map_err(Failure::Interrupted)?;
             check_snapshots(&before, &after, &brokers)?;
             Ok(after)
@@ -364,10 +385,16 @@ impl Coordinator<'_> {
         match taken.await {
             Ok(catalog) => Ok(Snapshots { attempt, brokers, catalog }),
             Err(failure) => {
-                let _ = timeout(DISCARD_TIMEOUT, join_all(to_all(Step::Discard(Empty {})))).await;
+                self.discard_snapshots(&brokers, number, attempt).await;
                 Err(failure)
             }
         }
+    }
+
+    async fn discard_snapshots(&self, brokers: &BTreeSet<NodeId>, number: u64, attempt: u32) {
+        let step = BackupStep { number, attempt, step: Some(Step::Discard(Empty {})) };
+        let calls: Vec<_> = brokers.iter().map(|broker| self.call(*broker, step.clone())).collect();
+        let _ = timeout(DISCARD_TIMEOUT, join_all(calls)).await;
     }
 
     async fn upload(&self, broker: NodeId, step: &BackupStep) -> Result<BackupProgress, Failure> {
@@ -403,6 +430,13 @@ fn not_erased(brokers: &BTreeSet<NodeId>, erased: &BTreeSet<NodeId>) -> Option<S
         "the backup may contain expired data, because broker {broker} did not erase it in time; \
          see that broker's log, and take another backup"
     ))
+}
+
+fn moved_during_erasure(topic: &TopicName) -> String {
+    format!(
+        "the backup may contain expired data, because topics such as `{topic}` kept moving while \
+         the brokers erased it; take another backup once the moves have finished"
+    )
 }
 
 fn not_expired(fault: &Fault) -> String {

@@ -8,12 +8,14 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+/// How often a backup erases at most. It repeats that if a topic has changed its owner meanwhile.
+pub(super) const ERASURES_PER_BACKUP: u32 = 3;
 /// How long the coordinator's request waits before the response says that the erasure is still
 /// running.
 const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs one erasure for each backup.
+/// Runs the erasures of backups. Their numbers grow.
 #[derive(Default)]
 pub(super) struct BackupErasure {
     latest: Arc<Mutex<Requested>>,
@@ -21,14 +23,14 @@ pub(super) struct BackupErasure {
 
 #[derive(Default)]
 struct Requested {
-    backup: u64,
+    number: u64,
     /// `None` until the task logs are swept.
     erasure: Option<ErasureTicket>,
 }
 
 impl BackupErasure {
-    /// Starts the erasure for the backup `number` unless it has started, and waits briefly. Returns
-    /// whether it has finished. `sweep` releases the expired task logs, and says if it has failed.
+    /// Starts the erasure `number` unless it has started, and waits briefly. Returns whether it has
+    /// finished. `sweep` releases the expired task logs, and says if it has failed.
     pub(super) async fn follow(
         &self,
         store: &Arc<Store>,
@@ -50,9 +52,9 @@ impl BackupErasure {
         }
         // The sweep keeps the logs of a task until its history is hidden.
         self.update(store, move |requested, store| {
-            if requested.backup != number {
-                store.hide_expired();
-                *requested = Requested { backup: number, erasure: None };
+            if requested.number != number {
+                store.hide_expired_exactly();
+                *requested = Requested { number, erasure: None };
             }
         })
         .await?;
@@ -97,7 +99,7 @@ mod tests {
         assert_eq!(erasure.until_erased(&store, 1, ready(true)).await, Ok(false));
         store.tune(Tuning { erase_after_ms: Some(3_600_000), ..Tuning::default() });
         for (number, is_swept) in [(1, true), (2, false)] {
-            while erasure.latest.lock().await.backup != number {
+            while erasure.latest.lock().await.number != number {
                 let following = erasure.follow(&store, number, pending());
                 assert!(timeout(POLL_INTERVAL, following).await.is_err());
             }

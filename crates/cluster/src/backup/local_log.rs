@@ -4,7 +4,7 @@
 //! A log snapshot keeps its files open, so deleting them frees no disk space. The snapshot is
 //! dropped when the backup succeeds or fails, or earlier if the disk needs the space.
 
-use super::erasure::BackupErasure;
+use super::erasure::{BackupErasure, ERASURES_PER_BACKUP};
 use super::{failed_at, open};
 use crate::background::blocking;
 use crate::snapshot_pause::{AttemptId, PAUSE_LIMIT, SnapshotPause};
@@ -102,8 +102,10 @@ impl LocalLogBackup {
         let id = AttemptId { backup: step.number, attempt: step.attempt };
         match step.step.ok_or_else(|| Fault::invalid("the step of the backup is unknown"))? {
             Step::Erase(_) => {
-                let sweep = self.topics.sweep_now(id.backup);
-                let is_erased = self.erasure.follow(&self.store, id.backup, sweep).await?;
+                let first = id.backup.saturating_mul(ERASURES_PER_BACKUP.into());
+                let number = first.saturating_add(id.attempt.into());
+                let sweep = self.topics.sweep_now(number);
+                let is_erased = self.erasure.follow(&self.store, number, sweep).await?;
                 return Ok(BackupProgress { is_erased, ..BackupProgress::default() });
             }
             Step::Snapshot(_) => self.take_snapshot(id).await?,
