@@ -138,8 +138,8 @@ impl Agenda {
         }
     }
 
-    /// Requests the round `number`, unless it has been requested. Once it has ended, returns whether
-    /// it has swept all queues.
+    /// Requests the round `number`, unless it has been requested. Once it has ended, returns
+    /// whether it has swept all queues.
     pub(crate) fn follow_round(&mut self, number: u64) -> Option<bool> {
         self.round_wanted = self.round_wanted.max(number);
         let Round { number: begun, left, is_incomplete } = &self.round;

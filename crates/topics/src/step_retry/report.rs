@@ -70,8 +70,8 @@ impl Cut {
         warnings.extend(self.later.iter().flat_map(|later| later.warnings(log)));
         if self.from_start && is_workflow(log) {
             warnings.push(
-                "--from-start holds no changed code, so a renamed step has its effect again, and \
-                 so does an agent's tool call, which gets another name and key"
+                "--from-start holds no changed code except strict steps, so a renamed step has its \
+                 effect again, and so does an agent's tool call, which gets another name and key"
                     .to_owned(),
             );
         }

@@ -102,7 +102,7 @@ impl Topics {
         are_whole.then_some(Terms { periods: Periods { kind, finished_ms, output_ms }, epochs })
     }
 
-    /// Sweeps all queues at once, so that the next erasure drops everything that has expired by now.
+    /// Sweeps all queues at once, so that the next erasure drops all that has expired by now.
     /// Calls with the same `number` share the work. Returns whether no queue has failed.
     pub async fn sweep_now(&self, number: u64) -> bool {
         loop {
