@@ -37,6 +37,7 @@ def charge(name):
 class Order:
     to: str
     is_paid: bool = False
+    lock: object = None
 
     def charge(self, _):
         charge(self.to)
@@ -56,7 +57,19 @@ class Client:
             self.token = self.token or uuid4().hex
 
 
+@dataclass
+class Fake:
+    charges: list
+
+    def check(self, *_):
+        return len(self.charges)
+
+    def capture(self, euros):
+        self.charges.append(euros)
+
+
 client = cache(Client)
+FAKE = Fake([])
 
 
 def of_queue(names):
@@ -201,7 +214,12 @@ class LostChanges(Deploying):
             yield "card", deposit
             yield "wire", charge, due * "a"
 
-        for calls in (of_receiver, of_argument, of_variable):
+        def with_an_opaque_field(_):
+            order = Order("a", lock=threading.Lock())
+            yield "card", order.charge, "card"
+            yield "wire", charge, "a"
+
+        for calls in (of_receiver, of_argument, of_variable, with_an_opaque_field):
             with self.subTest(calls.__name__):
                 await self.assert_held(calls, "wire")
 
@@ -228,6 +246,35 @@ class LostChanges(Deploying):
             for signals in (0, 1, 1, 1):
                 self.assertIsNone(await self.deliver(calls, signals))
                 client.cache_clear()
+
+    async def test_a_row_a_proxy_and_a_global_fake_hold_nothing(self):
+        class Row:
+            pk = 1
+
+            def __init__(self):
+                self._state = {}
+
+            def load(self):
+                self._state["customer"] = "a"
+
+        class Meta(type):
+            def __getattr__(cls, name):
+                raise KeyError(name)
+
+        class Unreadable(metaclass=Meta):
+            pass
+
+        def calls(_):
+            return [
+                ("load", Row.load, Row()),
+                ("check", FAKE.check, Unreadable(), 12),
+                ("pay", FAKE.capture, 12),
+                ("fee", charge, "b"),
+            ]
+
+        for signals in (0, 1, 1, 1):
+            self.assertIsNone(await self.deliver(calls, signals))
+        self.assertEqual(PAID, ["b"])
 
     async def test_a_crash_in_any_call_repeats_no_item_under_another_key(self):
         for way, make in {**REMOVING, **COUNTING}.items():

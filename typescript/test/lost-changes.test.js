@@ -37,7 +37,16 @@ function createPayments() {
   return { stats, charge: () => () => stats.charges++ };
 }
 
+class Fake {
+  charges = [];
+  capture() {
+    this.charges.push(12);
+  }
+}
+
 let payments = createPayments();
+let exported = new Fake();
+const compiled = Object.defineProperty({}, "fake", { get: () => exported });
 
 const method = (instance) => instance.take.bind(instance);
 
@@ -179,6 +188,30 @@ describe("lost changes", { concurrency: true }, () => {
     for (const signals of [0, 1, 1]) assert.equal(await deliver(signals), undefined);
     const restarted = taskOf(() => Array(3).fill(["pay", (payments = createPayments()).charge()]));
     for (const signals of [0, 1, 1]) assert.equal(await restarted.deliver(signals), undefined);
+  });
+
+  test("so may one behind a getter, as a compiled module exports it", async () => {
+    const { deliver } = taskOf(() => {
+      const { fake } = compiled;
+      return [
+        ["check", () => fake.charges.length],
+        ["pay", () => fake.capture()],
+        ["fee", () => 1],
+      ];
+    });
+    for (const signals of [0, 1, 1]) {
+      assert.equal(await deliver(signals), undefined);
+      if (exported.charges.length) exported = new Fake();
+    }
+  });
+
+  test("a large buffer counts as a whole", async () => {
+    const { paid, deliver } = taskOf((charge) => {
+      const invoice = Buffer.alloc(30 << 20);
+      return [["pay", () => charge(invoice.length)]];
+    });
+    assert.equal(await deliver(1), undefined);
+    assert.deepEqual(paid, [30 << 20]);
   });
 
   test("no getter or proxy runs for the sake of a comparison", async () => {

@@ -10,6 +10,8 @@ const DEPTH_MAX = 100;
 /** The references from within a value to what contains it, such as those of its lines to an order. */
 const CYCLES_MAX = 10_000;
 const SHORT_LEN_MAX = 64;
+/** A longer hidden collection counts only by its length. */
+const HASHED_LEN_MAX = 10_000;
 
 /** A hidden input is read without running its getters and proxies, and with its private fields. */
 type Subject = "arguments" | "hidden" | "longCollection";
@@ -51,6 +53,8 @@ export function isLong(value: unknown): boolean {
 }
 
 function digestOfLong(collection: object): string | undefined {
+  const count = countOf(collection) ?? 0;
+  if (count > HASHED_LEN_MAX) return `${count} items`;
   const isList = Array.isArray(collection) || collection instanceof Set;
   const pairs = () => (collection instanceof Map ? [...(collection as Map<unknown, unknown>)] : fieldsIn(collection));
   const items = isList ? [...(collection as Iterable<unknown>)] : pairs().flat();

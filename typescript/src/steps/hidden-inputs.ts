@@ -19,7 +19,7 @@ const TAKEN_FROM_THIS = [].values();
  * When every replay must have the same value, as for an argument. An array may be one that the step adds to, so it
  * counts only once a try has left it unchanged. An object that may be a client counts unless it outlasts the delivery.
  */
-type Fixed = "always" | "ifUnchanged" | "ifLocal" | "never";
+type Fixed = "always" | "ifUnchanged" | "ifLocal" | "ifUnchangedAndLocal" | "never";
 
 /** The *subject* is the receiver or an opaque argument of a call without other arguments. */
 type Role = "subject" | "own" | "other";
@@ -135,7 +135,8 @@ function variableOf({ value, role }: Pending): Variable {
 
 function isInstance(value: unknown): value is object {
   if (isProxy(value)) return false;
-  const isCollection = Array.isArray(value) || value instanceof Set || value instanceof Map;
+  const isCollection =
+    Array.isArray(value) || value instanceof Set || value instanceof Map || ArrayBuffer.isView(value);
   return isObject(value) && !isCollection && !isRecord(value) && !isScalar(value);
 }
 
@@ -143,7 +144,7 @@ function fixedOf(value: unknown): Fixed {
   if (isScalar(value) || isRecord(value)) return "always";
   if (!isInstance(value)) return "ifUnchanged";
   if (changesItself(value)) return "never";
-  return fieldsIn(value).every(([, field]) => isScalar(field)) ? "always" : "ifUnchanged";
+  return fieldsIn(value).every(([, field]) => isScalar(field)) ? "always" : "ifUnchangedAndLocal";
 }
 
 /** Returns what may identify an opaque value. Its other numbers are more often counters. */

@@ -44,6 +44,11 @@ export function stateOf(inputs: ReadonlyMap<string, unknown>): State {
   return state;
 }
 
+/** Returns whether a value is data, or else a collection or a plain object with opaque members. */
+export function isMostlyData(value: unknown): boolean {
+  return !isProxy(value) && (countOf(value) !== undefined || exactTextOf(value) !== undefined);
+}
+
 export function shortDigest(text: string): string {
   return sha256(text).slice(0, DIGITS);
 }

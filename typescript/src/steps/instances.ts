@@ -19,7 +19,7 @@ export function isProxy(value: unknown): boolean {
 
 /** Returns the public and the private fields of an object. */
 export function fieldsIn(instance: object): [string, unknown][] {
-  if (isProxy(instance)) return [];
+  if (isProxy(instance) || ArrayBuffer.isView(instance)) return [];
   const own = Object.entries(Object.getOwnPropertyDescriptors(instance)).filter(
     ([, field]) => field.enumerable && "value" in field,
   );

@@ -86,7 +86,11 @@ function outlineOf({ description, object }: Scope): string {
 
 function membersOf(value: object): unknown[] {
   if (ArrayBuffer.isView(value)) return [];
-  const isCollection = value instanceof Map || value instanceof Set;
-  const members = isCollection ? [...(value as Set<unknown>).values()] : fieldsIn(value).map(([, field]) => field);
-  return members.slice(0, FIELDS_MAX);
+  if (value instanceof Map || value instanceof Set) return [...(value as Set<unknown>).values()].slice(0, FIELDS_MAX);
+  if (Array.isArray(value)) return value.slice(0, FIELDS_MAX);
+  // A compiler turns the exports of a module into getters, which have captured their variables.
+  const getters = Object.values<{ get?: unknown }>(Object.getOwnPropertyDescriptors(value)).flatMap(
+    ({ get }) => get ?? [],
+  );
+  return [...fieldsIn(value).map(([, field]) => field), ...getters].slice(0, FIELDS_MAX);
 }

@@ -3,10 +3,9 @@
 import { encode } from "../values/codec.js";
 import { changeOf } from "./acceptances.js";
 import type { Call } from "./call.js";
-import { exactTextOf } from "./exact.js";
 import { hashIn, signatureOf } from "./fingerprint.js";
 import type { Identity } from "./hidden-inputs.js";
-import { type State, stateOf } from "./input-state.js";
+import { isMostlyData, type State, stateOf } from "./input-state.js";
 import { isObject } from "./instances.js";
 import { Lookalikes, REMEDY } from "./lookalikes.js";
 import {
@@ -128,10 +127,7 @@ export class StrictCalls {
       // It is stored no later than the try's outcome, whose caller gets any error.
       this.calls.run.writer.record(this.calls.flagged(entry)).catch(() => undefined);
       if (before.fingerprint !== after.fingerprint) this.#warn(name, CHANGED_ARGUMENTS);
-      else if (
-        changes.taken.length ||
-        dataIn(before.values, Object.keys(changes.changed)).some((input) => this.#isLocal(before, input))
-      )
+      else if (changes.taken.length || Object.keys(changes.changed).some((input) => this.#isLocal(before, input)))
         this.#warn(name, CHANGED_INPUTS);
     };
   }
@@ -159,6 +155,7 @@ export class StrictCalls {
     const fixed = identity.hidden.get(input)?.fixed;
     const isChanged = !!changes?.changed[input];
     if (fixed === "ifUnchanged") return hasResult && !isChanged;
+    if (fixed === "ifUnchangedAndLocal" && (isChanged || !hasResult)) return false;
     if (fixed === "always" && !isChanged) return true;
     return fixed !== "never" && this.#isLocal(identity, input);
   }
@@ -196,14 +193,10 @@ export class StrictCalls {
   }
 }
 
-function dataIn(values: ReadonlyMap<string, unknown>, names: Iterable<string>): string[] {
-  return [...names].filter((name) => values.has(name) && exactTextOf(values.get(name)) !== undefined);
-}
-
 function dataNow(atCall: Identity, now: Identity): State {
   // A variable may have got another value since the call, but a loop's must not hide the object that the call had.
   const values = new Map([...now.values, ...[...atCall.values].filter(([, value]) => isObject(value))]);
-  return stateOf(new Map(dataIn(values, values.keys()).map((name) => [name, values.get(name)])));
+  return stateOf(new Map([...values].filter(([, value]) => isMostlyData(value))));
 }
 
 function likenessOf(name: string, { fingerprint, hidden }: Identity): string {

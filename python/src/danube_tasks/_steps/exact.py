@@ -8,10 +8,10 @@ import hashlib
 import json
 import math
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from decimal import Decimal
-from functools import lru_cache
 from logging import Logger, LoggerAdapter
+from operator import is_
 from types import BuiltinFunctionType, MappingProxyType, SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -21,6 +21,9 @@ _DEPTH_MAX = 100
 # The references from within a value to what contains it, such as those of its lines to an order.
 _CYCLES_MAX = 10_000
 _SHORT_LEN_MAX = 64
+# A longer hidden collection counts only by its length.
+_HASHED_LEN_MAX = 10_000
+_COLLECTIONS_MAX = 64
 # JavaScript writes a smaller number with an exponent.
 _DECIMAL_MIN = 1e-6
 
@@ -38,16 +41,42 @@ def exact_fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any], tar
     return Exact(fingerprint_of_texts(texts, by_name, target), writer.opaque)
 
 
-def exact_text_of(value: Any) -> str | None:
-    """Returns the text of a hidden input that is data throughout, apart from loggers, and else None.
+def is_long(value: Any) -> bool:
+    return issubclass(type(value), (dict, list, tuple, deque, set, frozenset)) and len(value) > _SHORT_LEN_MAX
+
+
+class _Hashed(NamedTuple):
+    collection: Any
+    items: list[Any]
+    digest: str | None
+
+
+class HiddenTexts:
+    """Writes the hidden inputs of one delivery.
 
     A long collection is hashed again only if it has other items. A change within one of those can go unnoticed.
     """
-    return _text_if_data(value, _Writer(is_for_hidden=True, reuses_texts=True))
 
+    def __init__(self) -> None:
+        # By the id of the collection, which is kept, so that no other gets that id.
+        self._hashed: dict[int, _Hashed] = {}
 
-def is_long(value: Any) -> bool:
-    return issubclass(type(value), (dict, list, tuple, deque, set, frozenset)) and len(value) > _SHORT_LEN_MAX
+    def of(self, value: Any) -> str | None:
+        """Returns the text of a value that is data throughout, apart from loggers, and else None."""
+        return _text_if_data(value, _Writer(is_for_hidden=True, digest_of_long=self._digest_of))
+
+    def _digest_of(self, collection: Any) -> str | None:
+        if len(collection) > _HASHED_LEN_MAX:
+            return f"{len(collection)} items"
+        items = [*collection, *(collection.values() if isinstance(collection, dict) else ())]
+        known = self._hashed.get(id(collection))
+        if known and len(known.items) == len(items) and all(map(is_, known.items, items)):
+            return known.digest
+        text = _text_if_data(collection, _Writer(is_for_hidden=True))
+        digest = text and hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()
+        if known or len(self._hashed) < _COLLECTIONS_MAX:
+            self._hashed[id(collection)] = _Hashed(collection, items, digest)
+        return digest
 
 
 def _text_if_data(value: Any, writer: "_Writer") -> str | None:
@@ -55,36 +84,15 @@ def _text_if_data(value: Any, writer: "_Writer") -> str | None:
     return None if writer.opaque else text
 
 
-class _Items:
-    """Is equal for collections of the same objects. It keeps those, so that no others get their ids."""
-
-    def __init__(self, collection: Any) -> None:
-        self.collection = collection
-        self._items = (type(collection), *collection, *(collection.values() if isinstance(collection, dict) else ()))
-        self._ids = tuple(map(id, self._items))
-
-    def __hash__(self) -> int:
-        return hash(self._ids)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Items) and self._ids == other._ids
-
-
-@lru_cache(maxsize=8)
-def _digest_of_long(items: _Items) -> str | None:
-    text = _text_if_data(items.collection, _Writer(is_for_hidden=True))
-    return text and hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()
-
-
 class _NotData(Exception):
     """A value is nested too deeply, has too many cycles, or is an opaque attribute of an instance."""
 
 
 class _Writer:
-    def __init__(self, is_for_hidden: bool = False, reuses_texts: bool = False) -> None:
+    def __init__(self, is_for_hidden: bool = False, digest_of_long: Callable[[Any], str | None] | None = None) -> None:
         self.opaque: list[Any] = []
         self._is_for_hidden = is_for_hidden
-        self._reuses_texts = reuses_texts
+        self._digest_of_long = digest_of_long
         # The depth of each value that is being written, by its id.
         self._ancestors: dict[int, int] = {}
         self._cycles = 0
@@ -111,8 +119,8 @@ class _Writer:
         if id(value) in self._ancestors:
             self._cycles += 1
             return f"^{self._ancestors[id(value)]}"
-        if self._reuses_texts and is_long(value):
-            return _digest_of_long(_Items(value)) or self._leave_out(value, is_attribute)
+        if self._digest_of_long and is_long(value):
+            return self._digest_of_long(value) or self._leave_out(value, is_attribute)
         self._ancestors[id(value)] = depth
         try:
             return self._composite(value, depth, is_attribute)

@@ -251,13 +251,21 @@ def simplified(value: Any) -> Any:
     return None
 
 
+def is_row(value: Any) -> bool:
+    """Returns whether a value is a row of SQLAlchemy or Django."""
+    attributes = attributes_of(value)
+    return "_sa_instance_state" in attributes or ("_state" in attributes and hasattr(type(value), "pk"))
+
+
 def attributes_of(value: Any) -> dict[str, Any]:
     """Returns what an object stores in its dictionary and its slots."""
     found: dict[str, Any] = {}
     for base in type(value).__mro__:
         members = vars(base)
         if type(members.get("__dict__")) in (GetSetDescriptorType, MemberDescriptorType):
-            found.update(members["__dict__"].__get__(value))
+            # A proxy may ask an object that has no dictionary.
+            with suppress(AttributeError):
+                found.update(members["__dict__"].__get__(value))
         for name in members.get("__slots__", ()):
             if type(members.get(name)) is MemberDescriptorType:
                 with suppress(AttributeError):

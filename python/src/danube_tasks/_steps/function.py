@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary, finalize
 from .._transport.io import Promise, block, is_blocking, log, unblocked
 from .._values.annotations import return_annotation_of
 from .._values.hints import resolve
-from .exact import exact_fingerprint_of
+from .exact import HiddenTexts, exact_fingerprint_of
 from .fingerprint import fingerprint_of, hash_in, is_context
 from .hidden_inputs import Identity, opaque_in, variables_of
 from .outer_scope import OuterScope
@@ -59,21 +59,23 @@ def fingerprint_for(function: Callable[..., Any], arguments: tuple[Any, ...], na
     return fingerprint_of(*_unwrapped(function, arguments, named))
 
 
-def identity_for(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any], outer: OuterScope) -> Identity:
+def identity_for(
+    function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any], outer: OuterScope, texts: HiddenTexts
+) -> Identity:
     """Returns what tells a strict call from others. Its fingerprint covers the same arguments as that of `fingerprint_for`."""
     arguments, named, target = _unwrapped(function, arguments, named)
     exact = exact_fingerprint_of(arguments, named, target)
     inner, receivers = _without_receivers(function)
     others = {f"self {number}": receiver for number, receiver in enumerate(receivers)}
     others.update((f"opaque {number}", value) for number, value in enumerate(exact.opaque))
-    hidden, values, functions = variables_of(inner, others, bool(hash_in(exact.fingerprint)), outer)
+    hidden, values, functions = variables_of(inner, others, bool(hash_in(exact.fingerprint)), outer, texts)
     values.update((f"argument {key}", value) for key, value in (*enumerate(arguments), *named.items()))
     if contexts := list(filter(is_context, values.values())):
         # The handler gets an error of its data itself, if it reads that.
         with suppress(Exception):
             values["data"] = contexts[0].data
     # What a decorator has captured is not the step's own.
-    opaque = opaque_in([inspect.unwrap(inner), *others.values()], outer)
+    opaque = opaque_in([inspect.unwrap(inner), *others.values()], outer, texts)
     return Identity(exact.fingerprint, hidden, opaque, values, functions)
 
 

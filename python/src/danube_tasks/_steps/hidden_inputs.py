@@ -14,7 +14,7 @@ from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleT
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from .exact import exact_text_of, is_long, stored_attributes_of
+from .exact import HiddenTexts, is_long, stored_attributes_of
 from .fingerprint import attributes_of, fingerprint_of, is_context, simplified
 from .outer_scope import OuterScope
 
@@ -44,6 +44,7 @@ class Fixed(Enum):
     """Once a try has left it unchanged. A list may also be one that the step adds to."""
     IF_LOCAL = auto()
     """Unless it outlasts the delivery, as a client may."""
+    IF_UNCHANGED_AND_LOCAL = auto()
     NEVER = auto()
 
 
@@ -94,7 +95,7 @@ def is_immutable(value: Any) -> bool:
     return value is None or issubclass(type(value), _IMMUTABLE)
 
 
-def variables_of(function: Any, others: dict[str, Any], has_arguments: bool, outer: OuterScope) -> Found:
+def variables_of(function: Any, others: dict[str, Any], has_arguments: bool, outer: OuterScope, texts: HiddenTexts) -> Found:
     """Returns the code and the variables of a function and of those that it has captured, and the values in `others`.
 
     Those are its receivers and opaque arguments. Without arguments, only a receiver can say what the call is about.
@@ -122,10 +123,10 @@ def variables_of(function: Any, others: dict[str, Any], has_arguments: bool, out
             if role is not _Role.OF_DECORATOR:
                 values[name] = value
             if not is_context(value):
-                variables[name] = _variable(value, role)
+                variables[name] = _variable(value, role, texts)
     if pending:
         values["..."] = [value for _, value, _ in pending]
-        variables["..."] = _variable(values["..."], _Role.OTHER)
+        variables["..."] = _variable(values["..."], _Role.OTHER, texts)
     return Found(variables, values, functions)
 
 
@@ -153,12 +154,17 @@ def _role_of(function: Any, name: str, value: Any) -> _Role:
     return _Role.OWN
 
 
-def _variable(value: Any, role: _Role) -> Variable:
-    inputs = inputs_of([value])
-    text = exact_text_of(value)
-    texts = [text] if text else [each.text or _outline_of(each.value) for each in inputs]
-    digest = hashlib.sha256(ascii([type(value).__qualname__, texts]).encode()).hexdigest()
-    return Variable(digest[:_DIGITS], inputs, bool(text), _fixed_of(value, role, is_data=bool(text)))
+def _variable(value: Any, role: _Role, texts: HiddenTexts) -> Variable:
+    inputs = inputs_of([value], _NO_SCOPE, texts)
+    text = texts.of(value)
+    parts: list[str] = []
+    fixed = Fixed.NEVER
+    # An object that resists being read must not keep the step from running.
+    with suppress(Exception):
+        parts = [text] if text else [each.text or _outline_of(each.value) for each in inputs]
+        fixed = _fixed_of(value, role, is_data=bool(text))
+    digest = hashlib.sha256(ascii([type(value).__qualname__, parts]).encode()).hexdigest()
+    return Variable(digest[:_DIGITS], inputs, bool(text), fixed)
 
 
 def _fixed_of(value: Any, role: _Role, is_data: bool) -> Fixed:
@@ -171,8 +177,10 @@ def _fixed_of(value: Any, role: _Role, is_data: bool) -> Fixed:
         return Fixed.IF_LOCAL if _assigned_by_methods(kind) or not is_data else Fixed.ALWAYS
     if not is_data:
         return Fixed.NEVER
+    if issubclass(kind, (list, deque, set, frozenset)):
+        return Fixed.IF_UNCHANGED
     is_model = simplified(value) is not None and not _assigned_by_methods(kind)
-    return Fixed.IF_UNCHANGED if is_model or issubclass(kind, (list, deque, set, frozenset)) else Fixed.NEVER
+    return Fixed.IF_UNCHANGED_AND_LOCAL if is_model else Fixed.NEVER
 
 
 def _is_record(value: Any) -> bool:
@@ -224,9 +232,9 @@ def _is_id(owner: type, name: str, field: Any) -> bool:
     return type(field) in _IDS and name not in _assigned_by_methods(owner)
 
 
-def opaque_in(values: Iterable[Any], outer: OuterScope) -> list[Any]:
+def opaque_in(values: Iterable[Any], outer: OuterScope, texts: HiddenTexts) -> list[Any]:
     """Returns the objects in these values whose state cannot be read. Classes and modules count as global variables."""
-    unread = (each.value for each in inputs_of(values, outer) if each.text is None)
+    unread = (each.value for each in inputs_of(values, outer, texts) if each.text is None)
     owners = (value.__self__ if type(value) is BuiltinMethodType else value for value in unread)
     return [owner for owner in owners if owner is not None and not issubclass(type(owner), (*_COMPARABLE, type, ModuleType))]
 
@@ -235,7 +243,7 @@ def are_same(one: list[Input], other: list[Input]) -> bool:
     return len(one) == len(other) and all(map(_is_same, one, other))
 
 
-def inputs_of(values: Iterable[Any], outer: OuterScope = _NO_SCOPE) -> list[Input]:
+def inputs_of(values: Iterable[Any], outer: OuterScope, texts: HiddenTexts) -> list[Input]:
     """Returns the scalars and the objects of unknown classes in these values, including those that functions have bound."""
     inputs = []
     # The values are kept, so that no other object gets the same id.
@@ -250,7 +258,7 @@ def inputs_of(values: Iterable[Any], outer: OuterScope = _NO_SCOPE) -> list[Inpu
         with suppress(Exception):
             members = _members_of(value, outer)
         if members is None:
-            inputs.append(Input(value, None if issubclass(type(value), _COMPARABLE) else exact_text_of(value)))
+            inputs.append(Input(value, None if issubclass(type(value), _COMPARABLE) else texts.of(value)))
         else:
             opened[id(value)] = value
             pending += members

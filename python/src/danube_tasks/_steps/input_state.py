@@ -12,8 +12,8 @@ from logging import Logger
 from types import AsyncGeneratorType, BuiltinMethodType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from .exact import exact_text_of, is_long, stored_attributes_of
-from .fingerprint import is_context
+from .exact import HiddenTexts, is_long, stored_attributes_of
+from .fingerprint import is_context, is_row, simplified
 
 ITERATOR = "iterator"
 """The digest of an iterator. Its position cannot be read, so every call is assumed to take from it."""
@@ -44,7 +44,7 @@ State = dict[str, Part]
 """The parts by their paths."""
 
 
-def state_of(inputs: Mapping[str, Any]) -> State:
+def state_of(inputs: Mapping[str, Any], texts: HiddenTexts) -> State:
     state: State = {}
     pending = deque((name, name, value, 0) for name, value in inputs.items())
     for _ in range(_PARTS_MAX):
@@ -56,7 +56,7 @@ def state_of(inputs: Mapping[str, Any]) -> State:
             value = value.__self__ if type(value) is BuiltinMethodType else value
             if _is_left_out(value):
                 continue
-            text = exact_text_of(value)
+            text = texts.of(value)
             if found := _digest_and_size(value, text):
                 state[path] = Part(name, inputs[name], value, *found)
             # Deeper within a client lie its pools and caches, which other tasks change.
@@ -64,6 +64,13 @@ def state_of(inputs: Mapping[str, Any]) -> State:
                 members = itertools.islice(_members_of(value), _PARTS_MAX)
                 pending += [(name, f"{path}.{key}", member, depth + 1) for key, member in members]
     return state
+
+
+def is_mostly_data(value: Any, texts: HiddenTexts) -> bool:
+    """Returns whether a value is data, or else a collection, a dataclass or a model with opaque members."""
+    with suppress(Exception):
+        return issubclass(type(value), _COLLECTIONS) or bool(texts.of(value)) or simplified(value) is not None
+    return False
 
 
 def short_digest(text: str) -> str:
@@ -96,7 +103,8 @@ def _digest_and_size(value: Any, text: str | None) -> tuple[str, int] | None:
 
 def _members_of(value: Any) -> Iterator[tuple[object, Any]]:
     kind = type(value)
-    if is_long(value):
+    # A row loads and forgets its attributes by itself.
+    if is_long(value) or is_row(value):
         return
     if issubclass(kind, dict):
         yield from ((key, item) for key, item in value.items() if type(key) in (str, int))

@@ -4,7 +4,9 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from .._transport.io import log
+from .exact import HiddenTexts
 from .hidden_inputs import Input, are_same, inputs_of
+from .outer_scope import OuterScope
 
 
 class RepeatedQuestions:
@@ -12,7 +14,7 @@ class RepeatedQuestions:
         self._first: dict[tuple[str, str], list[Input]] = {}
 
     def add(self, name: str, text: str, notify: Callable[[str], object]) -> None:
-        inputs = inputs_of([notify])
+        inputs = inputs_of([notify], OuterScope(), HiddenTexts())
         if not are_same(self._first.setdefault((name, text), inputs), inputs):
             _warn(name)
 

@@ -10,6 +10,7 @@ from .._step_errors import StepFailed, StepRefused
 from .._values.sorted_sets import with_sorted_sets
 from .._workers.outcome import Failure, Parked, of_exception
 from .entries import json_step
+from .exact import HiddenTexts
 from .hidden_inputs import Identity
 from .outer_scope import OuterScope
 from .path import Call, has_written_name
@@ -39,7 +40,8 @@ class StepCalls:
         self._policy = policy
         self._holds_on_error = policy is not None and policy.holds_on_error
         self._outer = OuterScope(policy.handler if policy else None)
-        self._strict_calls = StrictCalls(calls.log, self._outer, calls.store.dry_run is not None)
+        self._texts = HiddenTexts()
+        self._strict_calls = StrictCalls(calls.log, self._outer, self._texts, calls.store.dry_run is not None)
 
     async def step(
         self,
@@ -52,7 +54,7 @@ class StepCalls:
         mark: int | None = None,
         has_named_function: Callable[[], bool] = bool,
         trial: Trial | None = None,
-        identify_in: Callable[[OuterScope], Identity] | None = None,
+        identify_in: Callable[[OuterScope, HiddenTexts], Identity] | None = None,
     ) -> Any:
         """Runs a step, or returns its recorded value.
 
@@ -64,7 +66,7 @@ class StepCalls:
         is_strict = policy is not None and policy.is_strict
         if is_strict and not self._calls.is_workflow:
             raise StepRefused(name, "Invalid", "a strict step needs a workflow; use @workflow instead of @worker")
-        identify = partial(identify_in, self._outer) if identify_in else None
+        identify = partial(identify_in, self._outer, self._texts) if identify_in else None
         identity = identify() if identify and is_strict else None
         choose = partial(self._strict_calls.fingerprint_of, name, fingerprint, identity, identify) if identify else None
         async with self._calls.open("step", name):

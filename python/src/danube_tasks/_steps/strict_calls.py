@@ -1,17 +1,17 @@
 """Chooses a step's kind of fingerprint, compares the hidden inputs of strict calls, and warns of what no hold covers."""
 
 import json
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable
 from functools import lru_cache, partial
 from typing import Any
 
 from .._transport.io import log
 from .acceptances import change_of
 from .entries import json_step
-from .exact import exact_text_of
+from .exact import HiddenTexts
 from .fingerprint import hash_in, signature_of
 from .hidden_inputs import Fixed, Identity, is_immutable
-from .input_state import State, state_of
+from .input_state import State, is_mostly_data, state_of
 from .log import StepLog
 from .lookalikes import REMEDY, Lookalikes, Member
 from .lost_changes import ENTRY_NAME, Changes, LostChanges, Replayed, changes_between, possible_changes
@@ -44,12 +44,13 @@ _CHANGED_INPUTS = (
 
 
 class StrictCalls:
-    def __init__(self, step_log: StepLog, outer: OuterScope, is_dry_run: bool) -> None:
+    def __init__(self, step_log: StepLog, outer: OuterScope, texts: HiddenTexts, is_dry_run: bool) -> None:
         self.names: set[str] = set()
         """The names of this delivery's steps that are strict, in the code or in the log. Later uses are checked too."""
         self._log = step_log
         self._replay = step_log.replay
         self._outer = outer
+        self._texts = texts
         self._is_dry_run = is_dry_run
         self._groups: dict[tuple[str, str], Lookalikes] = {}
         self._by_call: dict[str, Lookalikes] = {}
@@ -86,10 +87,12 @@ class StrictCalls:
             fixed = {key for key in differing if self._is_fixed(identity, key, bool(result), recorded)}
             changes = group.add(Member(call.name, identity.hidden, earlier, fixed))
             if result and recorded:
-                replayed = self._replayed(name, identity, result)._replace(data_now=partial(_data_now, identity, identify))
-                self._lost.add(replayed, state_of(identity.values), recorded)
+                replayed = self._replayed(name, identity, result)._replace(
+                    data_now=partial(_data_now, identity, identify, self._texts)
+                )
+                self._lost.add(replayed, state_of(identity.values, self._texts), recorded)
             elif not result and self._lost:
-                state = state_of(identity.values)
+                state = state_of(identity.values, self._texts)
                 shares_state |= self._lost.may_matter_to(state)
                 if (entry_index := self._lost.missed_by(_likeness_of(name, identity), state)) is not None:
                     changes.append(change_of(_LOST_CHANGES.format(name), entry_index, str(entry_index)))
@@ -109,18 +112,17 @@ class StrictCalls:
 
     def watch_try(self, name: str, call: Call, before: Identity, identify: Callable[[], Identity]) -> Callable[[], None]:
         """Call this before a try. Returns the function that records what the try has changed in its inputs."""
-        state = state_of(before.values)
+        state = state_of(before.values, self._texts)
 
         def on_end() -> None:
             after = identify()
             if group := self._by_call.get(call.name):
                 group.note_try(after.hidden)
-            if changes := changes_between(state, state_of(after.values)):
+            if changes := changes_between(state, state_of(after.values, self._texts)):
                 self._log.record_before_next(json_step("again", ENTRY_NAME, {"step": call.name, **changes._asdict()}))
-            data = _data_in(before, changes.changed) if changes else []
             if before.fingerprint != after.fingerprint:
                 _warn(_CHANGED_ARGUMENTS, name)
-            elif changes and (changes.taken or any(_is_local(self._outer, before, key) for key in data)):
+            elif changes and (changes.taken or any(_is_local(self._outer, before, key) for key in changes.changed)):
                 _warn(_CHANGED_INPUTS, name)
 
         return on_end
@@ -128,7 +130,7 @@ class StrictCalls:
     def note_failure(self, name: str, identity: Identity, result: Any) -> None:
         """Notes a step that has failed without running in this delivery. An interrupted try has not recorded its changes."""
         if json.loads(result.value)["type"] == INTERRUPTED:
-            state = state_of(identity.values)
+            state = state_of(identity.values, self._texts)
             if changes := possible_changes(state, [*identity.hidden, "data"]):
                 with self._log.lock:
                     self._lost.add(self._replayed(name, identity, result), state, changes)
@@ -145,6 +147,8 @@ class StrictCalls:
                 return _is_local(self._outer, identity, name)
             case Fixed.IF_UNCHANGED:
                 return has_result and not is_changed
+            case Fixed.IF_UNCHANGED_AND_LOCAL:
+                return has_result and not is_changed and _is_local(self._outer, identity, name)
             case _:
                 return False
 
@@ -166,14 +170,10 @@ def _is_local(outer: OuterScope, identity: Identity, name: str) -> bool:
     return not outer.leads_to(*(owner for owner in owners if not is_immutable(owner)))
 
 
-def _data_in(identity: Identity, names: Iterable[str]) -> list[str]:
-    return [name for name in names if name in identity.values and exact_text_of(identity.values[name])]
-
-
-def _data_now(identity: Identity, identify: Callable[[], Identity]) -> State:
+def _data_now(identity: Identity, identify: Callable[[], Identity], texts: HiddenTexts) -> State:
     # A variable may have got another value since the call, but a loop's must not hide the object that the call had.
     values = {**identify().values, **{name: value for name, value in identity.values.items() if not is_immutable(value)}}
-    return state_of({name: values[name] for name in _data_in(identity, values)})
+    return state_of({name: value for name, value in values.items() if is_mostly_data(value, texts)}, texts)
 
 
 def _likeness_of(name: str, identity: Identity) -> Hashable:
