@@ -258,6 +258,20 @@ describe("lookalikes", { concurrency: true }, () => {
     });
   }
 
+  test("so is a first call whose function has arguments and was made outside the handler", async () => {
+    const payerOf = (name) => (euros) => [name, euros];
+    const version = (name) =>
+      workflow("orders", async (ctx) => {
+        await ctx.step("pay", payerOf(name), { args: [12], strict: true });
+        await ctx.wait("go");
+      });
+    const task = new TestContext();
+    await deliver(task, version("a"));
+    task.sendSignal("go");
+    assert.equal(await deliver(task, version("b")), OTHER_CLOSURE);
+    assert.equal(await deliver(task, version("a")), undefined);
+  });
+
   test("a single closure is held with another value, but not with another name for its variable", async () => {
     const task = new TestContext();
     const version = (cents) =>

@@ -22,7 +22,7 @@ const TAKEN_FROM_THIS = [].values();
 type Fixed = "always" | "ifUnchanged" | "ifLocal" | "ifUnchangedAndLocal" | "never";
 
 /** The *subject* is the receiver or an opaque argument of a call without other arguments. */
-type Role = "subject" | "own" | "other";
+type Role = "subject" | "own" | "ownIfLocal" | "other";
 
 /** One hidden input of a strict call, as it was at the time of the call. */
 export interface Variable {
@@ -105,8 +105,10 @@ function partsOf(fn: object, { name, role }: Pending, hasArguments: boolean, out
     if (role === "other" || assignsOrDeclares(source, key)) return "other";
     if (isBound) return key === "receiver" && !hasArguments ? "subject" : "own";
     if (typeof value === "function") return isWrapper && !(isInHandler && hasArguments) ? "own" : "other";
+    if (isInHandler) return "own";
+    if (isWrapper) return "other";
     // A function from elsewhere may be a client's, whose variables depend on the process.
-    return isInHandler || (name === SOURCE && !hasArguments && !isWrapper) ? "own" : "other";
+    return name === SOURCE && !hasArguments ? "own" : "ownIfLocal";
   };
   return captured.map(([key, value]) => ({ name: `${name}.${key}`, value, role: roleOf(key, value) }));
 }
@@ -130,6 +132,8 @@ function variableOf({ value, role }: Pending): Variable {
   const isData = text !== undefined;
   const fixed = role === "other" || !isData ? "never" : fixedOf(value);
   const digest = digestOf(text ?? outlineOf(value));
+  if (role === "ownIfLocal" && fixed !== "never")
+    return { value, digest, isData, fixed: fixed === "always" ? "ifLocal" : "ifUnchangedAndLocal" };
   return { value, digest, isData, fixed: fixed === "never" && role === "subject" ? "ifLocal" : fixed };
 }
 
