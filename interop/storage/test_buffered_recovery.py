@@ -19,6 +19,14 @@ def wait_for_comparison(broker):
     wait("the comparison of the disk with remote storage", lambda: storage_status(broker)["state"] in ("ended", "shipping"))
 
 
+def hash_tag(location):
+    """Returns the part that the buffer's keys of one log have in common."""
+    fnv = 0xCBF29CE484222325
+    for byte in location.encode():
+        fnv = (fnv ^ byte) * 0x100000001B3 % 2**64
+    return f"{{{fnv:016x}}}"
+
+
 class BufferCase(BrokerCase):
     def setUp(self):
         super().setUp()
@@ -119,6 +127,32 @@ class LostCluster(BufferCase):
         self.wait_for_status(survivor, "Restore the cluster from it")
         survivor.kill()
         self.assert_has(self.start_broker(*self.restore_flags), LINES)
+
+    def test_forced_recovery_does_not_need_the_expired_keys_of_a_removed_broker(self):
+        self.broker.ctl(*CREATE, "wal_buffered")
+        removed, survivor = self.owner_and_other()
+        removed.publish(LINES)
+        log = self.shared / f"broker-{removed.id}"
+        wait("the record that the buffer is in use", lambda: any(log.glob("buffer/*-begun")))
+        removed.lose_machine()
+        self.assert_has(survivor, LINES)
+        survivor.ctl("cluster", "remove-node", "--node-id", str(removed.id), "--yes")
+        expired = keys(self.buffer, f"danube:{hash_tag(f'file://{log}')}:*")
+        self.assertTrue(expired)
+        self.buffer.ask(f"DEL {' '.join(expired)}")
+        # The recovery reads the catalog in the third broker's log, which a restart uploads at once.
+        [third] = (broker for broker in self.brokers if broker not in (removed, survivor))
+        third.kill()
+        third.start(*third.flags)
+        self.wait_until_healthy(survivor)
+        wait_until_uploaded(third)
+        for broker in self.brokers:
+            broker.kill()
+        recovery = self.home / "recovery.yml"
+        recovery.write_text(f"seed_nodes: ['{survivor.flags[survivor.flags.index('--raft-addr') + 1]}']")
+        survivor.start(*survivor.flags, "--recovery-config", recovery)
+        wait_until_uploaded(survivor)
+        self.assert_has(survivor, LINES)
 
     def test_lost_buffer_is_refused_until_the_loss_is_accepted(self):
         self.broker.ctl(*CREATE, "wal_buffered")

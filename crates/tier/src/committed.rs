@@ -212,6 +212,15 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_missing_checkpoint_is_damage_unless_the_log_is_retired() {
+        let store: RemoteStore = Arc::new(InMemory::new());
+        mark(&store, 1).await;
+        assert!(newest_catalog_snapshot(&store).await.unwrap().damage.is_some());
+        crate::retire(&store).await.unwrap();
+        assert_eq!(newest_catalog_snapshot(&store).await.unwrap().damage, None);
+    }
+
+    #[tokio::test]
     async fn recoveries_are_not_recorded_in_a_store_that_lacks_the_generation() {
         let empty_mount_point: RemoteStore = Arc::new(InMemory::new());
         assert!(record_recoveries(&empty_mount_point, 2, 1).await.is_err());

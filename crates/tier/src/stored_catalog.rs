@@ -6,6 +6,7 @@ use crate::objects::{LogObject, decode_log_object, generation_prefix, log_object
 use crate::pack;
 use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
+use crate::retire::is_retired;
 use bytes::Bytes;
 use futures::StreamExt;
 use object_store::path::Path;
@@ -53,11 +54,20 @@ async fn read_recoveries(store: &RemoteStore, generation: u64) -> Result<usize, 
     }
 }
 
-/// Returns the last catalog snapshot of the log in `store`.
+/// Returns the last catalog snapshot of the log in `store`. The log of a removed broker never
+/// counts as damaged, because its objects are deleted on purpose.
 ///
 /// # Errors
 /// Returns the first object store error.
 pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalog, Error> {
+    let mut stored = read_newest(store).await?;
+    if stored.damage.is_some() && is_retired(store).await {
+        stored.damage = None;
+    }
+    Ok(stored)
+}
+
+async fn read_newest(store: &RemoteStore) -> Result<StoredCatalog, Error> {
     let marked = committed::read_marker(store).await?.map(|marker| marker.generation);
     let newest = newest_checkpoint(store).await?;
     let recoveries = match marked.max(newest.as_ref().map(|(generation, ..)| *generation)) {

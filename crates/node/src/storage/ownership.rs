@@ -275,14 +275,16 @@ impl StorageRoot {
         let Some(buffer) = view.and_then(Catalog::write_buffer).map(buffer) else {
             return Ok((latest, damage));
         };
-        // The keys of a broker that the previous cluster declared dead may have expired long ago.
+        // The keys of a broker that the previous cluster declared dead or removed may have expired
+        // long ago.
         logs.retain(|(node, ..)| {
             let broker = latest.as_ref().and_then(|stored| stored.broker(*node));
             broker.is_none_or(|broker| broker.unreachable_since.is_none())
         });
         for (_, location, log) in logs {
-            if let Some(end) =
-                danube_tier::remote_log_end(&log).await.map_err(RestoreError::from)?
+            if !danube_tier::is_retired(&log).await
+                && let Some(end) =
+                    danube_tier::remote_log_end(&log).await.map_err(RestoreError::from)?
                 && let Some(snapshot) = buffer
                     .recover_catalog_snapshot(&log, &location, end.generation, end.end)
                     .await?

@@ -249,3 +249,30 @@ fn a_large_catalog_is_restored_from_its_deltas() {
     assert_has(&copy, &acknowledged);
     assert_has(&cluster.restore(), &acknowledged);
 }
+
+#[test]
+fn the_deleted_log_of_a_removed_broker_stops_neither_a_copy_nor_a_restore() {
+    let mut cluster = Cluster::with_jobs();
+    // The setting shortens the hour for which that log is kept.
+    cluster.ok("cluster wal --erase-after 10s");
+    let mut acknowledged = Vec::new();
+    cluster.publish_jobs(2, &mut acknowledged);
+    let removed = cluster.owner(JOBS);
+    let log = cluster.home.path().join(format!("shared/broker-{}", cluster.ids[removed]));
+    cluster.until("the log records its end", |_| log.join("committed").exists());
+    cluster.avoid(removed);
+    cluster.nodes[removed].kill();
+    cluster.until("the topic has failed over", |cluster| cluster.owner(JOBS) != removed);
+    cluster.ok(&format!("cluster remove-node --node-id {} --yes", cluster.ids[removed]));
+    cluster.until("the log is deleted", |_| files_below(&log.join("state")).is_empty());
+    cluster.publish_jobs(2, &mut acknowledged);
+    for at in (0..3).filter(|at| *at != removed) {
+        cluster.nodes[at].kill();
+    }
+
+    let url = cluster.storage_url();
+    danube_ok(&["tier", "ls", &url]);
+    let copy = Node::start_with(&["--restore-from", &url, "--restore-owner", "stays"]);
+    assert_has(&copy, &acknowledged);
+    assert_has(&cluster.restore(), &acknowledged);
+}
