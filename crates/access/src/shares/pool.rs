@@ -86,7 +86,12 @@ pub(super) struct Stored {
 
 impl Pool {
     pub fn new(resource: Resource, capacity: u64) -> Pool {
-        Pool::of(Limited::Resource(resource), capacity)
+        let pool = Pool::of(Limited::Resource(resource), capacity);
+        if resource == Resource::ResponseBytes {
+            // Streams overdraw this pool, which must not stop the metrics or an administrator.
+            pool.0.ledger.lock().usage.guarantee_reserve();
+        }
+        pool
     }
 
     pub(crate) fn of_connections(capacity: u64) -> Pool {
@@ -558,6 +563,16 @@ mod tests {
         );
         assert!(account(&pool, "user:bob").try_take(1).is_ok());
         assert_eq!(pool.status(), PoolStatus { capacity: 100, used: 75, refusals: 1 });
+    }
+
+    #[test]
+    fn operators_keep_their_reserve_while_a_tenant_overdraws_the_memory_for_responses() {
+        let pool = Pool::new(Resource::ResponseBytes, 160);
+        let _unread = account(&pool, "user:ann").overdraw(200);
+        let operator = pool.account(&Holder::Operator);
+        let _reserve = operator.try_take(10).unwrap();
+        assert!(operator.try_take(1).is_err());
+        assert!(account(&pool, "user:bob").try_take(1).is_err());
     }
 
     #[test]

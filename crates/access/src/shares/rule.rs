@@ -33,12 +33,26 @@ pub(crate) struct Usage {
     pub kept_free: u64,
     /// The total use up to which operators may take more. It is at least `capacity`.
     pub operator_capacity: u64,
+    /// The amount that operators may hold even if overdrafts have filled the pool.
+    pub operator_minimum: u64,
 }
 
 impl Usage {
     pub(crate) fn empty(capacity: u64) -> Usage {
         let kept_free = capacity / 4;
-        Usage { capacity, used: 0, unauthenticated: 0, kept_free, operator_capacity: capacity }
+        Usage {
+            capacity,
+            used: 0,
+            unauthenticated: 0,
+            kept_free,
+            operator_capacity: capacity,
+            operator_minimum: 0,
+        }
+    }
+
+    /// Keeps the operators' reserve available while other callers overdraw the pool.
+    pub(super) fn guarantee_reserve(&mut self) {
+        self.operator_minimum = self.capacity / RESERVE_DIVISOR;
     }
 
     /// Returns the most that a caller of this class can get while the pool is otherwise unused.
@@ -55,7 +69,9 @@ impl Usage {
         let used = self.used.saturating_add(amount);
         let wanted = held.saturating_add(amount);
         match class {
-            HolderClass::Operator => used <= self.operator_capacity,
+            HolderClass::Operator => {
+                used <= self.operator_capacity || wanted <= self.operator_minimum
+            }
             _ if wanted > self.largest_share(class) => false,
             HolderClass::Tenant => self.leaves_enough(used, held, wanted),
             HolderClass::Unauthenticated => {
