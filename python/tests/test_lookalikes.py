@@ -21,6 +21,7 @@ UNKNOWN_ORDER = (
     "pass a named function, and add an id to its arguments"
 )
 REPEATED = "is repeated with equal arguments"
+OTHER_NAME = "is repeated under another name with equal arguments"
 SHARED_STATE = "shares a closure or object with a replayed call"
 strict = step(strict=True)
 
@@ -296,6 +297,12 @@ class Lookalikes(Deploying):
             with self.subTest(calls.__name__):
                 self.assertIn(SHARED_STATE, await self.warnings_of(calls))
 
+    async def test_calls_that_only_their_names_identify_get_one_warning(self):
+        for arguments in ((), (12,)):
+            with self.subTest(arguments):
+                calls = [(f"pay {number}", note, *arguments) for number in range(3)]
+                self.assertEqual((await self.warnings_of(calls.copy)).count(OTHER_NAME), 1)
+
     async def test_calls_that_their_arguments_identify_get_no_warning(self):
         gateway = Gateway()
 
@@ -306,7 +313,7 @@ class Lookalikes(Deploying):
         for calls in (
             lambda: [("charge", gateway.charge, "order 1"), ("refund", gateway.refund, "order 1")],
             lambda: [("pay", note, name) for name in "ab"],
-            lambda: [(f"pay {month}", note, 12) for month in (1, 2)],
+            lambda: [(f"pay {month}", note, 12, month) for month in (1, 2)],
             with_data,
         ):
             self.assertEqual(await self.warnings_of(calls), "")

@@ -134,6 +134,26 @@ test("a step that changes its arguments, or repeats them, gets one warning", asy
   assert.match(warnings[1], /"tip" is repeated with equal arguments/);
 });
 
+test("strict calls that only their names identify get one warning", async (t) => {
+  const broker = await localBroker();
+  t.after(() => broker.close());
+  const client = connect(t, broker);
+  const fulfil = workflow("orders", async (ctx) => {
+    for (const id of ["a", "b", "c"]) {
+      await ctx.step(`bare ${id}`, takeNothing, { strict: true });
+      await ctx.step(`equal ${id}`, takeNothing, { args: [12], strict: true });
+      await ctx.step(`argument ${id}`, takeNothing, { args: [id], strict: true });
+      await ctx.step(`closure ${id}`, () => takeNothing(id), { strict: true });
+    }
+  });
+  const working = await client.working(fulfil);
+  await client.result(await client.submit(fulfil));
+  await working.close();
+  const warnings = client.logged.filter((line) => line.includes("strict step"));
+  const names = warnings.map((line) => /"(.*)" is repeated under another name/.exec(line)?.[1]);
+  assert.deepEqual(names, ["bare a", "equal a"]);
+});
+
 /** Its position lies within an opaque field, where no change is seen. */
 class Batch {
   #cursor = new (class {

@@ -4,7 +4,7 @@ import { encode } from "../values/codec.js";
 import { changeOf } from "./acceptances.js";
 import type { Call } from "./call.js";
 import { hashIn, signatureOf } from "./fingerprint.js";
-import type { Identity } from "./hidden-inputs.js";
+import { differing, type Hidden, type Identity } from "./hidden-inputs.js";
 import { isMostlyData, type State, stateOf } from "./input-state.js";
 import { isObject } from "./instances.js";
 import { Lookalikes, REMEDY } from "./lookalikes.js";
@@ -25,6 +25,9 @@ const PASS_ITEM = "pass a step its item, and make changes outside it";
 const REPEATED =
   "is repeated with equal arguments, which do not identify its effect, " +
   `so a replay may be held, repeat an effect, or give one call the value of another; ${REMEDY}`;
+const OTHER_NAME =
+  "is repeated under another name with equal arguments, which do not identify its effect, " +
+  `so a replay repeats an effect if the step takes its item from a global variable; ${REMEDY}`;
 const SHARED_STATE =
   "may share a closure or object with a replayed call, whose changes to that are lost, " +
   "so a step that takes its item from there repeats an effect; " +
@@ -56,6 +59,7 @@ export class StrictCalls {
   readonly names = new Set<string>();
   readonly #groups = new Map<string, Lookalikes>();
   readonly #lost = new LostChanges();
+  readonly #firstCalls = new Map<string, { name: string; hidden: Hidden }>();
   /** The opaque inputs of the calls that have a result, by the target of their function. */
   readonly #replayed = new Map<string, Set<unknown>>();
 
@@ -79,15 +83,17 @@ export class StrictCalls {
     const { log } = this.calls.run;
     const key = `${identity.fingerprint} ${name}`;
     if (this.#groups.has(key)) this.#warn(name, REPEATED);
+    const firstName = this.#firstNameOf(name, identity);
+    if (firstName !== name) this.#warn(firstName, OTHER_NAME);
     const group = this.#groups.get(key) ?? new Lookalikes(name, () => this.#code());
     this.#groups.set(key, group);
     const earlier = log.path.earlierUse(call);
     const result = log.find("step", call.name);
     const recorded = log.inputChanges.byStep.get(call.name);
-    const differing = [...identity.hidden].filter(
+    const notAsRecorded = [...identity.hidden].filter(
       ([input, { digest }]) => earlier?.captured && earlier.captured[input] !== digest,
     );
-    const fixed = differing
+    const fixed = notAsRecorded
       .map(([input]) => input)
       .filter((input) => this.#isFixed(identity, input, !!result, recorded));
     const changes = group.add({ numbered: call.name, hidden: identity.hidden, earlier, fixed });
@@ -158,6 +164,14 @@ export class StrictCalls {
     if (fixed === "ifUnchangedAndLocal" && (isChanged || !hasResult)) return false;
     if (fixed === "always" && !isChanged) return true;
     return fixed !== "never" && this.#isLocal(identity, input);
+  }
+
+  /** Returns the name of the first call that nothing but its name tells from this one. */
+  #firstNameOf(name: string, identity: Identity): string {
+    const likeness = likenessOf("", identity);
+    const first = this.#firstCalls.get(likeness) ?? { name, hidden: identity.hidden };
+    this.#firstCalls.set(likeness, first);
+    return differing(first.hidden, identity.hidden).length ? name : first.name;
   }
 
   /** Notes the opaque inputs of a replayed call. Returns whether a call that will run may share one, and its function. */

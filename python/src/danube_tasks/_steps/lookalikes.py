@@ -78,14 +78,14 @@ class Lookalikes:
         if member.earlier:
             self._varying.update(member.earlier.varies)
         if self._members:
-            self._varying |= _differing(self._after_latest, member.hidden)
+            self._varying |= differing_inputs(self._after_latest, member.hidden)
         self._after_latest = member.hidden
 
     def _check(self, member: Member) -> Iterator[Change]:
         digests = self._digests_of(member)
         equals = self._by_digests.setdefault(digests, [])
         equals.append(member)
-        if digests in self._indistinct or _differing(equals[0].hidden, member.hidden) & self._varying:
+        if digests in self._indistinct or differing_inputs(equals[0].hidden, member.hidden) & self._varying:
             unchecked = [member] if digests in self._indistinct else equals
             yield from (self._unknown_order(each) for each in unchecked if each.earlier and each.earlier.is_strict)
             self._indistinct.add(digests)
@@ -118,6 +118,7 @@ class Lookalikes:
         return tuple(map(member.digest_of, sorted(self._varying)))
 
 
-def _differing(one: Hidden, other: Hidden) -> set[str]:
+def differing_inputs(one: Hidden, other: Hidden) -> set[str]:
+    """Returns the names of the hidden inputs in which two calls differ."""
     changed = {name for name in one.keys() & other.keys() if not one[name].is_same(other[name])}
     return changed | (one.keys() ^ other.keys())

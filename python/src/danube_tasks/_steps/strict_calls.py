@@ -13,7 +13,7 @@ from .fingerprint import hash_in, signature_of
 from .hidden_inputs import Fixed, Identity, is_immutable
 from .input_state import State, is_mostly_data, state_of
 from .log import StepLog
-from .lookalikes import REMEDY, Lookalikes, Member
+from .lookalikes import REMEDY, Hidden, Lookalikes, Member, differing_inputs
 from .lost_changes import ENTRY_NAME, Changes, LostChanges, Replayed, changes_between, possible_changes
 from .outer_scope import OuterScope
 from .path import START, Call
@@ -24,6 +24,10 @@ _LOST_CHANGES = "would run the strict step `{}` without the changes that a repla
 _REPEATED = (
     'strict step "%s" is repeated with equal arguments, which do not identify its effect, '
     "so a replay may be held, repeat an effect, or give one call the value of another; "
+)
+_OTHER_NAME = (
+    'strict step "%s" is repeated under another name with equal arguments, which do not identify its effect, '
+    "so a replay repeats an effect if the step takes its item from a global variable; "
 )
 _SHARED_STATE = (
     'strict step "%s" shares a closure or object with a replayed call, whose changes to that are lost, '
@@ -55,6 +59,7 @@ class StrictCalls:
         self._groups: dict[tuple[str, str], Lookalikes] = {}
         self._by_call: dict[str, Lookalikes] = {}
         self._lost = LostChanges()
+        self._first_calls: dict[Hashable, tuple[str, Hidden]] = {}
         # The opaque objects of the calls that have a result, by function. They are kept, so that no other gets the same id.
         self._replayed_objects: dict[tuple[str, int], Any] = {}
 
@@ -80,6 +85,7 @@ class StrictCalls:
             result = self._replay.find("step", call.name)
             recorded = self._replay.input_changes.by_step.get(call.name)
             is_repeated = (name, identity.fingerprint) in self._groups
+            first_name = self._first_name_of(name, identity)
             shares_state = self._note_objects(identity, is_replayed=bool(result))
             group = self._by_call[call.name] = self._groups.setdefault((name, identity.fingerprint), Lookalikes(name))
             digests = (earlier and earlier.inputs) or {}
@@ -101,6 +107,8 @@ class StrictCalls:
             return
         if is_repeated:
             _warn(_REPEATED + REMEDY, name)
+        if first_name != name:
+            _warn(_OTHER_NAME + REMEDY, first_name)
         if shares_state and not changes:
             _warn(_SHARED_STATE, name)
         if variables := [key.rpartition(".")[2] for key in differing if not key.endswith(".__code__")]:
@@ -151,6 +159,11 @@ class StrictCalls:
                 return has_result and not is_changed and _is_local(self._outer, identity, name)
             case _:
                 return False
+
+    def _first_name_of(self, name: str, identity: Identity) -> str:
+        """Returns the name of the first call that nothing but its name tells from this one."""
+        first_name, hidden = self._first_calls.setdefault(_likeness_of("", identity), (name, identity.hidden))
+        return name if differing_inputs(hidden, identity.hidden) else first_name
 
     def _note_objects(self, identity: Identity, is_replayed: bool) -> bool:
         """Notes the opaque objects of a replayed call. Returns whether a call that will run shares one and its function."""
