@@ -76,7 +76,8 @@ class Progress(unittest.TestCase):
                 owner.ctl_until_done("cluster", "remove-node", "--node-id", ids[old.url])
                 old.kill()
                 wait_until_healthy(owner)
-            clients.idle_for(10)
+            # A client refreshes its list of brokers every 9 to 12 s.
+            clients.idle_for(14)
             owner.kill()
             print(clients.check())
 
