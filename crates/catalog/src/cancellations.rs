@@ -6,10 +6,11 @@
 //! outside its namespace, or a tenant could learn that another's task was cancelled by naming that
 //! task as a parent.
 
-use crate::{Catalog, Tombstone, Topic, TopicRole};
+use crate::{Catalog, Tombstone, Topic, TopicRole, finished_kept_ms};
+use danube_core::clock::Horizon;
 use danube_core::intent::Intent;
 use danube_core::name::{NamespaceName, TopicName};
-use danube_core::task::TaskId;
+use danube_core::task::{QueuePolicy, TaskId};
 
 /// The format level from which subscriptions journal why tasks were discarded, and brokers search
 /// each other's queues for descendants.
@@ -41,6 +42,23 @@ impl Catalog {
             applies.then_some(tombstone)
         };
         names.into_iter().find_map(|name| topic.cancelled.get(name).or_else(|| inherited(name)))
+    }
+
+    /// Returns the reason of `tombstone` for a task of `queue`. It is empty once the queue's own
+    /// `keep_finished` has passed, whether or not it has been erased.
+    pub fn readable_reason<'a>(
+        &self,
+        queue: &TopicName,
+        tombstone: &'a Tombstone,
+        horizon: &Horizon,
+    ) -> &'a str {
+        let policy =
+            self.topic(queue).and_then(|topic| QueuePolicy::parse(&topic.overrides.queue).ok());
+        let has_expired = policy.is_some_and(|policy| {
+            policy.keep_finished_ms.is_some()
+                && tombstone.at < horizon.expired_before(finished_kept_ms(&policy))
+        });
+        if has_expired { "" } else { &tombstone.reason }
     }
 
     /// Returns the queues and partitions on which the cancellation of any task of `namespace`

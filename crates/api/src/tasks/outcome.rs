@@ -77,7 +77,11 @@ impl Outcome {
                 task.is_expired = false;
             }
             TaskState::Cancelled if task.error.is_none() => {
-                let reason = if task.detail.is_empty() { "no reason given" } else { &task.detail };
+                let reason = match task.detail.as_str() {
+                    "" if task.is_expired => "no reason is kept",
+                    "" => "no reason given",
+                    reason => reason,
+                };
                 task.error = Some(error("Cancelled", reason));
             }
             TaskState::DeadLettered | TaskState::Dropped

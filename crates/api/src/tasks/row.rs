@@ -1,5 +1,6 @@
 //! Converts a task's message and delivery state into a row of a task listing.
 
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::task_events;
 use danube_broker_topics::topic::InspectedTask;
 use danube_catalog::{Catalog, Tombstone};
@@ -109,7 +110,11 @@ pub(super) fn with_state(
     let waiting = |what: String| (TaskState::Waiting, format!("for {what}"), published, never);
     let ended = |state| (state, String::new(), never, never);
     let is_retried = phase == TaskPhase::Finished(Some(EndReason::Replayed));
-    let tombstone = cancellation(catalog, topic, &id, &message);
+    let readable = cancellation(catalog, topic, &id, &message).map(|stored| Tombstone {
+        reason: catalog.readable_reason(topic, stored, &Clock::horizon()).to_owned(),
+        ..stored.clone()
+    });
+    let tombstone = readable.as_ref();
     let is_paused = catalog.pause(topic).is_some_and(|pause| match &inspected.subscription {
         Some(subscription) => pause.covers(subscription),
         None => pause.since.is_some(),

@@ -130,8 +130,9 @@ impl Scene {
         assert_eq!(result, Ok(Some(TaskResult::text(marker(user, "result")))));
     }
 
-    /// Writes the markers of `user`, and ends or removes everything that has one.
-    async fn come_and_go(&self, user: &str) {
+    /// Writes the markers of `user`, and ends or removes everything that has one. Returns the task
+    /// that it has cancelled.
+    async fn come_and_go(&self, user: &str) -> String {
         let session = self.start_session(user).await;
         self.end_session(&session, user).await;
 
@@ -157,6 +158,7 @@ impl Scene {
         let payload = marker(user, "schedule");
         self.ctl(&format!("tasks schedule ledger yearly --every 365d -m {payload}"));
         self.ctl("tasks unschedule ledger yearly");
+        cancelled
     }
 
     /// Takes a backup. Returns its directory, and what the command has printed.
@@ -206,8 +208,12 @@ async fn expired_data_is_erased(scene: Scene) {
     let idle = scene.start_session("idle").await;
 
     // Without the setting, expired data stays on disk, but cannot be read.
-    scene.come_and_go("first").await;
+    let cancelled = scene.come_and_go("first").await;
     scene.until_none("expired data is readable", || scene.topics_with("first"));
+    scene.until_none("an expired reason is readable", || {
+        let shown = scene.json(&format!("tasks get {cancelled}")).to_string();
+        Vec::from_iter(shown.contains("MARK-first-").then_some(shown))
+    });
     assert_stored(&scene.dirs, "first", &KINDS);
     assert!(scene.topics_with("idle").iter().any(|topic| topic == CHAT));
     let (_unerased, report) = scene.back_up();
