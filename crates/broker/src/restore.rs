@@ -202,7 +202,7 @@ pub async fn restore(
     };
     let url = location.to_string();
     let root = StorageRoot::open_with(&storage_at(location), Retries::LongAtStartup)?;
-    let (node, mut catalog, cluster, last_start, bytes) = if brokers.is_empty() {
+    let (node, catalog, cluster, last_start, bytes) = if brokers.is_empty() {
         let restored = danube_tier::restore(&store, &url, &log, mode, buffered, progress).await;
         let restored = restored.map_err(|error| restore_failed(error, mode))?;
         if let Some(damage) = restored.damage {
@@ -229,6 +229,7 @@ pub async fn restore(
         let bytes = catalog.encode().len() as u64;
         (node, catalog, Some(cluster), Incarnation(0), bytes)
     };
+    let mut catalog = catalog.with_storage(storage_at(location));
     let configured =
         catalog.write_buffer().map(|configured| with_endpoint_override(configured, buffer));
     let mut configure = |storage| {
@@ -307,7 +308,8 @@ async fn restore_backup(
         "work that was finished after the backup runs again. The tasks that it submits, the \
          children of plain workers and repeated firings of schedules get new idempotency keys. \
          A task that failed or was cancelled since continues, even if its deferred tasks have run. \
-         Signals and answers that were sent after the backup are lost; send them again"
+         Signals and answers that were sent after the backup are lost; send them again, and before \
+         new ones, which would get the idempotency keys of the lost steps"
     );
     danube_meta::restore(
         &options.data_dir.join("raft"),

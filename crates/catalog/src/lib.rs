@@ -474,6 +474,13 @@ impl Catalog {
         copy
     }
 
+    /// Gives an uploaded catalog the `storage` from which it was read. Without one, it would look
+    /// like that of a cluster with replicas.
+    #[must_use]
+    pub fn with_storage(self, storage: Storage) -> Catalog {
+        Catalog { storage: Some(storage), ..self }
+    }
+
     /// Returns the configuration of the write buffer, which holds published messages until they
     /// reach remote storage.
     pub fn write_buffer(&self) -> Option<&WriteBuffer> {

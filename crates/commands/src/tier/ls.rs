@@ -38,18 +38,32 @@ impl Ls {
         // A cluster has no log at its root. List the per-broker prefixes, so that the data does not
         // look lost.
         let prefixes = danube_tier::prefixes(&store).await.unwrap_or_default();
-        let brokers = prefixes.iter().filter(|name| name.starts_with("broker-"));
-        let brokers: Vec<String> = brokers.map(|name| format!("{location}/{name}")).collect();
+        let names = prefixes.iter().filter(|name| name.starts_with("broker-"));
+        let brokers: Vec<String> = names.clone().map(|name| format!("{location}/{name}")).collect();
         let mut document = document(&inventory);
         let mut text = text(&inventory);
         if !brokers.is_empty() {
-            text += &format!(
-                "\neach broker of the cluster has its own log under this prefix:\n{}",
-                brokers.join("\n")
-            );
+            let has_root_log =
+                !inventory.generations.is_empty() && !danube_tier::is_retired(&store).await;
+            text = if has_root_log { text + "\n" } else { String::new() };
+            text += "each broker of the cluster has its own log under this prefix:";
+            for name in names {
+                let is_retired = self.is_retired(name).await;
+                let remark = if is_retired { " (removed)" } else { "" };
+                text += &format!("\n{location}/{name}{remark}");
+            }
             document["brokers"] = json!(brokers);
         }
         output::print(self.output, &document, &text)
+    }
+
+    /// Returns whether the log below `prefix` is known to be that of a removed broker.
+    async fn is_retired(&self, prefix: &str) -> bool {
+        let url = format!("{}/{prefix}", self.at.url.trim_end_matches('/'));
+        match super::location(&url, &self.at.options).map(|log| log.open()) {
+            Ok(Ok(store)) => danube_tier::is_retired(&store).await,
+            _ => false,
+        }
     }
 }
 

@@ -96,7 +96,8 @@ impl Restore {
         if parked_tasks > 0 {
             notes.push(format!(
                 "parked tasks: {parked_tasks}. Signals and answers that were sent after the backup \
-                 are lost; send them again"
+                 are lost; send them again, and before new ones, which would get the idempotency \
+                 keys of the lost steps"
             ));
         }
         for name in webhooks {

@@ -4,6 +4,7 @@
 use super::operator_errors::{JOBS, assert_has, ctl, put_back};
 use super::{Cluster, raft_address};
 use crate::harness::{Node, danube, danube_ok};
+use rustix::process::Signal;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -271,8 +272,39 @@ fn the_deleted_log_of_a_removed_broker_stops_neither_a_copy_nor_a_restore() {
     }
 
     let url = cluster.storage_url();
-    danube_ok(&["tier", "ls", &url]);
+    let listed = danube_ok(&["tier", "ls", &url]);
+    let marked = Vec::from_iter(listed.lines().filter(|line| line.ends_with(" (removed)")));
+    assert_eq!(marked, [format!("{url}/broker-{} (removed)", cluster.ids[removed])]);
     let copy = Node::start_with(&["--restore-from", &url, "--restore-owner", "stays"]);
     assert_has(&copy, &acknowledged);
+    assert_has(&cluster.restore(), &acknowledged);
+}
+
+#[test]
+fn a_cluster_that_was_lost_during_a_failover_is_restored() {
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
+    cluster.publish_jobs(2, &mut acknowledged);
+    let owner = cluster.owner(JOBS);
+    let log = cluster.home.path().join(format!("shared/broker-{}", cluster.ids[owner]));
+    cluster.until("the log records its end", |_| log.join("committed").exists());
+    cluster.avoid(owner);
+    // The failover waits for the missing checkpoints.
+    let away = cluster.home.path().join("away");
+    cluster.nodes[owner].signal(Signal::STOP);
+    std::fs::rename(log.join("state"), &away).expect("renamed");
+    cluster.nodes[owner].kill();
+    cluster.until_status_says("has been unreachable");
+    // A restart uploads the catalog at once.
+    let other = (owner + 1) % 3;
+    cluster.nodes[other].kill();
+    cluster.nodes[other].restart();
+    cluster.until_uploaded(other);
+    assert_eq!(cluster.owner(JOBS), owner);
+    for at in (0..3).filter(|at| *at != owner) {
+        cluster.nodes[at].kill();
+    }
+
+    std::fs::rename(&away, log.join("state")).expect("renamed");
     assert_has(&cluster.restore(), &acknowledged);
 }
