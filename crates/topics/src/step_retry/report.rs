@@ -48,7 +48,11 @@ impl Cut {
             let repeated = calls(log).filter(|(_, entry)| self.drops(entry)).map(|(call, _)| call);
             let unchanged =
                 repeated.filter(|call| call.has_key() && !self.new_keys.contains(call.name));
-            warn(labels(unchanged), "keeps its key, so its provider may ignore the repeat");
+            let mut text = "keeps its key, so its provider may ignore the repeat".to_owned();
+            if log.iter().any(|step| self.has_run(&step.entry)) {
+                text += ", whereas a deferred task would undo it again under a new key";
+            }
+            warn(labels(unchanged), &text);
         }
         warn(
             self.spawns_with_old_keys(log),
