@@ -111,7 +111,7 @@ class StrictSteps(Deploying):
     async def test_only_a_strict_step_records_its_start(self):
         await self.deploy(lambda ctx: ctx.step("pay", Person("a").pay, 12), other)
         self.assertEqual(self.tags(), ["again", "step", "step"])
-        self.assertEqual(self.ctx.steps[0].value, {"tag": "step", "start": True, "inputs": ANY})
+        self.assertEqual(self.ctx.steps[0].value, {"tag": "step", "start": True, "inputs": ANY, "listed_by": "python"})
 
     async def test_without_retries_it_runs_at_most_once(self):
         self.crashes = 1
@@ -313,6 +313,12 @@ class Patches(Deploying):
         with self.assertLogs("danube_tasks") as logs:
             self.assertIsNone(await self.deploy(other, quoting(quote, False), "go"))
         self.assertIn("no longer asks for the patch `cents`", logs.output[0])
+
+    async def test_other_arguments_alone_get_a_warning_that_names_the_patch(self):
+        await self.wait_after(lambda ctx: ctx.patched("cents"), lambda ctx: ctx.step("quote", quote, 1200))
+        with self.assertLogs("danube_tasks") as logs:
+            self.assertIsNone(await self.deploy(lambda ctx: ctx.step("quote", quote, 12), "go"))
+        self.assertIn("no longer asks for the patch `cents`", "".join(logs.output))
 
     async def test_an_anonymous_function_gets_a_warning(self):
         before, patched, _ = self.versions(lambda euros: quote(euros), lambda euros: quote_cents(euros))

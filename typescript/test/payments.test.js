@@ -83,7 +83,7 @@ describe("strict steps", { concurrency: true }, () => {
     const { code, captured } = task.steps[0].value;
     assert.deepEqual(
       task.steps.map(({ value }) => value),
-      [{ tag: "step", start: true, code, captured }, 12, null],
+      [{ tag: "step", start: true, code, captured, listed_by: "typescript" }, 12, null],
     );
   });
 

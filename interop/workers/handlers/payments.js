@@ -26,6 +26,22 @@ export const main = workflow(QUEUE, { concurrency: 8 }, async (ctx) => {
   return ctx.step("charge", charge, { args });
 });
 
+function addFee(ctx, order) {
+  order.euros += 5;
+  record("charged", ctx, { euros: order.euros });
+  if (order.fails) throw new Error("no response");
+}
+
+export const changing = workflow(`${QUEUE}-changing`, async (ctx) => {
+  const order = { euros: 100, fails: ctx.data === "try" };
+  await ctx.step("fee", addFee, { args: [ctx, order], strict: true, retries: 1, backoff: 0 });
+  await ctx.wait("go");
+  if (ctx.data === "continue") await ctx.continueWith("try");
+  else if (ctx.data === "spawn") await ctx.spawn("child", `${QUEUE}-other`, order);
+  else if (ctx.data === "defer") await ctx.defer("refund", `${QUEUE}-other`, order);
+  else await ctx.submitWithAck(`${QUEUE}-other`, order);
+});
+
 export const edited = workflow(`${QUEUE}-edited`, async (ctx) => {
   const isOld = !process.env.EDITED;
   if (ctx.data === "patch") {

@@ -33,6 +33,29 @@ async def main(ctx: Context[str]) -> Any:
     return await ctx.step("charge", charge, ctx, 12)
 
 
+@step(strict=True, retries=1, backoff=0)
+def add_fee(ctx: Any, order: dict[str, Any]) -> None:
+    order["euros"] += 5
+    record("charged", ctx, euros=order["euros"])
+    if order.get("fails"):
+        raise TimeoutError
+
+
+@workflow(f"{QUEUE}-changing")
+async def changing(ctx: Context[str]) -> None:
+    order = {"euros": 100, "fails": ctx.data == "try"}
+    await ctx.step("fee", add_fee, ctx, order)
+    await ctx.wait("go")
+    if ctx.data == "continue":
+        await ctx.continue_with("try")
+    elif ctx.data == "spawn":
+        await ctx.spawn("child", f"{QUEUE}-other", order)
+    elif ctx.data == "defer":
+        await ctx.defer("refund", f"{QUEUE}-other", order)
+    else:
+        await ctx.submit_with_ack(f"{QUEUE}-other", order)
+
+
 @workflow(f"{QUEUE}-edited")
 async def edited(ctx: Context[str]) -> None:
     is_old = "EDITED" not in os.environ

@@ -86,6 +86,44 @@ async def an_interruption_uses_a_try_of_a_strict_step(lab):
     lab.test.assertEqual(_keys(lab, from_start), [])
 
 
+async def a_retry_from_the_start_holds_a_strict_step_with_another_name_and_arguments(lab):
+    await lab.create_queue_for_deaths(lab.queue, 20)
+    old = await lab.worker("payments")
+    task = await lab.client.submit(lab.queue, "once")
+    await _kill_in_steps(lab, old, [task])
+    new = await lab.worker("payments")
+    await lab.reaches(task, "dead_lettered")
+    await new.kill()
+
+    await lab.broker.ctl("tasks", "retry", task, "--from-start")
+    await lab.worker(_write_edited(lab, "renamed", {'step("once"': 'step("card"', "12": "1200"}))
+    retried = (await lab.client.get(task)).retried_as
+    await _parks(lab, retried, "would run the strict step `once` as `card`, which has another key")
+    lab.test.assertEqual(_keys(lab, retried), [])
+    await lab.broker.ctl("tasks", "accept", retried)
+    lab.test.assertEqual(await _result(lab, retried), 1200)
+
+
+async def no_try_and_no_task_gets_data_that_a_strict_step_has_left_in_another_state(lab):
+    await lab.worker("payments")
+    queue = f"{lab.queue}-changing"
+    await lab.reaches(await lab.client.submit(queue, "try"), "dead_lettered")
+    lab.test.assertEqual([charged["euros"] for charged in lab.records("charged")], [105, 105])
+
+    reason = (
+        "would give data to another task without the changes that a replayed step has made to its inputs; "
+        "pass a step its item, and make changes outside it"
+    )
+    tasks = [await lab.client.submit(queue, flow) for flow in ("continue", "spawn", "defer", "submit")]
+    for task in tasks:
+        await _parks(lab, task, 'waiting for signal "go"')
+        await lab.client.signal(task, "go")
+    for task in tasks:
+        await _parks(lab, task, reason)
+    await lab.broker.ctl("tasks", "accept", tasks[1])
+    await lab.reaches(tasks[1], "done")
+
+
 async def a_step_that_has_become_a_task_is_held_or_reported(lab):
     old = await lab.worker("payments")
     flows = ("in place", "submit", "spawn", "patch")

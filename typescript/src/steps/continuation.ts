@@ -112,6 +112,7 @@ export class Continuation {
       this.#checkSize(message);
       this.entry = { tag: "continue", name: NAME, spawn: { topic, messages: [message], is_successor: true } };
       calls.run.log.path.hasSuccessor = true;
+      calls.run.log.path.strict.passesData();
     } catch (error) {
       this.#isContinuing = false;
       throw error;

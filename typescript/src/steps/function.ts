@@ -209,9 +209,11 @@ export class StepFunctions {
       const previous = run.log.find("try", call.name);
       const refusal = previous && run.owner.workflow()?.holdsOnError && refusalIn(previous, call.fingerprint);
       if (refusal) throw refusal;
+      // A simulation continues after a park without a replay.
+      const needsReplay = this.#strictCalls.withChangedInputs.has(call.name) && !run.host.simulation;
       // `danube-tasks check` skips the backoff, to find out now whether the step's next try would diverge from the step
       // log.
-      if (previous && !run.host.dryRun) await run.until(() => run.log.decideBackoff(call.name), call);
+      if (previous && !run.host.dryRun) await run.until(() => run.log.decideBackoff(call.name, needsReplay), call);
       await this.calls.admit(call);
       if (run.host.dryRun) await run.until(() => ({ need: { step: call.name } }), call);
       if (previous) run.writer.restartOutput(call.name);

@@ -110,7 +110,7 @@ export class LostChanges {
       if (taker) return taker.call.entryIndex;
     }
     const isAlike = ({ call, part }: Stale) => call.likeness === likeness && call.isLocal(part.inputName);
-    return (this.#firstWithStaleData() ?? this.#changersOf(state).find(isAlike)?.call)?.entryIndex;
+    return (this.firstWithStaleData() ?? this.#changersOf(state).find(isAlike)?.call)?.entryIndex;
   }
 
   /** Returns whether a call has both items and a part whose change is lost, which may be its position among them. */
@@ -118,8 +118,11 @@ export class LostChanges {
     return [...state.values()].some(hasItems) && this.#changersOf(state).length > 0;
   }
 
-  /** The handler may have chosen a call or its amount by such data. It is safe if it has made the change itself. */
-  #firstWithStaleData(): Replayed | undefined {
+  /**
+   * Returns a replayed call whose change to the handler's data is lost. The handler may have chosen a call or its amount
+   * by such data. It is safe if it has made the change itself.
+   */
+  firstWithStaleData(): Replayed | undefined {
     for (const [call, changes] of this.#open) {
       const stale = call.dataNow ? staleIn(call.dataNow(), changes) : [];
       if ([...new Set(stale.map(([, part]) => part.inputName))].some(call.isLocal)) return call;

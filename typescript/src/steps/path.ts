@@ -41,6 +41,7 @@ const KINDS_BY_TAG = new Map([
   ["withdraw", "withdraw"],
 ]);
 export const SUBMIT_WITH_ACK = "submit_with_ack";
+const KINDS_THAT_PASS_DATA = ["spawn", "defer", "submit"];
 const CONTINUE_WITH = "continue_with";
 /** For each kind of new call, the kinds of recorded calls whose work it may have taken over in a deploy. */
 const REPLACEABLE: Record<string, string[]> = {
@@ -241,6 +242,7 @@ export class Path {
       this.strict.called(call);
       if (!recorded?.hasResult) this.strict.began(call, recorded);
     }
+    if (!recorded && KINDS_THAT_PASS_DATA.includes(call.kind)) this.strict.passesData();
     if (recorded) {
       this.#unused.delete(recorded);
       recorded.calledWith = call.fingerprint;
@@ -280,10 +282,14 @@ export class Path {
       if (hasOtherFunction && (isGuarded || (isDirect && isPlaced && step.hasNamedFunction))) {
         const reason = `would replay ${quoted(recorded)} with another function, and no longer asks for the patch \`${patch}\``;
         this.#replacedAfterPatch.push({ patch, change: changeOfFunction(reason, recorded) });
-      } else if (hasOtherFunction || (isDirect && !step.hasNamedFunction)) {
+      } else if (hasOtherFunction || isDirect) {
         this.#editedAfterPatch.set(`${quoted(recorded)} ${patch}`, { patch, step: recorded });
       }
     }
+  }
+
+  calledStrict(call: PathCall): void {
+    this.strict.calledStrict(call.name, this.#recorded.get(keyOf(call)));
   }
 
   earlierUse(call: PathCall): EarlierUse | undefined {

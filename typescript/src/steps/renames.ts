@@ -112,6 +112,11 @@ export class Renames {
     );
   }
 
+  /** Returns whether the source of the running code shows a step that can have this name. */
+  hasPlace(name: string): boolean {
+    return placesOf(name, this.running().names) > 0;
+  }
+
   /** Returns whether an earlier version had this step name in more or fewer places than the running code has. */
   hasOtherPlaces(name: string): boolean {
     const places = placesOf(name, this.running().names);

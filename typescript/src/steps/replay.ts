@@ -215,10 +215,12 @@ export class StepLog {
     return this.#hasPassed(deadline) ? { value: undefined } : { need: { step, deadline } };
   }
 
-  /** Ends the backoff after a step's last recorded try. */
-  decideBackoff(step: string): Decision<undefined> {
+  /** Ends the backoff after a step's last recorded try. With `needsReplay`, only a later delivery does. */
+  decideBackoff(step: string, needsReplay: boolean): Decision<undefined> {
     const deadline = this.#deadline("try", step);
-    return this.#hasPassed(deadline) ? { value: undefined } : { need: { step, deadline, isBackoff: true } };
+    return this.#hasPassed(deadline) && !needsReplay
+      ? { value: undefined }
+      : { need: { step, deadline, isBackoff: true } };
   }
 
   /** Frees the signal of a cancelled `ctx.wait` for other waits, even if the step log records it as consumed. */

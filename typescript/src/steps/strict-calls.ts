@@ -1,7 +1,7 @@
 // Chooses a step's kind of fingerprint, compares the hidden inputs of strict calls, and warns of what no hold covers.
 
 import { encode } from "../values/codec.js";
-import { changeOf } from "./acceptances.js";
+import { type Change, changeOf } from "./acceptances.js";
 import type { Call } from "./call.js";
 import { hashIn, signatureOf } from "./fingerprint.js";
 import { differing, type Hidden, type Identity } from "./hidden-inputs.js";
@@ -22,6 +22,7 @@ import type { CallTracker } from "./tracker.js";
 import { warnOnce } from "./warn-once.js";
 
 const PASS_ITEM = "pass a step its item, and make changes outside it";
+const STALE_DATA = `would give data to another task without the changes that a replayed step has made to its inputs; ${PASS_ITEM}`;
 const REPEATED =
   "is repeated with equal arguments, which do not identify its effect, " +
   `so a replay may be held, repeat an effect, or give one call the value of another; ${REMEDY}`;
@@ -57,6 +58,8 @@ export const UNWATCHED: Watch = {
 export class StrictCalls {
   /** The names of this delivery's steps that are strict, in the code or in the log. Later uses are checked too. */
   readonly names = new Set<string>();
+  /** The calls whose try in this delivery has changed their inputs. Only a replay restores those for the next try. */
+  readonly withChangedInputs = new Set<string>();
   readonly #groups = new Map<string, Lookalikes>();
   readonly #lost = new LostChanges();
   readonly #firstCalls = new Map<string, { name: string; hidden: Hidden }>();
@@ -87,6 +90,7 @@ export class StrictCalls {
     if (firstName !== name) this.#warn(firstName, OTHER_NAME);
     const group = this.#groups.get(key) ?? new Lookalikes(name, () => this.#code());
     this.#groups.set(key, group);
+    log.path.calledStrict(call);
     const earlier = log.path.earlierUse(call);
     const result = log.find("step", call.name);
     const recorded = log.inputChanges.byStep.get(call.name);
@@ -104,6 +108,7 @@ export class StrictCalls {
         dataNow: () => dataNow(identity, identify()),
       };
       this.#lost.add(replayed, stateOf(identity.values), recorded);
+      log.path.strict.beforePassingData = () => this.#staleData();
     } else if (!result && !this.#lost.isEmpty) {
       const state = stateOf(identity.values);
       sharesState ||= this.#lost.mayMatterTo(state);
@@ -114,7 +119,8 @@ export class StrictCalls {
     log.path.strict.found.push(...changes);
     if (!changes.length && sharesState) this.#warn(name, SHARED_STATE);
     if (earlier?.isStrict) this.#warnOfReplay(name, identity, earlier.captured ?? {}, earlier.code);
-    const startValue = { ...START_VALUE, ...(result ? {} : group.startFields(identity.hidden)) };
+    const fields = result ? {} : { ...group.startFields(identity.hidden), ...log.path.strict.startFields(call.name) };
+    const startValue = { ...START_VALUE, ...fields };
     return {
       startValue: () => startValue,
       beginTry: () => this.#beginTry(name, call, group, identity, identify),
@@ -129,6 +135,7 @@ export class StrictCalls {
       group.noteTry(after.hidden);
       const changes = changesBetween(state, stateOf(after.values));
       if (!changes) return;
+      this.withChangedInputs.add(call.name);
       const entry = { tag: "again", name: CHANGES_ENTRY_NAME, value: encode({ step: call.name, ...changes }) };
       // It is stored no later than the try's outcome, whose caller gets any error.
       this.calls.run.writer.record(this.calls.flagged(entry)).catch(() => undefined);
@@ -144,6 +151,11 @@ export class StrictCalls {
     const state = stateOf(identity.values);
     const changes = possibleChanges(state, [...identity.hidden.keys(), "data"]);
     if (changes) this.#lost.add(this.#asReplayed(name, identity, result.index), state, changes);
+  }
+
+  #staleData(): Change | undefined {
+    const call = this.#lost.firstWithStaleData();
+    return call && changeOf(STALE_DATA, call.entryIndex, String(call.entryIndex));
   }
 
   #asReplayed(name: string, identity: Identity, entryIndex: number): Replayed {

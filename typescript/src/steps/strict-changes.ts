@@ -3,7 +3,7 @@
 import { type Change, changeOf } from "./acceptances.js";
 import { hashIn, hasOtherTarget, signatureOf } from "./fingerprint.js";
 import { contradicts, type RecordedCall } from "./recorded.js";
-import type { Renames } from "./renames.js";
+import { LANGUAGE, type Renames } from "./renames.js";
 import type { EarlierUse } from "./strict.js";
 
 const UNDER_OLD_KEY = "; accepting runs it under its old key";
@@ -25,7 +25,11 @@ export class StrictChanges {
   readonly found: Change[] = [];
   /** Whether `began` can find a change, even if no recorded call is unused. */
   arePossible = false;
+  /** Returns the change that holds the task if the handler now gives data to another task. */
+  beforePassingData: (() => Change | undefined) | undefined;
   readonly #usedKeys = new Map<string, Earlier>();
+  /** The used keys whose names have left the source, and that no strict call has replaced yet. */
+  #goneKeys: Earlier[] | undefined;
   /** By fingerprint: the used keys for which the handler has not called a step yet. */
   readonly #unreachedKeys = new Map<string, Set<Earlier>>();
   readonly #firstStarts = new Map<string, { fingerprint: string; use: EarlierUse }>();
@@ -63,11 +67,7 @@ export class StrictChanges {
     const used = recorded?.hasStart ? undefined : this.#usedKeys.get(name);
     if (used && hashIn(used.fingerprint) !== hashIn(fingerprint)) this.#noteArguments(used, fingerprint, UNDER_OLD_KEY);
     const [former] = used || recorded || !fingerprint ? [] : (this.#unreachedKeys.get(fingerprint) ?? []);
-    if (former) {
-      const [old, renamed] = [former.name, name].map(this.unnumbered);
-      const reason = `would run the strict step \`${old}\` as \`${renamed}\`, which has another key`;
-      this.found.push(changeOf(reason, former.index, former.name, name));
-    }
+    if (former) this.#noteRename(former, name);
     const target = targetIn(fingerprint);
     if (used && hasOtherTarget(used.fingerprint, fingerprint))
       this.#note(used, "another function", UNDER_OLD_KEY, targetIn(used.fingerprint), target);
@@ -84,6 +84,27 @@ export class StrictChanges {
     const used = this.#usedKeys.get(name);
     if (used) this.#unreachedKeys.get(used.fingerprint)?.delete(used);
     if (used && hasOtherTarget(used.fingerprint, fingerprint)) this.#displace(targetIn(used.fingerprint), used);
+  }
+
+  /** Notes a strict call. Whatever its function and arguments, it may replace a step whose name has left the source. */
+  calledStrict(name: string, recorded: RecordedCall | undefined): void {
+    if (this.#usedKeys.has(name)) return;
+    this.#goneKeys ??= [...this.#usedKeys.values()].filter((used) => this.#isGone(used));
+    const [former] = this.#goneKeys;
+    if (!former || (recorded && recorded.firstIndex < former.index)) return;
+    this.#goneKeys.shift();
+    if (!recorded) this.#noteRename(former, name);
+  }
+
+  /** Notes a call that gives data to another task. */
+  passesData(): void {
+    const change = this.beforePassingData?.();
+    if (change) this.found.push(change);
+  }
+
+  /** Returns what a step's start records, so that later code can tell that the step is gone. */
+  startFields(name: string): object {
+    return this.renames.hasPlace(this.unnumbered(name)) ? { listed_by: LANGUAGE } : {};
   }
 
   /** Compares a step that is strict, in the code or in the log, with its entries. */
@@ -105,6 +126,17 @@ export class StrictChanges {
       this.#displace(targetIn(old), earlier);
       this.#displace(this.#unknownFunctionOf(name), earlier);
     }
+  }
+
+  #isGone({ name }: Earlier): boolean {
+    const isListed = this.#firstStarts.get(name)?.use.listedBy === LANGUAGE;
+    return isListed && this.renames.running().names.length > 0 && !this.renames.hasPlace(this.unnumbered(name));
+  }
+
+  #noteRename(former: Earlier, name: string): void {
+    const [old, renamed] = [former.name, name].map(this.unnumbered);
+    const reason = `would run the strict step \`${old}\` as \`${renamed}\`, which has another key`;
+    this.found.push(changeOf(reason, former.index, former.name, name));
   }
 
   /** Returns what stands for a function without a target. It may be any that was recorded under its step's name. */

@@ -26,16 +26,19 @@ export interface EarlierUse {
   captured?: Record<string, string> | undefined;
   /** The hidden inputs in which the lookalikes up to that call differed. */
   varies?: string[];
+  /** The package that found the step's name in the source, if it did. */
+  listedBy?: unknown;
 }
 
 /** Reads the fields of a start or a used key. */
-export function useIn({ code, captured, varies }: Record<string, unknown>, index: number): EarlierUse {
+export function useIn({ code, captured, varies, listed_by }: Record<string, unknown>, index: number): EarlierUse {
   return {
     index,
     isStrict: true,
     code: typeof code === "string" ? code : undefined,
     captured: captured && typeof captured === "object" ? (captured as Record<string, string>) : undefined,
     varies: Array.isArray(varies) ? varies.map(String) : [],
+    listedBy: listed_by,
   };
 }
 

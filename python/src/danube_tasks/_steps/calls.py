@@ -273,7 +273,9 @@ class Steps:
             if (complaint := nearly_full(check_size(step))) and not self._store.dry_run:
                 log.warning("task %s %s", self._task, complaint)
             self.continuing.successor = step
-            self.path.has_successor = True
+            with self._calls.log.lock:
+                self.path.has_successor = True
+                self.path.strict.passes_data()
 
     async def check_return(self, result: Any) -> None:
         """Raises if the handler would lose work by returning after `continue_with`.

@@ -111,7 +111,7 @@ class LostChanges:
         for part in state.values():
             if (id(part.value), part.digest) in self._taken:
                 return self._taken[id(part.value), part.digest]
-        if (entry_index := self._first_with_stale_data()) is not None:
+        if (entry_index := self.first_with_stale_data()) is not None:
             return entry_index
         alike = ((call, name) for call, name in self._changers_of(state) if call.likeness == likeness)
         return next((call.entry_index for call, name in alike if call.is_local(name)), None)
@@ -120,8 +120,11 @@ class LostChanges:
         """Returns whether a call has both items and a part whose change is lost, which may be its position among them."""
         return any(part.size for part in state.values()) and bool(self._changers_of(state))
 
-    def _first_with_stale_data(self) -> int | None:
-        """The handler may have chosen a call or its amount by such data. It is safe if it has made the change itself."""
+    def first_with_stale_data(self) -> int | None:
+        """Returns the entry of a replayed call whose change to the handler's data is lost.
+
+        The handler may have chosen a call or its amount by such data. It is safe if it has made the change itself.
+        """
         while self._open:
             call, changes = self._open[0]
             state = call.data_now() if call.data_now else {}

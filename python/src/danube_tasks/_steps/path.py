@@ -273,6 +273,8 @@ class Path:
             self.strict.called(name, stored_fingerprint)
             if not (recorded and recorded.has_result):
                 self.strict.began(name, stored_fingerprint, recorded)
+        if kind in ("spawn", "defer") and not recorded:
+            self.strict.passes_data()
         if recorded:
             self.replayed += 1
             self._unused.pop((kind, name), None)
@@ -311,12 +313,15 @@ class Path:
                     f"would replay `{self._shown(recorded)}` with another function, and no longer asks for the patch `{patch}`"
                 )
                 self._replaced_after_patch.append(_ChangedAfterPatch(patch, self._change_of_function(reason, recorded)))
-            elif has_other_function or (is_direct and not has_named_function()):
+            elif has_other_function or is_direct:
                 self._edited_after_patch[patch, self._shown(recorded)] = None
 
     def has_start(self, call: Call) -> bool:
         recorded = self._recorded.get((call.kind, call.name))
         return recorded is not None and recorded.has_start
+
+    def called_strict(self, call: Call) -> None:
+        self.strict.called_strict(call.name, self._recorded.get((call.kind, call.name)))
 
     def earlier_use(self, call: Call) -> EarlierUse | None:
         return self.strict.earlier_use(call.name, call.stored_fingerprint, self._recorded.get((call.kind, call.name)))
@@ -348,6 +353,7 @@ class Path:
     def submit(self, mark: int) -> None:
         """Notes a `submit_with_ack`. It has no entry before the ack, so it is judged when the handler returns."""
         self._submit_marks.add(mark)
+        self.strict.passes_data()
 
     def maybe_replaced_by_submit(self) -> Recorded | None:
         return self.maybe_replaced_by(Call("submit", WITH_ACK, self.mark)) if self._submit_marks else None

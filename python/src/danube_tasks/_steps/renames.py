@@ -16,7 +16,7 @@ from .source_names import COMPUTED
 ENTRY_NAME = "step names"
 ERROR_MARKER_NAME = "held on error"
 # The Python and TypeScript packages find different step names in the same workflow, so each reads only its own lists.
-_LANGUAGE = "python"
+LANGUAGE = "python"
 # The most former step names to list in the message about a possible rename. More would not fit.
 _SHOWN_MAX = 3
 
@@ -74,7 +74,7 @@ class Renames:
         with suppress(ValueError, KeyError, TypeError):
             value = json.loads(entry.value)
             names = Counter(value["names"])
-            if value.get("language") == _LANGUAGE and (not self._latest or entry.index > self._latest.listed_at):
+            if value.get("language") == LANGUAGE and (not self._latest or entry.index > self._latest.listed_at):
                 attempt = entry.attempt if entry.position else self.attempt
                 follows_interruption = value.get("follows_interruption") is True
                 self._interrupted = self._interrupted_before(attempt, follows_interruption)
@@ -105,7 +105,7 @@ class Renames:
         return bool(self.names) and not self._is_listed
 
     def entry_value(self, follows_interruption: bool) -> dict[str, Any]:
-        return {"names": self.names, "language": _LANGUAGE, "follows_interruption": follows_interruption}
+        return {"names": self.names, "language": LANGUAGE, "follows_interruption": follows_interruption}
 
     def was_other_code_interrupted(self, reached: int, loaded: int, was_reached_before: bool, results: Counter[str]) -> bool:
         """Returns whether a delivery of code with other step names may have ended in a step just after the log index `reached`.
@@ -119,6 +119,10 @@ class Renames:
         return bool(own) and any(
             reached < entries and names != own and _has_open_step(names, results) for names, entries in interruptions
         )
+
+    def has_place(self, name: str) -> bool:
+        """Returns whether the source of the running code shows a step that can have this name."""
+        return _places_of(name, Counter(self.names)) > 0
 
     def has_other_places(self, name: str) -> bool:
         """Returns whether an earlier version had this step name in more or fewer places than the running code has."""

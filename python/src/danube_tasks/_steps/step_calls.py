@@ -137,7 +137,9 @@ class StepCalls:
                 raise self._calls.raised_by("step", call.name, refusal, is_recorded=False)
             # A deploy check skips the backoff, to find out now whether the step's next try would diverge from the step log.
             if not self._store.dry_run:
-                await self._branches.until(lambda: self._replay.need_of_backoff(call.name))
+                needs_replay = call.name in self._strict_calls.with_changed_inputs
+                at_once = Need(call.name, wake_in_ms=1, is_backoff=True) if needs_replay else None
+                await self._branches.until(lambda: self._replay.need_of_backoff(call.name) or at_once)
         await self._gate.admit(call, may_insert)
         if self._store.dry_run:
             await self._branches.until(lambda: Need(call.name))

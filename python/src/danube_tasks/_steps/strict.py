@@ -49,6 +49,11 @@ def is_used_key(entry: Any) -> bool:
     return False
 
 
+def listed_by(entry: Any) -> Any:
+    """Returns the package that found the name of a start's or a used key's step in the source, if it did."""
+    return json.loads(entry.value).get("listed_by")
+
+
 def start_in(entry: Any) -> Start | None:
     """Returns which kind of start a log entry is, or None for any other entry."""
     if entry.tag == "again":

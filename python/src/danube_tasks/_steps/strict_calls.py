@@ -6,7 +6,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from .._transport.io import log
-from .acceptances import change_of
+from .acceptances import Change, change_of
 from .entries import json_step
 from .exact import HiddenTexts
 from .fingerprint import hash_in, signature_of
@@ -21,6 +21,7 @@ from .strict import INTERRUPTED, START_VALUE
 
 _PASS_ITEM = "pass a step its item, and make changes outside it"
 _LOST_CHANGES = "would run the strict step `{}` without the changes that a replayed step has made to its inputs; " + _PASS_ITEM
+_STALE_DATA = "would give data to another task without the changes that a replayed step has made to its inputs; " + _PASS_ITEM
 _REPEATED = (
     'strict step "%s" is repeated with equal arguments, which do not identify its effect, '
     "so a replay may be held, repeat an effect, or give one call the value of another; "
@@ -56,6 +57,8 @@ class StrictCalls:
         self._outer = outer
         self._texts = texts
         self._is_dry_run = is_dry_run
+        self.with_changed_inputs: set[str] = set()
+        """The calls whose try in this delivery has changed their inputs. Only a replay restores those for the next try."""
         self._groups: dict[tuple[str, str], Lookalikes] = {}
         self._by_call: dict[str, Lookalikes] = {}
         self._lost = LostChanges()
@@ -81,6 +84,7 @@ class StrictCalls:
     def check(self, name: str, call: Call, identity: Identity, identify: Callable[[], Identity]) -> None:
         """Holds the task at its next new call if this one, or an earlier lookalike, may have the entries or item of another."""
         with self._log.lock:
+            self._replay.path.called_strict(call)
             earlier = self._replay.path.earlier_use(call)
             result = self._replay.find("step", call.name)
             recorded = self._replay.input_changes.by_step.get(call.name)
@@ -97,6 +101,7 @@ class StrictCalls:
                     data_now=partial(_data_now, identity, identify, self._texts)
                 )
                 self._lost.add(replayed, state_of(identity.values, self._texts), recorded)
+                self._replay.path.strict.before_passing_data = partial(_stale_data_in, self._lost)
             elif not result and self._lost:
                 state = state_of(identity.values, self._texts)
                 shares_state |= self._lost.may_matter_to(state)
@@ -116,7 +121,7 @@ class StrictCalls:
 
     def start_value(self, call: Call) -> dict[str, Any]:
         group = self._by_call.get(call.name)
-        return {**START_VALUE, **group.start_fields()} if group else START_VALUE
+        return {**START_VALUE, **(group.start_fields() if group else {}), **self._replay.path.strict.start_fields(call.name)}
 
     def watch_try(self, name: str, call: Call, before: Identity, identify: Callable[[], Identity]) -> Callable[[], None]:
         """Call this before a try. Returns the function that records what the try has changed in its inputs."""
@@ -128,6 +133,7 @@ class StrictCalls:
                 group.note_try(after.hidden)
             if changes := changes_between(state, state_of(after.values, self._texts)):
                 self._log.record_before_next(json_step("again", ENTRY_NAME, {"step": call.name, **changes._asdict()}))
+                self.with_changed_inputs.add(call.name)
             if before.fingerprint != after.fingerprint:
                 _warn(_CHANGED_ARGUMENTS, name)
             elif changes and (changes.taken or any(_is_local(self._outer, before, key) for key in changes.changed)):
@@ -181,6 +187,11 @@ def _is_local(outer: OuterScope, identity: Identity, name: str) -> bool:
     """Returns whether an input is made anew in each delivery, like the function that has captured it."""
     owners = (identity.values.get(name), identity.functions.get(name.rpartition(".")[0]))
     return not outer.leads_to(*(owner for owner in owners if not is_immutable(owner)))
+
+
+def _stale_data_in(lost: LostChanges) -> Change | None:
+    entry_index = lost.first_with_stale_data()
+    return None if entry_index is None else change_of(_STALE_DATA, entry_index, str(entry_index))
 
 
 def _data_now(identity: Identity, identify: Callable[[], Identity], texts: HiddenTexts) -> State:

@@ -1,14 +1,15 @@
 """Finds the strict steps that are called with other arguments or another function than their log has. It does no I/O."""
 
 import re
+from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from .acceptances import Change, change_of
 from .fingerprint import has_other_target, hash_in, signature_of
 from .recorded import Recorded
-from .renames import Renames
-from .strict import EarlierUse, use_in
+from .renames import LANGUAGE, Renames
+from .strict import EarlierUse, listed_by, use_in
 
 _UNDER_OLD_KEY = "; accepting runs it under its old key"
 # The hash of one argument, among those that end a fingerprint.
@@ -32,7 +33,11 @@ class StrictChanges:
         """Whether `began` can find a change, even if no recorded call is unused."""
         self._renames = renames
         self._shown = shown
+        self.before_passing_data: Callable[[], Change | None] | None = None
+        """Returns the change that holds the task if the handler now gives data to another task."""
         self._used_keys: dict[str, _Earlier] = {}
+        # The used keys whose names have left the source, and that no strict call has replaced yet.
+        self._gone_keys: deque[_Earlier] | None = None
         self._used_key_entries: dict[str, Any] = {}
         # By fingerprint: the names of the used keys for which the handler has not called a step yet.
         self._unreached_keys: dict[str, dict[str, None]] = {}
@@ -52,8 +57,7 @@ class StrictChanges:
         if used and hash_in(used.fingerprint) != hash_in(fingerprint):
             self._note_arguments(used, fingerprint, _UNDER_OLD_KEY)
         if not (used or recorded) and fingerprint and (former := next(iter(self._unreached_keys.get(fingerprint, ())), None)):
-            reason = f"would run the strict step `{self._shown(former)}` as `{self._shown(name)}`, which has another key"
-            self.found[change_of(reason, self._used_keys[former].entry_index, former, name)] = None
+            self._note_rename(self._used_keys[former], name)
         target = _target_in(fingerprint)
         if used and has_other_target(used.fingerprint, fingerprint):
             self._note(used, "another function", _UNDER_OLD_KEY, _target_in(used.fingerprint), target)
@@ -61,6 +65,26 @@ class StrictChanges:
             function = target or self._unknown_function_of(name)
             self._newcomers.setdefault(function, {})[self._shown(name)] = None
             self._note_move(function, self._shown(name))
+
+    def called_strict(self, name: str, recorded: Recorded | None) -> None:
+        """Notes a strict call. Whatever its function and arguments, it may replace a step whose name has left the source."""
+        if not self._used_keys or name in self._used_keys:
+            return
+        if self._gone_keys is None:
+            self._gone_keys = deque(filter(self._is_gone, self._used_keys.values()))
+        if self._gone_keys and not (recorded and recorded.first < self._gone_keys[0].entry_index):
+            former = self._gone_keys.popleft()
+            if not recorded:
+                self._note_rename(former, name)
+
+    def passes_data(self) -> None:
+        """Notes a call that gives data to another task."""
+        if self.before_passing_data and (change := self.before_passing_data()):
+            self.found[change] = None
+
+    def start_fields(self, name: str) -> dict[str, str]:
+        """Returns what a step's start records, so that later code can tell that the step is gone."""
+        return {"listed_by": LANGUAGE} if self._renames.has_place(self._shown(name)) else {}
 
     def earlier_use(self, name: str, fingerprint: str, recorded: Recorded | None) -> EarlierUse | None:
         if name in self._used_key_entries:
@@ -97,6 +121,14 @@ class StrictChanges:
             if has_other_target(old, fingerprint):
                 self._displace(_target_in(old), earlier)
                 self._displace(self._unknown_function_of(recorded.name), earlier)
+
+    def _is_gone(self, used: _Earlier) -> bool:
+        is_comparable = bool(self._renames.names) and listed_by(self._used_key_entries[used.name]) == LANGUAGE
+        return is_comparable and not self._renames.has_place(self._shown(used.name))
+
+    def _note_rename(self, former: _Earlier, name: str) -> None:
+        reason = f"would run the strict step `{self._shown(former.name)}` as `{self._shown(name)}`, which has another key"
+        self.found[change_of(reason, former.entry_index, former.name, name)] = None
 
     def _unknown_function_of(self, name: str) -> str:
         """Returns what stands for a function without a target. It may be any that was recorded under its step's name."""
