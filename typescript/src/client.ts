@@ -260,7 +260,8 @@ export class Client implements AsyncDisposable {
   /** Signals the unfinished task of that name, or else starts one with the data `start`. Returns the task's id. */
   signal<T, R>(task: TaskName<T, R>, name: string, value: unknown, options: StartOptions<Given<T>>): Promise<TaskId<R>>;
   async signal(task: string | TaskName, name: string, value?: unknown, given: SignalOptions = {}): Promise<unknown> {
-    if (!("start" in Object(given))) return sendSignal(this.#backend.transport, String(task), name, value, given);
+    const starts = "start" in (Object(given) as object);
+    if (!starts) return sendSignal(this.#backend.transport, String(task), name, value, given);
     const parsed = parseTask(task);
     if (!("text" in parsed)) throw new TypeError("`start` needs a name: pass named(queue, text) as the task");
     checkNames(given, ["start", "id", "allowLarge", ...OPTION_NAMES]);

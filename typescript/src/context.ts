@@ -89,7 +89,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   readonly #run: HandlerRun;
   readonly #links: WorkerLinks = { onStrayError: undefined, scheduled: undefined };
 
-  constructor(client: Client, delivery: Delivery, readInteger: IntegerReader = client.backend.transport.readInteger) {
+  constructor(client: Client, delivery: Delivery, readInteger = client.backend.transport.readInteger) {
     super(delivery.message, readInteger);
     this.#readInteger = readInteger;
     this.attempt = delivery.message.attempt;

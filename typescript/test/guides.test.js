@@ -63,7 +63,11 @@ async function compile(t) {
   flags.push("--rewriteRelativeImportExtensions");
   flags.push("--typeRoots", join(process.env.PACKAGE_SOURCE, "node_modules/@types"));
   const sources = ["guides/sqlite.d.ts", ...files.filter((file) => file.endsWith(".ts"))];
-  const tsc = launch(t, [join(process.env.PACKAGE_SOURCE, "node_modules/typescript/bin/tsc"), ...flags, ...sources]);
+  const tsc = launch(t, [
+    join(process.env.PACKAGE_SOURCE, "node_modules/@typescript/native/bin/tsc"),
+    ...flags,
+    ...sources,
+  ]);
   assert.deepEqual(await tsc.ended, { code: 0, output: "" });
 }
 

@@ -59,7 +59,7 @@ test("the typed calls and the examples in the docs compile strictly, and these p
   const flags =
     "--strict --module nodenext --target es2022 --rewriteRelativeImportExtensions --skipDefaultLibCheck".split(" ");
   const tsc = launch(t, [
-    source("node_modules/typescript/bin/tsc"),
+    source("node_modules/@typescript/native/bin/tsc"),
     ...flags,
     ...all.map(({ name }) => `${name}.ts`),
     "typed-calls.mts",
@@ -82,7 +82,7 @@ test("a CommonJS project compiles with `module: node16`, and shares its classes 
       console.log(task, client instanceof imported.Client, TestContext.name, submit.name));`,
   );
   const flags = "--strict --module node16 --target es2022 --skipDefaultLibCheck".split(" ");
-  const tsc = launch(t, [source("node_modules/typescript/bin/tsc"), ...flags, "common.cts"]);
+  const tsc = launch(t, [source("node_modules/@typescript/native/bin/tsc"), ...flags, "common.cts"]);
   assert.deepEqual(await tsc.ended, { code: 0, output: "" });
   assert.deepEqual(await launch(t, ["common.cjs"]).ended, {
     code: 0,

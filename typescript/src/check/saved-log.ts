@@ -57,7 +57,8 @@ function logOf(responses: unknown[], id: string | undefined): SavedLog {
 }
 
 function isResponse(value: unknown): value is ExportPage | LogPage {
-  return "tasks" in Object(value) || Object.hasOwn(Object(value) as object, "entries");
+  const fields = Object(value) as object;
+  return "tasks" in fields || Object.hasOwn(fields, "entries");
 }
 
 function select(tasks: ExportedTask[], id: string | undefined): ExportedTask {

@@ -35,7 +35,7 @@ export class Decoder {
 
   constructor(
     private readonly transport: Transport,
-    readerVersion: ReaderVersion | undefined,
+    readerVersion: ReaderVersion | null | undefined,
     private readonly options: { isWorker?: boolean } = {},
   ) {
     checkReaderVersion(readerVersion);

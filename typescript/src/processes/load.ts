@@ -47,7 +47,7 @@ async function load(target: string): Promise<Export[]> {
   const { file, selected } = parseTarget(target);
   const module = (await import(pathToFileURL(locate(file)).href).catch((error: unknown) => {
     if ((error as { code?: string } | null)?.code !== "ERR_UNKNOWN_FILE_EXTENSION") throw error;
-    throw new UsageError(`${asError(error).message}; compile it to JavaScript, or use Node.js 22.18 or later for .ts`);
+    throw new UsageError(`${asError(error).message}; compile it to JavaScript`);
   })) as { default?: object };
   // The exports of a CommonJS module are its default export.
   const exported: Record<string, unknown> = { ...module.default, ...module };

@@ -15,8 +15,9 @@ export function escapeWarnings(): void {
     .find((listener) => listener.name === "onWarning" && String(listener).includes("--trace-warnings"));
   if (!print) return;
   process.off("warning", print);
-  process.prependListener("warning", function onWarning(warning) {
-    print(warning instanceof Error ? escaped(warning) : warning);
+  process.prependListener("warning", function onWarning(warning: unknown) {
+    // `process.emit` can pass any value.
+    print(warning instanceof Error ? escaped(warning) : (warning as Error));
   });
 }
 

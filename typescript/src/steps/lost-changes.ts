@@ -32,7 +32,7 @@ export function possibleChanges(before: State, hidden: readonly string[]): Chang
 
 /** The fields of a plain object are no items. */
 function hasItems({ size, value }: Part): boolean {
-  return size > 0 && Symbol.iterator in Object(value);
+  return size > 0 && Symbol.iterator in (Object(value) as object);
 }
 
 function changesOf(before: State, changed: Located[], shrunk: Located[]): Changes | undefined {

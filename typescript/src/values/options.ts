@@ -87,13 +87,12 @@ export function checkWhole(name: string, value: number, min: number, max: number
 
 /** Throws for anything but Unicode text, for which the broker would refuse a whole batch. */
 export function checkText(name: string, value: unknown): void {
-  if (typeof value !== "string" || /\p{Surrogate}/u.test(value))
-    throw new TypeError(`${name} must be well-formed text`);
+  if (typeof value !== "string" || !value.isWellFormed()) throw new TypeError(`${name} must be well-formed text`);
 }
 
 /** Rejects unknown options, and also `taskName`, which only `submit` accepts. */
 export function checkUnnamed(options: Options): void {
-  if ("taskName" in Object(options)) throw new TypeError("only `submit` takes a `taskName`");
+  if ("taskName" in (Object(options) as object)) throw new TypeError("only `submit` takes a `taskName`");
   checkNames(options, OPTION_NAMES);
 }
 

@@ -33,8 +33,9 @@ use crate::runner::Phase::{Build, Check, Solo, Test};
 use crate::runner::Resource::DebugBuild;
 use crate::runner::{Step, Suite};
 use prerequisites::{
-    CHECKOUT, CHROMIUM, CLIPPY, CURL, CXX, HISTORY, LINUX, MOSQUITTO, NAMESPACES, NGINX, PGBOUNCER,
-    PGREP, POSTGRES, PROMETHEUS, PYTHON, RECENT_PYTHON, RUSTFMT, SCRIPT, SHELL_TOOLS, SYSTEMD,
+    CHECKOUT, CHROMIUM, CLIPPY, CURL, CXX, HISTORY, LINUX, MOSQUITTO, NAMESPACES, NGINX, NODE,
+    PGBOUNCER, PGREP, POSTGRES, PROMETHEUS, PYTHON, RECENT_PYTHON, RUSTFMT, SCRIPT, SHELL_TOOLS,
+    SYSTEMD,
 };
 
 const BINARY: &[&str] = &["binary"];
@@ -65,7 +66,7 @@ pub const VERIFY: Suite = Suite {
         Step::new(Build, "test-binaries", "debug build of all Rust tests", build::tests)
             .uses(DebugBuild),
         Step::new(Build, "site", "the manual's links and site", site::run)
-            .requires(&[CHECKOUT, PYTHON, SHELL_TOOLS])
+            .requires(&[CHECKOUT, NODE, SHELL_TOOLS])
             .setup(site::setup),
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .requires(&[CXX])
@@ -86,7 +87,7 @@ pub const VERIFY: Suite = Suite {
         .uses(DebugBuild)
         .in_background(),
         Step::new(Solo, "workers", "the rules for workers, on both packages", workers::run)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, NGINX, NAMESPACES])
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, NGINX, NAMESPACES, NODE])
             .setup(workers::setup)
             .needs(BINARY),
         Step::new(Solo, "twins", "a disturbed cluster against a standalone broker", interop::twins)
@@ -94,11 +95,11 @@ pub const VERIFY: Suite = Suite {
             .setup(interop::setup_twins)
             .needs(BINARY),
         Step::new(Test, "system", "clusters, failing disks and upgrades", system::run)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, NAMESPACES, SCRIPT])
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, NAMESPACES, SCRIPT, NODE])
             .setup(workers::setup_packages)
             .needs(&["test-binaries", "previous-release"]),
         Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, NODE])
             .setup(interop::setup_http)
             .needs(BINARY),
         Step::new(
@@ -125,6 +126,7 @@ pub const VERIFY: Suite = Suite {
                 PGBOUNCER,
                 RECENT_PYTHON,
                 PGREP,
+                NODE,
             ])
             .setup(outbox::setup)
             .needs(BINARY),
@@ -137,7 +139,7 @@ pub const VERIFY: Suite = Suite {
             .setup(interop::setup_browser)
             .needs(BINARY),
         Step::new(Test, "typescript", "the danube-tasks TypeScript package", typescript::run)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT])
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, NODE])
             .setup(typescript::setup)
             .needs(BINARY),
         Step::new(
@@ -146,11 +148,11 @@ pub const VERIFY: Suite = Suite {
             "the last release's tests of both packages",
             released::latest_tests,
         )
-        .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, POSTGRES])
+        .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, POSTGRES, NODE])
         .setup(released::setup_latest_tests)
         .needs(BINARY),
         Step::new(Test, "sqs", "boto3, Celery and the JavaScript clients of SQS", interop::sqs)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, NODE])
             .setup(interop::setup_sqs)
             .needs(BINARY),
         Step::new(Test, "python-client", "the upstream Python client", interop::python_client)
@@ -162,7 +164,7 @@ pub const VERIFY: Suite = Suite {
             .setup(interop::setup_lakehouse)
             .needs(BOTH_BINARIES),
         Step::new(Test, "edge", "MQTT clients, and forwarding through faults", interop::edge)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON, MOSQUITTO, NAMESPACES])
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, MOSQUITTO, NAMESPACES, NODE])
             .setup(interop::setup_edge)
             .needs(BINARY),
         Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
@@ -178,7 +180,7 @@ pub const VERIFY: Suite = Suite {
             .setup(interop::setup_deploy)
             .needs(BOTH_BINARIES),
         Step::new(Test, "mcp-client", "the official MCP clients", interop::mcp_client)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, NODE])
             .setup(interop::setup_mcp_client)
             .needs(BINARY),
         Step::new(Test, "observability", "alerts and dashboard on Prometheus", interop::prometheus)

@@ -73,6 +73,14 @@ pub const RECENT_PYTHON: Prerequisite = Prerequisite {
     },
 };
 
+pub const NODE: Prerequisite = Prerequisite {
+    name: "Node.js 26 or later with npm",
+    remedy: "put node and npm on the PATH, or install micromamba",
+    is_met: |workspace| {
+        tools::installed_node(workspace).is_some() || are_installed(&["micromamba"])
+    },
+};
+
 pub const CURL: Prerequisite = Prerequisite {
     name: "curl",
     remedy: "install it (Debian package `curl`)",

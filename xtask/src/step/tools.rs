@@ -5,7 +5,7 @@
 //! repeated.
 
 use super::debian;
-use crate::node::Node;
+use crate::node::{MAJOR_VERSION, Node};
 use crate::workspace::Workspace;
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
@@ -110,11 +110,20 @@ pub fn client_python(workspace: &Workspace) -> Result<PathBuf> {
     virtualenv(workspace, "interop-python", "interop/python")
 }
 
-/// Returns Node.js and npm in the version that `xtask/node/requirements.txt` names.
+/// Returns the Node.js and npm on the PATH, if they are recent enough.
+pub fn installed_node(workspace: &Workspace) -> Option<Node> {
+    Node::in_dir(&workspace.shell().ok()?, &find_on_path(&["node", "npm"])?)
+}
+
+/// Returns a supported Node.js and its npm: those that are installed, or else conda-forge's build.
 pub fn node(workspace: &Workspace) -> Result<Node> {
-    let python = virtualenv(workspace, "node", "xtask/node")
-        .context("failed to install Node.js, which needs python3 and access to PyPI")?;
-    Node::of_python(&workspace.shell()?, &python)
+    if let Some(node) = installed_node(workspace) {
+        return Ok(node);
+    }
+    let missing = || format!("put Node.js {MAJOR_VERSION} or later, or micromamba, on the PATH");
+    let install_dir =
+        conda_forge(workspace, "node", &format!("nodejs={MAJOR_VERSION}")).with_context(missing)?;
+    Node::in_dir(&workspace.shell()?, &install_dir.join("bin")).with_context(missing)
 }
 
 /// Returns the browser in `DANUBE_CHROMIUM` or on the PATH.

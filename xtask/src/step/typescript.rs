@@ -14,8 +14,8 @@ use xshell::{Shell, cmd};
 const GUIDE: &str = "*.md";
 /// The recorded API of each release, which the tests compare with the package.
 const RECORDS: &str = "compat/surface/*/typescript.txt";
-/// The package's files, the version of Node.js, and the commands of the build.
-const BUILD_INPUTS: &[&str] = &["typescript", "xtask/node", "xtask/src/step/dist/npm.rs"];
+/// The package's files, and the commands of the build.
+const BUILD_INPUTS: &[&str] = &["typescript", "xtask/src/step/dist/npm.rs"];
 /// The file in the package's copy that identifies the inputs of its build. Any build removes it.
 const STAMP: &str = "made-for";
 
