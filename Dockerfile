@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
 # docs/install.md has the commands that build and run this image.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # The commit that `danube version --json` reports. It is passed in because .git is not part of the

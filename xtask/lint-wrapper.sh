@@ -11,7 +11,7 @@ for argument; do
     case "$argument" in
         --target) exec "$@" ;;
         --test) is_test=yes ;;
-        dependency=*/debug/deps) is_debug=yes ;;
+        */debug/build/*/out) is_debug=yes ;;
     esac
 done
 

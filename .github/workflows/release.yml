@@ -28,7 +28,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # The Dockerfile's build image. Programs that are linked on the runner itself can need a newer
     # glibc than Debian 12 has.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     permissions:
       contents: read
     steps:
@@ -41,6 +41,9 @@ jobs:
           apt-get install --yes --no-install-recommends python3-venv
           # The checkout belongs to the runner's user, and the container runs as root.
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Check the tag and build the packages
         run: cargo xtask dist ${TAG:+--tag "$TAG"} ${{ matrix.flags }}
       - uses: actions/upload-artifact@v7
@@ -54,7 +57,7 @@ jobs:
     permissions:
       contents: read
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
       # Without this, C code is compiled for the runner's version of macOS.
       MACOSX_DEPLOYMENT_TARGET: "11.0"
     steps:
@@ -232,6 +235,6 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           # Its npm supports trusted publishing.
-          node-version: 24
+          node-version: 26
           registry-url: https://registry.npmjs.org
       - run: npm publish ./packages/danube-tasks-*.tgz

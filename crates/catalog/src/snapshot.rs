@@ -171,7 +171,9 @@ fn compress(value: &impl Serialize) -> Result<(String, usize), std::io::Error> {
     let mut buffered =
         std::io::BufWriter::new(Counted { inner: FrameEncoder::new(Vec::new()), len: 0 });
     serde_json::to_writer(&mut buffered, value)?;
-    let Counted { inner, len } = buffered.into_inner()?;
+    let Counted { mut inner, len } = buffered.into_inner()?;
+    // Otherwise a short frame gets its content's size in the header, unlike in earlier releases.
+    inner.flush()?;
     Ok((BASE64_STANDARD.encode(inner.finish()?), len))
 }
 

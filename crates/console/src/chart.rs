@@ -2,7 +2,7 @@
 //! left blank instead of being interpolated.
 
 use crate::display::{bytes, number, percent, rate};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::fmt::Write as _;
 
 /// Size of a chart in SVG user units. The page scales it to fit.
@@ -56,7 +56,7 @@ pub(crate) fn chart(
     value: f64,
     axis: TimeAxis,
     points: &[(u64, f64)],
-) -> Markup {
+) -> Html {
     let highest = points.iter().map(|(_, value)| *value).fold(value, f64::max);
     let top = match unit {
         Unit::Bytes => (highest.max(1.0).log2().ceil()).exp2(),

@@ -1,7 +1,7 @@
 //! Formats numbers, times and the broker's status codes for display. A status is never conveyed by
 //! colour alone.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The severity of a status shown in the console.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ impl StatusLevel {
 }
 
 /// Renders a status badge with a label, a colour and a symbol for its severity.
-pub(crate) fn chip(level: StatusLevel, word: &str) -> Markup {
+pub(crate) fn chip(level: StatusLevel, word: &str) -> Html {
     html! {
         span class=(level.class()) { span aria-hidden="true" { (level.sign()) } " " (word) }
     }
@@ -445,21 +445,21 @@ pub(crate) fn span(ms: u64) -> String {
 }
 
 /// Renders a timestamp as `2026-11-30 12:03:05 UTC`, with the exact time as a tooltip.
-pub(crate) fn time(ms: u64) -> Markup {
+pub(crate) fn time(ms: u64) -> Html {
     let exact = danube_ops::view::time(ms);
     let short = exact.split('.').next().unwrap_or(&exact).replace('T', " ");
     html! { time datetime=(exact) title=(exact) { (short.trim_end_matches('Z')) " UTC" } }
 }
 
 /// Renders a timestamp as `2026-11-30 12:03:05`, for columns whose heading already says UTC.
-pub(crate) fn table_time(ms: u64) -> Markup {
+pub(crate) fn table_time(ms: u64) -> Html {
     let exact = danube_ops::view::time(ms);
     let short = exact.get(..19).unwrap_or(&exact).replace('T', " ");
     html! { time datetime=(exact) title=(exact) { (short) } }
 }
 
 /// Renders the time of day as `12:03:05 UTC`, with the exact time as a tooltip.
-pub(crate) fn time_of_day(ms: u64) -> Markup {
+pub(crate) fn time_of_day(ms: u64) -> Html {
     let exact = danube_ops::view::time(ms);
     let short = exact.get(11..19).unwrap_or(&exact).to_owned();
     html! { time datetime=(exact) title=(exact) { (short) " UTC" } }

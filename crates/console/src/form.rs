@@ -10,7 +10,7 @@ use crate::problem::ConsoleError;
 use crate::request::Pairs;
 use crate::state::ConsoleState;
 use danube_ops::{Effect, Op};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 
 /// Arguments that take multi-line text and are rendered as text areas.
@@ -79,7 +79,7 @@ pub(crate) fn name(op: &Op) -> String {
 }
 
 /// Renders the hidden field that carries the CSRF token.
-pub(crate) fn csrf_field(shared: &ConsoleState) -> Markup {
+pub(crate) fn csrf_field(shared: &ConsoleState) -> Html {
     html! { input type="hidden" name="token" value=(shared.csrf_token.as_str()); }
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn button(
     fields: &[(&str, &str)],
     then: &str,
     label: &str,
-) -> Markup {
+) -> Html {
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
     let name_of = |name: &str| {
         // A name with a dot already has its prefix, as in `one.filter`.
@@ -112,7 +112,7 @@ pub(crate) fn button(
 }
 
 /// Renders a link to an operation's form, prefilled with `fields`.
-pub(crate) fn link(op: &'static Op, fields: &[(&str, &str)], then: &str, label: &str) -> Markup {
+pub(crate) fn link(op: &'static Op, fields: &[(&str, &str)], then: &str, label: &str) -> Html {
     let mut pairs = fields.to_vec();
     pairs.push(("then", then));
     html! { a.action href=(crate::request::with_query(&path(op), &pairs)) { (label) } }
@@ -125,7 +125,7 @@ pub(crate) fn render(
     given: &dyn Fn(&str) -> Option<String>,
     shared: &ConsoleState,
     then: &str,
-) -> Markup {
+) -> Html {
     let schema = op.input_schema();
     let properties = schema.get("properties").and_then(Value::as_object);
     let required: Vec<&str> = schema
@@ -181,7 +181,7 @@ fn has(properties: Option<&Map<String, Value>>, name: &str) -> bool {
     properties.is_some_and(|properties| properties.contains_key(name))
 }
 
-fn field(name: &str, property: &Value, is_required: bool, given: Option<String>) -> Markup {
+fn field(name: &str, property: &Value, is_required: bool, given: Option<String>) -> Html {
     let id = format!("f-{name}");
     let kind = property.get("type").and_then(Value::as_str).unwrap_or("string");
     let help = property.get("description").and_then(Value::as_str).unwrap_or_default();
@@ -281,7 +281,7 @@ pub(crate) fn hidden_arguments(
     shared: &ConsoleState,
     op: &Op,
     arguments: &Map<String, Value>,
-) -> Markup {
+) -> Html {
     let (secrets, public): (Map<_, _>, Map<_, _>) =
         arguments.clone().into_iter().partition(|(name, value)| op.holds_secret(name, value));
     html! {
@@ -296,7 +296,7 @@ pub(crate) fn hidden_arguments(
 
 /// Renders the notice that tells the user to re-enter credentials, because they were left out when
 /// the form was shown again.
-pub(crate) fn secrets_omitted() -> Markup {
+pub(crate) fn secrets_omitted() -> Html {
     html! {
         p.notice {
             "Values that may contain credentials are not shown again. Re-enter them before \
@@ -319,7 +319,7 @@ fn without_secrets(op: &Op, name: &str, property: &Value, given: &str) -> String
     public.map(|(line, _)| line).collect::<Vec<_>>().join("\n")
 }
 
-fn hidden_fields(arguments: &Map<String, Value>) -> Markup {
+fn hidden_fields(arguments: &Map<String, Value>) -> Html {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),

@@ -11,7 +11,7 @@ use crate::request::PageRequest;
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
 use danube_ops::Reply;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 /// The entries of the main navigation, as (path, label).
 const SECTIONS: &[(&str, &str)] = &[
@@ -48,15 +48,15 @@ pub(crate) struct ConsolePage {
     /// Tabs for related pages, including the current one.
     pub(crate) tabs: Vec<Tab>,
     /// Page content shown above the auto-updating section. It changes only on reload.
-    pub(crate) top: Markup,
+    pub(crate) top: Html,
     /// The section that is updated through server-sent events, if the page has one.
-    pub(crate) live: Option<Markup>,
+    pub(crate) live: Option<Html>,
     /// Whether a browser without JavaScript does not reload the page to update that section.
     pub(crate) skips_reload: bool,
     /// Whether the page has stopped changing. A browser that shows a live version loads it again.
     pub(crate) is_final: bool,
     /// Page content shown below the auto-updating section. It changes only on reload.
-    pub(crate) body: Markup,
+    pub(crate) body: Html,
     /// The `danube ctl` commands that are equivalent to this page.
     pub(crate) commands: Vec<String>,
 }
@@ -72,7 +72,7 @@ pub(crate) struct Tab {
 }
 
 /// Renders the counts of `tabs` for a live section, from which the script copies them to the tabs.
-pub(crate) fn live_tab_counts(tabs: &[Tab]) -> Markup {
+pub(crate) fn live_tab_counts(tabs: &[Tab]) -> Html {
     html! { div #tab-counts hidden { @for tab in tabs { span { (tab.count) } } } }
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn problem(problem: &ConsoleError) -> ConsolePage {
 }
 
 /// Renders an error message and its suggested remedy.
-pub(crate) fn error_notice(problem: &ConsoleError) -> Markup {
+pub(crate) fn error_notice(problem: &ConsoleError) -> Html {
     let message = sentence(&problem.message);
     let is_missing = problem.status == StatusCode::NOT_FOUND;
     html! {
@@ -108,7 +108,7 @@ pub(crate) fn error_notice(problem: &ConsoleError) -> Markup {
 }
 
 /// Renders the output of an operation with its errors and notes.
-pub(crate) fn render_reply(reply: &Reply) -> Markup {
+pub(crate) fn render_reply(reply: &Reply) -> Html {
     html! {
         @for why in reply.refused.iter().chain(&reply.partial) {
             div.notice.bad role="alert" { p { strong { (sentence(why)) } } }
@@ -120,7 +120,7 @@ pub(crate) fn render_reply(reply: &Reply) -> Markup {
 }
 
 /// Renders `page` as a complete HTML document.
-pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Markup {
+pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Html {
     let theme = request.cookie("theme").filter(|theme| THEMES.contains(theme)).unwrap_or("auto");
     let live = page.live.is_some().then(|| format!("/live{}", request.target));
     let current_tab = page.tabs.iter().find(|tab| tab.is_current).map(|tab| tab.name);
@@ -192,7 +192,7 @@ pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &Page
 }
 
 /// Renders the success notice for the form that redirected to this page, if there was one.
-fn success_notice(shared: &ConsoleState, request: &PageRequest) -> Option<Markup> {
+fn success_notice(shared: &ConsoleState, request: &PageRequest) -> Option<Html> {
     let number = request.query(OUTCOME_PARAM)?.parse().ok()?;
     let FormOutcome { command: line, reply, .. } = shared.outcomes.find(number)?;
     let is_long = reply.text.lines().count() > DONE_LINES_MAX;
@@ -212,7 +212,7 @@ fn success_notice(shared: &ConsoleState, request: &PageRequest) -> Option<Markup
     })
 }
 
-fn header(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Markup {
+fn header(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Html {
     let sections = SECTIONS
         .iter()
         .filter(|(path, _)| !(shared.is_tenant() && CLUSTER_SECTIONS.contains(path)));
@@ -237,7 +237,7 @@ fn header(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> M
 }
 
 /// Renders the name of the signed-in user and the sign-out button.
-fn user_badge(shared: &ConsoleState, request: &PageRequest) -> Option<Markup> {
+fn user_badge(shared: &ConsoleState, request: &PageRequest) -> Option<Html> {
     let name = crate::cookies::name(request).filter(|_| shared.requires_sign_in)?;
     Some(html! {
         form.user method="post" action="/sign-out" {
@@ -248,7 +248,7 @@ fn user_badge(shared: &ConsoleState, request: &PageRequest) -> Option<Markup> {
     })
 }
 
-fn themes(shared: &ConsoleState, request: &PageRequest, theme: &str) -> Markup {
+fn themes(shared: &ConsoleState, request: &PageRequest, theme: &str) -> Html {
     html! {
         form.theme method="post" action="/theme" {
             (crate::form::csrf_field(shared))
@@ -265,7 +265,7 @@ fn themes(shared: &ConsoleState, request: &PageRequest, theme: &str) -> Markup {
 }
 
 /// Renders the section that lists a page's equivalent shell commands.
-pub(crate) fn command_section(lines: &[String]) -> Markup {
+pub(crate) fn command_section(lines: &[String]) -> Html {
     html! {
         section.lines aria-labelledby="in-a-shell" {
             h2 #in-a-shell { "Equivalent commands" }

@@ -3,24 +3,24 @@
 
 use crate::request::{topic_path, with_query};
 use danube_ops::text::{excerpt, shell_flag};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Maximum number of bytes of a routing key shown in a table.
 const KEY_LEN_MAX: usize = 256;
 const COLUMN_CHARS: usize = 32;
 
 /// Renders a link to a topic's page.
-pub(crate) fn topic(name: &str) -> Markup {
+pub(crate) fn topic(name: &str) -> Html {
     html! { a.whole[fits_a_column(name)] href=(topic_path(name, &[])) { (name) } }
 }
 
 /// Renders a link to a subscription's page.
-pub(crate) fn subscription(topic: &str, name: &str) -> Markup {
+pub(crate) fn subscription(topic: &str, name: &str) -> Html {
     subscription_with_label(name, topic, name)
 }
 
 /// Renders a link to a subscription's page with a custom label.
-pub(crate) fn subscription_with_label(label: &str, topic: &str, name: &str) -> Markup {
+pub(crate) fn subscription_with_label(label: &str, topic: &str, name: &str) -> Html {
     let path = topic_path(topic, &["subscriptions", name]);
     html! { a.whole[fits_a_column(label)] href=(path) { (label) } }
 }
@@ -47,7 +47,7 @@ pub(crate) fn partition(topic: &str) -> &str {
 }
 
 /// Renders a link to a message, labelled with its offset.
-pub(crate) fn message(topic: &str, offset: u64) -> Markup {
+pub(crate) fn message(topic: &str, offset: u64) -> Html {
     let path = topic_path(topic, &["messages", &offset.to_string()]);
     html! { a.word href=(path) { "offset\u{a0}" (offset) } }
 }
@@ -59,7 +59,7 @@ pub(crate) fn task_path(id: &str) -> String {
 
 /// Renders a table's screen-reader caption and header row. A `#` before a column name marks the
 /// column as numeric.
-pub(crate) fn table_header(caption: &str, columns: &[&str]) -> Markup {
+pub(crate) fn table_header(caption: &str, columns: &[&str]) -> Html {
     html! {
         caption.hidden { (caption) }
         thead {
@@ -76,22 +76,22 @@ pub(crate) fn table_header(caption: &str, columns: &[&str]) -> Markup {
 }
 
 /// Renders a table cell with a message's routing key.
-pub(crate) fn key(key: Option<&str>) -> Markup {
+pub(crate) fn key(key: Option<&str>) -> Html {
     html! { td.none[key.is_none()] data-label="Key" { (excerpt(key.unwrap_or("—"), KEY_LEN_MAX)) } }
 }
 
 /// Renders a numeric table cell. Zero is shown dimmed.
-pub(crate) fn number_cell(label: &str, value: &str) -> Markup {
+pub(crate) fn number_cell(label: &str, value: &str) -> Html {
     html! { td.n.zero[matches!(value, "0" | "0/s")] data-label=(label) { (value) } }
 }
 
 /// Renders a `danube produce` command that sends a sample message to `topic`.
-pub(crate) fn produce(topic: &str) -> Markup {
+pub(crate) fn produce(topic: &str) -> Html {
     html! { code { "danube produce " (shell_flag("topic", topic)) " --message hello" } }
 }
 
 /// Renders a `danube consume` command for `subscription`.
-pub(crate) fn consume(topic: &str, subscription: &str) -> Markup {
+pub(crate) fn consume(topic: &str, subscription: &str) -> Html {
     let topic = shell_flag("topic", topic);
     let subscription = shell_flag("subscription", subscription);
     html! { code { "danube consume " (topic) " " (subscription) " --type keep" } }
@@ -100,7 +100,7 @@ pub(crate) fn consume(topic: &str, subscription: &str) -> Markup {
 /// Renders a hint that tasks wait for a worker, with the `tasks list` command. Unlike `danube
 /// consume`, that command neither acknowledges tasks nor creates a subscription that takes the
 /// backlog.
-pub(crate) fn start_worker(topic: &str) -> Markup {
+pub(crate) fn start_worker(topic: &str) -> Html {
     html! {
         "Tasks wait until a worker connects. To list them: "
         code { "danube ctl tasks list " (shell_flag("topic", topic)) }
@@ -108,7 +108,7 @@ pub(crate) fn start_worker(topic: &str) -> Markup {
 }
 
 /// Renders the links to the other pages of a list. `at` returns the address of a page.
-pub(crate) fn pager(page: u64, pages: u64, at: impl Fn(u64) -> String) -> Markup {
+pub(crate) fn pager(page: u64, pages: u64, at: impl Fn(u64) -> String) -> Html {
     html! {
         nav.pager aria-label="Pages" {
             @if page > 1 {

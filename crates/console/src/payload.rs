@@ -4,7 +4,7 @@
 use crate::model::{Message, TaskResult};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -103,7 +103,7 @@ impl PayloadView {
     }
 
     /// Renders one of the [`parts`](Self::parts), which are counted from 0.
-    pub(crate) fn render_part(&self, index: usize) -> Markup {
+    pub(crate) fn render_part(&self, index: usize) -> Html {
         let text = self.part(index);
         // A browser drops the first line break of a `pre`.
         let padding = if text.starts_with('\n') { "\n" } else { "" };
@@ -115,7 +115,7 @@ impl PayloadView {
     }
 
     /// Renders the payload in full, up to the size limit of a page.
-    pub(crate) fn render_full(&self) -> Markup {
+    pub(crate) fn render_full(&self) -> Html {
         html! {
             (self.render_part(0))
             @if self.parts() > 1 {

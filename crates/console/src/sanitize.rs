@@ -5,7 +5,7 @@
 //! Unicode bidirectional overrides, with which a stored name could reorder the text around it.
 
 use danube_ops::text::escape_lines;
-use maud::Markup;
+use maud::Html;
 
 /// Maximum length in bytes of the text between two tags, except inside `<pre>` and `<textarea>`.
 const TEXT_LEN_MAX: usize = 8 << 10;
@@ -13,7 +13,7 @@ const TEXT_LEN_MAX: usize = 8 << 10;
 /// Converts `markup` to HTML with control characters escaped and long text truncated. Attribute
 /// values and text areas are left unchanged, because the browser submits their content back in
 /// forms.
-pub(crate) fn html(markup: Markup) -> String {
+pub(crate) fn html(markup: Html) -> String {
     let source = markup.into_string();
     let mut html = String::with_capacity(source.len());
     let mut in_pre = false;

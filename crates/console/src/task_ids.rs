@@ -3,7 +3,7 @@
 
 use crate::links::task_path;
 use danube_ops::tasks::TaskId;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::ops::Range;
 
 /// Number of characters of an ID that fit on one line of a phone, even in a heading.
@@ -64,7 +64,7 @@ fn is_in_name(c: char) -> bool {
 
 /// Renders an ID so that a line break never falls into its offset, where `jobs@60` would read as
 /// `jobs@6`. As much of the topic's name as fits on any line stays with the offset.
-fn render(id: &str, is_linked: bool) -> Markup {
+fn render(id: &str, is_linked: bool) -> Html {
     let starts = id.match_indices('/').map(|(slash, _)| if slash == 0 { 0 } else { slash + 1 });
     let mut starts = starts.chain(id.rfind('@'));
     let start = starts.find(|start| id[*start..].chars().count() <= UNBROKEN_CHARS);

@@ -147,7 +147,7 @@ impl Link {
     /// Refreshes the list of brokers, because a stream can outlast all brokers that it has listed.
     async fn keep_brokers_current(&self, stream: &BrokerStream) -> Infallible {
         if !stream.headers.contains_key(BROKERS) {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         let mut interval = REFRESH_INTERVAL;
         loop {

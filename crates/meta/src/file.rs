@@ -280,7 +280,7 @@ impl CatalogFile {
         let log = read.open_table(LOG)?;
         let mut entries = Vec::new();
         let mut total_bytes = 0;
-        for item in log.range::<u64>(range)? {
+        for item in log.range((range.start_bound().cloned(), range.end_bound().cloned()))? {
             let (index, bytes) = item?;
             total_bytes += bytes.value().len();
             if total_bytes > bytes_max && !entries.is_empty() {
@@ -488,8 +488,10 @@ fn open_database(
         return Err(MetaError::Damaged { path: path.to_path_buf(), why });
     }
     let file = OsFile::options().read(true).write(true).create(true).truncate(false).open(path);
-    let file = file.map_err(DatabaseError::from).and_then(FileBackend::new).map_err(|error| {
-        MetaError::Io { doing: "open", path: path.to_path_buf(), why: error.to_string() }
+    let file = file.map(FileBackend::new).map_err(|error| MetaError::Io {
+        doing: "open",
+        path: path.to_path_buf(),
+        why: error.to_string(),
     })?;
     let is_current = Arc::default();
     let backend =

@@ -74,8 +74,8 @@ fn hex<const LEN: usize>(text: &[u8]) -> Option<[u8; LEN]> {
     if text.len() != 2 * LEN {
         return None;
     }
-    for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+    for (byte, &[high, low]) in bytes.iter_mut().zip(text.as_chunks().0) {
+        *byte = digit(high)? << 4 | digit(low)?;
     }
     Some(bytes)
 }

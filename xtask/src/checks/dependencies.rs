@@ -13,11 +13,7 @@ struct Allowed {
 }
 
 const ALLOWED: &[Allowed] = &[
-    Allowed {
-        name: "danube-core",
-        internal: &[],
-        external: Some(&["branches", "serde", "shlex", "thiserror"]),
-    },
+    Allowed { name: "danube-core", internal: &[], external: Some(&["branches", "serde", "shlex"]) },
     Allowed {
         name: "danube-catalog",
         internal: &["danube-core"],
@@ -107,7 +103,6 @@ const ALLOWED: &[Allowed] = &[
             "danube-catalog",
             "danube-core",
             "danube-keys",
-            "danube-schema",
             "danube-store",
             "danube-wire",
         ],

@@ -3,14 +3,15 @@
 
 use super::{Finding, Repository};
 
-/// The one package that runs code before `main`, which counts as unsafe. Only tests link it.
-const OWN_LINTS: &str = "test-limit";
+/// Only tests link these. The first runs code before `main`, which counts as unsafe. The second has
+/// no code, so it uses none of its dependencies.
+const OWN_LINTS: [&str; 2] = ["test-limit", "workspace-hack"];
 const REMEDY: &str = "add the two lines `[lints]` and `workspace = true`";
 
 pub fn check(repo: &Repository) -> Vec<Finding> {
     repo.packages
         .iter()
-        .filter(|package| package.name != OWN_LINTS)
+        .filter(|package| !OWN_LINTS.contains(&package.name.as_str()))
         .filter(|package| {
             repo.file(&package.manifest).is_none_or(|file| {
                 !file.text.replace(' ', "").contains("[lints]\nworkspace=true\n")

@@ -115,7 +115,7 @@ impl ConnectionMemory {
     /// streams already have one.
     pub(crate) fn begin_long_wait(&self) -> Option<LongWait<'_>> {
         let take = |waits: u32| (waits < LONG_WAITS_MAX).then_some(waits + 1);
-        self.long_waits.fetch_update(Relaxed, Relaxed, take).ok()?;
+        self.long_waits.try_update(Relaxed, Relaxed, take).ok()?;
         Some(LongWait(self))
     }
 
@@ -123,7 +123,7 @@ impl ConnectionMemory {
     /// are left.
     pub(crate) fn take_allowance(&self, len: u64) -> bool {
         let take = |used: u64| used.checked_add(len).filter(|used| *used <= ALLOWANCE_LEN_MAX);
-        self.allowance_used.fetch_update(Relaxed, Relaxed, take).is_ok()
+        self.allowance_used.try_update(Relaxed, Relaxed, take).is_ok()
     }
 
     pub(crate) fn return_allowance(&self, len: u64) {

@@ -261,7 +261,7 @@ impl Fixture {
     /// Repeatedly unloads the topic or changes its sync mode, until the task is aborted.
     async fn disturb(self) {
         let mut steps = self.steps.subscribe();
-        for round in 0_u64.. {
+        for round in 0..=u64::MAX {
             let reached = *steps.borrow_and_update() + UNLOAD_EVERY;
             steps.wait_for(|steps| *steps >= reached).await.expect("the sender is ours");
             if round % 4 == 3 {

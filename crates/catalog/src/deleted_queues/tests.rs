@@ -32,7 +32,7 @@ fn topic(text: &str, intent: Intent) -> CreateTopic {
         intent: Some(intent),
         delivery: Delivery::Reliable,
         schema_subject: None,
-        dead_letter_topic: Some(name("/default/failed")).filter(|_| intent == Intent::TaskQueue),
+        dead_letter_topic: (intent == Intent::TaskQueue).then(|| name("/default/failed")),
         implicit: false,
     }
 }

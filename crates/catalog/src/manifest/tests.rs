@@ -908,3 +908,10 @@ fn a_plan_is_refused_until_the_cluster_has_its_level() {
         assert_eq!(render(&plan).contains("cluster finalize-upgrade"), is_refused, "{setting}");
     }
 }
+
+#[test]
+fn the_lax_yaml_that_earlier_releases_accepted_is_read() {
+    for text in ["a: [>=1]", "a: 1 # \u{80}", "a:\n  - \"x\n  y\""] {
+        assert!(read::read("m.yml", text).is_ok(), "{text:?}");
+    }
+}

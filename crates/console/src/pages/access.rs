@@ -9,7 +9,7 @@ use crate::model::{Binding, Identity, Role};
 use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 const HERE: &str = "/access";
@@ -76,7 +76,7 @@ pub(super) async fn show(
     })
 }
 
-fn search(who: Option<&str>, on: Option<&str>) -> Markup {
+fn search(who: Option<&str>, on: Option<&str>) -> Html {
     html! {
         form.search method="get" action=(HERE) {
             div {
@@ -92,7 +92,7 @@ fn search(who: Option<&str>, on: Option<&str>) -> Markup {
     }
 }
 
-fn table(shared: &ConsoleState, bindings: &[Binding], roles: &[Role]) -> Markup {
+fn table(shared: &ConsoleState, bindings: &[Binding], roles: &[Role]) -> Html {
     let permissions = |name: &str| {
         let role = roles.iter().find(|role| role.name == name);
         role.map(|role| role.permissions.join(", "))
@@ -138,7 +138,7 @@ fn table(shared: &ConsoleState, bindings: &[Binding], roles: &[Role]) -> Markup 
 }
 
 /// Renders the scope of a role binding. A topic name without a wildcard links to its page.
-fn binding_scope(binding: &Binding) -> Markup {
+fn binding_scope(binding: &Binding) -> Html {
     let name = &binding.resource_name;
     html! {
         @match binding.scope.as_str() {
@@ -150,7 +150,7 @@ fn binding_scope(binding: &Binding) -> Markup {
     }
 }
 
-fn table_of_roles(shared: &ConsoleState, roles: &[Role]) -> Markup {
+fn table_of_roles(shared: &ConsoleState, roles: &[Role]) -> Html {
     html! {
         table.cards {
             (table_header("Roles", &["Role", "Permissions", "Action"]))

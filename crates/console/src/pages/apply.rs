@@ -9,7 +9,7 @@ use crate::model::{Field, Plan, PlanItem};
 use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 const EXAMPLE: &str = "namespaces:\n  - agents\ntopics:\n  - name: /agents/tasks\n    intent: \
@@ -35,7 +35,7 @@ pub(crate) fn form(shared: &ConsoleState, manifest: &str) -> ConsolePage {
     }
 }
 
-fn fields(shared: &ConsoleState, manifest: &str) -> Markup {
+fn fields(shared: &ConsoleState, manifest: &str) -> Html {
     html! {
         form.fields method="post" action="/apply" {
             (form::csrf_field(shared))
@@ -116,7 +116,7 @@ pub(crate) async fn plan(
     })
 }
 
-fn plan_item(item: &PlanItem) -> Markup {
+fn plan_item(item: &PlanItem) -> Html {
     let (level, sign) = match item.action.as_str() {
         "create" => (StatusLevel::Good, "+"),
         "update" => (StatusLevel::Info, "~"),
@@ -144,7 +144,7 @@ fn plan_item(item: &PlanItem) -> Markup {
     }
 }
 
-fn change(field: &Field) -> Markup {
+fn change(field: &Field) -> Html {
     let shown = |value: &Option<Value>| match value {
         None => "not set".to_owned(),
         Some(Value::String(text)) => text.clone(),

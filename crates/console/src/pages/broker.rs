@@ -12,7 +12,7 @@ use crate::links::{self, number_cell, table_header};
 use crate::model::{BrokerOverview, Cluster, Connection, ConnectionList, LogLine};
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// Number of recent warnings shown.
@@ -55,7 +55,7 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
     })
 }
 
-fn summary(shared: &ConsoleState, cluster: &Cluster, data: &BrokerOverview) -> Markup {
+fn summary(shared: &ConsoleState, cluster: &Cluster, data: &BrokerOverview) -> Html {
     let log = &data.log;
     let access = match shared.access {
         Access::On => {
@@ -92,7 +92,7 @@ fn summary(shared: &ConsoleState, cluster: &Cluster, data: &BrokerOverview) -> M
     }
 }
 
-fn connections(connected: &ConnectionList) -> Markup {
+fn connections(connected: &ConnectionList) -> Html {
     let shown = connected.connections.len() as u64;
     html! {
         section aria-labelledby="connections" {
@@ -111,7 +111,7 @@ fn connections(connected: &ConnectionList) -> Markup {
     }
 }
 
-fn connection(client: &Connection) -> Markup {
+fn connection(client: &Connection) -> Html {
     let more = |named: usize, total: u64| {
         let more = total.saturating_sub(named as u64);
         html! {
@@ -146,7 +146,7 @@ fn connection(client: &Connection) -> Markup {
     }
 }
 
-fn warnings(lines: &[LogLine]) -> Markup {
+fn warnings(lines: &[LogLine]) -> Html {
     html! {
         section aria-labelledby="warnings" {
             h2 #warnings { "Recent warnings" }
@@ -183,7 +183,7 @@ fn warnings(lines: &[LogLine]) -> Markup {
     }
 }
 
-fn members(cluster: &Cluster) -> Markup {
+fn members(cluster: &Cluster) -> Html {
     let names = BrokerNames::of(&cluster.brokers);
     html! {
         section aria-labelledby="brokers" {

@@ -9,7 +9,7 @@ use crate::model::{Series, Topic, TopicStats};
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
 use danube_ops::Permission;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(super) async fn of_broker(
     shared: &ConsoleState,
     now: u64,
     specs: &[ChartSpec],
-) -> Result<Markup, ConsoleError> {
+) -> Result<Html, ConsoleError> {
     let metrics = specs.iter().map(|(.., metric)| (*metric).to_owned()).collect();
     charts(shared, now, metrics, specs).await
 }
@@ -40,7 +40,7 @@ pub(super) async fn of_topic(
     now: u64,
     topic: &Topic,
     figures: &TopicStats,
-) -> Result<Markup, ConsoleError> {
+) -> Result<Html, ConsoleError> {
     let published = Some(figures.in_per_s);
     let out_rate = Some(figures.out_per_s);
     let backlog = Some(figures.backlog as f64);
@@ -80,7 +80,7 @@ async fn charts(
     now: u64,
     metrics: Vec<String>,
     specs: &[ChartSpec],
-) -> Result<Markup, ConsoleError> {
+) -> Result<Html, ConsoleError> {
     // A live page would write a denial to the audit log at every update, so check first.
     if !shared.has_cluster_permission(Permission::ManageBroker) {
         return Ok(current_values(specs));
@@ -94,7 +94,7 @@ async fn charts(
 }
 
 /// Renders only the current values, for a user who may not read the broker's metric history.
-fn current_values(specs: &[ChartSpec]) -> Markup {
+fn current_values(specs: &[ChartSpec]) -> Html {
     html! {
         dl.tiles { @for (name, unit, value, _) in specs { @if let Some(value) = *value {
             div {
@@ -105,7 +105,7 @@ fn current_values(specs: &[ChartSpec]) -> Markup {
     }
 }
 
-fn draw((name, unit, value, metric): &ChartSpec, axis: TimeAxis, series: &[Series]) -> Markup {
+fn draw((name, unit, value, metric): &ChartSpec, axis: TimeAxis, series: &[Series]) -> Html {
     let total = |metric: &str, part: Option<&str>| {
         let has_part = |series: &Series| series.labels.get("part").map(String::as_str) == part;
         sum(series.iter().filter(|series| series.name == metric && has_part(series)))

@@ -14,7 +14,7 @@ use crate::model::{
 use crate::problem::ConsoleError;
 use crate::request::with_query;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 const HERE: &str = "/cluster";
@@ -50,7 +50,7 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
     })
 }
 
-fn actions(replication: Option<&ClusterReplication>) -> Markup {
+fn actions(replication: Option<&ClusterReplication>) -> Html {
     let (flag, switch) = if replication.is_some_and(|state| state.enabled) {
         ("disable", "Turn replication off …")
     } else {
@@ -67,7 +67,7 @@ fn actions(replication: Option<&ClusterReplication>) -> Markup {
     }
 }
 
-fn health(cluster: &Cluster, names: &BrokerNames) -> Markup {
+fn health(cluster: &Cluster, names: &BrokerNames) -> Html {
     let level = match cluster.health.as_str() {
         "healthy" => StatusLevel::Good,
         "degraded" => StatusLevel::Warn,
@@ -84,7 +84,7 @@ fn health(cluster: &Cluster, names: &BrokerNames) -> Markup {
     }
 }
 
-fn backups(state: &Backups) -> Markup {
+fn backups(state: &Backups) -> Html {
     html! {
         section aria-labelledby="backups" {
             h2 #backups { "Backups" }
@@ -107,7 +107,7 @@ fn brokers(
     members: &[MemberStatusRow],
     distribution: &LoadDistribution,
     names: &BrokerNames,
-) -> Markup {
+) -> Html {
     html! {
         section aria-labelledby="brokers" {
             h2 #brokers { "Brokers" }
@@ -127,7 +127,7 @@ fn broker(
     member: &MemberStatusRow,
     distribution: &LoadDistribution,
     names: &BrokerNames,
-) -> Markup {
+) -> Html {
     let id = member.broker_id.to_string();
     let load = distribution.brokers.iter().find(|entry| entry.broker_id == member.broker_id);
     let op_link = |op, field, label| form::link(expect_op(op), &[(field, &id)], HERE, label);
@@ -169,7 +169,7 @@ fn broker(
     }
 }
 
-fn moving(moves: &Moves, names: &BrokerNames) -> Markup {
+fn moving(moves: &Moves, names: &BrokerNames) -> Html {
     html! {
         section aria-labelledby="moves" {
             h2 #moves { "Topic moves" }

@@ -9,7 +9,7 @@ use crate::model::Subject;
 use crate::problem::ConsoleError;
 use crate::request::with_query;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// Value of the hidden field that identifies the topic creation form, so that a failed submission
@@ -128,7 +128,7 @@ pub(super) async fn show(
     })
 }
 
-fn choice(offered: &IntentChoice, chosen: Option<&str>) -> Markup {
+fn choice(offered: &IntentChoice, chosen: Option<&str>) -> Html {
     let id = format!("for-{}", offered.intent);
     html! {
         label.choice for=(id) {
@@ -142,10 +142,7 @@ fn choice(offered: &IntentChoice, chosen: Option<&str>) -> Markup {
     }
 }
 
-fn advanced_options(
-    given: &(dyn Fn(&str) -> Option<String> + Sync),
-    subjects: &[Subject],
-) -> Markup {
+fn advanced_options(given: &(dyn Fn(&str) -> Option<String> + Sync), subjects: &[Subject]) -> Html {
     let partitions = given("partitions");
     let subject = given("schema_subject");
     let all = with_query(&form::path(expect_op(("topics", "create"))), &[("then", "/topics")]);

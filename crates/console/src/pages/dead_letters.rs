@@ -14,7 +14,7 @@ use crate::problem::ConsoleError;
 use crate::request::topic_path;
 use crate::state::ConsoleState;
 use danube_ops::{Effect, failure_cause};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
 
@@ -163,7 +163,7 @@ fn group(
     cause: Option<&str>,
     dead_letters: &[&DeadLetterEntry],
     bodies: &HashMap<u64, Message>,
-) -> Markup {
+) -> Html {
     let here = topic_path(dlq.name, &["dead-letters"]);
     let reason_filter = cause.map(|cause| format!("{}={cause}", failure_cause::FILTER_KEY));
     let first_reason = dead_letters.first().and_then(|first| first.reason.as_deref());
@@ -222,7 +222,7 @@ fn row(
     dead_letter: &DeadLetterEntry,
     message: Option<&Message>,
     shows_reason: bool,
-) -> Markup {
+) -> Html {
     let name = dlq.name;
     let offset = dead_letter.offset.to_string();
     let path = topic_path(name, &["dead-letters", &offset]);

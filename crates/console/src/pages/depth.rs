@@ -5,11 +5,11 @@ use crate::display::{StatusLevel, chip, count, number, span};
 use crate::model::{Depth, TopicRow, TopicStats};
 use crate::request::with_query;
 use danube_ops::tasks::{StateFilter, TaskState};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Renders the numbers of ready, running, delayed and parked tasks, as the items of a `dl.tiles`
 /// element.
-pub(super) fn tiles(depth: &Depth) -> Markup {
+pub(super) fn tiles(depth: &Depth) -> Html {
     html! {
         div {
             dt { "Ready" }
@@ -33,7 +33,7 @@ pub(super) fn tiles(depth: &Depth) -> Markup {
 }
 
 /// Renders a warning if tasks of a queue are ready and it has no worker.
-pub(super) fn no_worker_notice(figures: &TopicStats) -> Markup {
+pub(super) fn no_worker_notice(figures: &TopicStats) -> Html {
     let ready = figures.depth.as_ref().map_or(0, |depth| depth.unattended);
     html! {
         @if ready > 0 && figures.consumers == 0 {
@@ -48,7 +48,7 @@ pub(super) fn no_worker_notice(figures: &TopicStats) -> Markup {
 
 /// Renders a warning if tasks of the queue `topic` are held because their workflow's code has
 /// changed.
-pub(super) fn held_notice(topic: &str, figures: &TopicStats) -> Markup {
+pub(super) fn held_notice(topic: &str, figures: &TopicStats) -> Html {
     let held = figures.depth.as_ref().map_or(0, |depth| depth.held);
     html! {
         @if held > 0 {
@@ -68,7 +68,7 @@ pub(super) fn held_path(queue: &str) -> String {
 
 /// Renders a status that says why a topic's backlog is not being processed, or returns `None` if
 /// nothing holds it up.
-pub(super) fn standstill(row: &TopicRow) -> Option<Markup> {
+pub(super) fn standstill(row: &TopicRow) -> Option<Html> {
     let figures = &row.figures;
     if row.is_paused {
         return Some(chip(StatusLevel::Info, "Paused"));

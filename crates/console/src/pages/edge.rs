@@ -6,7 +6,7 @@ use crate::layout::ConsolePage;
 use crate::model::{EdgeStatus, MqttStatus};
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
@@ -21,7 +21,7 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
     })
 }
 
-fn forwarding(edge: &EdgeStatus) -> Markup {
+fn forwarding(edge: &EdgeStatus) -> Html {
     let link = match (edge.connected, &edge.last_error) {
         (true, None) => chip(StatusLevel::Good, "Connected"),
         (true, Some(_)) => chip(StatusLevel::Warn, "Connected, with errors"),
@@ -57,7 +57,7 @@ fn forwarding(edge: &EdgeStatus) -> Markup {
     }
 }
 
-fn mqtt(listener: Option<&MqttStatus>) -> Markup {
+fn mqtt(listener: Option<&MqttStatus>) -> Html {
     html! {
         section aria-labelledby="mqtt" {
             h2 #mqtt { "MQTT" }

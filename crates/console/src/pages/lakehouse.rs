@@ -8,7 +8,7 @@ use crate::links::{self, number_cell, table_header};
 use crate::model::{ExporterProcess, LakehouseStatus};
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
@@ -28,7 +28,7 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
     })
 }
 
-fn exporters(processes: &[ExporterProcess], names: &BrokerNames) -> Markup {
+fn exporters(processes: &[ExporterProcess], names: &BrokerNames) -> Html {
     let level = |state: &str| match state {
         "running" => StatusLevel::Good,
         "restarting" => StatusLevel::Bad,
@@ -62,7 +62,7 @@ fn exporters(processes: &[ExporterProcess], names: &BrokerNames) -> Markup {
     }
 }
 
-fn exports(status: &LakehouseStatus, names: &BrokerNames) -> Markup {
+fn exports(status: &LakehouseStatus, names: &BrokerNames) -> Html {
     let shown = status.exports.len() as u64;
     html! {
         section aria-labelledby="exports" {

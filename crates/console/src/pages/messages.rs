@@ -13,7 +13,7 @@ use crate::payload::PayloadView;
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, topic_path, with_query};
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 
@@ -69,7 +69,7 @@ pub(super) async fn list(
 }
 
 /// Renders the notice for a topic that stores no messages, with a command to consume it live.
-fn not_stored_notice(name: &str) -> Markup {
+fn not_stored_notice(name: &str) -> Html {
     html! {
         p.notice {
             "This topic stores no messages; they go only to connected consumers. To watch \
@@ -85,7 +85,7 @@ async fn unacked_messages(
     shared: &ConsoleState,
     topic: &Topic,
     subscription: &str,
-) -> Result<(Markup, Vec<String>), ConsoleError> {
+) -> Result<(Html, Vec<String>), ConsoleError> {
     let arguments = json!({"topic": topic.topic, "subscription": subscription, "count": PAGE_SIZE});
     let OpResult { data, command: line } =
         shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
@@ -107,7 +107,7 @@ async fn newest(
     shared: &ConsoleState,
     request: &PageRequest,
     topic: &Topic,
-) -> Result<(Markup, Vec<String>), ConsoleError> {
+) -> Result<(Html, Vec<String>), ConsoleError> {
     let (ends, mut lines) = end_offsets(shared, request, topic).await?;
     let mut heads = Vec::new();
     for (part, end) in topic.partitions.iter().zip(&ends) {
@@ -250,7 +250,7 @@ impl MessageRow {
     }
 }
 
-fn table(topic: &Topic, rows: &[MessageRow]) -> Markup {
+fn table(topic: &Topic, rows: &[MessageRow]) -> Html {
     let has_parts = topic.partitions.len() > 1;
     let columns: &[&str] = if has_parts {
         &["Message", "#Partition", "Published (UTC)", "Key", "#Size", "Payload"]
@@ -274,7 +274,7 @@ fn table(topic: &Topic, rows: &[MessageRow]) -> Markup {
     }
 }
 
-fn start_position_form(here: &str, request: &PageRequest) -> Markup {
+fn start_position_form(here: &str, request: &PageRequest) -> Html {
     let options = [
         ("", "the newest"),
         ("offset", "an offset"),
@@ -291,7 +291,7 @@ pub(super) fn position_form(
     label: &str,
     options: &[(&str, &str)],
     submit: &str,
-) -> Markup {
+) -> Html {
     let by = request.query("by").or(options.first().map(|(word, _)| *word));
     html! {
         form.search method="get" action=(action) {
@@ -381,7 +381,7 @@ pub(super) async fn detail(
 }
 
 /// Renders a message's metadata: topic, publish time, producer, key, schema and attributes.
-pub(super) fn metadata(message: &Message) -> Markup {
+pub(super) fn metadata(message: &Message) -> Html {
     let schema = message.schema_id.map(|id| match message.schema_version {
         Some(version) => format!("id {id}, version {version}"),
         None => format!("id {id}"),

@@ -105,7 +105,7 @@ pub(crate) async fn show(
 
 /// Renders the topic table, for tests.
 #[cfg(test)]
-pub(crate) fn table_of_topics(rows: &[crate::model::TopicRow]) -> maud::Markup {
+pub(crate) fn table_of_topics(rows: &[crate::model::TopicRow]) -> maud::Html {
     topics::table(rows.iter(), None, None)
 }
 

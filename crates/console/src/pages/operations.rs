@@ -10,7 +10,7 @@ use crate::request::{PageRequest, local_target};
 use crate::state::ConsoleState;
 use danube_ops::tools::{ToolAccess as Caller, tools};
 use danube_ops::{Effect, NOUNS, OPS, Op};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(super) fn list() -> ConsolePage {
     let body = html! {
@@ -63,7 +63,7 @@ fn tool(op: &Op) -> String {
     found.map(|tool| tool.name()).unwrap_or_default()
 }
 
-fn effect(op: &Op) -> Markup {
+fn effect(op: &Op) -> Html {
     match op.spec.effect {
         Effect::Read => chip(StatusLevel::Good, "read-only"),
         Effect::Write => chip(StatusLevel::Info, "write"),

@@ -13,7 +13,7 @@ use crate::model::{AttentionItem, BrokerOverview};
 use crate::problem::ConsoleError;
 use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// Number of topics shown in the table of largest backlogs.
@@ -112,7 +112,7 @@ fn group_attention(attention: &[AttentionItem]) -> Vec<AttentionGroup<'_>> {
     lines
 }
 
-fn attention(data: &BrokerOverview) -> Markup {
+fn attention(data: &BrokerOverview) -> Html {
     let rest = data.attention_total.saturating_sub(data.attention.len() as u64);
     html! {
         section aria-labelledby="attention" {
@@ -130,7 +130,7 @@ fn attention(data: &BrokerOverview) -> Markup {
     }
 }
 
-fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
+fn attention_entry(line: &AttentionGroup<'_>) -> Html {
     let item = line.first;
     let is_idle = item.needs_answer == Some(0);
     let description = describe_status(if is_idle { "awaiting_signal" } else { &item.code });
@@ -193,7 +193,7 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
     }
 }
 
-fn stat_tiles(shared: &ConsoleState, data: &BrokerOverview) -> Markup {
+fn stat_tiles(shared: &ConsoleState, data: &BrokerOverview) -> Html {
     let total = &data.total;
     let failures = count(data.log.failures, "failed write", "failed writes");
     html! {

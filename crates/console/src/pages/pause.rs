@@ -7,10 +7,10 @@ use crate::links::base_topic;
 use crate::model::Topic;
 use crate::request::topic_path;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Renders a notice if the whole topic is paused.
-pub(super) fn notice(topic: &Topic) -> Markup {
+pub(super) fn notice(topic: &Topic) -> Html {
     html! {
         @if topic.pause.since.is_some() {
             p.notice {
@@ -23,7 +23,7 @@ pub(super) fn notice(topic: &Topic) -> Markup {
 
 /// Renders the button for the whole topic, or for one subscription. On the page of a subscription,
 /// a pause of the whole topic has to be ended first.
-pub(super) fn toggle(shared: &ConsoleState, topic: &Topic, subscription: Option<&str>) -> Markup {
+pub(super) fn toggle(shared: &ConsoleState, topic: &Topic, subscription: Option<&str>) -> Html {
     let pause = &topic.pause;
     let (verb, target, label) = match subscription {
         _ if pause.since.is_some() => ("resume", None, "Resume the topic"),

@@ -4,11 +4,11 @@ use crate::broker_names::BrokerNames;
 use crate::display::{StatusLevel, bytes, chip, number};
 use crate::links::{number_cell, table_header};
 use crate::model::{ClusterReplication, LogCopy, ReplicaHost, ReplicatedLog, TopicReplication};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const ABSENT: &str = "—";
 
-pub(super) fn of_cluster(replication: &ClusterReplication, names: &BrokerNames) -> Markup {
+pub(super) fn of_cluster(replication: &ClusterReplication, names: &BrokerNames) -> Html {
     section(&html! {
         @if let Some(why) = &replication.why_inactive { p { "Nothing is replicated: " (why) "." } }
         @for log in &replication.logs {
@@ -21,7 +21,7 @@ pub(super) fn of_cluster(replication: &ClusterReplication, names: &BrokerNames) 
 }
 
 /// Renders nothing for a topic that stores no messages or is in remote storage.
-pub(super) fn of_topic(replication: &TopicReplication, names: &BrokerNames) -> Markup {
+pub(super) fn of_topic(replication: &TopicReplication, names: &BrokerNames) -> Html {
     let TopicReplication { survives, warning, logs } = replication;
     if warning.is_none() && logs.is_empty() {
         return html! {};
@@ -33,11 +33,11 @@ pub(super) fn of_topic(replication: &TopicReplication, names: &BrokerNames) -> M
     })
 }
 
-fn section(content: &Markup) -> Markup {
+fn section(content: &Html) -> Html {
     html! { section aria-labelledby="replication" { h2 #replication { "Replication" } (content) } }
 }
 
-fn heading(log: &ReplicatedLog, names: &BrokerNames) -> Markup {
+fn heading(log: &ReplicatedLog, names: &BrokerNames) -> Html {
     let lag = log.lag_ms.map_or("unknown".to_owned(), |ms| format!("{} ms", number(ms)));
     html! {
         h3 { "Log of broker " (names.name(&log.owner)) }
@@ -45,7 +45,7 @@ fn heading(log: &ReplicatedLog, names: &BrokerNames) -> Markup {
     }
 }
 
-fn copies(log: &ReplicatedLog, names: &BrokerNames) -> Markup {
+fn copies(log: &ReplicatedLog, names: &BrokerNames) -> Html {
     let caption = format!("Copies of the log of broker {}", names.name(&log.owner));
     html! {
         table.cards {
@@ -57,7 +57,7 @@ fn copies(log: &ReplicatedLog, names: &BrokerNames) -> Markup {
     }
 }
 
-fn copy_row(copy: &LogCopy, names: &BrokerNames) -> Markup {
+fn copy_row(copy: &LogCopy, names: &BrokerNames) -> Html {
     let (level, label, responds) = match copy.state.as_str() {
         "in_sync" => (StatusLevel::Good, "In sync", true),
         "catching_up" => (StatusLevel::Warn, "Catching up", true),
@@ -82,7 +82,7 @@ fn copy_row(copy: &LogCopy, names: &BrokerNames) -> Markup {
     }
 }
 
-fn hosts(hosts: &[ReplicaHost], names: &BrokerNames) -> Markup {
+fn hosts(hosts: &[ReplicaHost], names: &BrokerNames) -> Html {
     html! {
         h3 { "Replicas on each broker" }
         table.cards {

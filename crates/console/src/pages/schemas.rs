@@ -9,7 +9,7 @@ use crate::model::{ListedVersion, Subject, Version};
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, path, with_query};
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
@@ -147,7 +147,7 @@ async fn version(
     shared.admin.read(("schemas", "get"), json!({"subject": subject, "version": version})).await
 }
 
-fn table(here: &str, versions: &[ListedVersion]) -> Markup {
+fn table(here: &str, versions: &[ListedVersion]) -> Html {
     html! {
         table.cards {
             (table_header(
@@ -177,7 +177,7 @@ fn table(here: &str, versions: &[ListedVersion]) -> Markup {
     }
 }
 
-fn compare_form(here: &str, versions: &[ListedVersion], old: Option<u32>, new: u32) -> Markup {
+fn compare_form(here: &str, versions: &[ListedVersion], old: Option<u32>, new: u32) -> Html {
     let options = |chosen: Option<u32>| {
         html! {
             @for entry in versions {
@@ -198,7 +198,7 @@ fn compare_form(here: &str, versions: &[ListedVersion], old: Option<u32>, new: u
 }
 
 /// Describes a subject's compatibility mode.
-fn describe_compatibility(mode: &str) -> Markup {
+fn describe_compatibility(mode: &str) -> Html {
     match mode {
         "none" => html! { "no compatibility check" },
         mode => html! { "new versions must be " strong { (mode) } " compatible" },
@@ -215,7 +215,7 @@ fn pretty_definition(definition: &str) -> String {
 }
 
 /// Renders a line diff, with changes marked by `+` and `-` as well as by colour.
-fn difference(old: &str, new: &str) -> Markup {
+fn difference(old: &str, new: &str) -> Html {
     let diff = TextDiff::from_lines(old, new);
     html! {
         @if old == new { p.quiet { "The two versions are the same." } }

@@ -13,7 +13,7 @@ use crate::payload::PayloadView;
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, topic_path};
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 pub(super) async fn show(
@@ -70,7 +70,7 @@ pub(super) async fn show(
 }
 
 /// Renders a subscription's current cursor and backlog in each partition.
-fn current_position(topic: &Topic, subscription: &str) -> Markup {
+fn current_position(topic: &Topic, subscription: &str) -> Html {
     let per_partition = topic.subscriptions.iter().filter(|entry| entry.name == subscription);
     html! {
         table.cards {
@@ -92,7 +92,7 @@ fn current_position(topic: &Topic, subscription: &str) -> Markup {
     }
 }
 
-fn form(request: &PageRequest, topic: &str, subscription: &str) -> Markup {
+fn form(request: &PageRequest, topic: &str, subscription: &str) -> Html {
     let words = [
         ("offset", "an offset"),
         ("time", "a time (UTC)"),
@@ -103,7 +103,7 @@ fn form(request: &PageRequest, topic: &str, subscription: &str) -> Markup {
     position_form(request, &here, "Move the cursor to", &words, "Preview")
 }
 
-fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Markup {
+fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Html {
     let old = part.old_offset;
     let new = part.new_offset;
     let stored = topic.partitions.iter().find(|entry| entry.name == part.topic);
@@ -141,7 +141,7 @@ async fn first_message(
     Ok(result.data.into_iter().next())
 }
 
-fn first_message_preview(message: &Message) -> Markup {
+fn first_message_preview(message: &Message) -> Html {
     html! {
         p.quiet {
             "The first message delivered will be offset " (message.offset) ", published "

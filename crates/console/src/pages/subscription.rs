@@ -17,7 +17,7 @@ use crate::problem::ConsoleError;
 use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
 use danube_ops::tasks::FAILING_LEN_MAX;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -138,12 +138,7 @@ fn now_ms() -> u64 {
 
 /// Renders the status panel of one partition: why delivery is not progressing, and what the
 /// operator can do.
-fn status_panel(
-    shared: &ConsoleState,
-    topic: &str,
-    subscription: &Subscription,
-    now: u64,
-) -> Markup {
+fn status_panel(shared: &ConsoleState, topic: &str, subscription: &Subscription, now: u64) -> Html {
     let blocking = subscription.failing.iter().find(|failing| failing.blocked);
     let code = match (blocking, status_code(subscription)) {
         // A blocking message takes precedence over other reasons, such as having no consumer.
@@ -187,7 +182,7 @@ fn status_panel(
 }
 
 /// Renders the broker's explanation of a holdup, with its quoted commands as code.
-fn holdup_text(holdup: &str) -> Markup {
+fn holdup_text(holdup: &str) -> Html {
     html! {
         @for (index, part) in sentence(holdup).split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }
@@ -195,7 +190,7 @@ fn holdup_text(holdup: &str) -> Markup {
     }
 }
 
-fn stat_tiles(per_partition: &[&Subscription]) -> Markup {
+fn stat_tiles(per_partition: &[&Subscription]) -> Html {
     let sum = |of: fn(&Subscription) -> u64| {
         per_partition.iter().map(|subscription| of(subscription)).sum::<u64>()
     };
@@ -225,7 +220,7 @@ fn stat_tiles(per_partition: &[&Subscription]) -> Markup {
     }
 }
 
-fn partitions(per_partition: &[&Subscription]) -> Markup {
+fn partitions(per_partition: &[&Subscription]) -> Html {
     html! {
         section aria-labelledby="partitions" {
             h2 #partitions { "Partitions" }
@@ -267,7 +262,7 @@ fn partitions(per_partition: &[&Subscription]) -> Markup {
 
 /// Renders a sentence about a failed message that blocks delivery, such as "Blocked since 12:03:05
 /// by offset 41, key order-7, after 6 attempts; the last reason was …".
-fn blocked(subscription: &Subscription, failing: &FailingMessage, now: u64) -> Markup {
+fn blocked(subscription: &Subscription, failing: &FailingMessage, now: u64) -> Html {
     let path = topic_path(&subscription.topic, &["messages", &failing.offset.to_string()]);
     html! {
         "Blocked "
@@ -283,7 +278,7 @@ fn blocked(subscription: &Subscription, failing: &FailingMessage, now: u64) -> M
     }
 }
 
-fn retry_summary(failing: &FailingMessage, now: u64) -> Markup {
+fn retry_summary(failing: &FailingMessage, now: u64) -> Html {
     html! {
         "Offset " (failing.offset)
         @if let Some(key) = &failing.key { ", key " code { (key) } }
@@ -295,11 +290,7 @@ fn retry_summary(failing: &FailingMessage, now: u64) -> Markup {
     }
 }
 
-fn remedies(
-    shared: &ConsoleState,
-    subscription: &Subscription,
-    failing: &FailingMessage,
-) -> Markup {
+fn remedies(shared: &ConsoleState, subscription: &Subscription, failing: &FailingMessage) -> Html {
     let here = topic_path(&subscription.topic, &["subscriptions", &subscription.name]);
     let offset = failing.offset.to_string();
     let next = failing.offset.saturating_add(1).to_string();
@@ -336,7 +327,7 @@ fn remedies(
     }
 }
 
-fn failing(per_partition: &[&Subscription], now: u64) -> Markup {
+fn failing(per_partition: &[&Subscription], now: u64) -> Html {
     html! {
         section aria-labelledby="failing" {
             h2 #failing { "Failing messages" }
@@ -367,7 +358,7 @@ fn failing(per_partition: &[&Subscription], now: u64) -> Markup {
     }
 }
 
-fn state(failing: &FailingMessage, now: u64) -> Markup {
+fn state(failing: &FailingMessage, now: u64) -> Html {
     match (failing.blocked, failing.blocked_since, failing.due_at) {
         (true, Some(at), _) => {
             html! { (chip(StatusLevel::Bad, "Blocked")) " since " (time_of_day(at)) }
@@ -381,7 +372,7 @@ fn state(failing: &FailingMessage, now: u64) -> Markup {
 }
 
 /// Renders the consumer table. A consumer attached to several partitions is one row.
-fn consumers(topic: &Topic, first: &Subscription, per_partition: &[&Subscription]) -> Markup {
+fn consumers(topic: &Topic, first: &Subscription, per_partition: &[&Subscription]) -> Html {
     let mut by_name: BTreeMap<&str, Vec<&Consumer>> = BTreeMap::new();
     for consumer in per_partition.iter().flat_map(|subscription| &subscription.consumers) {
         by_name.entry(&consumer.name).or_default().push(consumer);
@@ -410,7 +401,7 @@ fn consumers(topic: &Topic, first: &Subscription, per_partition: &[&Subscription
     }
 }
 
-fn consumer(name: &str, parts: &[&Consumer]) -> Markup {
+fn consumer(name: &str, parts: &[&Consumer]) -> Html {
     let connected = parts.iter().filter(|part| part.connected).count();
     let held = parts.iter().map(|part| part.in_flight).sum();
     let keys: BTreeSet<&str> =
@@ -439,7 +430,7 @@ fn consumer(name: &str, parts: &[&Consumer]) -> Markup {
     }
 }
 
-fn actions(shared: &ConsoleState, data: &Topic, subscription: &Subscription) -> Markup {
+fn actions(shared: &ConsoleState, data: &Topic, subscription: &Subscription) -> Html {
     let topic = data.topic.as_str();
     let here = topic_path(topic, &["subscriptions", &subscription.name]);
     let back = topic_path(topic, &[]);
@@ -489,7 +480,7 @@ fn actions(shared: &ConsoleState, data: &Topic, subscription: &Subscription) -> 
 }
 
 /// Renders a summary of the subscription's failure policy, and its settings.
-fn failure_policy(topic: &str, name: &str, explanation: &SubscriptionExplanation) -> Markup {
+fn failure_policy(topic: &str, name: &str, explanation: &SubscriptionExplanation) -> Html {
     let here = topic_path(topic, &["subscriptions", name]);
     let names = [("topic", topic), ("subscription", name)];
     html! {

@@ -5,7 +5,7 @@ use crate::links::{self, number_cell, table_header};
 use crate::model::{TopicRow, TopicStats};
 use crate::request::with_query;
 use danube_ops::view::duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The sort orders for which the topic list shows [`table`], as (query value, label).
 pub(super) const ORDERS: [(&str, &str); 4] = [
@@ -22,7 +22,7 @@ pub(super) fn is_order(sort: &str) -> bool {
 }
 
 /// Renders hints beside a topic's status: the time to drain its backlog, and a high failure rate.
-pub(super) fn hints(figures: &TopicStats) -> Markup {
+pub(super) fn hints(figures: &TopicStats) -> Html {
     html! {
         @if let Some(ms) = figures.drain_ms { span.under { (about(ms)) " to drain" } }
         @if let Some(part) = figures.failure_rate.filter(|part| *part >= NOTABLE_FAILURE_RATE) {
@@ -31,7 +31,7 @@ pub(super) fn hints(figures: &TopicStats) -> Markup {
     }
 }
 
-pub(super) fn table<'a>(rows: impl Iterator<Item = &'a TopicRow>) -> Markup {
+pub(super) fn table<'a>(rows: impl Iterator<Item = &'a TopicRow>) -> Html {
     html! {
         table.cards {
             (table_header(
@@ -56,7 +56,7 @@ pub(super) fn table<'a>(rows: impl Iterator<Item = &'a TopicRow>) -> Markup {
     }
 }
 
-fn times_row(row: &TopicRow) -> Markup {
+fn times_row(row: &TopicRow) -> Html {
     let figures = &row.figures;
     let cell = |label: &str, text: Option<String>| {
         html! { td.n.none[text.is_none()] data-label=(label) { (text.as_deref().unwrap_or("—")) } }

@@ -18,7 +18,7 @@ use crate::problem::ConsoleError;
 use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
 use danube_ops::Op;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ pub(super) async fn describe(
 
 /// Renders the summary on a topic's status page: its intent (settings preset), durability
 /// guarantee, charts and counters.
-fn summary(data: &Topic, charts: &Markup, figures: &TopicStats, dead_letters: u64) -> Markup {
+fn summary(data: &Topic, charts: &Html, figures: &TopicStats, dead_letters: u64) -> Html {
     let stored: u64 = data.partitions.iter().map(|part| part.messages()).sum();
     html! {
         p.lead {
@@ -110,7 +110,7 @@ fn summary(data: &Topic, charts: &Markup, figures: &TopicStats, dead_letters: u6
     }
 }
 
-fn subscriptions(data: &Topic) -> Markup {
+fn subscriptions(data: &Topic) -> Html {
     let mut by_name: BTreeMap<&str, Vec<&Subscription>> = BTreeMap::new();
     for entry in &data.subscriptions {
         by_name.entry(&entry.name).or_default().push(entry);
@@ -149,7 +149,7 @@ fn subscriptions(data: &Topic) -> Markup {
 
 /// Renders the table row of a subscription: totals over all partitions, and the most urgent status
 /// among them.
-fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
+fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Html {
     let sum = |of: fn(&Subscription) -> u64| number(parts.iter().map(|part| of(part)).sum());
     let connected =
         |part: &Subscription| part.consumers.iter().filter(|consumer| consumer.connected).count();
@@ -186,7 +186,7 @@ fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
     }
 }
 
-fn failing(data: &Topic) -> Markup {
+fn failing(data: &Topic) -> Html {
     let all = data
         .subscriptions
         .iter()
@@ -230,7 +230,7 @@ fn failing(data: &Topic) -> Markup {
 }
 
 /// Renders a topic's action buttons, and a hint on publishing if the topic is empty.
-fn next_steps(shared: &ConsoleState, data: &Topic) -> Markup {
+fn next_steps(shared: &ConsoleState, data: &Topic) -> Html {
     let here = topic_path(&data.topic, &[]);
     let topic = [("topic", data.topic.as_str())];
     let is_new = data.is_reliable() && data.partitions.iter().all(|part| part.next_offset == 0);
@@ -251,7 +251,7 @@ fn next_steps(shared: &ConsoleState, data: &Topic) -> Markup {
     }
 }
 
-fn partitions(data: &Topic, rows: &[TopicRow]) -> Markup {
+fn partitions(data: &Topic, rows: &[TopicRow]) -> Html {
     html! {
         section aria-labelledby="partitions" {
             h2 #partitions { "Partitions" }
@@ -318,7 +318,7 @@ pub(super) async fn settings_page(
     })
 }
 
-fn actions(shared: &ConsoleState, data: &Topic) -> Markup {
+fn actions(shared: &ConsoleState, data: &Topic) -> Html {
     let here = topic_path(&data.topic, &["settings"]);
     let topic = [("topic", data.topic.as_str())];
     let button =
@@ -336,7 +336,7 @@ fn actions(shared: &ConsoleState, data: &Topic) -> Markup {
     }
 }
 
-fn guarantees(data: &Topic, explained: &TopicExplanation) -> Markup {
+fn guarantees(data: &Topic, explained: &TopicExplanation) -> Html {
     html! {
         section aria-labelledby="meaning" {
             h2 #meaning { "Guarantees" }
@@ -367,7 +367,7 @@ fn guarantees(data: &Topic, explained: &TopicExplanation) -> Markup {
 }
 
 /// Renders a collapsible table of settings with the source of each value.
-pub(super) fn settings(title: &str, settings: &[Setting], is_open: bool) -> Markup {
+pub(super) fn settings(title: &str, settings: &[Setting], is_open: bool) -> Html {
     html! {
         details open[is_open] {
             summary { h2.inline { (title) } }
@@ -397,7 +397,7 @@ fn shows_unit(setting: &Setting) -> bool {
 }
 
 /// Renders the source of a setting, highlighting overrides to set them apart from inherited values.
-fn origin(origin: &str) -> Markup {
+fn origin(origin: &str) -> Html {
     match origin {
         "override" => chip(StatusLevel::Info, "override"),
         other => html! { span.quiet { (other) } },

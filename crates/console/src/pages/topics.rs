@@ -12,7 +12,7 @@ use crate::model::{BrokerOverview, TopicRow};
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, topic_path, with_query};
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// Number of topics per page.
@@ -139,7 +139,7 @@ fn anchor(topic: &str) -> String {
     topic.trim_start_matches('/').replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }
 
-fn search_form(search: Option<&str>, namespace: Option<&str>, sort: &str) -> Markup {
+fn search_form(search: Option<&str>, namespace: Option<&str>, sort: &str) -> Html {
     html! {
         form.search method="get" action="/topics" role="search" {
             div { label for="search" { "Name or pattern" }
@@ -159,7 +159,7 @@ fn search_form(search: Option<&str>, namespace: Option<&str>, sort: &str) -> Mar
     }
 }
 
-fn empty_notice(shared: &ConsoleState, data: &BrokerOverview, is_searched: bool) -> Markup {
+fn empty_notice(shared: &ConsoleState, data: &BrokerOverview, is_searched: bool) -> Html {
     html! {
         @if data.topics == 0 { (first_steps(shared)) }
         @else if data.found == 0 && is_searched {
@@ -171,7 +171,7 @@ fn empty_notice(shared: &ConsoleState, data: &BrokerOverview, is_searched: bool)
 }
 
 /// Renders the getting-started steps for a broker that has no topics.
-pub(super) fn first_steps(shared: &ConsoleState) -> Markup {
+pub(super) fn first_steps(shared: &ConsoleState) -> Html {
     let topic = shared.qualify("orders");
     html! {
         section.steps aria-labelledby="begin" {
@@ -194,7 +194,7 @@ pub(super) fn table<'a>(
     rows: impl Iterator<Item = &'a TopicRow>,
     open: Option<&ExpandedTopic<'_>>,
     toggle: Option<&dyn Fn(&str) -> String>,
-) -> Markup {
+) -> Html {
     html! {
         table.cards {
             (table_header(
@@ -225,7 +225,7 @@ fn topic_row(
     row: &TopicRow,
     open: Option<&ExpandedTopic<'_>>,
     toggle: Option<&dyn Fn(&str) -> String>,
-) -> Markup {
+) -> Html {
     let is_open = open.is_some_and(|open| open.topic == row.topic);
     let partitions = count(row.partitions.into(), "partition", "partitions");
     // A dead-letter topic has a row of its own if its source is not listed.
@@ -274,7 +274,7 @@ fn topic_row(
 }
 
 /// Renders the row of a partition below its expanded topic.
-fn partition_row(row: &TopicRow) -> Markup {
+fn partition_row(row: &TopicRow) -> Html {
     html! {
         tr.part {
             th scope="row" {
@@ -287,7 +287,7 @@ fn partition_row(row: &TopicRow) -> Markup {
     }
 }
 
-fn stat_cells(row: &TopicRow) -> Markup {
+fn stat_cells(row: &TopicRow) -> Html {
     let figures = &row.figures;
     let cell = |label, is_zero, text: String| match (figures.unknown_partitions, is_zero) {
         (0, _) => number_cell(label, &text),
@@ -308,7 +308,7 @@ fn stat_cells(row: &TopicRow) -> Markup {
     }
 }
 
-fn state(row: &TopicRow) -> Markup {
+fn state(row: &TopicRow) -> Html {
     let figures = &row.figures;
     if figures.unknown_partitions == 0
         && figures.blocked == 0

@@ -7,7 +7,7 @@ use crate::links::{self, table_header};
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, with_query};
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -92,7 +92,7 @@ pub(super) async fn show(
     })
 }
 
-fn search_form(queue: Option<&str>) -> Markup {
+fn search_form(queue: Option<&str>) -> Html {
     html! {
         form.search method="get" action="/workers" role="search" {
             div {
@@ -105,7 +105,7 @@ fn search_form(queue: Option<&str>) -> Markup {
     }
 }
 
-fn table(data: &WorkerList) -> Markup {
+fn table(data: &WorkerList) -> Html {
     let running = data.workers.iter().map(|worker| worker.running).sum();
     html! {
         p.quiet role="status" {
@@ -123,7 +123,7 @@ fn table(data: &WorkerList) -> Markup {
     }
 }
 
-fn row(worker: &Worker) -> Markup {
+fn row(worker: &Worker) -> Html {
     let origin = [
         worker.pid.map(|pid| format!("process {pid}")),
         worker.host.as_ref().map(|_| worker.address.clone()),
@@ -158,7 +158,7 @@ fn row(worker: &Worker) -> Markup {
     }
 }
 
-fn queue(queue: &WorkerQueue, shows_running: bool) -> Markup {
+fn queue(queue: &WorkerQueue, shows_running: bool) -> Html {
     html! {
         div {
             @if queue.topic.contains('*') {

@@ -178,7 +178,7 @@ impl Reader<'_> {
     /// parameters from the type's declaration.
     fn implementation(&mut self, name: &str, declared: &Generics, block: &ItemImpl) {
         let none = Substitutions::new();
-        if let Some((_, implemented, _)) = &block.trait_ {
+        if let Some((implemented, _)) = &block.trait_ {
             let implemented = render(implemented, &none);
             self.add(name, format!("impl {implemented}"));
             for member in &block.items {
@@ -202,7 +202,7 @@ impl Reader<'_> {
         // arguments.
         let defaults = declared
             .type_params()
-            .map(|param| Some((param.ident.to_string(), param.default.clone()?)));
+            .map(|param| Some((param.ident.to_string(), param.default.clone()?.1)));
         if let Some(mut defaults) = defaults.collect::<Option<Substitutions>>()
             && !defaults.is_empty()
             && block.generics.type_params().count() == defaults.len()

@@ -44,7 +44,7 @@ async fn failing_log_writes_are_reported_until_the_disk_recovers() {
     block_in_place(|| {
         assert_eq!(first_problem(&node), "log_failing");
         let metrics = get(&format!("{}/metrics", at.http));
-        assert!(metrics.contains("\ndanube_wal_failing{} 1\n"), "{metrics}");
+        assert!(metrics.contains("\ndanube_wal_failing 1\n"), "{metrics}");
         assert!(
             get(&format!("{}/", at.http)).contains("Log writes failing"),
             "the console reports the failure"

@@ -274,7 +274,7 @@ fn attack_17_an_invalid_certificate_does_not_replace_the_current_one() {
     for (refused, certificate) in [(1.0, "garbage"), (2.0, half), (3.0, &second.certificate)] {
         write(&cert, certificate).expect("it can be written");
         node.signal(Signal::HUP);
-        while metric(&node, "danube_tls_certificates_refused_total{}") < refused {
+        while metric(&node, "danube_tls_certificates_refused_total") < refused {
             std::thread::yield_now();
         }
         assert_eq!(presented(), der(&first), "{certificate}");
@@ -284,7 +284,7 @@ fn attack_17_an_invalid_certificate_does_not_replace_the_current_one() {
     while presented() != der(&second) {
         std::thread::yield_now();
     }
-    assert!(metric(&node, "danube_tls_certificate_days_left{}") > 360.0);
+    assert!(metric(&node, "danube_tls_certificate_days_left") > 360.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

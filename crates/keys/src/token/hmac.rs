@@ -1,21 +1,21 @@
 //! An HMAC-SHA256 provider for `jsonwebtoken`, built on `ring`, which TLS already uses. Other
 //! algorithms are rejected, so that a public key cannot be passed off as the shared secret.
 
-use jsonwebtoken::crypto::{CryptoProvider, JwkUtils, JwtSigner, JwtVerifier};
+use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::signature::{self, Signer, Verifier};
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey};
 use ring::hmac;
 
 /// The `jsonwebtoken` crypto provider, which supports only HS256.
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |algorithm, key: &EncodingKey| {
-        Ok(Box::new(Hs256::new(*algorithm, key.try_get_hmac_secret()?)?))
+        Ok(Box::new(Hs256::new(*algorithm, key.family(), key.as_bytes())?))
     },
     verifier_factory: |algorithm, key: &DecodingKey| {
-        Ok(Box::new(Hs256::new(*algorithm, key.try_get_hmac_secret()?)?))
+        Ok(Box::new(Hs256::new(*algorithm, key.family(), key.try_get_as_bytes()?)?))
     },
-    jwk_utils: JwkUtils::new_unimplemented(),
+    key_utils: KeyUtils::new_unimplemented(),
 };
 
 /// Installs the HS256 provider as the process-wide default of `jsonwebtoken`. Idempotent.
@@ -27,9 +27,11 @@ pub(super) fn install() {
 struct Hs256(hmac::Key);
 
 impl Hs256 {
-    fn new(algorithm: Algorithm, secret: &[u8]) -> Result<Hs256, Error> {
-        match algorithm {
-            Algorithm::HS256 => Ok(Hs256(hmac::Key::new(hmac::HMAC_SHA256, secret))),
+    fn new(algorithm: Algorithm, family: AlgorithmFamily, secret: &[u8]) -> Result<Hs256, Error> {
+        match (algorithm, family) {
+            (Algorithm::HS256, AlgorithmFamily::Hmac) => {
+                Ok(Hs256(hmac::Key::new(hmac::HMAC_SHA256, secret)))
+            }
             _ => Err(ErrorKind::InvalidAlgorithm.into()),
         }
     }

@@ -214,9 +214,11 @@ impl TokenKey {
         validation.validate_exp = false;
         validation.validate_aud = false;
         validation.required_spec_claims.clear();
+        // The library refuses only an empty secret.
+        let too_short = |_| TokenKeyError { len: secret.len() };
         Ok(TokenKey {
-            encoding: EncodingKey::from_secret(secret),
-            decoding: DecodingKey::from_secret(secret),
+            encoding: EncodingKey::from_secret(secret).map_err(too_short)?,
+            decoding: DecodingKey::from_secret(secret).map_err(too_short)?,
             validation,
             compact: Arc::new(CompactKey::new(secret)),
         })

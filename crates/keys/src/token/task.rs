@@ -157,7 +157,7 @@ mod tests {
     fn a_task_token_ends_with_the_token_of_its_issuer() {
         assert_eq!(issue(None, 3_600_000).claims.expires_at, WallMs(NOW.0 + 60_000));
         for ms in 1..100 {
-            let issued_at = Some(WallMs(NOW.0 - ms)).filter(|_| ms > 1);
+            let issued_at = (ms > 1).then_some(WallMs(NOW.0 - ms));
             let claims = key(7).verify_scoped(&issue(issued_at, ms).token, NOW).expect("valid");
             assert_eq!((claims.issued_at, claims.expires_at), (issued_at, WallMs(NOW.0 + ms)));
         }

@@ -5,7 +5,7 @@
 
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -31,7 +31,7 @@ pub(super) struct WaitingBackend {
 }
 
 impl WaitingBackend {
-    fn record<T>(&self, result: io::Result<T>) -> io::Result<T> {
+    fn record<T>(&self, result: Result<T, BackendError>) -> Result<T, BackendError> {
         if result.is_err() && self.is_current.load(Relaxed) {
             self.flags.has_failed.store(true, Relaxed);
         }
@@ -39,11 +39,15 @@ impl WaitingBackend {
     }
 
     #[expect(clippy::disallowed_methods, reason = "redb's calls block, as on a slow disk")]
-    fn wait_for_space(&self, operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
-        let is_full = |error: &io::Error| {
+    fn wait_for_space(
+        &self,
+        operation: impl Fn() -> Result<(), BackendError>,
+    ) -> Result<(), BackendError> {
+        let is_full = |error: &BackendError| {
+            let BackendError::Io(error) = error else { return false };
             matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         };
-        let must_wait = |result: &io::Result<()>| {
+        let must_wait = |result: &Result<(), BackendError>| {
             result.as_ref().is_err_and(is_full)
                 && self.is_current.load(Relaxed)
                 && self.flags.waits_for_space.load(Relaxed)
@@ -61,29 +65,29 @@ impl WaitingBackend {
 }
 
 impl StorageBackend for WaitingBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.record(self.file.len())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.record(self.file.read(offset, out))
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.wait_for_space(|| self.file.set_len(len))
     }
 
     /// Syncs the file, and never retries: after a failed fsync, another one can succeed without
     /// storing the data.
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.record(self.file.sync_data())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.wait_for_space(|| self.file.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 

@@ -236,9 +236,8 @@ impl StorageRoot {
                     Event::Created
                 }
                 Effect::FenceLogs => {
-                    (latest, damage) = self
-                        .fence_logs(own, Some(view).filter(|_| !claimant.accepts_loss()))
-                        .await?;
+                    (latest, damage) =
+                        self.fence_logs(own, (!claimant.accepts_loss()).then_some(view)).await?;
                     Event::LogsFenced { latest: latest.as_ref(), is_damaged: damage.is_some() }
                 }
                 Effect::Finish(result) => {

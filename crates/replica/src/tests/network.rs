@@ -106,7 +106,8 @@ impl Network {
             let connection =
                 Arc::clone(self.connections.lock().entry(((from, to), traffic)).or_default());
             // Small messages share a packet.
-            let _in_order = Some(connection.lock().await).filter(|_| bytes > PACKET_BYTES);
+            let turn = connection.lock().await;
+            let _in_order = (bytes > PACKET_BYTES).then_some(turn);
             let wire = Arc::clone(self.wires.lock().entry((from, to)).or_default());
             for sent in (0..bytes).step_by(PACKET_BYTES) {
                 let _turn = wire.lock().await;

@@ -48,7 +48,7 @@ fn avro_round_trips_through_json() {
     schema.validate(&payload, &limits()).expect("is a datum");
     assert_eq!(schema.decode(&payload, &limits()), Ok(value.clone()));
     // The `apache-avro` crate must be able to read the payload too.
-    let apache_schema = apache_avro::Schema::parse(&definition).expect("a schema");
+    let apache_schema = apache_avro::Schema::parse(definition.clone()).expect("a schema");
     let read = apache_avro::reader::datum::GenericDatumReader::builder(&apache_schema)
         .build()
         .and_then(|reader| reader.read_value(&mut payload.as_slice()));

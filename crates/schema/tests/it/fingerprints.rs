@@ -166,3 +166,12 @@ fn referenced_schemas_affect_the_fingerprint() {
         );
     }
 }
+
+/// The feature `float_roundtrip` of `serde_json` would change the fingerprints of stored schemas.
+#[test]
+fn floats_are_rounded_as_in_earlier_releases() {
+    assert_same_fingerprint(
+        SchemaType::JsonSchema,
+        &[r#"{"maximum":999999999999999.9}"#, r#"{"maximum":1000000000000000.0}"#],
+    );
+}

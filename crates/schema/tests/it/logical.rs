@@ -35,7 +35,7 @@ fn decode(definition: &Value, payload: &[u8], form: AvroJson) -> Value {
 }
 
 fn read_by_apache(definition: &Value, mut payload: &[u8]) -> Avro {
-    let schema = apache_avro::Schema::parse(definition).expect("a schema");
+    let schema = apache_avro::Schema::parse(definition.clone()).expect("a schema");
     let reader = apache_avro::reader::datum::GenericDatumReader::builder(&schema).build();
     reader.and_then(|reader| reader.read_value(&mut payload)).expect("a datum")
 }
@@ -43,7 +43,8 @@ fn read_by_apache(definition: &Value, mut payload: &[u8]) -> Avro {
 #[test]
 fn every_logical_type_is_readable_by_apache_avro_and_round_trips() {
     use apache_avro::{Days, Duration, Millis, Months};
-    let unscaled = |bytes: &[u8]| Avro::Decimal(bytes.into());
+    let unscaled =
+        |bytes: &[u8]| Avro::Decimal(apache_avro::Decimal::new(bytes).expect("a decimal"));
     let id = "123e4567-e89b-12d3-a456-426614174000";
     let uuid = || Avro::Uuid(id.parse().expect("a UUID"));
     let duration = |months, days, millis| {

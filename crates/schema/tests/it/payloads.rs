@@ -166,3 +166,22 @@ fn plain_payloads() {
     assert!(verdict(&parse(SchemaType::Number, ""), b"123").contains("has 3"));
     assert!(verdict(&parse(SchemaType::String, ""), b"\xff").contains("UTF-8"));
 }
+
+#[test]
+fn a_class_in_a_property_pattern_may_contain_a_shorthand() {
+    let schema = json(&j!({"patternProperties": {"^[\\w-]+$": {}}, "additionalProperties": false}));
+    assert_eq!(verdict(&schema, br#"{"a-b": 1}"#), "fits");
+    assert_ne!(verdict(&schema, br#"{"a-]": 1}"#), "fits");
+}
+
+#[test]
+fn the_lax_schemas_that_earlier_releases_stored_still_validate() {
+    let draft_4 = "http://json-schema.org/draft-04/schema#";
+    let repeated = json(&j!({"$schema": draft_4, "enum": ["a", "a"]}));
+    assert_eq!(verdict(&repeated, br#""a""#), "fits");
+    let nested = json(&j!({
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "definitions": {"a": {"$schema": draft_4, "required": []}},
+    }));
+    assert_eq!(verdict(&nested, b"{}"), "fits");
+}

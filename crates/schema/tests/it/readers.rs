@@ -193,7 +193,7 @@ fn typed_json_resolves_datums_and_container_files() {
     let item = |n: i32| j!({"n": n, "raw": {"$bytes": "a"}});
     assert_eq!(reader.decode_typed_from(&writer, &[2], &limits()), Ok(item(1)));
 
-    let schema = apache_avro::Schema::parse(&definition).expect("a schema");
+    let schema = apache_avro::Schema::parse(definition.clone()).expect("a schema");
     let mut file = apache_avro::Writer::new(&schema, Vec::new()).expect("a writer");
     for n in [1, 2] {
         let fields = vec![("n".to_owned(), apache_avro::types::Value::Int(n))];
@@ -363,8 +363,8 @@ proptest! {
         let verdict = check_pair(Compatibility::Backward, LENIENT, &writer, &reader);
         prop_assert!(verdict.is_compatible(), "{context}\n{}", describe(&verdict));
 
-        let apache_writer = apache_avro::Schema::parse(&versions.renamed).expect(&context);
-        let apache_reader = apache_avro::Schema::parse(&versions.reader).expect(&context);
+        let apache_writer = apache_avro::Schema::parse(versions.renamed.clone()).expect(&context);
+        let apache_reader = apache_avro::Schema::parse(versions.reader.clone()).expect(&context);
         let write = |schema, value| {
             let writer = GenericDatumWriter::builder(schema).build();
             writer.and_then(|writer| writer.write_value_to_vec(value)).expect(&context)

@@ -137,7 +137,7 @@ impl Consumer {
     /// # }
     /// ```
     pub fn ack_all<'a>(&self, messages: impl IntoIterator<Item = &'a Message>) -> Ack {
-        let mut queues: SmallVec<[(&Arc<DeliveryQueue>, DeliveryRanges); 1]> = SmallVec::new();
+        let mut queues: SmallVec<(&Arc<DeliveryQueue>, DeliveryRanges), 1> = SmallVec::new();
         for message in messages.into_iter().filter(|message| message.is_leased) {
             // Messages from one queue are usually adjacent, so only the last entry is checked. A
             // search would be slow with thousands of queues.

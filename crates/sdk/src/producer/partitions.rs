@@ -24,7 +24,7 @@ type NextSet = Arc<OnceLock<PartitionSet>>;
 /// The open producers for one partition count. Dropping the set closes those that it opened.
 #[derive(Debug)]
 pub(super) struct PartitionSet {
-    producers: SmallVec<[Arc<PartitionProducer>; 1]>,
+    producers: SmallVec<Arc<PartitionProducer>, 1>,
     /// Number of leading producers that belong to earlier sets.
     inherited: usize,
     tasks: Mutex<Vec<JoinHandle<()>>>,

@@ -20,7 +20,7 @@ use tokio::task::coop::has_budget_remaining;
 /// The number of polls after which [`wake_here`] leaves the remaining work to the runtime.
 const CALLER_POLLS_MAX: usize = 8;
 
-type WokenTasks = SmallVec<[Arc<SharedTask>; 4]>;
+type WokenTasks = SmallVec<Arc<SharedTask>, 4>;
 
 thread_local! {
     /// The tasks that [`wake_here`] has yet to poll, oldest first. `None` outside that function.

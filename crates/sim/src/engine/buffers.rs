@@ -161,7 +161,7 @@ impl History {
         let application = Application { reports_starts, acks_late, ..Application::default() };
         self.applications.insert(consumer, application);
         let buffers = EngineEvent::Buffers { consumer, reports_starts };
-        let buffers = Some(buffers).filter(|_| self.bug != Some(BufferBug::CountsWhenSent));
+        let buffers = (self.bug != Some(BufferBug::CountsWhenSent)).then_some(buffers);
         self.send([EngineEvent::Opened { consumer, capacity: 8 }].into_iter().chain(buffers));
     }
 

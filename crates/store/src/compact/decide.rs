@@ -128,7 +128,7 @@ pub(super) fn plan_compaction(
         }
     }
     for (level, files) in by_level {
-        for files in files.chunks_exact(MERGE_FAN_IN) {
+        for files in files.as_chunks::<MERGE_FAN_IN>().0 {
             let bytes = files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.live));
             let files = files.iter().map(|file| file.file).collect();
             groups.push(CompactionGroup { files, level: level + 1, bytes });

@@ -169,7 +169,7 @@ impl Expirer {
     ) -> u64 {
         let clock = &self.shared.options.clock;
         let began = clock.tick();
-        let files = Some(&self.files).filter(|_| check.failed_reads_ms < FAILED_READS_MS);
+        let files = (check.failed_reads_ms < FAILED_READS_MS).then_some(&self.files);
         let mut search = LimitSearch { topic, files, resolution_ms: check.resolution_ms, known };
         let mut end = 0;
         let mut outcome: io::Result<()> = Ok(());

@@ -75,7 +75,7 @@ impl DrainSpace {
     /// Takes `bytes` from the room for results, unless that would use it up.
     pub(crate) fn admit_results(&self, bytes: u64) -> bool {
         let take = |room: u64| room.checked_sub(bytes).filter(|left| *left > 0);
-        self.result_room.fetch_update(Relaxed, Relaxed, take).is_ok()
+        self.result_room.try_update(Relaxed, Relaxed, take).is_ok()
     }
 
     pub(crate) fn tasks_written(&self) -> u64 {

@@ -355,7 +355,7 @@ fn page_size_and_tick_rate() -> (f64, f64) {
     let vector = std::fs::read("/proc/self/auxv").unwrap_or_default();
     let (words, _) = vector.as_chunks::<{ size_of::<usize>() }>();
     let value = |key: usize| {
-        let entry = words.chunks_exact(2).find(|entry| entry[0] == key.to_ne_bytes())?;
+        let entry = words.as_chunks::<2>().0.iter().find(|entry| entry[0] == key.to_ne_bytes())?;
         Some(usize::from_ne_bytes(entry[1]) as f64)
     };
     value(AT_PAGESZ).zip(value(AT_CLKTCK)).unwrap_or_else(|| {

@@ -102,7 +102,7 @@ fn each_copy_has_a_series_in_which_its_zone_is_escaped() {
     let labels = r#"{broker_id="7",zone="a\"b\\",state="catching_up"}"#;
     assert_eq!(value(&text, &format!("danube_replication_copy_lag_entries{labels}")), 4.0);
     assert_eq!(value(&text, r#"danube_replication_copies{state="catching_up"}"#), 1.0);
-    assert_eq!(value(&text, "danube_replication_lag_seconds{}"), 0.25);
+    assert_eq!(value(&text, "danube_replication_lag_seconds"), 0.25);
 }
 
 #[test]

@@ -111,10 +111,24 @@ fn use_standard_library(
             // The library uses unstable features. Danube itself is compiled without them.
             .env("RUSTC_BOOTSTRAP", "1")
             .run()?;
-        std::fs::rename(build.join(target).join("release/deps"), &libraries)?;
+        // Each crate has directories of its own, and the library appears only once it is whole.
+        let collected = shell.create_dir(build.join("collected"))?;
+        for package in shell.read_dir(build.join(target).join("release/build"))? {
+            for unit in shell.read_dir(package)? {
+                let outputs = shell.read_dir(unit.join("out")).unwrap_or_default();
+                for library in outputs.iter().filter(|path| is_library(path)) {
+                    shell.copy_file(library, &collected)?;
+                }
+            }
+        }
+        std::fs::rename(collected, &libraries)?;
         shell.remove_path(build)?;
     }
     // With an explicit target, Cargo does not apply these flags to build scripts and macros.
     shell.set_var("CARGO_ENCODED_RUSTFLAGS", format!("--sysroot={}", sysroot.display()));
     Ok(())
+}
+
+fn is_library(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "rlib" || extension == "rmeta")
 }

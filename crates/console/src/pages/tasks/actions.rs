@@ -10,7 +10,7 @@ use crate::model::Task;
 use crate::request::topic_path;
 use crate::state::ConsoleState;
 use danube_ops::tasks::TaskState;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(super) fn selector(task: &Task) -> Vec<(&str, &str)> {
     vec![
@@ -27,7 +27,7 @@ pub(super) fn wait_selector(task: &Task) -> Vec<(&str, &str)> {
 }
 
 /// Renders the actions that the task's state allows.
-pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Html {
     let answer = |answer: &'static str, label: &str| {
         let mut fields = wait_selector(task);
         fields.push(("answer", answer));
@@ -70,7 +70,7 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
 }
 
 /// Renders a link to the options of a retry, if `task` has steps and can be retried.
-pub(super) fn retry_link(task: &Task, here: &str) -> Markup {
+pub(super) fn retry_link(task: &Task, here: &str) -> Html {
     let has_failed = task.state() == TaskState::Blocked || task.state() == TaskState::DeadLettered;
     html! {
         @if has_failed && !task.is_retried && task.steps.is_some() {
@@ -80,7 +80,7 @@ pub(super) fn retry_link(task: &Task, here: &str) -> Markup {
 }
 
 /// Renders the form that resumes a parked task with any answer.
-pub(super) fn answer_form(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+pub(super) fn answer_form(shared: &ConsoleState, task: &Task, here: &str) -> Html {
     html! {
         form.search method="post" action=(form::path(expect_op(("tasks", "resume")))) {
             (form::csrf_field(shared))
@@ -101,14 +101,14 @@ pub(super) fn answer_form(shared: &ConsoleState, task: &Task, here: &str) -> Mar
 }
 
 /// Renders a link to the form that sends a signal that `task` waits for.
-pub(super) fn signal_link(task: &Task, here: &str) -> Markup {
+pub(super) fn signal_link(task: &Task, here: &str) -> Html {
     let mut fields = wait_selector(task);
     fields.extend(task.plain_signals().next().map(|name| ("name", name)));
     form::link(expect_op(("tasks", "signal")), &fields, here, "Signal …")
 }
 
 /// Renders the form that sends one of the signals that a task waits for.
-pub(super) fn signal_form(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+pub(super) fn signal_form(shared: &ConsoleState, task: &Task, here: &str) -> Html {
     let names = Vec::from_iter(task.plain_signals());
     html! {
         form.search method="post" action=(form::path(expect_op(("tasks", "signal")))) {

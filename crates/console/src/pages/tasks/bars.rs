@@ -3,7 +3,7 @@
 use crate::model::{Task, TaskSpan};
 use danube_ops::tasks::SpanKind;
 use danube_ops::view::duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Size of a row in SVG user units. The page stretches it to fit.
 const WIDTH: u64 = 1_000;
@@ -56,7 +56,7 @@ impl Axis {
     }
 
     /// Renders the labels of the grid lines. One at the very end would not fit.
-    pub(super) fn labels(self) -> Markup {
+    pub(super) fn labels(self) -> Html {
         html! {
             svg.axis aria-hidden="true" {
                 @for tick in self.ticks().filter(|tick| self.x(*tick) < WIDTH * 7 / 8) {
@@ -69,7 +69,7 @@ impl Axis {
     }
 
     /// Renders the spans of one task.
-    pub(super) fn bar(self, spans: &[TaskSpan]) -> Markup {
+    pub(super) fn bar(self, spans: &[TaskSpan]) -> Html {
         let grid: String =
             self.ticks().map(|tick| format!("M{} 0v{HEIGHT}", self.x(tick))).collect();
         let elapsed = |at: u64| at.saturating_sub(self.start);
@@ -102,7 +102,7 @@ impl Axis {
 }
 
 /// Renders one span. The kinds of spans differ in height or outline as well as in colour.
-fn shape(kind: &str, left: u64, width: u64, length: &str) -> Markup {
+fn shape(kind: &str, left: u64, width: u64, length: &str) -> Html {
     let height = match SpanKind::from_name(kind) {
         Some(SpanKind::Delayed) => 2,
         Some(SpanKind::Waiting) => 4,
@@ -118,7 +118,7 @@ fn shape(kind: &str, left: u64, width: u64, length: &str) -> Markup {
 }
 
 /// Renders the legend of the kinds of spans that `tasks` have.
-pub(super) fn legend(tasks: &[Task]) -> Markup {
+pub(super) fn legend(tasks: &[Task]) -> Html {
     let occurs =
         |kind: &str| tasks.iter().flat_map(|task| &task.spans).any(|span| span.kind == kind);
     html! {

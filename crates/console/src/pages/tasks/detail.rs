@@ -16,7 +16,7 @@ use crate::state::ConsoleState;
 use axum::http::StatusCode;
 use danube_ops::tasks::{TaskRef, TaskState, result_error_type, untaken_warning};
 use danube_ops::view::duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 pub(super) async fn show(
@@ -33,7 +33,7 @@ pub(super) async fn show(
     let payload = payload(shared, first).await?;
     let output = match data.tasks.iter().find(|task| task.output_records > 0) {
         Some(task) => output::render(shared, task, request.is_update).await,
-        None => Markup::default(),
+        None => Html::default(),
     };
     let content = html! {
         @for gap in &data.gaps { div.notice.warn { p { (gap) } } }
@@ -87,7 +87,7 @@ fn explain_id(problem: ConsoleError) -> ConsoleError {
     )
 }
 
-pub(super) async fn payload(shared: &ConsoleState, task: &Task) -> Result<Markup, ConsoleError> {
+pub(super) async fn payload(shared: &ConsoleState, task: &Task) -> Result<Html, ConsoleError> {
     let (topic, offset) = task.id.rsplit_once('@').unwrap_or_default();
     let mut message = messages::read(shared, topic, offset).await;
     if message.is_err() && task.state() == TaskState::DeadLettered {
@@ -129,7 +129,7 @@ async fn dead_letter(
     None
 }
 
-fn summary(shared: &ConsoleState, task: &Task) -> Markup {
+fn summary(shared: &ConsoleState, task: &Task) -> Html {
     let here = task_path(&task.id);
     let until = match task.state() {
         TaskState::Running => "Lease expires",
@@ -227,7 +227,7 @@ fn why_not_retried(task: &Task) -> String {
     }
 }
 
-fn outcome(task: &Task) -> Markup {
+fn outcome(task: &Task) -> Html {
     html! {
         @if let Some(refusal) = task.result.as_ref().filter(
             |result| result_error_type(&result.content_type).is_some()

@@ -8,11 +8,11 @@ use crate::links::base_topic;
 use crate::model::Tasks;
 use crate::pages::depth::held_path;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeSet;
 
 /// Renders a reason, with the names between its backticks as code.
-pub(super) fn reason(text: &str) -> Markup {
+pub(super) fn reason(text: &str) -> Html {
     html! {
         @for (number, part) in text.split('`').enumerate() {
             @if number % 2 == 1 { code { (part) } } @else { (part) }
@@ -20,7 +20,7 @@ pub(super) fn reason(text: &str) -> Markup {
     }
 }
 
-pub(super) fn advice() -> Markup {
+pub(super) fn advice() -> Html {
     html! {
         p.hint {
             "A held task continues by itself after a rollback or a fix. Accepting the change runs \
@@ -33,7 +33,7 @@ pub(super) fn advice() -> Markup {
 
 /// Renders the button that accepts changed workflow code for all tasks of a queue that it has put
 /// on hold with this `reason`.
-pub(super) fn accept_all(shared: &ConsoleState, queue: &str, reason: &str, here: &str) -> Markup {
+pub(super) fn accept_all(shared: &ConsoleState, queue: &str, reason: &str, here: &str) -> Html {
     let fields = [("topic", queue), ("reason", reason)];
     let label = "Accept all with this reason …";
     button(shared, expect_op(("tasks", "accept")), &fields, here, label)
@@ -42,12 +42,7 @@ pub(super) fn accept_all(shared: &ConsoleState, queue: &str, reason: &str, here:
 /// Renders one notice for each workflow code mismatch that has put listed tasks on hold. A code
 /// change is accepted in one queue at a time, so without a selected `queue` a notice links to the
 /// queues of its tasks.
-pub(super) fn groups(
-    shared: &ConsoleState,
-    list: &Tasks,
-    queue: Option<&str>,
-    here: &str,
-) -> Markup {
+pub(super) fn groups(shared: &ConsoleState, list: &Tasks, queue: Option<&str>, here: &str) -> Html {
     let queues_of = |reason: &str| {
         let held = list.tasks.iter().filter(|task| task.hold_reason() == Some(reason));
         BTreeSet::from_iter(held.map(|task| base_topic(task.topic())))

@@ -19,7 +19,7 @@ use crate::state::ConsoleState;
 use axum::http::StatusCode;
 use danube_ops::text::excerpt;
 use danube_ops::view::duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// Number of topics considered as suggestions when a search names no queue.
@@ -116,7 +116,7 @@ pub(super) async fn show(
     Ok(ConsolePage { tabs, live: Some(live), skips_reload, body, ..page })
 }
 
-pub(super) fn search_form(list: List, scope: Scope<'_>) -> Markup {
+pub(super) fn search_form(list: List, scope: Scope<'_>) -> Html {
     html! {
         form.search method="get" action=(SECTION) role="search" {
             @if let Some(state) = list.name() {
@@ -155,7 +155,7 @@ async fn similar_queues(
     list: List,
     text: &str,
     scope: Scope<'_>,
-) -> Option<Markup> {
+) -> Option<Html> {
     let arguments = json!({"search": text.trim_matches('*'), "sort": "name", "limit": SUGGESTIONS});
     let BrokerOverview { mut rows, found, .. } =
         shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await.ok()?.data;
@@ -185,11 +185,11 @@ pub(super) async fn name_brokers(shared: &ConsoleState, gaps: &mut [String]) {
 }
 
 /// Renders the notes on what the broker has not searched.
-pub(super) fn gaps(tasks: &Tasks) -> Markup {
+pub(super) fn gaps(tasks: &Tasks) -> Html {
     html! { @for gap in &tasks.gaps { p.quiet { (sentence(&gap.replace('`', ""))) } } }
 }
 
-pub(super) fn table(shared: &ConsoleState, tasks: &Tasks, here: &str) -> Markup {
+pub(super) fn table(shared: &ConsoleState, tasks: &Tasks, here: &str) -> Html {
     let columns = ["Task", "State", "Key", "Worker", "Since (UTC)", "#Waited", "#Ran", "Actions"];
     html! {
         @if tasks.tasks.is_empty() {
@@ -204,7 +204,7 @@ pub(super) fn table(shared: &ConsoleState, tasks: &Tasks, here: &str) -> Markup 
     }
 }
 
-fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+fn row(shared: &ConsoleState, task: &Task, here: &str) -> Html {
     let keys: Vec<&String> =
         [&task.key, &task.routing_key, &task.dedup_key].into_iter().flatten().collect();
     html! {
@@ -257,7 +257,7 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
 }
 
 /// Renders the cells that say how long a task has waited and run.
-pub(super) fn durations(task: &Task) -> Markup {
+pub(super) fn durations(task: &Task) -> Html {
     html! {
         @for (label, ms) in [("Waited", task.waited_ms), ("Ran", task.ran_ms)] {
             td.n.none[ms.is_none()] data-label=(label) {

@@ -9,7 +9,7 @@ use crate::model::Tasks;
 use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// The tasks that have a name. There is at least one.
@@ -34,7 +34,7 @@ pub(super) async fn find<'a>(
 }
 
 /// Renders the notice on the page of a task that a search has found by its offset, not by its name.
-pub(super) fn none_found(name: &str, offset: u64) -> Markup {
+pub(super) fn none_found(name: &str, offset: u64) -> Html {
     html! { p.notice {
         "No task named " code { (name) } " was found. This is the task at offset " (offset) "."
     } }
@@ -55,7 +55,7 @@ impl NamedTasks<'_> {
             let task = format!("{}@name:{}", base_topic(first.topic()), self.name);
             return detail::show(shared, request, &task).await;
         }
-        Ok(self.table(shared, Markup::default()).await)
+        Ok(self.table(shared, Html::default()).await)
     }
 
     /// Like [`show`](Self::show), for a name that can also be read as the address `task`, whose
@@ -76,7 +76,7 @@ impl NamedTasks<'_> {
         Ok(self.table(shared, notice).await)
     }
 
-    async fn table(self, shared: &ConsoleState, notice: Markup) -> ConsolePage {
+    async fn table(self, shared: &ConsoleState, notice: Html) -> ConsolePage {
         let NamedTasks { queue, name, listed: OpResult { mut data, command } } = self;
         list::name_brokers(shared, &mut data.gaps).await;
         let body = html! {

@@ -5,7 +5,7 @@ use crate::model::{Task, TaskOutput};
 use crate::problem::ConsoleError;
 use crate::request::with_query;
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ impl OutputQuery {
 
 /// Renders the output section of `task`. In a live update of the page, the section is left empty
 /// for the browser's script to fill.
-pub(super) async fn render(shared: &ConsoleState, task: &Task, is_update: bool) -> Markup {
+pub(super) async fn render(shared: &ConsoleState, task: &Task, is_update: bool) -> Html {
     let query =
         OutputQuery { task: task.id.clone(), subscription: task.subscription.clone(), after: None };
     let read = if is_update { None } else { Some(query.read(shared, Duration::ZERO).await) };

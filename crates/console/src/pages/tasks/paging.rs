@@ -9,7 +9,7 @@ use crate::model::Tasks;
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, append_param};
 use crate::state::ConsoleState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 /// Number of tasks in a list until the user asks for more.
@@ -71,7 +71,7 @@ impl<'a> Paging<'a> {
     }
 
     /// Renders a footer that says whether `listed` is the whole list, and links to the rest.
-    pub(super) fn footer(self, listed: &Tasks) -> Markup {
+    pub(super) fn footer(self, listed: &Tasks) -> Html {
         let Some(cursor) = self.cursor else { return self.footer_without_cursor(listed) };
         html! {
             p.quiet {
@@ -88,7 +88,7 @@ impl<'a> Paging<'a> {
         }
     }
 
-    fn footer_without_cursor(self, listed: &Tasks) -> Markup {
+    fn footer_without_cursor(self, listed: &Tasks) -> Html {
         let shown = listed.tasks.len() as u64;
         let is_full = listed.tasks.len() >= self.limit;
         let larger_total = listed.total.filter(|total| *total > shown);

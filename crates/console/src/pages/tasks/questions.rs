@@ -9,11 +9,11 @@ use crate::links::task_path;
 use crate::model::Task;
 use crate::state::ConsoleState;
 use danube_ops::questions::Question;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Renders the questions of a task in a table. One whose text is cut links to the task's page,
 /// which has all of it.
-pub(super) fn in_row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+pub(super) fn in_row(shared: &ConsoleState, task: &Task, here: &str) -> Html {
     html! {
         @for question in &task.questions {
             div.question {
@@ -31,7 +31,7 @@ pub(super) fn in_row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
 }
 
 /// Renders the questions on a task's own page.
-pub(super) fn in_full(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+pub(super) fn in_full(shared: &ConsoleState, task: &Task, here: &str) -> Html {
     html! {
         @for question in &task.questions {
             div.question {
@@ -48,7 +48,7 @@ pub(super) fn in_full(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
     }
 }
 
-pub(super) fn text(question: &Question) -> Markup {
+pub(super) fn text(question: &Question) -> Html {
     html! {
         @if question.text.is_empty() { p.quiet { "A question whose text is not shown" } }
         @else { p.asked { (question.text) } }
@@ -57,7 +57,7 @@ pub(super) fn text(question: &Question) -> Markup {
 
 /// Renders the buttons of one question. They name no wait, because the question's signal identifies
 /// it, and stays valid while the task's other waits come and go.
-fn buttons(shared: &ConsoleState, task: &Task, question: &Question, here: &str) -> Markup {
+fn buttons(shared: &ConsoleState, task: &Task, question: &Question, here: &str) -> Html {
     let answer = |value: &'static str, label: &str| {
         let mut fields = selector(task);
         fields.extend([("name", question.signal.as_str()), ("value", value)]);

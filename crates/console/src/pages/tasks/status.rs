@@ -6,14 +6,14 @@ use crate::model::Task;
 use danube_ops::questions::besides_questions;
 use danube_ops::tasks::{REFUSED_CHILD, TaskState};
 use danube_ops::text::excerpt;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Maximum number of bytes of an error shown beside a state.
 const ERROR_LEN_MAX: usize = 200;
 
 /// Renders why the task is in its state. A question is not shortened, because it can be approved
 /// where it is shown.
-pub(super) fn short_detail(task: &Task) -> Option<Markup> {
+pub(super) fn short_detail(task: &Task) -> Option<Html> {
     if let Some(reason) = task.hold_reason() {
         return Some(held::reason(reason));
     }
@@ -30,7 +30,7 @@ pub(super) fn short_detail(task: &Task) -> Option<Markup> {
 
 /// Renders the state of `task` as a badge. A task that is parked only to sleep or to wait for its
 /// children is not shown as a warning.
-pub(super) fn task_chip(task: &Task) -> Markup {
+pub(super) fn task_chip(task: &Task) -> Html {
     if task.hold_reason().is_some() {
         return chip(StatusLevel::Warn, "held");
     }
@@ -40,7 +40,7 @@ pub(super) fn task_chip(task: &Task) -> Markup {
     state_chip(&task.state)
 }
 
-pub(super) fn state_chip(state: &str) -> Markup {
+pub(super) fn state_chip(state: &str) -> Html {
     chip(level(state), &label(state))
 }
 

@@ -9,9 +9,9 @@ use crate::model::{DeferredTask, Task, TaskChildren, TaskResult, TaskStep};
 use crate::payload::PayloadView;
 use crate::request::append_param;
 use danube_ops::view::duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
-pub(super) fn describe(task: &Task, step: &TaskStep) -> Markup {
+pub(super) fn describe(task: &Task, step: &TaskStep) -> Html {
     if step.kind == "accept" {
         return html! {
             strong.step { "Change accepted" }
@@ -62,7 +62,7 @@ pub(super) fn describe(task: &Task, step: &TaskStep) -> Markup {
     }
 }
 
-fn deferred(task: &DeferredTask) -> Markup {
+fn deferred(task: &DeferredTask) -> Html {
     html! {
         p {
             "A task on " (links::topic(&task.topic)) ", if this one ends as " (task.on.join(" or "))
@@ -80,7 +80,7 @@ fn deferred(task: &DeferredTask) -> Markup {
 }
 
 /// Describes the steps that come before the shown ones.
-pub(super) fn omitted(task: &Task, steps: u64) -> Markup {
+pub(super) fn omitted(task: &Task, steps: u64) -> Html {
     html! {
         (count(steps, "earlier step", "earlier steps"))
         p { a href=(append_param(&task_path(&task.id), "steps", "10000")) { "Show all steps" } }
@@ -93,11 +93,11 @@ fn has_more_to_show(value: &TaskResult) -> bool {
     value.is_truncated || !matches!(PayloadView::of_value(value), PayloadView::Text(_))
 }
 
-fn value_link(task: &Task, position: u32) -> Markup {
+fn value_link(task: &Task, position: u32) -> Html {
     html! { a href=(value::path(task, Some(position))) { "Whole value" } }
 }
 
-fn preview(value: &TaskResult) -> Markup {
+fn preview(value: &TaskResult) -> Html {
     html! {
         @if value.encoding != "text" { span.quiet { (bytes(value.bytes)) " of binary data" } }
         @else if value.is_truncated {
@@ -107,7 +107,7 @@ fn preview(value: &TaskResult) -> Markup {
     }
 }
 
-fn children(parent: &Task, children: &TaskChildren) -> Markup {
+fn children(parent: &Task, children: &TaskChildren) -> Html {
     let states =
         children.states.iter().map(|(state, count)| format!("{} {}", number(*count), label(state)));
     let unlisted = children.count.saturating_sub(children.listed.len() as u64);

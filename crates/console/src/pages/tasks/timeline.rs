@@ -8,14 +8,14 @@ use crate::model::{Task, TaskAttempt, TaskEvent};
 use danube_ops::questions::shown_event;
 use danube_ops::tasks::TaskState;
 use danube_ops::view::duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 struct Event {
     at: Option<u64>,
-    description: Markup,
+    description: Html,
 }
 
-pub(super) fn render(task: &Task) -> Markup {
+pub(super) fn render(task: &Task) -> Html {
     // A retry keeps the publish time of the original task, so it is labelled "First submitted".
     let submitted = if task.retry_of.is_some() { "First submitted" } else { "Submitted" };
     let mut events =

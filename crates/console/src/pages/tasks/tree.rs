@@ -15,7 +15,7 @@ use crate::request::append_param;
 use crate::state::ConsoleState;
 use danube_ops::tasks::TaskState;
 use danube_ops::view::duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -87,7 +87,7 @@ pub(super) async fn show(
 }
 
 /// Renders the number of tasks in each state, as links that show only those tasks.
-fn state_links(tasks: &Tasks, whole: &str, selected: Option<&str>) -> Markup {
+fn state_links(tasks: &Tasks, whole: &str, selected: Option<&str>) -> Html {
     let mut counts =
         Vec::from_iter(tasks.states.iter().map(|(state, count)| (state.as_str(), *count)));
     counts.sort_by_key(|(state, _)| TaskState::from_name(state));
@@ -106,7 +106,7 @@ fn state_links(tasks: &Tasks, whole: &str, selected: Option<&str>) -> Markup {
     }
 }
 
-fn totals(tasks: &[Task], axis: Axis) -> Markup {
+fn totals(tasks: &[Task], axis: Axis) -> Html {
     let mut slowest: Vec<(&Task, u64)> =
         tasks.iter().filter_map(|task| Some((task, task.ran_ms.filter(|ms| *ms > 0)?))).collect();
     slowest.sort_by_key(|(_, ms)| Reverse(*ms));
@@ -136,7 +136,7 @@ fn table(
     axis: Option<Axis>,
     state: Option<&str>,
     here: &str,
-) -> Markup {
+) -> Html {
     let ids: BTreeSet<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
     let has_repeated_ids = ids.len() < tasks.len();
     let shown = tasks.iter().filter(|task| state.is_none_or(|state| task.state == state));
@@ -172,7 +172,7 @@ fn table(
 
 /// Renders what is unusual about a task, and the actions of one that cannot go on by itself.
 /// Most tasks have neither, so that a long tree takes one line for each.
-fn remarks(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+fn remarks(shared: &ConsoleState, task: &Task, here: &str) -> Html {
     let is_usual =
         matches!(task.state(), TaskState::Waiting | TaskState::Running | TaskState::Done);
     let needs_action = task.needs_input()

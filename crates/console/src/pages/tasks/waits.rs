@@ -17,7 +17,7 @@ use crate::state::ConsoleState;
 use axum::http::StatusCode;
 use danube_ops::Op;
 use danube_ops::questions::is_answer;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value, json};
 
 /// What a form is aimed at.
@@ -79,7 +79,7 @@ pub(in crate::pages) async fn form_page(
         None if linked_wait.is_some() => html! {
             p.notice.warn { "The wait that you saw is over. Go back to see the task as it is now." }
         },
-        None => Markup::default(),
+        None => Html::default(),
     };
     let shown = waiting.first().map(wait_selector).unwrap_or_default();
     let given = |name: &str| {
@@ -156,7 +156,7 @@ fn not_waiting(target: Target<'_>, command: &str) -> ConsoleError {
     ConsoleError { status: StatusCode::CONFLICT, message, remedy: Some(remedy) }
 }
 
-fn describe(task: &Task) -> Markup {
+fn describe(task: &Task) -> Html {
     html! {
         div.why {
             p.because {

@@ -21,7 +21,7 @@ impl VisitMut for Shorten<'_> {
         {
             *node = substitute.clone();
         }
-        if let Type::Path(syn::TypePath { qself: Some(qself), path }) = node {
+        if let Type::Path(syn::TypePath { qself: Some(qself), path, .. }) = node {
             // `<T as a::Trait>::Name` keeps the trait and the name.
             path.segments =
                 path.segments.iter().skip(qself.position.saturating_sub(1)).cloned().collect();
@@ -90,10 +90,21 @@ pub fn where_clause(generics: &Generics, substitutions: &Substitutions) -> Strin
     if bounds.is_empty() { String::new() } else { format!(" where {}", bounds.join(", ")) }
 }
 
+fn receiver_type(receiver: &syn::Receiver) -> Type {
+    match &receiver.kind {
+        syn::ReceiverKind::Value => syn::parse_quote!(Self),
+        syn::ReceiverKind::Reference(_, lifetime, mutability) => {
+            syn::parse_quote!(&#lifetime #mutability Self)
+        }
+        syn::ReceiverKind::Typed(_, written) => (**written).clone(),
+        _ => panic!("a method has a new kind of receiver"),
+    }
+}
+
 pub fn signature(signature: &Signature, substitutions: &Substitutions) -> String {
     let inputs = signature.inputs.iter().map(|input| match input {
         FnArg::Receiver(receiver) => {
-            render(&*receiver.ty, &Substitutions::new()).replace("Self", "self")
+            render(&receiver_type(receiver), &Substitutions::new()).replace("Self", "self")
         }
         FnArg::Typed(argument) => render(&*argument.ty, substitutions),
     });

@@ -14,8 +14,9 @@ pub fn observe(broker: &Broker, page: Option<&str>) -> Facts {
         {
             let suffix = if kind == "counter" { "_total" } else { "" };
             facts.add(format!("{family}{suffix} type"), Claim::equals(kind));
-        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#'))
-        {
+        } else if !line.starts_with('#') {
+            // A series without labels may or may not have the braces.
+            let Some((name, labels)) = line.split_once(['{', ' ']) else { continue };
             let labels = labels.split("\",").filter_map(|pair| Some(pair.split_once('=')?.0));
             facts.add(format!("{name} labels"), Claim::at_least(labels));
         }

@@ -170,7 +170,7 @@ fn check(state: &State) {
     if degraded.expect("the alert exists").contains(state.code) {
         let gauge = format!("danube_{}", state.code);
         assert!(ALERTS.contains(&format!("{gauge} > 0")), "no alert for {}", state.code);
-        assert!(scene.page(VICTIM, "/metrics").contains(&format!("{gauge}{{}} 1")));
+        assert!(scene.page(VICTIM, "/metrics").contains(&format!("{gauge} 1")));
     }
     if let Some(repair) = state.repair {
         repair(&mut scene);

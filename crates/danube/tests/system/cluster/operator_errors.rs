@@ -431,11 +431,11 @@ fn storage_is_refused_to_others_and_its_loss_shows_in_every_health_report() {
     cluster.until("publishes are refused", |cluster| {
         cluster.ctl("topics publish /default/mails -m a").code != 0
     });
-    assert!(get(&metrics).contains("danube_upload_failing{} 1"));
+    assert!(get(&metrics).contains("danube_upload_failing 1"));
     assert!(cluster.json("overview").to_string().contains("upload_failing"));
     std::fs::rename(&away, &shared).unwrap();
     cluster.until_healthy();
-    assert!(get(&metrics).contains("danube_upload_failing{} 0"));
+    assert!(get(&metrics).contains("danube_upload_failing 0"));
 }
 
 #[test]

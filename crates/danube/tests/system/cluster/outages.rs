@@ -283,7 +283,7 @@ async fn a_standalone_broker_reports_a_hung_disk_everywhere_until_it_works_again
         assert!(status.contains(text), "{status}");
     }
     let metrics = page(&node, "/metrics");
-    for line in ["danube_wal_failing{} 1", "danube_health_problems{problem=\"not_serving\"} 1"] {
+    for line in ["danube_wal_failing 1", "danube_health_problems{problem=\"not_serving\"} 1"] {
         assert!(metrics.contains(line), "{metrics}");
     }
     assert!(!node.stderr().contains(STEPS_ASIDE));

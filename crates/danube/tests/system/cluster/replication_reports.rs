@@ -111,14 +111,14 @@ fn the_reports_follow_the_loss_and_the_return_of_a_follower() {
         copy["state"] == "unavailable" && copy["why"].is_string()
     });
     until_topic_survives(&cluster, "the loss of one disk, but stops accepting writes");
-    assert!(page(&cluster, "/metrics").contains("danube_under_replicated{} 1"));
+    assert!(page(&cluster, "/metrics").contains("danube_under_replicated 1"));
     assert!(page(&cluster, "/cluster").contains("Unavailable"));
     assert!(cluster.ok("cluster status").contains("the owner does not report"));
 
     cluster.nodes[follower].restart();
     until_topic_survives(&cluster, "any one broker");
     cluster.until("the metric is cleared", |cluster| {
-        page(cluster, "/metrics").contains("danube_under_replicated{} 0")
+        page(cluster, "/metrics").contains("danube_under_replicated 0")
     });
 }
 

@@ -32,7 +32,7 @@ struct PrefetchState {
     /// Number of the consumer's topics that can still deliver messages. At zero, the message stream
     /// ends once the buffer is empty.
     live: usize,
-    wakers: SmallVec<[Waker; 1]>,
+    wakers: SmallVec<Waker, 1>,
     gate: Option<StartGate>,
     last_gate: GateId,
     in_hand: InHand,

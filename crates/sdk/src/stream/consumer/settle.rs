@@ -62,7 +62,7 @@ pub(crate) struct SettleReply {
 #[derive(Debug, Default)]
 struct SettleReplyState {
     outcome: Option<SettleOutcome>,
-    wakers: SmallVec<[Waker; 1]>,
+    wakers: SmallVec<Waker, 1>,
     /// Whether a caller has begun to await the response. The first to do so ends the batching delay
     /// of the acks.
     is_awaited: bool,

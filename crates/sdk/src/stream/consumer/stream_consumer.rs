@@ -100,7 +100,7 @@ struct QueueSettlements {
     is_ready: bool,
     /// Sent batches of acks, nacks and lease extensions that await the broker's response, oldest
     /// first.
-    in_flight: SmallVec<[InFlightSettlement; SETTLEMENTS_IN_FLIGHT_MAX]>,
+    in_flight: SmallVec<InFlightSettlement, SETTLEMENTS_IN_FLIGHT_MAX>,
 }
 
 #[derive(Debug)]

@@ -75,7 +75,7 @@ pub(super) struct Resolution {
 
 /// A list of publish results to pass to waiting futures. One result is stored without allocating,
 /// because a response usually covers one batch.
-pub(super) type Resolutions = SmallVec<[Resolution; 1]>;
+pub(super) type Resolutions = SmallVec<Resolution, 1>;
 
 impl Resolution {
     /// Passes the publish result to the receipts of these messages and wakes the tasks that await

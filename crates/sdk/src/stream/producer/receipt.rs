@@ -33,7 +33,7 @@ struct BatchOutcomes {
     resolved_count: u32,
     /// Final number of messages in the batch, or `None` while messages can still be added.
     count: Option<u32>,
-    wakers: SmallVec<[Waker; 1]>,
+    wakers: SmallVec<Waker, 1>,
 }
 
 impl BatchOutcomes {

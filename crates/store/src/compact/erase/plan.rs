@@ -46,7 +46,7 @@ pub(super) fn plan_merges(files: &[SegmentUsage], group_max: u64) -> Vec<Compact
     }
     let mut groups = Vec::new();
     for (level, files) in by_level {
-        groups.extend(files.chunks_exact(MERGE_FAN_IN).map(|files| CompactionGroup {
+        groups.extend(files.as_chunks::<MERGE_FAN_IN>().0.iter().map(|files| CompactionGroup {
             files: files.iter().map(|file| file.file).collect(),
             level: LEVEL_MAX.min(level + 1),
             bytes: files.iter().map(|file| file.live).sum(),

@@ -15,7 +15,7 @@ const MESSAGE_PREFIX: &str = "message ";
 impl History {
     /// Turns erasing on if this history has it, so each process first writes without it.
     pub(super) fn request_erasure(&self, store: &Store) -> Option<ErasureTicket> {
-        let erase_after_ms = Some(ERASE_AFTER_MS).filter(|_| self.erases);
+        let erase_after_ms = self.erases.then_some(ERASE_AFTER_MS);
         store.tune(Tuning { erase_after_ms, ..Tuning::default() });
         store.erase_soon()
     }
