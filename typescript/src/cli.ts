@@ -5,7 +5,7 @@ import { runCheck } from "./check/command.js";
 import { DanubeError } from "./errors.js";
 import { checkUsage, clientOf, type Command, HELP, loggerOf, parseCommand, UsageError } from "./processes/command.js";
 import { runExitHooks } from "./processes/exit-hooks.js";
-import { exitProcess } from "./processes/exit.js";
+import { exitProcess, followFileJobs } from "./processes/exit.js";
 import { escapeFatalErrors } from "./processes/fatal.js";
 import { currentLaunch, findLauncher, isReloaded } from "./processes/launch.js";
 import { loadWorkers } from "./processes/load.js";
@@ -67,6 +67,7 @@ async function main(): Promise<void> {
 
 escapeFatalErrors();
 escapeWarnings();
+followFileJobs();
 await main().catch(reportError);
 // A handler that ignores its signal, or a module's connection pool, would keep the process alive.
 await exitProcess();

@@ -1,5 +1,6 @@
 // Ends the process where `process.exit` cannot.
 
+import { createHook } from "node:async_hooks";
 import { writeFileSync, writeSync } from "node:fs";
 import { setFlagsFromString } from "node:v8";
 import { runInThisContext } from "node:vm";
@@ -39,11 +40,33 @@ export function killProcess(): void {
   runInThisContext("%SystemBreak()");
 }
 
+/** The global object, with the pending jobs by their async ids. */
+type WithJobs = Record<symbol, Map<number, object> | undefined>;
+
+/**
+ * Starts to follow the jobs of `readFile`, `writeFile` and `cp`, which Node.js does not list among its requests. Under
+ * its permission model, a job that is denied would seem to be pending for ever.
+ */
+export function followFileJobs(): void {
+  const key = Symbol.for("danube-tasks.fileJobs");
+  if (key in globalThis || "permission" in process) return;
+  const jobs = new Map<number, object>();
+  Object.defineProperty(globalThis, key, { value: jobs });
+  createHook({
+    trackPromises: false,
+    init(id, type, _, resource) {
+      if (type === "FSREQCALLBACK" && resource.constructor.name.endsWith("Job")) jobs.set(id, resource);
+    },
+    before: (id) => void jobs.delete(id),
+  }).enable();
+}
+
 /**
  * Returns the pending file operations. The documented `getActiveResourcesInfo` cannot tell one request that hangs from
  * a series of short ones. The watchdog evaluates this function's source, so it may use only globals.
  */
 export function fileRequests(): object[] {
   const requests = (process as { _getActiveRequests?: () => object[] })._getActiveRequests?.() ?? [];
-  return requests.filter((request) => request.constructor.name.startsWith("FSReq"));
+  const jobs = (globalThis as WithJobs)[Symbol.for("danube-tasks.fileJobs")]?.values() ?? [];
+  return [...requests.filter((request) => request.constructor.name.startsWith("FSReq")), ...jobs];
 }

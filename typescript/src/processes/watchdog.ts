@@ -9,6 +9,7 @@ import type { Working } from "../workers/group.js";
 import type { Source } from "../workers/puller.js";
 import type { LeaseChange } from "../workers/settler.js";
 import type { Command } from "./command.js";
+import { followFileJobs } from "./exit.js";
 import type { Launcher } from "./launch.js";
 import { findSignalPipes, isOfEventLoop, type SignalPipe } from "./signal-pipes.js";
 import { startThread } from "./thread.js";
@@ -55,6 +56,7 @@ export function watchProgram(working: Working, backend: Backend): Watchdog | und
 }
 
 export function startWatchdog(watched: Watched, working: Working, { transport, settler }: Backend): Watchdog {
+  followFileJobs();
   const heartbeat = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   const beating = setInterval(() => Atomics.add(heartbeat, 0, 1), TICK_MS).unref();
   const { sources, graceMs } = working;

@@ -52,6 +52,8 @@ function isBuiltIn(globalFetch: object): boolean {
 }
 
 function isDefaultAgent(dispatcher: object): boolean {
+  // The older key has an adapter for the dispatcher under the newer one, which decides.
+  if (dispatcher.constructor.name === "Dispatcher1Wrapper") return true;
   const field = (name: string): unknown => {
     const key = Object.getOwnPropertySymbols(dispatcher).find(({ description }) => description === name);
     return key && (dispatcher as Record<symbol, unknown>)[key];
