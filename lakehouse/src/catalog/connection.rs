@@ -129,7 +129,8 @@ impl Connection {
         }
         for (key, value) in &self.properties {
             let Some(name) = key.strip_prefix("header.") else { continue };
-            let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
+            let (Ok(name), Ok(value)) =
+                (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
             else {
                 return Err(Error::Refused(format!("catalog: `{key}` is not a valid header")));
             };

@@ -123,8 +123,9 @@ fn is_standard(name: &str) -> bool {
 /// Inserts a header. Returns false, and inserts nothing, if the name or the value is not valid in
 /// HTTP.
 pub(super) fn insert(headers: &mut HeaderMap, name: &str, value: &str) -> bool {
+    // `from_str` would refuse text that is not ASCII.
     let (Ok(name), Ok(value)) =
-        (HeaderName::try_from(name), HeaderValue::from_str(value.trim_ascii()))
+        (HeaderName::try_from(name), HeaderValue::from_bytes(value.trim_ascii().as_bytes()))
     else {
         return false;
     };
