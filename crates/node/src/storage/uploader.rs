@@ -8,6 +8,7 @@ use super::destination::{Destination, protected_topics};
 use super::location::{buffer, log_location};
 use super::ownership::{ClaimError, StorageRoot};
 use super::status::{ActiveUpload, RemoteStorage, UploadState};
+use crate::fault_points;
 use crate::rejoin::mark_alive;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, OnWaitTimeout, Storage};
@@ -358,6 +359,7 @@ impl UploadSupervisor {
     }
 
     async fn catch_up(&self) -> Result<(), Fault> {
+        fault_points::reach("upload.after_fence").await;
         if self.shared.phase() != UploadPhase::CutOff {
             tracing::warn!(
                 "this broker was declared dead and its log was fenced; starting a new log"

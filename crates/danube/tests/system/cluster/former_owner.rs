@@ -13,6 +13,8 @@ use danube_wire::proto::task::{
 use std::fmt::Debug;
 use tonic::{Code, Response, Status};
 
+const AFTER_FENCE: &str = "upload.after_fence";
+
 /// Describes the answer to a call, unless that sends the caller to another broker.
 async fn final_answer<T: Debug>(
     what: &str,
@@ -107,6 +109,9 @@ async fn a_former_owner_reports_no_gap_no_short_log_and_no_missing_task() {
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
     let former = cluster.owner(JOBS);
+    // The failover can overtake the broker's periodic upload of the cancellation below. That upload
+    // would meet the fence, and the broker would no longer be unaware.
+    cluster.nodes[former].set_fault_points(&[&format!("{AFTER_FENCE}=pause")]);
     cluster.avoid(former);
     let submitter = cluster.client(former);
     submitter.submit(JOBS, NewMessage::new("before")).await.expect("stored");
@@ -140,7 +145,19 @@ async fn a_former_owner_reports_no_gap_no_short_log_and_no_missing_task() {
     );
     assert_eq!(answers, Default::default());
 
-    let shown = ctl(&cluster.nodes[former], &format!("tasks get {ended}"));
-    let warning = format!("warning: topic `{JOBS}` may have failed over");
+    let get = format!("tasks get {ended}");
+    let doubt = format!("topic `{JOBS}` may have failed over");
+    let shown = ctl(&cluster.nodes[former], &get);
+    let warning = format!("warning: {doubt}");
     assert!(shown.stdout.contains(&warning), "{}{}", shown.stdout, shown.stderr);
+
+    // Once the broker has seen the fence, it no longer shows the task at all.
+    cluster.nodes[former].set_fault_points(&[]);
+    // This publish fails, but makes the broker upload.
+    ctl(&cluster.nodes[former], &format!("tasks submit {JOBS} -m lost"));
+    cluster.until("the former owner has stopped serving", |cluster| {
+        ctl(&cluster.nodes[former], &get).stdout.is_empty()
+    });
+    let refused = ctl(&cluster.nodes[former], &get);
+    assert!(refused.stderr.contains(&doubt), "{}", refused.stderr);
 }
