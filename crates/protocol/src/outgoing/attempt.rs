@@ -198,6 +198,9 @@ impl OutgoingMove {
             Event::Begun(results) => {
                 self.record(results);
                 self.leave_out_unadopted();
+                for group in self.groups.iter_mut().filter(|group| group.failure.is_none()) {
+                    group.note_resumption();
+                }
                 self.send_messages(bounds).unwrap_or_else(|| self.stop_topics(view))
             }
             Event::MessagesSent { results, bytes } => {

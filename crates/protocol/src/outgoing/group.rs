@@ -150,12 +150,23 @@ impl MovingGroup {
         })
     }
 
+    /// Resets the backoff if this attempt resumes the copy further on than the previous one did.
+    /// Call it once the target has responded with its offsets.
+    ///
+    /// What an attempt has sent does not count as progress, because the target may discard its
+    /// copy.
+    pub(super) fn note_resumption(&mut self) {
+        let resumed_at: u128 = self.members.iter().map(|member| u128::from(member.next.0)).sum();
+        if resumed_at > self.backoff.resumed_at {
+            self.backoff.last = Duration::ZERO;
+        }
+        if resumed_at > 0 {
+            self.backoff.resumed_at = resumed_at;
+        }
+    }
+
     /// Returns how long to wait after the attempt that has just failed.
     pub(super) fn next_delay(&mut self) -> Duration {
-        let sent: u128 = self.members.iter().map(|member| u128::from(member.next.0)).sum();
-        if sent > self.backoff.furthest {
-            self.backoff = Backoff { last: Duration::ZERO, furthest: sent };
-        }
         self.backoff.last = (self.backoff.last * 2).clamp(RETRY_BACKOFF_MIN, RETRY_BACKOFF_MAX);
         self.backoff.last
     }
@@ -165,7 +176,7 @@ impl MovingGroup {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Backoff {
     last: Duration,
-    /// The most progress that any attempt of this move has made, as the sum of the offsets up to
-    /// which its topics were copied to the target broker.
-    furthest: u128,
+    /// The sum of the offsets at which the copy was last resumed. An attempt that begins with an
+    /// empty copy does not change it.
+    resumed_at: u128,
 }

@@ -161,6 +161,44 @@ fn a_refused_member_keeps_its_group_back_until_the_backoff_ends() {
     assert_eq!([scene.run(|_, _| None), scene.remaining()], [1, 0]);
 }
 
+/// Returns the delays in milliseconds after failed attempts, one for each of the `offsets` at which
+/// the target lets an attempt begin. For `None`, the target does not respond.
+fn delays_after_attempts_from(offsets: &[Option<u64>]) -> Vec<u64> {
+    let mut scene = Scene::new(1);
+    let queue = scene.queues[0];
+    let delay_after = |offset: &Option<u64>| {
+        scene.run(|_, effect| match (effect, offset) {
+            (Effect::Begin, Some(offset)) => Some(Event::Begun(vec![(queue, Ok(Offset(*offset)))])),
+            (Effect::StopTopics { .. }, _) => None,
+            _ => Some(Event::Failed(Fault::retry("connection reset"))),
+        });
+        assert!(scene.attempts().is_empty());
+        let failed_at = scene.now;
+        scene.now = scene.moves.next_due(failed_at).unwrap();
+        scene.now.0 - failed_at.0
+    };
+    offsets.iter().map(delay_after).collect()
+}
+
+#[test]
+fn a_copy_that_begins_again_is_not_delayed_while_it_makes_progress() {
+    // The target discards the first copy if the response to its last part is lost.
+    let offsets = [0, 100, 200, 0, 20, 40, 60, 80].map(Some);
+    assert_eq!(delays_after_attempts_from(&offsets), [250, 250, 250, 500, 1_000, 250, 250, 250]);
+}
+
+#[test]
+fn the_backoff_grows_while_the_target_keeps_no_more_of_the_copy() {
+    let stalled = [Some(20), None, Some(20), Some(20), None, Some(20), None];
+    let discarded = [Some(0); 7];
+    // A discarded copy begins again after the segments that the target has adopted.
+    let adopted_again = [20, 0, 20, 0, 20, 0, 20].map(Some);
+    for offsets in [stalled, discarded, adopted_again] {
+        let expected = [250, 500, 1_000, 2_000, 4_000, 8_000, 10_000];
+        assert_eq!(delays_after_attempts_from(&offsets), expected, "{offsets:?}");
+    }
+}
+
 #[test]
 fn a_new_move_does_not_wait_for_the_backoff_of_an_earlier_one() {
     let mut scene = Scene::new(1);
