@@ -29,7 +29,8 @@ enum { PEERS = 9, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2, LOG_FAILS = 3, L
 enum { WAL_FAILS = 5, WAL_HANGS, DATA_FAILS, DATA_HANGS, SERVING_BLOCKS, SERVING_SPINS, WAL_READ_ONLY };
 // How often a hung call checks whether it may continue. Its thread must sleep nearly all the time.
 enum { HANG_POLL_US = 50000 };
-// The value of `seed` with which the listed peers reject connections.
+// The value of `seed` with which the listed peers reject connections. A lower one is the negated
+// number of bytes after which each connection to them is reset.
 enum { REJECTS = -1 };
 
 static volatile struct {
@@ -39,6 +40,8 @@ static volatile struct {
 static volatile char broken[SOCKETS];
 // Marks sockets that were in use while `drops_old` was not set.
 static volatile char is_old[SOCKETS];
+// The bytes that each socket has sent towards its reset.
+static volatile int64_t sent_bytes[SOCKETS];
 // The bandwidth limit of each socket, or 0.
 static volatile uint32_t limits[SOCKETS];
 // Whether each file operation of a serving thread is written to stderr.
@@ -168,6 +171,7 @@ int close(int file) {
     REAL(close);
     broken[(unsigned)file % SOCKETS] = 0;
     is_old[(unsigned)file % SOCKETS] = 0;
+    sent_bytes[(unsigned)file % SOCKETS] = 0;
     limits[(unsigned)file % SOCKETS] = 0;
     return real(file);
 }
@@ -213,9 +217,14 @@ static ssize_t injected_result(int socket, size_t len) {
     if (!faults->bytes_per_s && is_old[(unsigned)socket % SOCKETS] && is_listed(socket, getpeername)) {
         if (!faults->seed) return *is_broken = 1, len;
         if (faults->seed == REJECTS) return *is_broken = 1, errno = ECONNRESET, -1;
-        uint64_t chance = (faults->seed + count++) * 0x9e3779b97f4a7c15 >> 32;
-        usleep(chance % 20000);
-        *is_broken |= chance % 23 == 0;
+        int64_t seed = faults->seed;
+        if (seed < REJECTS) {
+            *is_broken |= (sent_bytes[(unsigned)socket % SOCKETS] += len) > -seed;
+        } else {
+            uint64_t chance = (seed + count++) * 0x9e3779b97f4a7c15 >> 32;
+            usleep(chance % 20000);
+            *is_broken |= chance % 23 == 0;
+        }
     }
     return *is_broken ? (errno = ECONNRESET, -1) : 0;
 }

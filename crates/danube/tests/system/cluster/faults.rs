@@ -57,6 +57,9 @@ pub(super) enum Fault<'a> {
     /// Traffic to the listed brokers is delayed, and connections are reset at random. The second
     /// field is the random seed, which must not be 0.
     Lossy(&'a [usize], i64),
+    /// Each connection to another broker is reset once it has sent this many bytes, which must be
+    /// more than 1.
+    ResetsAfter(i64),
     /// Each connection to another broker, and each response on the Raft port, is limited to this
     /// many bytes per second.
     Slow(i64),
@@ -84,6 +87,7 @@ fn encode<'a>(fault: Fault<'a>, others: &'a [usize]) -> ([i64; 6], &'a [usize]) 
         Fault::RejectedBy(peers) => ([0, 0, -1, 0, 0, 0], peers),
         Fault::ConnectionsDropped => ([0, 0, 0, 0, 0, 1], others),
         Fault::Lossy(peers, seed) => ([0, 0, seed, 0, 0, 0], peers),
+        Fault::ResetsAfter(bytes) => ([0, 0, -bytes, 0, 0, 0], others),
         Fault::Slow(bytes_per_s) => ([0, 0, 0, bytes_per_s, 0, 0], others),
         Fault::SlowSyncs(delay_ms) => ([0, 0, 0, 0, delay_ms, 0], &[]),
     }

@@ -5,9 +5,10 @@ use crate::wire::within;
 use tokio::runtime::Runtime;
 
 const JOBS: &str = "/default/jobs";
-/// `COUNT` messages of `LEN` bytes are too much data to transfer before a connection is reset.
 const COUNT: u8 = 200;
 const LEN: usize = 50_000;
+/// One connection carries only a fifth of the messages, so a move ends only if it resumes its copy.
+const CONNECTION_BYTES: i64 = 2_000_000;
 
 #[test]
 fn a_topic_move_resumes_after_a_connection_reset() {
@@ -24,7 +25,7 @@ fn a_topic_move_resumes_after_a_connection_reset() {
             producer.send(vec![number; LEN], None).await.expect("is stored");
         }
     });
-    faults.set(&cluster, owner, Fault::Lossy(&[1, 2].map(|step| (owner + step) % 3), 1));
+    faults.set(&cluster, owner, Fault::ResetsAfter(CONNECTION_BYTES));
     cluster.until("the topic has moved", |cluster| {
         // In the other order, a move that ends in between would be followed by a move back.
         let is_moving = cluster.json("brokers moves")["total"] != 0;
