@@ -6,7 +6,7 @@ import unittest
 
 from axe_playwright_python.base import AXE_SCRIPT
 from inspection import SERIOUS_VIOLATIONS, save_picture, set_look
-from playwright.async_api import Locator, async_playwright
+from playwright.async_api import Locator, async_playwright, expect
 from scene import Broker
 from test_console import PATIENCE_MS, PHONE, WIDE
 
@@ -58,6 +58,11 @@ class BrowserCase(unittest.IsolatedAsyncioTestCase):
 
     async def press(self, button: str) -> None:
         await self.page.get_by_role("button", name=button).click()
+        await self.page.wait_for_load_state()
+
+    async def wait_for_final_page(self) -> None:
+        """Waits until a task's page has reloaded because the task has ended. The reload would interrupt a navigation."""
+        await expect(self.page.locator("#live")).to_have_count(0)
         await self.page.wait_for_load_state()
 
     async def inspect(self, name: str) -> None:

@@ -269,6 +269,7 @@ class Tasks(BrowserCase):
         await self.press("Resume")
         results = [await self.client.result(task, timeout=60) for task in tasks]
         self.assertEqual(results, ["answered yes", "answered no", "answered half"])
+        await self.wait_for_final_page()
 
         task = await self.client.submit("refunds", "yes or no")
         await self.page.goto(f"/tasks?id={task}")
@@ -276,7 +277,7 @@ class Tasks(BrowserCase):
         await expect(self.page.get_by_label("Another answer")).to_have_count(0)
         await self.press("Reject")
         self.assertEqual(await self.client.result(task, timeout=60), "answered False")
-        await self.page.goto(f"/tasks?id={task}")
+        await self.wait_for_final_page()
         steps = ["Submitted", "Ran for", "Refund 120 EUR?", "Answered by console", "Attempt 1 succeeded", "Done"]
         await expect(self.page.locator("ol.timeline li")).to_contain_text(steps)
         await self.inspect("task-answered")

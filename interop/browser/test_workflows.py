@@ -1,5 +1,6 @@
 """Failed, deferred and held workflows."""
 
+import asyncio
 import logging
 import pathlib
 import sys
@@ -27,10 +28,12 @@ class Workflows(BrowserCase):
 
     async def test_a_failure_is_read_and_retried_from_the_step_that_was_undone(self) -> None:
         keys = []
+        may_ship = asyncio.Event()
 
-        def ship() -> str:
+        async def ship() -> str:
             if len(keys) == 1:
                 raise ConnectionError("the carrier is down")
+            await may_ship.wait()
             return "shipped"
 
         @worker("stock")
@@ -49,6 +52,7 @@ class Workflows(BrowserCase):
 
         client = await self.enterAsyncContext(Client(self.broker.url))
         await self.enterAsyncContext(client.working(order, release))
+        self.addCleanup(may_ship.set)
         task = await client.submit(order, "a lamp")
         page = self.page
         await page.goto("/tasks?state=failed")
@@ -68,8 +72,11 @@ class Workflows(BrowserCase):
         await page.get_by_label("New key").fill("reserve")
         await self.press("Retry")
         await expect(page.locator(".notice.good")).to_contain_text("Runs again: reserve, ship.")
+        # The end of the task reloads the page, which removes that notice.
+        may_ship.set()
         self.assertEqual(await client.result(task, timeout=60), "shipped")
         self.assertEqual(len(set(keys)), 2)
+        await self.wait_for_final_page()
 
         await page.goto("/tasks?state=done&queue=stock")
         await self.follow("/default/stock@0")
@@ -112,8 +119,7 @@ class Workflows(BrowserCase):
         await self.press("Accept …")
         await self.press("Confirm")
         self.assertEqual(await client.result(tasks[0], timeout=60), 0)
-        # The page reloads when its task has ended, which would interrupt the next navigation.
-        await expect(page.locator("#live")).to_have_count(0)
+        await self.wait_for_final_page()
         await expect(page.locator(".timeline")).to_contain_text("Change accepted")
 
         await page.goto("/tasks?state=held")
