@@ -13,6 +13,7 @@ from test_console import PATIENCE_MS, PHONE, WIDE
 
 class BrowserCase(unittest.IsolatedAsyncioTestCase):
     broker_arguments: tuple[str, ...] = ()
+    scheme = "http"
 
     async def asyncSetUp(self) -> None:
         # Debug mode, which the base class turns on, records a stack trace for every callback.
@@ -24,7 +25,9 @@ class BrowserCase(unittest.IsolatedAsyncioTestCase):
         self.addAsyncCleanup(playwright.stop)
         browser = await playwright.chromium.launch(executable_path=os.environ["DANUBE_CHROMIUM"], args=["--no-sandbox"])
         self.addAsyncCleanup(browser.close)
-        self.page = await browser.new_page(base_url=f"http://{self.broker.listen[-1]}", viewport=WIDE)
+        # The browser does not know the CA that a broker has generated.
+        console = f"{self.scheme}://{self.broker.listen[-1]}"
+        self.page = await browser.new_page(base_url=console, viewport=WIDE, ignore_https_errors=True)
         self.page.set_default_timeout(PATIENCE_MS)
         errors: list[str] = []
         self.page.on("pageerror", lambda error: errors.append(str(error)))

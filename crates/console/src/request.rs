@@ -2,7 +2,8 @@
 //! request are untrusted.
 
 use crate::problem::ConsoleError;
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, HeaderValue, header};
+use danube_ops::cookie;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// The characters that are percent-encoded in a path segment.
@@ -62,11 +63,8 @@ impl PageRequest {
     }
 
     pub(crate) fn cookie(&self, name: &str) -> Option<&str> {
-        let cookies = self.header("cookie")?.split(';');
-        cookies
-            .filter_map(|pair| pair.trim().split_once('='))
-            .find(|(key, _)| *key == name)
-            .map(|(_, value)| value)
+        let fields = self.headers.get_all(header::COOKIE);
+        cookie::find(fields.iter().map(HeaderValue::as_bytes), name)
     }
 }
 

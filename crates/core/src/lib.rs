@@ -10,6 +10,7 @@
 pub mod choice;
 pub mod chunk_map;
 pub mod clock;
+pub mod cookie;
 pub mod delivery;
 pub mod edge;
 pub mod failure_cause;

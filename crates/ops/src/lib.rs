@@ -51,7 +51,7 @@ pub mod workers;
 
 pub use admin_client::AdminClient;
 pub use danube_catalog::access::{Effect, Permission};
-pub use danube_core::{failure_cause, text};
+pub use danube_core::{cookie, failure_cause, text};
 pub use danube_wire::connect::Credentials;
 pub use error::{ErrorKind, OpError};
 pub use list::{NOUNS, OPS, commands, find};

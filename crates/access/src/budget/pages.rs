@@ -9,13 +9,13 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use danube_core::{Fault, FaultKind};
+use danube_core::{Fault, FaultKind, cookie};
 use std::sync::Arc;
 
 /// Maximum size of a form that is posted to the console, in bytes.
 const FORM_LEN_MAX: usize = 2 << 20;
-/// The beginning of the cookie in which the console keeps its user's token.
-const TOKEN_COOKIE: &str = "danube-token=";
+/// The name of the cookie in which the console keeps its user's token.
+const TOKEN_COOKIE: &str = "danube-token";
 
 /// Makes the requests of `router` count against their callers' shares of memory.
 pub fn limit_pages(router: Router, access: Arc<AccessControl>) -> Router {
@@ -57,8 +57,7 @@ async fn handle(
 }
 
 fn cookie_token(headers: &HeaderMap) -> Option<&str> {
-    let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-    lines.flat_map(|line| line.split(';')).find_map(|pair| pair.trim().strip_prefix(TOKEN_COOKIE))
+    cookie::find(headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes), TOKEN_COOKIE)
 }
 
 fn refusal(fault: Fault) -> Response {
