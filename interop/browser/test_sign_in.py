@@ -43,7 +43,7 @@ class SignIn(BrowserCase):
         await self.ctl("security", "bindings", "create", "ann", "--roles", "admin", *principal, "--scope", "cluster")
         token = await self.ctl("security", "tokens", "issue", "--subject", "ann", "--type", "user")
         await self.sign_in(token.strip())
-        await self.ctl("security", "tokens", "revoke", "--subject", "ann", "--type", "user", "--yes")
+        await self.ctl("security", "tokens", "revoke", "--subject", "ann", "--yes")
         await self.page.goto("/topics")
         await self.sign_in(self.admin_token)
         await expect(self.page.get_by_role("button", name="Sign out")).to_be_visible()

@@ -119,6 +119,19 @@ class Results(ResultCase):
                 while await self.client.result(task) == "done":
                     await asyncio.sleep(0.1)
 
+    async def test_the_list_of_ancestors_does_not_make_a_subtask_too_large(self) -> None:
+        @worker("jobs", retries=0)
+        async def count_down(ctx: Context) -> str | None:
+            return await ctx.submit("jobs", ctx.data - 1) if ctx.data else None
+
+        await self.broker.ctl("topics", "create", "jobs", "--intent", "task_queue")
+        await self.broker.ctl("topics", "configure", "jobs", "--limit", "max_message_size=400")
+        await soon(self.enterAsyncContext(self.client.working(count_down)))
+        chain = [await self.client.submit("jobs", 25)]
+        while child := await self.client.result(chain[-1], timeout=PATIENCE_S):
+            chain.append(child)
+        self.assertEqual(len(chain), 26)
+
 
 class Failures(ResultCase):
     async def test_retries_count_redeliveries_and_a_permanent_error_has_none(self) -> None:

@@ -15,8 +15,6 @@ mod message;
 mod produce;
 mod retries;
 mod schema;
-#[cfg(test)]
-mod unlisted;
 mod version;
 
 use clap::{CommandFactory, Parser, Subcommand};

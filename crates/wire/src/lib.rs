@@ -43,10 +43,6 @@ pub mod unary;
 #[cfg(test)]
 use test_limit as _;
 
-/// The build directory that holds the generated sources of [`proto`]. The public API test reads it.
-#[doc(hidden)]
-pub const GENERATED_DIR: &str = env!("OUT_DIR");
-
 #[cfg(test)]
 mod tests {
     use expect_test::expect_file;

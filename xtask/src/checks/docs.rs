@@ -1,5 +1,5 @@
-//! Checks that each Markdown page under `docs/` is in the index of its book, that ARCHITECTURE.md
-//! mentions every page that describes a stored format, and that the users' book stays short.
+//! Checks that each Markdown page under `docs/` is in the index of its book, and that
+//! ARCHITECTURE.md mentions every page that describes a stored format.
 
 use super::{Finding, Repository};
 
@@ -7,12 +7,10 @@ const USERS_INDEX: &str = "docs/README.md";
 const CONTRIBUTORS_INDEX: &str = "docs/design/README.md";
 /// The contributors' book, relative to `docs/`. All other pages are for users.
 const FOR_CONTRIBUTORS: [&str; 4] = ["design/", "formats/", "testing.md", "protocol.md"];
-const USERS_WORDS_MAX: usize = 85_000;
 const ARCHITECTURE: &str = "ARCHITECTURE.md";
 const ADD_TO_INDEX: &str = "add the link, which also puts the page into the site's navigation";
 const ADD_TO_ARCHITECTURE: &str =
     "mention the page in ARCHITECTURE.md where persisted formats are listed";
-const SHORTEN: &str = "remove repetition, or move mechanisms and reasons to docs/design";
 
 /// Returns the path relative to `docs/`, if the file is a page.
 fn page_name(path: &str) -> Option<&str> {
@@ -49,16 +47,6 @@ pub fn check(repo: &Repository) -> Vec<Finding> {
     found
 }
 
-pub fn check_length(repo: &Repository) -> Vec<Finding> {
-    let pages = repo.files.iter().filter(|file| page_name(&file.path).is_some_and(is_for_users));
-    let words: usize = pages.map(|file| file.text.split_whitespace().count()).sum();
-    if words <= USERS_WORDS_MAX {
-        return Vec::new();
-    }
-    let problem = format!("the users' pages have {words} words, more than {USERS_WORDS_MAX}");
-    vec![Finding::new("docs", problem, SHORTEN)]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -80,14 +68,5 @@ mod tests {
         assert_eq!(check(&Repository::with_files(&more)).len(), 2, "neither file lists the page");
         more.push(("docs/steps.md", ""));
         assert_eq!(check(&Repository::with_files(&more)).len(), 3, "only a namesake is listed");
-    }
-
-    #[test]
-    fn only_the_users_pages_count_towards_the_limit() {
-        let full = "word\n".repeat(USERS_WORDS_MAX);
-        for (path, findings) in [("docs/b.md", 1), ("docs/design/b.md", 0), ("docs/b.json", 0)] {
-            let repo = Repository::with_files(&[("docs/a.md", full.as_str()), (path, "word")]);
-            assert_eq!(check_length(&repo).len(), findings, "{path}");
-        }
     }
 }

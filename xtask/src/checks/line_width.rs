@@ -7,9 +7,6 @@ use super::{Finding, Repository};
 
 const COLUMNS: usize = 100;
 const REMEDY: &str = "break it; a string continues on the next line after a backslash";
-/// The folder of the programs that are exempt because they are kept as they were written for a
-/// release.
-const RELEASED_PROGRAMS: &str = "/api_surface/programs/";
 
 pub fn check(repo: &Repository) -> Vec<Finding> {
     let is_checked = |path: &str| {
@@ -17,7 +14,6 @@ pub fn check(repo: &Repository) -> Vec<Finding> {
             .iter()
             .any(|folder| path.starts_with(folder))
             && path.ends_with(".rs")
-            && !path.contains(RELEASED_PROGRAMS)
     };
     let mut found = Vec::new();
     for file in repo.files.iter().filter(|file| is_checked(&file.path)) {

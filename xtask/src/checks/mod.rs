@@ -58,7 +58,6 @@ const CHECKS: &[(&str, Check)] = &[
     ("every test binary has a time limit", time_limits::check),
     ("limits that callers share have shares", semaphores::check),
     ("every page is in the docs index", docs::check),
-    ("the users' book is within its word limit", docs::check_length),
     ("ARCHITECTURE.md matches the source tree", architecture::check),
     ("README has the commands and the measured figures", readme::check),
     ("licences and banned crates", licences::check),

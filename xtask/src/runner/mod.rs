@@ -278,10 +278,7 @@ mod tests {
     #[test]
     fn steps_run_in_list_order_after_their_builds_and_setups() {
         assert_eq!(labels(&["clippy", "repository"]), ["repository", "clippy"]);
-        assert_eq!(
-            labels(&["system"]),
-            ["test-binaries", "system-setup", "previous-release", "system"]
-        );
+        assert_eq!(labels(&["system"]), ["test-binaries", "system-setup", "system"]);
         assert_eq!(
             labels(&["browser", "repository"]),
             ["repository", "binary", "browser-setup", "browser"]
@@ -290,7 +287,7 @@ mod tests {
 
     #[test]
     fn the_step_of_a_library_builds_only_the_broker() {
-        for step in ["python-tasks", "typescript", "workers", "outbox", "released-tests"] {
+        for step in ["python-tasks", "typescript", "workers", "outbox"] {
             assert_eq!(labels(&[step]), ["binary", &format!("{step}-setup"), step]);
         }
     }
@@ -363,7 +360,7 @@ mod tests {
     fn nothing_is_built_for_a_step_that_is_skipped() {
         let names = ["system".to_owned(), "newcomer".to_owned()];
         let steps = VERIFY.select(&names).expect("the steps exist");
-        let missing = Missing::find(&steps, |required| required.name != "the git history");
+        let missing = Missing::find(&steps, |required| required.name != "script");
         let kept = without_unused_builds(steps, &names, &missing);
         let kept: Vec<&str> = kept.iter().map(|step| step.name).collect();
         assert_eq!(kept, ["binary", "system", "newcomer"]);

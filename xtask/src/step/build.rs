@@ -4,7 +4,6 @@
 //! compile most dependencies a second time.
 
 use super::test_command;
-use crate::runner::LIMIT_VARIABLE;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use cargo_metadata::Message;
@@ -22,9 +21,9 @@ pub fn debug_binary(workspace: &Workspace) -> PathBuf {
 /// Builds the `danube` binary that the Rust tests run, but not those tests.
 pub fn broker(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
-    // An example makes Cargo apply the features of dev-dependencies, such as `fault-points`.
-    // Without one, the tests would compile most crates again.
-    cmd!(shell, "cargo build --locked --workspace --bin danube --example record_surface").run()?;
+    // A test target, here the smallest, makes Cargo apply the features of dev-dependencies, such as
+    // `fault-points`. Without one, the tests would compile most crates again.
+    cmd!(shell, "cargo build --locked --workspace --bin danube --test limit").run()?;
     let binary = debug_binary(workspace);
     if !binary.is_file() {
         bail!("the build succeeded, but `{}` does not exist", binary.display());
@@ -49,14 +48,6 @@ pub fn tests(workspace: &Workspace) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Builds the previous Danube release for the rolling upgrade test, unless it is cached.
-pub fn previous_release(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
-    // The build prints nothing, and runs at the lowest priority.
-    shell.set_var(LIMIT_VARIABLE, "3600");
-    matching_tests(&shell, "previous_release_builds")
 }
 
 /// Runs this program's own unit tests, which need git, Python and Clippy.
@@ -93,7 +84,7 @@ pub fn library_tests(workspace: &Workspace, shell: &Shell) -> Result<()> {
 /// that renaming a test cannot silently disable a step.
 pub fn matching_tests(shell: &Shell, filter: &str) -> Result<()> {
     let cargo_test = || cmd!(shell, "cargo test --locked --workspace --test it --test system");
-    if !test_command::rust_matching(cargo_test, filter)? {
+    if !test_command::rust_matching(cargo_test, filter, &[])? {
         bail!("no integration test matches `{filter}`; update the filter in xtask/src/step");
     }
     Ok(())

@@ -17,13 +17,13 @@ mod package;
 mod platforms;
 mod prerequisites;
 mod release;
-mod released;
 mod site;
 mod soak;
 mod system;
 mod test_command;
 mod tools;
 mod typescript;
+mod upgrade;
 mod versions;
 mod workers;
 
@@ -33,9 +33,8 @@ use crate::runner::Phase::{Build, Check, Solo, Test};
 use crate::runner::Resource::DebugBuild;
 use crate::runner::{Step, Suite};
 use prerequisites::{
-    CHECKOUT, CHROMIUM, CLIPPY, CURL, CXX, HISTORY, LINUX, MOSQUITTO, NAMESPACES, NGINX, NODE,
-    PGBOUNCER, PGREP, POSTGRES, PROMETHEUS, PYTHON, RECENT_PYTHON, RUSTFMT, SCRIPT, SHELL_TOOLS,
-    SYSTEMD,
+    CHECKOUT, CHROMIUM, CLIPPY, CURL, CXX, LINUX, MOSQUITTO, NAMESPACES, NGINX, NODE, PGBOUNCER,
+    PGREP, POSTGRES, PROMETHEUS, PYTHON, RECENT_PYTHON, RUSTFMT, SCRIPT, SHELL_TOOLS, SYSTEMD,
 };
 
 const BINARY: &[&str] = &["binary"];
@@ -71,12 +70,7 @@ pub const VERIFY: Suite = Suite {
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .requires(&[CXX])
             .opt_in(),
-        // The solo tests leave much of the CPU idle, and need none of these builds.
-        Step::new(Solo, "previous-release", "build for the upgrade test", build::previous_release)
-            .requires(&[LINUX, SHELL_TOOLS, HISTORY])
-            .needs(TEST_BINARIES)
-            .uses(DebugBuild)
-            .in_background(),
+        // The solo tests leave much of the CPU idle, and do not need this build.
         Step::new(
             Solo,
             "lakehouse-binary",
@@ -94,10 +88,10 @@ pub const VERIFY: Suite = Suite {
             .requires(&[LINUX, SHELL_TOOLS, PYTHON])
             .setup(interop::setup_twins)
             .needs(BINARY),
-        Step::new(Test, "system", "clusters, failing disks and upgrades", system::run)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, NAMESPACES, SCRIPT, NODE])
+        Step::new(Test, "system", "clusters under faults, and failing disks", system::run)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, NAMESPACES, SCRIPT, NODE])
             .setup(workers::setup_packages)
-            .needs(&["test-binaries", "previous-release"]),
+            .needs(TEST_BINARIES),
         Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, NODE])
             .setup(interop::setup_http)
@@ -142,15 +136,6 @@ pub const VERIFY: Suite = Suite {
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, NODE])
             .setup(typescript::setup)
             .needs(BINARY),
-        Step::new(
-            Test,
-            "released-tests",
-            "the last release's tests of both packages",
-            released::latest_tests,
-        )
-        .requires(&[LINUX, SHELL_TOOLS, PYTHON, HISTORY, POSTGRES, NODE])
-        .setup(released::setup_latest_tests)
-        .needs(BINARY),
         Step::new(Test, "sqs", "boto3, Celery and the JavaScript clients of SQS", interop::sqs)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, NODE])
             .setup(interop::setup_sqs)
@@ -248,27 +233,10 @@ pub const SOAK: Suite = Suite {
         Step::new(Test, "lakehouse", "killed and competing exporters", soak::lakehouse)
             .setup(interop::setup_lakehouse)
             .needs(BOTH_BINARIES),
-        Step::new(
-            Test,
-            "released-tests",
-            "older releases' tests of both packages",
-            released::older_tests,
-        )
-        .needs(BINARY),
-        Step::new(
-            Test,
-            "released-packages",
-            "the releases' packages and tests",
-            released::packages,
-        )
-        .needs(BINARY),
-        Step::new(
-            Test,
-            "upgrades",
-            "rolling upgrades from older releases",
-            released::older_upgrades,
-        )
-        .needs(BINARY),
+        Step::new(Test, "upgrade", "a rolling upgrade from the previous release", upgrade::run)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, NODE])
+            .setup(upgrade::setup)
+            .needs(BINARY),
         Step::new(Test, "versions", "the lowest dependencies and the newest Python", versions::run)
             .setup(typescript::setup)
             .needs(BINARY),

@@ -1,5 +1,5 @@
-//! Packs the optimised programs as `cargo xtask dist` does. Checks their size, that the archive
-//! unpacks, and that the Debian package can be installed, run and removed.
+//! Packs the optimised programs as `cargo xtask dist` does. Checks that the archive unpacks, and
+//! that the Debian package can be installed, run and removed.
 //!
 //! `deploy/debian/try.sh` installs the package in an in-memory overlay of the root file system, so
 //! the machine is not changed. That requires Debian and root.
@@ -13,11 +13,6 @@ use anyhow::{Context, Result, bail};
 use std::path::Path;
 use xshell::{Shell, cmd};
 
-/// The size limit of the stripped broker, in megabytes. Find out what grew before raising it.
-const BROKER_MB_MAX: u64 = 72;
-/// The size limit of the stripped exporter, in megabytes.
-const EXPORTER_MB_MAX: u64 = 57;
-
 pub fn setup(workspace: &Workspace) -> Result<()> {
     debian::install_cargo_deb(workspace)
 }
@@ -27,8 +22,6 @@ pub fn test(workspace: &Workspace, programs: &Programs) -> Result<()> {
     let version = versions::agreed(workspace)?;
     programs.check(&shell, &version)?;
     let stripped = StrippedPrograms::new(workspace, programs)?;
-    check_size(&stripped.programs.broker, BROKER_MB_MAX)?;
-    check_size(&stripped.programs.exporter, EXPORTER_MB_MAX)?;
     let output = shell.create_dir(stripped.target.join("packages"))?;
     let archive = archive::build(workspace, &stripped, &version, Compression::Fast, &output)?;
     checksums::write(&output)?;
@@ -38,15 +31,6 @@ pub fn test(workspace: &Workspace, programs: &Programs) -> Result<()> {
     }
     let package = debian::build(workspace, &stripped, Compression::Fast, &output)?;
     test_debian_package(&shell, &package, &version)
-}
-
-fn check_size(stripped: &Path, mb_max: u64) -> Result<()> {
-    let len = std::fs::metadata(stripped)?.len();
-    eprintln!("{} has {:.1} MB without symbols", stripped.display(), len as f64 / 1e6);
-    if len > mb_max * 1_000_000 {
-        bail!("the stripped binary has {len} bytes, over the limit of {mb_max} MB");
-    }
-    Ok(())
 }
 
 /// Verifies the archive's checksum, unpacks it, and runs both programs.

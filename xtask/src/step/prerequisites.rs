@@ -2,7 +2,7 @@
 //!
 //! A check changes nothing and downloads nothing.
 
-use super::{released, tools};
+use super::tools;
 use crate::runner::Prerequisite;
 use crate::workspace::Workspace;
 use xshell::{Shell, cmd};
@@ -48,12 +48,6 @@ pub const CHECKOUT: Prerequisite = Prerequisite {
     remedy: "install git, and use `git clone` instead of a source archive; `git status` must \
              work",
     is_met: |workspace| succeeds(workspace, "git", &["ls-files", "--error-unmatch", "Cargo.toml"]),
-};
-
-pub const HISTORY: Prerequisite = Prerequisite {
-    name: "the git history",
-    remedy: "use `git clone`, and in a shallow clone run `git fetch --unshallow`",
-    is_met: |workspace| succeeds(workspace, "git", &["cat-file", "-e", released::LATEST.commit]),
 };
 
 pub const PYTHON: Prerequisite = Prerequisite {

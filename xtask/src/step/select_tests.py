@@ -110,14 +110,13 @@ def cases(tests: unittest.TestSuite | unittest.TestCase) -> Iterator[unittest.Te
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("--only", default="", help="text that a test's full name must contain")
-    parser.add_argument("--without", action="append", default=[], help="the name of a test method to leave out")
     parser.add_argument("--long", action="append", default=[], help="text in the full names of tests to leave out")
     options, arguments = parser.parse_known_args()
 
     def is_selected(case: unittest.TestCase) -> bool:
         if any(text in case.id() for text in options.long):
             return False
-        return options.only in case.id() and case.id().rpartition(".")[2] not in options.without
+        return options.only in case.id()
 
     watchdog = Watchdog(float(os.environ.get("DANUBE_TEST_LIMIT_S") or DEFAULT_LIMIT_S))
 

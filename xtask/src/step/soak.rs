@@ -164,7 +164,7 @@ pub fn cluster_simulation(workspace: &Workspace) -> Result<()> {
 /// Runs the unit or integration test `name` in the debug build. Fails if there is no such test.
 fn run_test(shell: &Shell, name: &str) -> Result<()> {
     let cargo_test = || cmd!(shell, "cargo test --locked --workspace --tests");
-    if !test_command::rust_matching(cargo_test, name)? {
+    if !test_command::rust_matching(cargo_test, name, &[])? {
         bail!("no test matches `{name}`; update the name in xtask/src/step/soak.rs");
     }
     Ok(())

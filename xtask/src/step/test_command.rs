@@ -18,19 +18,29 @@ pub const TYPESCRIPT_SUFFIX: &str = ".test.js";
 
 /// Runs the `cargo test` command that `cargo_test` returns, which must not contain `--`.
 pub fn rust<'a>(cargo_test: impl Fn() -> Cmd<'a>) -> Result<()> {
+    rust_without(cargo_test, &[])
+}
+
+/// Runs Rust tests as [`rust`] does, except those whose names contain one of `without`.
+pub fn rust_without<'a>(cargo_test: impl Fn() -> Cmd<'a>, without: &[&str]) -> Result<()> {
     let Some(filter) = TestFilter::current() else {
-        let long = long_tests::of_current_step().into_iter().flat_map(|name| ["--skip", name]);
-        return Ok(cargo_test().arg("--").args(long).run()?);
+        let skipped = [without, &long_tests::of_current_step()].concat();
+        return Ok(cargo_test().arg("--").args(skip_flags(&skipped)).run()?);
     };
-    if rust_matching(cargo_test, &filter.text)? {
+    if rust_matching(cargo_test, &filter.text, without)? {
         filter.record_match()?;
     }
     Ok(())
 }
 
-/// Runs the tests whose names contain `text`, and returns whether there are any.
-pub fn rust_matching<'a>(cargo_test: impl Fn() -> Cmd<'a>, text: &str) -> Result<bool> {
-    let matching = || cargo_test().args(["--quiet", "--", text]);
+/// Runs the tests whose names contain `text` and none of `without`, and returns whether there are
+/// any.
+pub fn rust_matching<'a>(
+    cargo_test: impl Fn() -> Cmd<'a>,
+    text: &str,
+    without: &[&str],
+) -> Result<bool> {
+    let matching = || cargo_test().args(["--quiet", "--", text]).args(skip_flags(without));
     let list = matching().arg("--list").read()?;
     let has_tests = list.lines().any(|line| line.ends_with(": test"));
     if has_tests {
@@ -39,7 +49,11 @@ pub fn rust_matching<'a>(cargo_test: impl Fn() -> Cmd<'a>, text: &str) -> Result
     Ok(has_tests)
 }
 
-/// Runs `unittest` with `arguments`, to which `--without=METHOD` may be added.
+fn skip_flags<'a>(names: &[&'a str]) -> Vec<&'a str> {
+    names.iter().flat_map(|name| ["--skip", name]).collect()
+}
+
+/// Runs `unittest` with `arguments`.
 pub fn python(shell: &Shell, python: &Path, arguments: &[&str]) -> Result<()> {
     python_with_filter(shell, python, arguments, TestFilter::current().as_ref())
 }
@@ -66,12 +80,11 @@ fn python_with_filter(
     }
 }
 
-/// Runs test `files` of the package in the shell's directory, except the tests named in `without`.
+/// Runs test `files` of the package in the shell's directory.
 /// A filter that is the name of a file selects all tests in it.
-pub fn typescript(shell: &Shell, node: &Node, files: &[&str], without: &[&str]) -> Result<()> {
+pub fn typescript(shell: &Shell, node: &Node, files: &[&str]) -> Result<()> {
     let Node { program, npm } = node;
-    let skipped = without.iter().map(|name| format!("--test-skip-pattern={}", pattern_of(name)));
-    let npm_test = cmd!(shell, "{program} {npm} test -- {skipped...}");
+    let npm_test = cmd!(shell, "{program} {npm} test --");
     let Some(filter) = TestFilter::current() else { return Ok(npm_test.args(files).run()?) };
     if files.contains(&filter.text.as_str()) {
         npm_test.arg(&filter.text).run()?;
@@ -138,7 +151,6 @@ class Sample(unittest.TestCase):
         assert!(has_matched("bad").is_err());
 
         assert!(run_all(&["discover"]).is_err());
-        run_all(&["test_sample", "--without=test_bad"])?;
         run_all(&["test_sample", "--long=Sample.test_b"])?;
         assert!(run_all(&["discover", "--pattern", "missing*.py"]).is_err());
         shell.write_file("test_broken.py", "import missing")?;

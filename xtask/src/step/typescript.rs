@@ -86,5 +86,5 @@ fn run_all(shell: &Shell, node: &Node) -> Result<()> {
     let paths = shell.read_dir("test")?;
     let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
     let files: Vec<&str> = names.filter(|name| name.ends_with(TYPESCRIPT_SUFFIX)).collect();
-    test_command::typescript(shell, node, &files, &[])
+    test_command::typescript(shell, node, &files)
 }

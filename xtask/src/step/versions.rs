@@ -69,5 +69,5 @@ fn lowest_npm_dependencies(workspace: &Workspace) -> Result<()> {
             .run()?;
         shell.set_var(variable, project);
     }
-    test_command::typescript(&shell, &node, &["telemetry.test.js"], &[])
+    test_command::typescript(&shell, &node, &["telemetry.test.js"])
 }

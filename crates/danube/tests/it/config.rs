@@ -69,3 +69,23 @@ fn an_invalid_config_fails_the_start_with_a_usage_error() {
     assert_eq!(run.code, 2);
     assert!(run.stderr.contains("RUST_LOG"), "{}", run.stderr);
 }
+
+#[test]
+fn a_configuration_may_use_anchors_tags_and_other_number_bases() {
+    let config = file(
+        "policies:\n  max_producers_per_topic: &most 0x20\n  max_consumers_per_topic: *most\n  \
+         max_publish_rate: !!int 0o17\nbootstrap_namespaces: [!!str agents]\n",
+    );
+    let node = Node::start_with(&["--config-file", &config.path().display().to_string()]);
+    let admin = node.addresses().admin.as_str();
+    let export = ["ctl", "--endpoint", admin, "cluster", "export-config", "--format", "json"];
+    let config: serde_json::Value = serde_json::from_str(&danube_ok(&export)).expect("JSON");
+    let names = ["max_producers_per_topic", "max_consumers_per_topic", "max_publish_rate"];
+    assert_eq!(names.map(|name| config["policies"][name].clone()), [32, 32, 15]);
+    assert_eq!(config["bootstrap_namespaces"], serde_json::json!(["agents"]));
+
+    let contexts = file("contexts:\n  a: &local {endpoint: 'h:1'}\n  b: *local\n");
+    let path = contexts.path().display().to_string();
+    let listed = danube_with(&["ctl", "context", "list"], &[("DANUBE_CONTEXT_FILE", &path)]);
+    assert!(listed.stdout.contains("b  h:1"), "{listed:?}");
+}

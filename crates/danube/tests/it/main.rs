@@ -23,6 +23,7 @@ mod export;
 #[cfg(target_os = "linux")]
 mod failing_disk;
 mod file_modes;
+mod grpc_conventions;
 mod lakehouse;
 mod limits;
 mod limits_page;
@@ -36,6 +37,7 @@ mod official;
 mod platform;
 mod publish_read;
 mod pull;
+mod quantities;
 mod remedies;
 mod replay_audience;
 mod retention;

@@ -304,6 +304,11 @@ fn spawn(
     (Running { child, readers: vec![log_reader, stdout_reader] }, addresses)
 }
 
+/// Returns the root of the checkout.
+pub fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
 /// Returns a command for the `danube` binary without inherited `DANUBE_*` and `RUST_LOG` variables.
 pub fn command() -> Command {
     command_under(&[])

@@ -1,6 +1,5 @@
 //! The process tests that are slow, or need more than Rust and a C compiler: user namespaces,
-//! Python, bash or the git history. `cargo test` leaves them out, and `cargo xtask verify system`
-//! runs them.
+//! Python or bash. `cargo test` leaves them out, and `cargo xtask verify system` runs them.
 
 #![cfg(target_os = "linux")]
 
@@ -10,10 +9,7 @@ mod cluster;
 mod crash_many_topics;
 mod disk_full;
 mod mocks;
-mod python_surface;
 mod read_only;
-#[path = "../api_surface/records.rs"]
-mod records;
 #[path = "../support/mod.rs"]
 mod support;
 mod terminal;

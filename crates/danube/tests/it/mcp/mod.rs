@@ -3,7 +3,7 @@
 mod protocol;
 mod tasks;
 
-use crate::harness::{Node, command};
+use crate::harness::{Node, command, danube_ok};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
@@ -107,4 +107,16 @@ impl Drop for Mcp {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+#[test]
+fn the_size_limit_on_tool_results_can_be_disabled() {
+    let node = Node::start();
+    let at = node.addresses().broker.as_str();
+    danube_ok(&["ctl", "--endpoint", at, "topics", "create", "big", "--intent", "event_stream"]);
+    let payload = "x".repeat(100_000);
+    danube_ok(&["produce", "-s", at, "-t", "/default/big", "-m", &payload, "-c", "3", "-i", "0"]);
+    let peek = |flags| Mcp::start(&node, flags).call("peek_messages", &json!({"topic": "big"}));
+    assert_eq!(peek(&[])["isError"], true);
+    assert_eq!(peek(&["--max-answer-bytes=0"])["structuredContent"]["result"][2]["size"], 100_000);
 }

@@ -21,7 +21,7 @@ fn task(number: usize) -> String {
 
 /// Publishes the tasks, kills their owner, corrupts its segments, and waits for the failover.
 /// Returns the former owner.
-pub(super) async fn fail_over_with_corrupt_segments(cluster: &mut Cluster) -> usize {
+async fn fail_over_with_corrupt_segments(cluster: &mut Cluster) -> usize {
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
     cluster.ok(&format!("topics create-subscription {JOBS} --subscription workers"));
@@ -54,7 +54,7 @@ pub(super) async fn fail_over_with_corrupt_segments(cluster: &mut Cluster) -> us
 }
 
 /// Receives and acknowledges tasks until it has seen them all. Returns the offset of each delivery.
-pub(super) async fn drain(cluster: &Cluster) -> Vec<u64> {
+async fn drain(cluster: &Cluster) -> Vec<u64> {
     let client = cluster.client(cluster.ctl_target);
     let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
     let mut missing: BTreeSet<Vec<u8>> = (0..TASKS).map(|number| task(number).into()).collect();

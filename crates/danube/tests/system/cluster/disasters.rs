@@ -9,7 +9,7 @@
 
 mod backlog;
 mod checks;
-mod clients;
+pub(super) mod clients;
 mod handlers;
 mod kinds;
 mod operator;

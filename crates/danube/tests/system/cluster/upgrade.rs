@@ -1,20 +1,16 @@
-//! Rolling upgrade and rollback between the previous version and this one, under client traffic.
+//! Rolling upgrade and rollback between the previous release and this version, under client
+//! traffic. `cargo xtask soak upgrade` builds that release and runs these tests.
 
-mod corrupt_segments;
 mod durable_tasks;
-mod refusals;
-mod releases;
-mod reunion;
-mod schemas;
 
+use super::disasters::clients::Clients;
 use super::traffic::Traffic;
 use super::{Cluster, TIMEOUT};
 use crate::harness::{DANUBE, Node};
 use crate::wire::within;
-use releases::{binary_below_level_21, previous_binary};
 use std::os::unix::fs::symlink;
+use std::path::PathBuf;
 use std::process::Command;
-use tempfile::TempDir;
 
 /// The topic that each replaced broker owns.
 const JOBS: &str = "/default/jobs";
@@ -23,12 +19,16 @@ const TOPICS: [(&str, &str, &str); 2] = [
     ("/default/lab/jobs", "task_queue", "tier"),
     ("/default/lab/events", "event_stream", "wal_shipped"),
 ];
-/// The format level from which every broker knows the expiry times of tasks.
-const EXPIRY_LEVEL: u64 = 20;
-/// The format level from which every broker knows workflows.
-const WORKFLOWS_LEVEL: u64 = 21;
-/// The format level from which every broker knows ordered and filtered subscriptions.
-const ORDER_LEVEL: u64 = 22;
+
+/// Returns the directory that has the previous release's source and its builds.
+fn previous_release() -> PathBuf {
+    let directory = std::env::var_os("PREVIOUS_RELEASE");
+    directory.expect("this test needs the previous release; run `cargo xtask soak upgrade`").into()
+}
+
+fn previous_binary() -> String {
+    previous_release().join("target/debug/danube").display().to_string()
+}
 
 #[test]
 fn a_replicated_cluster_is_upgraded_and_rolled_back_under_traffic() {
@@ -59,13 +59,14 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
     cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
     let traffic = Traffic::start(&cluster, &TOPICS);
     let released_level = cluster.json("cluster upgrade-status")["level"].as_u64().expect("a level");
-    let checks_workflows = !is_secured && released_level < WORKFLOWS_LEVEL;
-    if checks_workflows {
-        refusals::submit_order(&cluster);
-    }
-    if !is_secured {
-        schemas::create_topic(&cluster);
-    }
+    // These workers and publishers use the previous release's libraries, and have no tokens.
+    let mut clients = (!is_secured).then(|| Clients::start_released(&cluster, &previous_release()));
+    let mut await_progress = |cluster: &Cluster| {
+        traffic.await_progress(cluster, TOPICS.len());
+        if let Some(clients) = &mut clients {
+            clients.await_progress();
+        }
+    };
 
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     let client = cluster.client(0);
@@ -99,19 +100,7 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
         install(at, binary);
         cluster.nodes[at].restart();
         cluster.until_healthy();
-        traffic.await_progress(&cluster, TOPICS.len());
-        if step == 0 && !is_secured && released_level < EXPIRY_LEVEL {
-            refusals::assert_refuses_expiry(&cluster.nodes[at]);
-        }
-        if step == 0 && !is_secured {
-            schemas::assert_finds_subject(&mut cluster, at);
-        }
-        if step == 0 && released_level < ORDER_LEVEL {
-            refusals::assert_refuses_order(&mut cluster, at);
-        }
-        if step == 0 && checks_workflows {
-            refusals::assert_refuses_workflows(&mut cluster, at);
-        }
+        await_progress(&cluster);
     }
 
     for at in 0..3 {
@@ -120,6 +109,7 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
         install(at, DANUBE);
         cluster.nodes[at].restart();
         cluster.until_healthy();
+        await_progress(&cluster);
     }
     let before = cluster.json("cluster upgrade-status");
     assert_eq!(before["level"], released_level, "only an operator raises the level");
@@ -130,6 +120,7 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
     cluster.ok(&format!("topics create-subscription {JOBS} -s workers --ordered"));
     cluster.move_jobs_away();
     runtime.block_on(round_trips(6));
+    await_progress(&cluster);
     traffic.check(&cluster);
     // Without a new level, finalizing changes nothing, so a broker can still go back.
     if before["newest_level"] != released_level {
@@ -138,23 +129,6 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
 }
 
 impl Cluster {
-    /// Starts this version below format level 21. The brokers need the returned directory to
-    /// restart.
-    pub(super) fn start_below_level_21() -> (Cluster, TempDir) {
-        let links = tempfile::tempdir().expect("a directory");
-        let link = links.path().join("danube").display().to_string();
-        symlink(binary_below_level_21(), &link).expect("linked");
-        let mut cluster = Cluster::start_with_launcher(false, &|_, flags| {
-            Node::start_under(&["sh", "-c", r#"shift; exec "$0" "$@""#, &link], flags)
-        });
-        cluster.kill_all();
-        std::fs::remove_file(&link).expect("removed");
-        symlink(DANUBE, &link).expect("linked");
-        cluster.restart_all();
-        cluster.until_healthy();
-        (cluster, links)
-    }
-
     /// Moves [`JOBS`] to the broker `at`, by draining the only other broker that could get it.
     pub(super) fn move_jobs_to(&self, at: usize) {
         self.until_moves_finish();

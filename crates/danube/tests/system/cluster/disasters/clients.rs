@@ -2,9 +2,9 @@
 //! `interop/workers/progress.py` runs and checks them.
 
 use crate::cluster::Cluster;
-use crate::harness::DANUBE;
-use crate::records::repository;
+use crate::harness::{DANUBE, repository};
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 /// The topics that `progress.py` uses, each with its intent.
@@ -15,7 +15,7 @@ pub(super) const CLIENT_TOPICS: [(&str, &str); 4] = [
     ("/default/progress-typescript-events", "event_stream"),
 ];
 
-pub(super) struct Clients {
+pub(in crate::cluster) struct Clients {
     checker: Child,
     reports: BufReader<ChildStdout>,
 }
@@ -23,19 +23,23 @@ pub(super) struct Clients {
 impl Clients {
     /// Starts clients that are given only the address of the first broker.
     pub(super) fn start(cluster: &Cluster) -> Clients {
+        Clients::start_with(cluster, checker_command(&repository()))
+    }
+
+    /// Starts the clients of the release whose source and built TypeScript package are in `source`.
+    pub(in crate::cluster) fn start_released(cluster: &Cluster, source: &Path) -> Clients {
+        let mut command = checker_command(source);
+        command.env("TYPESCRIPT_PACKAGE", source.join("typescript"));
+        Clients::start_with(cluster, command)
+    }
+
+    fn start_with(cluster: &Cluster, mut command: Command) -> Clients {
         for (topic, intent) in CLIENT_TOPICS {
             cluster.ok(&format!("topics create {topic} --intent {intent} --persistence tier"));
         }
-        let python = std::env::var_os("WORKERS_PYTHON").expect(
-            "this test needs both packages; run `cargo xtask verify system --test disasters`",
-        );
-        let paths = ["python/src", "interop/common"].map(|path| repository().join(path));
         let addresses = cluster.nodes[0].addresses();
-        let mut checker = Command::new(python)
-            .args(["-B", "-m", "progress", &addresses.broker, &addresses.http])
-            .current_dir(repository().join("interop/workers"))
-            .env("PYTHONPATH", std::env::join_paths(paths).expect("plain paths"))
-            .env("DANUBE_BIN", DANUBE)
+        let mut checker = command
+            .args([&addresses.broker, &addresses.http])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -48,7 +52,7 @@ impl Clients {
 
     /// Waits until each client has sent, handled and received something that is newer than this
     /// call. Fails if one of their calls has failed.
-    pub(super) fn await_progress(&mut self) {
+    pub(in crate::cluster) fn await_progress(&mut self) {
         // If the checker has ended, the read below says so.
         let _ = writeln!(self.checker.stdin.as_mut().expect("piped"));
         let mut report = String::new();
@@ -56,6 +60,20 @@ impl Clients {
         assert!(!report.is_empty(), "a client did not go on; the checker's stderr says why");
         println!("  seconds until the clients went on: {}", report.trim_end());
     }
+}
+
+/// Returns the command for `progress.py` and the Python package of the source tree `source`.
+fn checker_command(source: &Path) -> Command {
+    let python = std::env::var_os("WORKERS_PYTHON")
+        .expect("this test needs both packages; run `cargo xtask verify system --test disasters`");
+    let paths = ["python/src", "interop/common"].map(|path| source.join(path));
+    let mut command = Command::new(python);
+    command
+        .args(["-B", "-m", "progress"])
+        .current_dir(source.join("interop/workers"))
+        .env("PYTHONPATH", std::env::join_paths(paths).expect("plain paths"))
+        .env("DANUBE_BIN", DANUBE);
+    command
 }
 
 impl Drop for Clients {

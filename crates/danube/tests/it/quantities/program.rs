@@ -1,12 +1,10 @@
-//! Runs the binary under test with no inherited environment variables, in a temporary directory.
+//! Runs the binary with no inherited environment variables, in a temporary directory.
 
-use std::path::{Path, PathBuf};
+use crate::harness::DANUBE;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// A `danube` binary of any version.
 pub struct Program {
-    binary: PathBuf,
     home: TempDir,
 }
 
@@ -19,30 +17,21 @@ pub struct Finished {
 }
 
 impl Program {
-    pub fn new(binary: &Path) -> Program {
-        let binary = binary.canonicalize().expect("the binary exists");
-        Program { binary, home: tempfile::tempdir().expect("a temporary directory") }
-    }
-
-    /// Returns the temporary directory in which the binary is run.
-    pub fn home(&self) -> &Path {
-        self.home.path()
+    pub fn new() -> Program {
+        Program { home: tempfile::tempdir().expect("a temporary directory") }
     }
 
     /// Writes a file into the working directory.
     pub fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.home().join(name), text).expect("the directory is writable");
+        std::fs::write(self.home.path().join(name), text).expect("the directory is writable");
     }
 
     pub fn command(&self, arguments: impl IntoIterator<Item: AsRef<std::ffi::OsStr>>) -> Command {
-        let mut command = Command::new(&self.binary);
-        command.args(arguments).env_clear().env("HOME", self.home()).current_dir(self.home());
+        let home = self.home.path();
+        let mut command = Command::new(DANUBE);
+        command.args(arguments).env_clear().env("HOME", home).current_dir(home);
         command.stdin(Stdio::null());
         command
-    }
-
-    pub fn run(&self, arguments: impl IntoIterator<Item: AsRef<std::ffi::OsStr>>) -> Finished {
-        finish(&mut self.command(arguments))
     }
 }
 

@@ -3,13 +3,14 @@
 //! Flags come from the help, configuration keys from their generated reference, and topic settings
 //! from the manifest's schema. The arguments of operations are the flags of `ctl`.
 
-use crate::harness::Node;
-use crate::recorder::help::Help;
-use crate::recorder::program::{between, finish};
-use crate::recorder::{Program, json_schema, manifest};
-use crate::records::repository;
+mod help;
+mod json_schema;
+mod program;
+
+use crate::harness::{Node, repository};
 use danube_catalog::manifest::Manifest;
-use serde_json::json;
+use program::{Program, between, finish};
+use serde_json::{Value, json};
 
 /// Neither a duration nor a size. Its refusal proves that a probe reaches the parser.
 const MALFORMED: &str = "7x";
@@ -73,12 +74,7 @@ fn check(name: &str, probe: Probe<'_>, form: &str) {
 
 /// Checks the flags of the command at `path` and of its subcommands, and returns their number.
 fn check_flags(program: &Program, node: &Node, path: &[&str]) -> usize {
-    let text = program.run([path, &["-h"]].concat()).stdout;
-    let help = Help::parse(&text).expect("a help text");
-    let is_alias = help.path != path.join(" ");
-    if is_alias {
-        return 0;
-    }
+    let text = finish(program.command(path).arg("-h")).stdout;
     let mut count = 0;
     for line in text.lines().map(str::trim).filter(|line| line.starts_with('-')) {
         let syntax = line.split("  ").next().filter(|syntax| syntax.contains('<'));
@@ -95,30 +91,15 @@ fn check_flags(program: &Program, node: &Node, path: &[&str]) -> usize {
         };
         // Some operations parse a value only when they run.
         let must_run = path.starts_with(&["ctl"]) && run(MALFORMED, &["-h"]).is_empty();
-        let rest = if must_run { required_arguments(&text) } else { vec!["-h"] };
+        let rest = if must_run { help::required_arguments(&text) } else { vec!["-h"] };
         let probe = |value: &str| run(value, &rest);
-        check(&format!("{} {flag}", help.path), &probe, quantity.sample());
+        check(&format!("{} {flag}", path.join(" ")), &probe, quantity.sample());
         count += 1;
     }
-    for name in &help.subcommands {
-        count += check_flags(program, node, &[path, &[name.as_str()]].concat());
+    for name in help::subcommands(&text) {
+        count += check_flags(program, node, &[path, &[name]].concat());
     }
     count
-}
-
-/// Fills in the usage line of a help text, without its groups of alternatives.
-fn required_arguments(help: &str) -> Vec<&str> {
-    let usage = between(help, "[OPTIONS]", "\n").expect("a usage line");
-    usage
-        .split_whitespace()
-        .filter(|word| !["[", "<--", "|", ">>"].iter().any(|mark| word.contains(mark)))
-        .map(|word| match word {
-            "<TASK>" => "jobs@0",
-            "<SECRET>" => "01234567890123456789012345678901",
-            _ if word.starts_with('<') => "jobs",
-            flag => flag,
-        })
-        .collect()
 }
 
 /// Checks the keys in a file and as variables, and returns their number.
@@ -145,7 +126,8 @@ fn check_configuration(program: &Program) -> usize {
 
 /// Checks the keys that name a unit or take `1h`, also as `NAME=1h`, and returns their number.
 fn check_manifest() -> usize {
-    let schema = json_schema::read(&repository().join("docs/manifest.schema.json"));
+    let schema = std::fs::read(repository().join("docs/manifest.schema.json")).expect("a file");
+    let schema: Value = serde_json::from_slice(&schema).expect("JSON");
     let mut count = 0;
     json_schema::visit(&schema, &mut |field| {
         let Some(&key) = field.path.last() else { return };
@@ -162,7 +144,7 @@ fn check_manifest() -> usize {
             for form in quantity.documented_forms() {
                 // A schedule fires at most once a second.
                 if key != "every" || form != "500ms" {
-                    check(&field.key("manifest"), &probe, &form);
+                    check(&field.path.join("."), &probe, &form);
                 }
             }
             count += 1;
@@ -172,7 +154,7 @@ fn check_manifest() -> usize {
 }
 
 fn manifest_errors(path: &[&str], value: &str) -> String {
-    let mut document = manifest::nested(path, json!(value));
+    let mut document = nested(path, json!(value));
     if let ["write_buffer", _, ..] = path {
         document["write_buffer"]["enabled"] = json!(true);
         document["write_buffer"]["endpoints"] = json!(["redis://127.0.0.1:1"]);
@@ -183,9 +165,29 @@ fn manifest_errors(path: &[&str], value: &str) -> String {
     problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
+/// Builds a manifest with `inner` at `path`. Adds the required `name` or `pattern` to each list
+/// entry on the way, so that validation gets as far as `inner`.
+fn nested(path: &[&str], inner: Value) -> Value {
+    match path {
+        [] => inner,
+        [list, "[]", rest @ ..] => {
+            let mut entry = nested(rest, inner);
+            match *list {
+                "topics" => entry["name"] = "/default/probe".into(),
+                "templates" => entry["pattern"] = "/default/*".into(),
+                "namespaces" | "subscriptions" => entry["name"] = "probe".into(),
+                _ => {}
+            }
+            json!({ *list: [entry] })
+        }
+        ["*", rest @ ..] => json!({ "probe": nested(rest, inner) }),
+        [key, rest @ ..] => json!({ *key: nested(rest, inner) }),
+    }
+}
+
 #[test]
 fn every_duration_and_size_takes_the_documented_forms() {
-    let program = crate::program();
+    let program = Program::new();
     let node = Node::start();
     let create = ["ctl", "topics", "create", "jobs", "--intent=task_queue", "--endpoint"];
     let created = finish(program.command(create).arg(&node.addresses().admin));
