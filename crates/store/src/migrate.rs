@@ -10,7 +10,7 @@
 //!    `checkpoint.2` is moved last. While it exists and equals `checkpoint.1`, this phase is
 //!    unfinished.
 //!
-//! `CHANGELOG.md` has the steps for operators.
+//! `docs/upgrading.md` has the steps for operators.
 
 mod format3;
 mod stage;
