@@ -3,7 +3,7 @@
 import { randomHex } from "../values/names.js";
 
 /** `cargo xtask fix` keeps this equal to the package's version. */
-const VERSION = "0.4.0";
+const VERSION = "0.5.0";
 export { VERSION };
 /** Matches the paths of a consumer's requests. Only those carry the header that identifies the process. */
 const CONSUMING = /(:pull|:attach|^\/v1\/settle)$/;

@@ -6,7 +6,7 @@ import secrets
 import socket
 
 # `cargo xtask fix` keeps this equal to the package's version.
-VERSION = "0.4.0"
+VERSION = "0.5.0"
 # Tells apart containers that have the same host name and process id.
 INSTANCE = secrets.token_hex(4)
 
