@@ -23,9 +23,6 @@ const PROTOS: [&str; 7] = [
     "danube/queue.proto",
 ];
 
-/// Messages of `danube.stream.v1` that are written by hand, in `src/proto/consume.rs`.
-const HANDWRITTEN: [&str; 4] = ["Subscribe", "ConsumeRequest", "ConsumeResponse", "Delivered"];
-
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed=build");
@@ -40,12 +37,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Box `record` and `emit` to keep `Settlement` small, because most settlements have neither.
     config.boxed(".danube.queue.v1.Settlement.record");
     config.boxed(".danube.queue.v1.Settlement.emit");
-    for name in HANDWRITTEN {
-        config.extern_path(
-            format!(".danube.stream.v1.{name}"),
-            format!("crate::proto::stream::{name}"),
-        );
-    }
     tonic_prost_build::configure()
         .bytes(".danube.StreamMessage.payload")
         .bytes(".danube_schema")
@@ -56,16 +47,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(".danube.stream.v1.Message.attributes")
         .btree_map(".danube.task.v1.Task.untaken_signals")
         .btree_map(".danube.task.v1.HandoverRecord.untaken_signals")
-        // These traits are part of the released API, but prost does not derive them for a message
-        // with a repeated message field.
-        .message_attribute(".danube.control.v1.Partition", "#[derive(Eq, Hash)]")
-        .message_attribute(".danube.task.v1.Task", "#[derive(Eq, Hash)]")
-        .message_attribute(".danube.task.v1.TaskEvent", "#[derive(Eq, Hash)]")
-        .message_attribute(".danube.task.v1.HandoverRecord", "#[derive(Eq, Hash)]")
-        .message_attribute(".danube.stream.v1.Message", "#[derive(Eq, Hash)]")
-        .message_attribute(".danube.stream.v1.Spawn", "#[derive(Eq, Hash)]")
-        .message_attribute(".danube.stream.v1.Step", "#[derive(Eq, Hash)]")
-        .message_attribute(".danube.queue.v1.Settlement", "#[derive(Eq, Hash)]")
         .build_client(false)
         .build_server(false)
         .emit_rerun_if_changed(false)

@@ -1,20 +1,17 @@
 """Tenants that call one broker of a cluster, while another owns their topics."""
 
 import itertools
-import threading
 import time
 import unittest
-from collections.abc import Iterator
 
 import grpc
 from brokers import TIMEOUT_S, Broker, wait_until
 from greedy import MIB, Tenant
-from greedy._clients import batch, field, open_producer
+from greedy._clients import field
 from greedy._http2 import RawGrpc
 from greedy._tenant import Receiver
 
-NAMESPACES = ["quiet", "stalled", "slow", "unread", "waiting"]
-PUBLISH = "/danube.stream.v1.Stream/Publish"
+NAMESPACES = ["quiet", "stalled", "slow", "waiting"]
 #: Keeps the client's flow-control window from growing to several MiB.
 SMALL_WINDOW = ("grpc.http2.bdp_probe", 0)
 #: What a stream pays for its flow-control window.
@@ -36,8 +33,7 @@ def subscribe(tenant: Tenant, channel: grpc.Channel, subscription: str) -> bytes
 class Relays(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
-        # With little memory for responses, the owner soon stops reading a stream.
-        config = {"bootstrap_namespaces": NAMESPACES, "limits": {"waiting_calls": 8, "response_bytes": 16 * MIB}}
+        config = {"bootstrap_namespaces": NAMESPACES, "limits": {"waiting_calls": 8}}
         brokers = cls.enterClassContext(Broker.cluster(secured=True, config=config))
         cls.gateway, cls.owner = brokers[:2]
         for line in cls.gateway.ctl("brokers", "list").splitlines():
@@ -78,44 +74,6 @@ class Relays(unittest.TestCase):
             if used(self.gateway, "delivery_bytes") == WINDOW:
                 return
         self.fail("the messages that waited at the gateway were never counted")
-
-    def test_streams_that_the_owner_does_not_read_stop_no_one_and_end_with_their_client(self) -> None:
-        greedy, quiet = self.tenant("unread"), self.quiet
-        # Each refusal repeats the name.
-        topic = greedy.create_queue("x" * 240)
-        sent: list[int] = []
-        opened = threading.Event()
-        self.addCleanup(opened.set)
-
-        def requests(number: int) -> Iterator[bytes]:
-            """Sends batches with an invalid sequence number, whose refusals the client does not read."""
-            yield open_producer(number, topic)
-            opened.wait()
-            for _ in range(100):
-                sent.append(number)
-                yield batch(number, 0, bytes(200)) * 1000
-
-        # Five streams' windows are more than that of a connection.
-        methods = [greedy.channel(SMALL_WINDOW).stream_stream(PUBLISH) for _ in range(5)]
-        calls = [publish(requests(number), 2 * TIMEOUT_S, greedy.metadata) for number, publish in enumerate(methods, 1)]
-        for call in calls:
-            next(call)
-        opened.set()
-
-        def progress() -> tuple[int, float]:
-            return len(sent), used(self.owner, "response_bytes")
-
-        def is_blocked() -> bool:
-            before = progress()
-            time.sleep(1)
-            return progress() == before and used(self.gateway, "delivery_bytes") >= WINDOW
-
-        wait_until(is_blocked, "the owner has stopped reading")
-        replies = quiet.channel().stream_stream(PUBLISH)(iter([open_producer(1, quiet.queue)]), PROMPT_S, quiet.metadata)
-        self.assertEqual([reply[0] >> 3 for reply in replies], [1], "the only reply says that the producer is open")
-        for call in calls:
-            call.cancel()
-        wait_until(lambda: used(self.owner, "stream_members") == 0, "the owner has ended the streams", PROMPT_S)
 
     def test_forwarded_waits_count_against_their_caller_and_end_with_its_token(self) -> None:
         greedy = self.tenant("waiting")

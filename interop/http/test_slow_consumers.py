@@ -11,7 +11,6 @@ from greedy._http2 import RawGrpc
 from greedy._tenant import Receiver
 
 SESSION = "danube.stream.v1.Stream/Session"
-PUBLISH = "danube.stream.v1.Stream/Publish"
 
 
 class SlowConsumers(unittest.TestCase):
@@ -126,18 +125,16 @@ class UnreadResponses(unittest.TestCase):
     def test_a_frame_counts_while_it_waits_for_its_client_to_read(self) -> None:
         # Each entry closes a producer, and takes twice its length once it is decoded.
         frame = field(3, b"") * 400_000
-        for method in (SESSION, PUBLISH):
-            with self.subTest(method), RawGrpc(self.broker, self.greedy.token, window=1) as stalled:
-                stalled.open_stream(method, frame)
-                wait_until(lambda: self.used("response_bytes") > MIB / 2, "the responses wait")
-                wait_until(lambda: self.used("request_bytes") >= 3 * len(frame), "the frame is counted", timeout_s=20)
-            self.wait_until_idle()
+        with RawGrpc(self.broker, self.greedy.token, window=1) as stalled:
+            stalled.open_stream(SESSION, frame)
+            wait_until(lambda: self.used("response_bytes") > MIB / 2, "the responses wait")
+            wait_until(lambda: self.used("request_bytes") >= 3 * len(frame), "the frame is counted", timeout_s=20)
+        self.wait_until_idle()
 
     def test_requests_of_very_many_entries_are_refused(self) -> None:
         invalid = grpc.StatusCode.INVALID_ARGUMENT
         self.assert_ends(SESSION, field(7, b"") * 50_000, grpc.StatusCode.UNAVAILABLE, "limits.request_bytes")
         self.assert_ends(SESSION, field(7, field(3, b"") * 1_000_001), invalid, "too many entries")
-        self.assert_ends("danube.stream.v1.Stream/Consume", field(4, b"") * 1_000_001, invalid, "too many entries")
         self.assert_ends("danube.queue.v1.Queues/Publish", field(2, b"") * 200_001, invalid, "at most 200000")
 
     def assert_ends(self, method: str, message: bytes, code: grpc.StatusCode, text: str) -> None:

@@ -333,9 +333,6 @@ pub const CALLS: &[Access] = &[
     // This opens a native stream. Within it, each producer needs `Produce` and each subscribed
     // topic `Consume`.
     row("/danube.stream.v1.Stream/Session", Lookup, Topic, Write),
-    // These two RPCs open a native stream, so they have the same rule as `Session`.
-    row("/danube.stream.v1.Stream/Publish", Lookup, Topic, Write),
-    row("/danube.stream.v1.Stream/Consume", Lookup, Topic, Write),
     row("/danube.stream.v1.Schemas/GetSchema", Lookup, Subject, Read),
     // This also accepts the permission `ManageSchema`.
     row("/danube.stream.v1.Schemas/GetTopicSchema", Produce, Topic, Read),

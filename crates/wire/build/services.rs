@@ -5,11 +5,8 @@
 
 use prost_build::{Method, Service, ServiceGenerator};
 
-/// The RPC methods whose response stream is an associated type of the generated server trait. All
-/// others return a boxed stream, because a new associated type would break existing implementations
-/// of the trait.
-const ASSOCIATED_STREAMS: [&str; 3] = ["ReceiveMessages", "Publish", "Consume"];
 /// The name of the RPC method whose generated server sends stored messages without decoding them.
+/// Its response stream is an associated type of the server trait, so that it need not be boxed.
 const UNDECODED: &str = "ReceiveMessages";
 
 /// The code generator that prost calls to emit the client and server of each gRPC service.
@@ -20,12 +17,6 @@ impl ServiceGenerator for Generator {
         out.push_str(&client(&service));
         out.push_str(&server(&service));
     }
-}
-
-/// Returns the Rust path of a protobuf message type, relative to the generated client or server
-/// submodule.
-fn from_submodule(message: &str) -> String {
-    if message.starts_with("crate::") { message.to_owned() } else { format!("super::{message}") }
 }
 
 fn snake_case(name: &str) -> String {
@@ -118,8 +109,8 @@ fn client(service: &Service) -> String {
 fn client_method(service: &Service, method: &Method) -> String {
     let name = &method.name;
     let path = path(service, method);
-    let input = from_submodule(&method.input_type);
-    let output = from_submodule(&method.output_type);
+    let input = format!("super::{}", method.input_type);
+    let output = format!("super::{}", method.output_type);
     let (call, output) = match (method.client_streaming, method.server_streaming) {
         (false, false) => ("call", output),
         (false, true) => ("stream", format!("tonic::Streaming<{output}>")),
@@ -236,20 +227,20 @@ fn server(service: &Service) -> String {
 }
 
 /// Generates the server trait's method for an RPC. It has a default body that returns
-/// `UNIMPLEMENTED`, so that adding an RPC does not break existing implementations.
+/// `UNIMPLEMENTED`, so that a server implements only the methods that it serves.
 fn trait_method(method: &Method) -> String {
     let Method { name, proto_name, .. } = method;
-    let input = match (method.client_streaming, from_submodule(&method.input_type)) {
+    let input = match (method.client_streaming, format!("super::{}", method.input_type)) {
         (true, message) => format!("tonic::Streaming<{message}>"),
         (false, message) => message,
     };
     let message = match proto_name.as_str() {
         UNDECODED => "crate::delivery::Sent".to_owned(),
-        _ => from_submodule(&method.output_type),
+        _ => format!("super::{}", method.output_type),
     };
     let (associated, output) = if !method.server_streaming {
         (String::new(), message)
-    } else if ASSOCIATED_STREAMS.contains(&proto_name.as_str()) {
+    } else if proto_name == UNDECODED {
         let associated = format!(
             "type {proto_name}Stream: \
              tokio_stream::Stream<Item = Result<{message}, tonic::Status>> + Send + 'static;"

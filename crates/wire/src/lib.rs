@@ -49,7 +49,7 @@ mod tests {
 
     /// Pins every method path, field number and type of the protobuf API. A difference in `danube`,
     /// `danube_schema` or `danube_admin` breaks upstream clients, so fix the `.proto` file instead
-    /// of `contract.txt`. In the other packages, lines may be added but not changed.
+    /// of `contract.txt`. The other packages must still serve the previous release's clients.
     #[test]
     fn the_contract_is_pinned() {
         let contract = include_str!(concat!(env!("OUT_DIR"), "/contract.txt"));

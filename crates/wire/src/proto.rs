@@ -8,8 +8,6 @@
 //!
 //! Messages gain fields from release to release, so build them with `..Default::default()`.
 
-mod consume;
-
 /// All `.proto` files as an encoded `google.protobuf.FileDescriptorSet`.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/contract.binpb"));
 
@@ -44,8 +42,6 @@ pub mod control {
 /// module [`stream`](crate::stream) has wire-compatible types that avoid decoding messages.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, rust_2018_idioms)]
 pub mod stream {
-    pub use super::consume::{ConsumeRequest, ConsumeResponse, Delivered, Subscribe};
-
     include!(concat!(env!("OUT_DIR"), "/danube.stream.v1.rs"));
 }
 

@@ -37,7 +37,6 @@ const LISTED: &[(&str, Scope)] = &[
     ("access/src/slots/mod.rs", GREEDY),
     ("access/src/slots/mod.rs", Fair("outgoing_connections_leave_most_slots_to_clients")),
     ("admin/src/deps.rs", Internal),
-    ("api/src/stream/adapter/consume.rs", Own),
     ("broker/src/in_process.rs", Internal),
     ("cluster/src/backup/local_log.rs", Internal),
     ("cluster/src/client/tunnel.rs", InTurn),

@@ -33,9 +33,6 @@ enum CallKind {
     Deliveries,
     /// Streams in both directions. The service authenticates the call before it reads.
     NativeStream,
-    /// A bidirectional stream whose responses are deliveries, possibly forwarded from another
-    /// broker.
-    Consume,
     /// A health check or a watch of the health, which needs no token.
     Health,
     /// gRPC reflection, which streams in both directions and needs no token.
@@ -48,9 +45,7 @@ enum CallKind {
 impl CallKind {
     fn of(path: &str) -> CallKind {
         let begins = |prefix: &str| path.starts_with(prefix);
-        if path == "/danube.stream.v1.Stream/Consume" {
-            CallKind::Consume
-        } else if begins("/danube.stream.v1.Stream/") {
+        if begins("/danube.stream.v1.Stream/") {
             CallKind::NativeStream
         } else if path == "/danube.ConsumerService/ReceiveMessages" {
             CallKind::Deliveries
@@ -94,16 +89,12 @@ async fn serve(access: &AccessControl, request: Request, next: Next) -> Result<R
     }
     let budget = budget_of(access, &head, kind)?;
     match kind {
-        CallKind::NativeStream | CallKind::Consume => {
+        CallKind::NativeStream => {
             let mut buffers = budget.open_stream(access)?;
             let body = watch_unread(access, &budget, body);
             let body = Body::new(MessageStream::new(body, budget.clone(), &mut buffers));
             let response = next.run(Request::from_parts(head, body)).await;
-            if kind == CallKind::Consume {
-                Ok(budget.count_deliveries(response, buffers))
-            } else {
-                Ok(budget.count_native_stream(response, buffers))
-            }
+            Ok(budget.count_native_stream(response, buffers))
         }
         CallKind::Reflection => {
             // A client that reads no responses makes the broker buffer a whole window of requests.

@@ -25,11 +25,6 @@ pub(super) fn charge(account: &Account, frame: &ClientFrame) -> Result<Option<Pe
     account.try_take(len as u64).map(Some).map_err(|fault| Status::unavailable(fault.message))
 }
 
-/// Returns whether the frame must stay counted until it has been handled.
-pub(super) fn is_large(frame: &ClientFrame) -> bool {
-    frame.encoded_len() + entries_len(frame) >= COUNTED_LEN_MIN
-}
-
 fn entries_len(ClientFrame { batches, rest }: &ClientFrame) -> usize {
     let key_filters = rest.open_consumers.iter().map(|open| list_len(&open.key_filters));
     let topics = rest.joins.iter().map(|join| list_len(&join.topics));

@@ -7,7 +7,6 @@
 //! Invariant: a stream's memory is bounded by its flow-control windows, and the failure of one
 //! topic does not affect the stream's other topics.
 
-mod adapter;
 mod consumers;
 mod deps;
 mod frame_memory;
@@ -22,14 +21,14 @@ mod settle;
 
 use crate::discovery::describe_cluster;
 use crate::dispatch::Dispatcher;
-use danube_broker_access::guard::{self, StreamAuthorization};
+use danube_broker_access::guard;
 use danube_broker_access::workers::{Client, Protocol};
 use danube_core::Fault;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::peer::SESSION_BROKER;
 use danube_wire::status::to_status;
 use danube_wire::stream::{
-    BrokerFrame, ClientFrame, ClientFrames, ConsumeRequests, ConsumeResponse, NativeStreamServer,
+    BrokerFrame, ClientFrame, ClientFrames, NativeStreamServer,
     StreamHandler,
 };
 pub use deps::StreamDeps;
@@ -39,11 +38,10 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::Status;
-use tonic::codegen::BoxStream;
 use tonic::codegen::http::request::Parts;
 use tonic::metadata::MetadataMap;
 
-/// Implements the RPCs of `danube.stream.v1.Stream`.
+/// Implements `danube.stream.v1.Stream`.
 #[derive(Clone)]
 pub struct StreamService {
     dispatcher: Dispatcher,
@@ -64,7 +62,7 @@ pub(crate) fn open_local(
     let (frames, incoming) = mpsc::channel(1);
     let peer = caller.peer.clone();
     let auth = caller.into_stream_authorization();
-    let incoming = Incoming::Adapter(incoming);
+    let incoming = Incoming::Local(incoming);
     let replies = reader::serve(Arc::clone(deps), auth, peer.as_ref(), client, incoming)?;
     Ok((frames, LocalReplies(replies)))
 }
@@ -99,21 +97,14 @@ impl LocalReplies {
 /// The gRPC server for `danube.stream.v1.Stream`.
 pub type Server = NativeStreamServer<StreamService>;
 
-impl StreamService {
-    /// Authenticates a call and counts it in the metrics. Access to each topic is authorized later,
-    /// when it is used.
-    fn admit(&self, method: &'static str, request: &Parts) -> Result<StreamAuthorization, Status> {
-        let auth = guard::admit_stream(&self.deps.access, request);
-        self.dispatcher.count("Stream", method, auth.as_ref().err());
-        auth.map_err(|fault| to_status(&fault))
-    }
-}
-
 impl StreamHandler for StreamService {
     type Frames = outbox::Frames;
 
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<outbox::Frames, Status> {
-        let auth = self.admit("session", request)?;
+        // This only authenticates. Access to each topic is authorized when it is used.
+        let auth = guard::admit_stream(&self.deps.access, request);
+        self.dispatcher.count("Stream", "session", auth.as_ref().err());
+        let auth = auth.map_err(|fault| to_status(&fault))?;
         let incoming = Incoming::Client(incoming);
         let peer = request.extensions.get();
         let client = Client::of(Protocol::Native, auth.holder(), &request.headers, peer);
@@ -128,21 +119,5 @@ impl StreamHandler for StreamService {
             metadata.insert(SESSION_BROKER, url);
         }
         metadata
-    }
-
-    fn publish(
-        &self,
-        request: &Parts,
-        requests: ClientFrames,
-    ) -> Result<BoxStream<BrokerFrame>, Status> {
-        adapter::publish::serve(&self.deps, self.admit("publish", request)?, request, requests)
-    }
-
-    fn consume(
-        &self,
-        request: &Parts,
-        requests: ConsumeRequests,
-    ) -> Result<BoxStream<ConsumeResponse>, Status> {
-        adapter::consume::serve(&self.deps, self.admit("consume", request)?, request, requests)
     }
 }

@@ -46,21 +46,21 @@ const WAITING_JOINS: usize = BACKGROUND_TASKS_MAX / 2;
 /// capacity for joins by name.
 const PATTERN_JOINS_MAX: usize = 128;
 /// Error text for streams that end because the broker is shutting down.
-pub(super) const STOPPING: &str = "the broker is stopping; connect again";
+const STOPPING: &str = "the broker is stopping; connect again";
 
 /// The source of a stream's frames.
 pub(super) enum Incoming {
     /// A client of `Stream/Session`.
     Client(ClientFrames),
-    /// An [adapter](super::adapter) of another RPC.
-    Adapter(mpsc::Receiver<ClientFrame>),
+    /// A client inside this broker.
+    Local(mpsc::Receiver<ClientFrame>),
 }
 
 impl Incoming {
     async fn next(&mut self) -> Result<Option<ClientFrame>, Status> {
         match self {
             Incoming::Client(frames) => frames.next().await,
-            Incoming::Adapter(frames) => Ok(frames.recv().await),
+            Incoming::Local(frames) => Ok(frames.recv().await),
         }
     }
 }

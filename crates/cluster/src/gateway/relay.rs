@@ -4,7 +4,6 @@
 //! id, so the client sees one uninterrupted stream. Backpressure passes through to the owner. The
 //! stream ends on a permanent error from the owner, or when the topic has no owner for too long.
 
-pub mod native_stream;
 mod pump;
 
 pub use pump::STREAM_WEIGHT;
@@ -115,10 +114,7 @@ pub fn relay(
         let next = relay.next().await?;
         Some((next.map(Sent::Relayed), relay))
     });
-    // Dropping the responses is enough to reset the HTTP/2 stream, because its request has been
-    // sent in full.
-    let close = |messages| async move { drop(messages) };
-    Some(RoutedMessages::Relayed(pump::start(gateway, caller, Box::pin(messages), close)))
+    Some(RoutedMessages::Relayed(pump::start(gateway, caller, Box::pin(messages))))
 }
 
 /// Returns whether the topic of `consumer` is served by another broker, or is between two brokers.

@@ -82,10 +82,9 @@ impl Delivered {
             + usize::from(self.terms.awaits_start) * protobuf::number_len(AWAITS_START, 1)
     }
 
-    /// Encodes the delivered message as the protobuf field `number`, which must be below 16 so that
-    /// its tag takes one byte.
-    pub(super) fn write(&self, number: u32, out: &mut impl BufMut) {
-        protobuf::put_delimiter(out, number, self.content_len());
+    /// Encodes the delivered message as an entry of `Deliveries.messages`.
+    fn write(&self, out: &mut impl BufMut) {
+        protobuf::put_delimiter(out, MESSAGES, self.content_len());
         protobuf::put_number(out, OFFSET, self.offset.0);
         protobuf::put_number(out, ATTEMPT, self.attempt.into());
         protobuf::put_delimited(out, MESSAGE, self.record.body());
@@ -141,7 +140,7 @@ impl Deliveries {
         protobuf::put_number(out, QUEUE, self.queue.into());
         protobuf::put_number(out, EPOCH, self.epoch.into());
         protobuf::put_number(out, LEASE_MS, self.lease_ms);
-        self.messages.iter().for_each(|message| message.write(MESSAGES, out));
+        self.messages.iter().for_each(|message| message.write(out));
     }
 
     fn decode(bytes: &Bytes, range: Range<usize>) -> Result<Deliveries, MalformedProtobuf> {

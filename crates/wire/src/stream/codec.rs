@@ -9,10 +9,10 @@ use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Initial size of a stream's buffer, in bytes. It is small because there can be many idle
 /// streams.
-pub(super) const BUFFER_LEN: usize = 8 * 1024;
+const BUFFER_LEN: usize = 8 * 1024;
 /// Number of encoded bytes after which the buffer is flushed to the connection, even if more frames
 /// are ready.
-pub(super) const YIELD_LEN: usize = 128 * 1024;
+const YIELD_LEN: usize = 128 * 1024;
 const _: () = assert!(YIELD_LEN <= crate::stream_body::LARGE_CHUNK_LEN);
 
 pub(super) fn malformed_status(what: &str, malformed: MalformedProtobuf) -> Status {

@@ -12,7 +12,6 @@ mod broker_frame;
 mod chunks;
 mod client_frame;
 mod codec;
-mod consume;
 mod message;
 #[cfg(test)]
 mod tests;
@@ -20,8 +19,7 @@ mod transport;
 
 pub use broker_frame::{BrokerFrame, Delivered, Deliveries};
 pub use client_frame::{Batch, ClientFrame, EncodedMessages};
-pub use consume::ConsumeResponse;
 pub use message::Message;
 pub use transport::{
-    ClientFrames, ConsumeRequests, NativeStreamServer, StreamHandler, encode, open,
+    ClientFrames, NativeStreamServer, StreamHandler, encode, open,
 };

@@ -7,9 +7,7 @@
 
 use super::chunks::Chunks;
 use super::codec::{FrameCoder, malformed_status};
-use super::consume::{ConsumeCoder, decode_request};
-use super::{BrokerFrame, ClientFrame, ConsumeResponse};
-use crate::proto::stream::ConsumeRequest;
+use super::{BrokerFrame, ClientFrame};
 use crate::stream_body::StreamBody;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::{Body as _, Frame};
@@ -20,10 +18,10 @@ use std::pin::Pin;
 use std::task::{self, Context, Poll};
 use tonic::body::Body;
 use tonic::client::GrpcService;
-use tonic::codec::{Encoder, Streaming};
+use tonic::codec::Streaming;
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::tokio_stream::Stream;
-use tonic::codegen::{BoxStream, Service, StdError, http};
+use tonic::codegen::{Service, StdError, http};
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use tonic::server::NamedService;
 use tonic::{Code, Request, Response, Status};
@@ -35,8 +33,6 @@ const PREFIX_LEN: usize = 5;
 const SHARE_MIN: usize = 4 << 10;
 const SERVICE: &str = "danube.stream.v1.Stream";
 const PATH: &str = "/danube.stream.v1.Stream/Session";
-const PUBLISH_PATH: &str = "/danube.stream.v1.Stream/Publish";
-const CONSUME_PATH: &str = "/danube.stream.v1.Stream/Consume";
 
 /// The frames that the broker receives from the client of one stream.
 #[derive(Debug)]
@@ -56,20 +52,11 @@ impl ClientFrames {
     /// # Errors
     /// The frame is malformed, compressed or too large, or the connection failed.
     pub async fn next(&mut self) -> Result<Option<ClientFrame>, Status> {
-        self.next_decoded(|frame| {
-            ClientFrame::decode(frame)
-                .map_err(|malformed| malformed_status("ClientFrame", malformed))
-        })
-        .await
-    }
-
-    async fn next_decoded<T>(
-        &mut self,
-        decode: impl FnOnce(Chunks) -> Result<T, Status>,
-    ) -> Result<Option<T>, Status> {
         loop {
             if let Some(frame) = self.take_frame()? {
-                return decode(frame).map(Some);
+                return ClientFrame::decode(frame)
+                    .map(Some)
+                    .map_err(|malformed| malformed_status("ClientFrame", malformed));
             }
             match poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
                 Some(Ok(frame)) => {
@@ -115,22 +102,6 @@ impl ClientFrames {
     }
 }
 
-/// The requests of a `Consume` stream. tonic's reader would keep a buffer of the size of the
-/// largest one for as long as the stream is open.
-#[derive(Debug)]
-pub struct ConsumeRequests(ClientFrames);
-
-impl ConsumeRequests {
-    /// Returns the next request, or `None` when the client has ended the stream.
-    ///
-    /// # Errors
-    /// As [`ClientFrames::next`].
-    pub async fn message(&mut self) -> Result<Option<ConsumeRequest>, Status> {
-        let decode = |mut frame: Chunks| decode_request(frame.copy_to_bytes(frame.remaining()));
-        self.0.next_decoded(decode).await
-    }
-}
-
 /// The broker-side handler of the service `danube.stream.v1.Stream`.
 pub trait StreamHandler: Clone + Send + Sync + 'static {
     /// The frames that the broker sends on a stream.
@@ -145,23 +116,6 @@ pub trait StreamHandler: Clone + Send + Sync + 'static {
     /// Returns the response headers of an accepted stream.
     fn stream_metadata(&self) -> MetadataMap {
         MetadataMap::new()
-    }
-
-    /// Handles a call of the `Publish` RPC, and returns the stream of responses. Requests and
-    /// responses use the frame types of `Session`, with only the producer fields set.
-    ///
-    /// # Errors
-    /// The status with which the call is rejected.
-    fn publish(&self, _: &Parts, _: ClientFrames) -> Result<BoxStream<BrokerFrame>, Status> {
-        Err(Status::unimplemented("this server has no `Publish`; use `Session`"))
-    }
-
-    /// Handles a call of the `Consume` RPC, and returns the stream of responses.
-    ///
-    /// # Errors
-    /// The status with which the call is rejected.
-    fn consume(&self, _: &Parts, _: ConsumeRequests) -> Result<BoxStream<ConsumeResponse>, Status> {
-        Err(Status::unimplemented("this server has no `Consume`; use `Session`"))
     }
 }
 
@@ -194,45 +148,19 @@ impl<S: StreamHandler> Service<http::Request<Body>> for NativeStreamServer<S> {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let (head, body) = request.into_parts();
-        let serve = &self.serve;
-        let len_max = self.len_max;
-        ready(Ok(match head.uri.path() {
-            PATH => {
-                let frames = serve.session(&head, ClientFrames::new(body, len_max));
-                let metadata = frames.is_ok().then(|| serve.stream_metadata());
-                let mut response = respond(FrameCoder, frames);
-                response.headers_mut().extend(metadata.unwrap_or_default().into_headers());
-                response
-            }
-            PUBLISH_PATH => {
-                respond(FrameCoder, serve.publish(&head, ClientFrames::new(body, len_max)))
-            }
-            CONSUME_PATH => {
-                let requests = ConsumeRequests(ClientFrames::new(body, len_max));
-                respond(ConsumeCoder, serve.consume(&head, requests))
-            }
-            _ => Status::unimplemented(
-                "unknown method; this service has `Session`, `Publish` and `Consume`",
-            )
-            .into_http(),
-        }))
+        if head.uri.path() != PATH {
+            let unknown = Status::unimplemented("unknown method; this service has only `Session`");
+            return ready(Ok(unknown.into_http()));
+        }
+        let frames = match self.serve.session(&head, ClientFrames::new(body, self.len_max)) {
+            Ok(frames) => frames,
+            Err(refused) => return ready(Ok(refused.into_http())),
+        };
+        let mut response = http::Response::new(Body::new(StreamBody::new(FrameCoder, frames, None)));
+        response.headers_mut().insert(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
+        response.headers_mut().extend(self.serve.stream_metadata().into_headers());
+        ready(Ok(response))
     }
-}
-
-/// Converts a stream of responses, or an error status, into the HTTP response.
-fn respond<E, S>(encoder: E, responses: Result<S, Status>) -> http::Response<Body>
-where
-    E: Encoder<Error = Status> + Clone + Send + 'static,
-    S: Stream<Item = Result<E::Item, Status>> + Send + 'static,
-{
-    let responses = match responses {
-        Ok(responses) => responses,
-        Err(refused) => return refused.into_http(),
-    };
-    let body = StreamBody::new(encoder, responses, None);
-    let mut response = http::Response::new(Body::new(body));
-    response.headers_mut().insert(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
-    response
 }
 
 /// Opens a native stream on `channel` and returns the broker's frames.

@@ -25,11 +25,11 @@ def some(messages: list[Any]) -> list[Any]:
     return messages
 
 
-def native_stream(side: Side, subscription: Subscription, count: int) -> list[Any]:
+def native_stream(side: Side, subscription: Subscription, count: int, **options: Any) -> list[Any]:
     messages: list[Any] = []
     with side.deployment.owner_of(subscription.topic).stream("Stream/Session") as stream:
         stream.send(
-            open_consumers=[{"consumer": 1, "concurrency": 4, **identity(subscription)}],
+            open_consumers=[{"consumer": 1, "concurrency": 4, **identity(subscription), **options}],
             joins=[{"consumer": 1, "topics": [subscription.topic]}],
             credits=[{"consumer": 1, **CREDIT}],
         )
@@ -44,17 +44,9 @@ def native_stream(side: Side, subscription: Subscription, count: int) -> list[An
     return messages
 
 
-def consume_stream(side: Side, subscription: Subscription, count: int, **options: Any) -> list[Any]:
-    messages: list[Any] = []
-    with side.deployment.owner_of(subscription.topic).stream("Stream/Consume") as stream:
-        stream.send(subscribe={"topic": subscription.topic, "credit": CREDIT, **identity(subscription), **options})
-        while len(messages) < count:
-            response = stream.receive("deliveries")
-            messages += response["deliveries"]
-            stream.send(id=len(messages), acks=ranges(response["deliveries"], response["epoch"]))
-        stream.send(close=True)
-        list(stream.responses)
-    return messages
+def plain_stream(side: Side, subscription: Subscription, count: int, **options: Any) -> list[Any]:
+    """A consumer of the native protocol that is not a worker."""
+    return native_stream(side, subscription, count, concurrency=0, **options)
 
 
 def attached_over_http(side: Side, subscription: Subscription, count: int) -> list[Any]:
@@ -120,5 +112,5 @@ def upstream(side: Side, subscription: Subscription, count: int) -> list[Any]:
 
 
 CONSUMERS = {
-    each.__name__: each for each in [native_stream, consume_stream, attached_over_http, attached_over_grpc, pull_over_grpc]
+    each.__name__: each for each in [native_stream, plain_stream, attached_over_http, attached_over_grpc, pull_over_grpc]
 }

@@ -6,7 +6,7 @@ from typing import Any
 
 from ..side import Side, Stuck
 from ..story import Difference, Step, Story, operation
-from .consumers import consume_stream
+from .consumers import plain_stream
 from .topics import Subscription
 
 #: How long the filters of a disconnected consumer stay in effect.
@@ -52,7 +52,7 @@ class KeyFilters(Story):
         count = sum(self.matches(consumer, key) for key in self.pending)
 
         def call(side: Side) -> Any:
-            messages = consume_stream(side, self.subscription, count, consumer_name=consumer, key_filters=self.filters[consumer])
+            messages = plain_stream(side, self.subscription, count, consumer_name=consumer, key_filters=self.filters[consumer])
             # Allowed.ORDER: the sort is stable, so the order within a key is compared.
             return sorted(messages, key=lambda delivery: delivery["message"]["routing_key"])
 

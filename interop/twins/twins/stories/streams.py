@@ -76,9 +76,9 @@ class Streams(AdministeredStory):
         advance = self.one_of(1, 1, 0)
 
         def call(side: Side) -> Any:
-            with side.deployment.owner_of(topic).stream("Stream/Publish") as stream:
-                stream.send(open=[{"producer": 1, "topic": topic, "producer_name": "native"}])
-                last = int(stream.receive("opened")["opened"][0]["last_sequence"])
+            with side.deployment.owner_of(topic).stream("Stream/Session") as stream:
+                stream.send(open_producers=[{"producer": 1, "topic": topic, "producer_name": "native"}])
+                last = int(stream.receive("producers_opened")["producers_opened"][0]["last_sequence"])
                 stream.send(batches=[{"producer": 1, "first_sequence": max(1, last + advance), "messages": [message]}])
                 return stream.receive("acks")["acks"]
 

@@ -28,18 +28,16 @@ const FREE_LAG: Duration = Duration::from_secs(1);
 
 type Responses<T> = mpsc::Sender<Result<T, Status>>;
 
-/// Returns a stream of the messages of `upstream`. Passes `upstream` to `close` as soon as it ends,
-/// the client disconnects or exceeds its quota, or the client's token becomes invalid.
-pub(super) fn start<T, S, F>(
+/// Returns a stream of the messages of `upstream`. Drops `upstream` as soon as it ends, the client
+/// disconnects or exceeds its quota, or the client's token becomes invalid.
+pub(super) fn start<T, S>(
     gateway: &Gateway,
     caller: Caller,
     upstream: S,
-    close: impl FnOnce(Fuse<S>) -> F + Send + 'static,
 ) -> BoxStream<'static, Result<T, Status>>
 where
     T: Send + 'static,
     S: Stream<Item = Result<T, Status>> + Send + Unpin + 'static,
-    F: Future<Output = ()> + Send + 'static,
 {
     let access = Arc::clone(&gateway.access);
     let (responses, receiver) = mpsc::channel(1);
@@ -53,7 +51,8 @@ where
             fault = auth.ended(&access) => Err(fault),
             ended = forward(&access, &holder, &mut upstream, &responses) => ended,
         };
-        tokio::spawn(close(upstream));
+        // Reset the stream now, because a stalled client may never take the error.
+        drop(upstream);
         if let Err(fault) = ended {
             // Clients of the compatible API subscribe again only after `UNAVAILABLE`.
             let _ = responses

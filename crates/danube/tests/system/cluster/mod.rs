@@ -31,7 +31,6 @@ mod outages;
 mod pages;
 mod partitions;
 mod power;
-mod publish_consume;
 mod publish_read;
 mod pull;
 mod queue_state;
