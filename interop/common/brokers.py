@@ -128,7 +128,7 @@ class Stored:
 
 def to_stored(fields: dict[str, Any]) -> Stored:
     payload = base64.b64decode(fields["payload"]) if fields["encoding"] == "base64" else fields["payload"].encode()
-    return Stored(payload, fields["key"], fields["attributes"], fields)
+    return Stored(payload, fields["routing_key"], fields["attributes"], fields)
 
 
 class Broker(Process):

@@ -199,13 +199,13 @@ class Faults(UplinkCase):
 
         with ThreadPoolExecutor(4) as threads:
             list(threads.map(publish_as, (range(first, 10_000, 4) for first in range(4))))
-        producer = self.cluster.ctl_json("topics", "peek", TOPIC)[0]["producer"]
+        producer = self.cluster.ctl_json("topics", "peek", TOPIC)[0]["producer_name"]
         self.cluster.ctl("topics", "purge", TOPIC, "--yes")
         self.cluster.restart()
         self.proxy.heal()
         publish(edge, numbered(10, 20))
         self.assert_forwarded(edge, numbered(10, 20))
-        self.assertEqual(self.cluster.messages(TOPIC)[0].fields["producer"], producer)
+        self.assertEqual(self.cluster.messages(TOPIC)[0].fields["producer_name"], producer)
 
     def grow_the_backlog(self) -> None:
         self.proxy.cut()

@@ -232,14 +232,14 @@ class Listener:
         self.assertEqual(self.broker.payloads(self.topic), sent)
 
     def test_a_small_size_limit_is_enforced_as_announced(self) -> None:
-        broker = self.enterContext(Broker(mqtt=True, config={"mqtt": {"max_payload_size": 65}}))
+        broker = self.enterContext(Broker(mqtt=True, config={"mqtt": {"max_payload_size": 64}}))
         overhead = len(self.packet(bytes(1000))) - 1000
         largest = bytes(announced(broker)["MaximumPacketSize"] - overhead)
         connection = self.raw(broker)
         self.assertEqual(connection.ask(self.packet(largest)), ack(PUBACK, 1))
-        self.assertEqual(connection.ask(packets.publish(self.version, "long/" * 400, bytes(65))), ack(PUBACK, 1))
+        self.assertEqual(connection.ask(packets.publish(self.version, "long/" * 400, bytes(64))), ack(PUBACK, 1))
         self.assertEqual(connection.ask(self.packet(largest + b"x")), self.farewell(0x95))
-        self.assertEqual(broker.payloads(INGEST), [largest, bytes(65)])
+        self.assertEqual(broker.payloads(INGEST), [largest, bytes(64)])
 
     def test_a_message_too_large_for_its_topic_closes_one_connection(self) -> None:
         self.broker.ctl("topics", "configure", self.topic, "--limit", "max_message_size=2000")

@@ -34,7 +34,7 @@ def continued(api: Api, topic: str, lease: Any, *output: str) -> Any:
 
 def followed(api: Api, task: str) -> Any:
     partition, offset = task.split("@")
-    return api.call(f"/topics{partition}:results", offsets=[int(offset)], exact_states=True)["tasks"][0]
+    return api.call(f"/topics{partition}:results", offsets=[int(offset)])["tasks"][0]
 
 
 class Chains(OutputCase):

@@ -35,12 +35,11 @@ class Ends(BrokerCase):
         self.assertEqual(self.api.task(child)["state"], "cancelled")
         self.assertEqual([message["id"] for message in self.api.pull(self.topic, max=2)], [unrelated])
 
-    def test_the_task_of_a_deleted_queue_is_done_only_for_earlier_clients(self) -> None:
+    def test_the_task_of_a_deleted_queue_is_discarded(self) -> None:
         task = self.api.publish(self.topic)
         self.broker.ctl("topics", "delete", self.topic, "--yes")
         [exact] = self.api.call(f"{self.path}:results", offsets=[0], exact_states=True)["tasks"]
+        [plain] = self.api.call(f"{self.path}:results", offsets=[0])["tasks"]
         [listed] = ok(self.api.get("/tasks", params={"task": task}))["tasks"]
-        for row in (exact, listed, self.api.task(task), self.api.task(task, wait_ms=60_000)):
+        for row in (exact, plain, listed, self.api.task(task), self.api.task(task, wait_ms=60_000)):
             self.assertEqual((row["state"], row["is_expired"], row["error"]["type"]), ("discarded", True, "QueueDeleted"))
-        [earlier] = self.api.call(f"{self.path}:results", offsets=[0])["tasks"]
-        self.assertEqual((earlier["state"], earlier["is_expired"], earlier.get("error")), ("done", True, None))

@@ -97,7 +97,7 @@ class Submit(unittest.TestCase):
 
     def stored(self, topic: str) -> list[dict[str, Any]]:
         found = self.broker.ctl_json("topics", "peek", topic, "--from", "earliest", "--count", "100")
-        return [{name: task[name] for name in ("payload", "encoding", "key", "attributes")} for task in found]
+        return [{name: task[name] for name in ("payload", "encoding", "routing_key", "attributes")} for task in found]
 
     def test_a_relayed_task_equals_a_submitted_one(self) -> None:
         tasks = [

@@ -10,18 +10,12 @@ use danube_core::{Fault, TopicName};
 use danube_wire::proto::{control, danube_admin as proto};
 use std::sync::Arc;
 
-/// Dead-letter topics that are remembered after they were deleted along with their topic.
-const REMEMBERED_MAX: usize = 100_000;
-
 pub(super) async fn call(
     deps: &Arc<AdminDeps>,
     caller: Caller,
     request: proto::TopicRequest,
 ) -> Result<proto::TopicResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
-    if was_deleted_with_source(deps, &name) {
-        return Ok(proto::TopicResponse { success: true });
-    }
     let mut deletion = Deletion::default();
     deletion.prepare(deps, &name, None).await?;
     delete(deps, caller, name, deletion).await
@@ -53,53 +47,8 @@ async fn delete(
         && deps.topics.remove_if_empty(&dlq, caller.attribution("")).await?
     {
         tracing::info!(topic = %dlq, "deleted the empty dead-letter topic");
-        remember(deps, dlq);
     }
     Ok(proto::TopicResponse { success: true })
-}
-
-/// Awaits the deletion of `name` at its owner, and remembers the topic's dead-letter topic at this
-/// broker too. If that was deleted along with it, the client's later call to delete it has no owner
-/// to go to, and is handled here.
-pub(super) async fn remembering<E>(
-    deps: &AdminDeps,
-    name: &str,
-    routed: impl Future<Output = Result<proto::TopicResponse, E>>,
-) -> Result<proto::TopicResponse, E> {
-    let Some(name) = TopicName::parse(name).ok().filter(|_| deps.catalog.in_cluster()) else {
-        return routed.await;
-    };
-    let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
-    let response = routed.await?;
-    if name.is_dead_letter() {
-        // Remove all entries for this dead-letter topic from `deleted_with_source`. It may be
-        // listed although it outlived its source topic, or listed twice if this broker owned that
-        // topic.
-        deps.state.deleted_with_source.lock().retain(|entry| *entry != name);
-    }
-    if let Some(dlq) = dlq {
-        remember(deps, dlq);
-    }
-    Ok(response)
-}
-
-fn remember(deps: &AdminDeps, dlq: TopicName) {
-    let mut deleted = deps.state.deleted_with_source.lock();
-    if deleted.len() == REMEMBERED_MAX {
-        deleted.pop_front();
-    }
-    deleted.push_back(dlq);
-}
-
-/// Returns true, once, for a dead-letter topic that was deleted along with its source topic. The
-/// first release kept such topics, so scripts written for it delete both in turn.
-fn was_deleted_with_source(deps: &AdminDeps, name: &TopicName) -> bool {
-    if !name.is_dead_letter() || !deps.catalog.view().partitions(name).is_empty() {
-        return false;
-    }
-    let mut deleted = deps.state.deleted_with_source.lock();
-    let at = deleted.iter().rposition(|entry| entry == name);
-    at.and_then(|at| deleted.remove(at)).is_some()
 }
 
 /// Returns the topic's dedicated dead-letter topic, or `None` if it has none or uses a custom one.

@@ -71,8 +71,6 @@ pub struct AdminState {
     pub(super) applying: Semaphore,
     /// Cache of the publish times of the oldest unacknowledged messages, for overviews.
     pub(super) ages: Mutex<PublishTimeCache>,
-    /// Empty dead-letter topics that were deleted along with their topic, oldest first.
-    pub(super) deleted_with_source: Mutex<VecDeque<TopicName>>,
 }
 
 impl Default for AdminState {
@@ -82,7 +80,6 @@ impl Default for AdminState {
             replay_ended: Notify::new(),
             applying: Semaphore::new(1),
             ages: Mutex::default(),
-            deleted_with_source: Mutex::default(),
         }
     }
 }

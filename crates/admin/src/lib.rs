@@ -313,14 +313,7 @@ impl TopicAdmin for Admin {
         create_topic::partitioned,
         proto::PartitionedTopicRequest => proto::TopicResponse
     );
-    grpc_method!(
-        delete_topic, proto::TopicRequest => proto::TopicResponse,
-        |this, context, request| {
-            let name = request.name.clone();
-            let routed = this.delete_topic(&context, request);
-            Ok(tonic::Response::new(delete_topic::remembering(&this.deps, &name, routed).await?))
-        }
-    );
+    adapter!(delete_topic, proto::TopicRequest => proto::TopicResponse);
     unary!(
         "TopicAdmin", unload_topic, unload_topic::call, proto::TopicRequest => proto::TopicResponse
     );

@@ -12,8 +12,6 @@ use tonic::Status;
 
 /// Default broker address. The credentials decide whether TLS is used.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:6650";
-/// Fallback for admin operations when no address was given: the first release's admin port.
-const FALLBACK_ADMIN_ADDRESS: &str = "127.0.0.1:50051";
 
 /// Shortest interval between two warnings that a topic is unavailable.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -47,8 +45,7 @@ impl Broker {
     /// Resolves the address and loads the credential files.
     pub fn target(&self) -> Result<Target, Failure> {
         let credentials = self.security.credentials()?;
-        let is_default = self.service_addr.is_none();
-        Ok(Target { address: self.address().to_owned(), is_default, credentials })
+        Ok(Target { address: self.address().to_owned(), credentials })
     }
 }
 
@@ -57,15 +54,13 @@ impl Broker {
 pub struct Target {
     /// Broker address, with or without `http://` or `https://`.
     pub address: String,
-    /// Whether `address` is [`DEFAULT_ADDRESS`] because none was given.
-    pub is_default: bool,
     pub credentials: Credentials,
 }
 
 impl Target {
     /// Returns a target without TLS or token, such as an in-process broker.
     pub fn plain(address: impl Into<String>) -> Target {
-        Target { address: address.into(), is_default: false, credentials: Credentials::default() }
+        Target { address: address.into(), credentials: Credentials::default() }
     }
 
     /// Validates the address and credentials without connecting.
@@ -88,8 +83,7 @@ impl Target {
 
     /// Returns a client for running admin operations against this broker.
     pub fn admin_client(&self) -> AdminClient {
-        let admin = AdminClient::new(self.address.clone(), self.credentials.clone());
-        if self.is_default { admin.with_fallback(FALLBACK_ADMIN_ADDRESS) } else { admin }
+        AdminClient::new(self.address.clone(), self.credentials.clone())
     }
 }
 

@@ -26,10 +26,6 @@ const HEADERS_LEN_MAX: usize = 64 << 10;
 /// The minimum allowance for a topic name and properties in the Maximum Packet Size sent to
 /// clients, in bytes.
 const HEADERS_LEN_MIN: usize = 1 << 10;
-/// Up to this value, `max_payload_size` is enforced exactly on payloads, instead of on whole
-/// packets. Earlier releases promise that a limit of 64 refuses a 65-byte payload, yet accepts a
-/// 64-byte one in a longer packet, which no limit on packet size can do.
-const EXACT_PAYLOAD_LEN: usize = 64;
 /// Maximum number of user properties of a message.
 pub(crate) const USER_PROPERTIES_MAX: usize = 1_000;
 /// Maximum length of a client id, in bytes. The id is stored with every message.
@@ -56,19 +52,10 @@ fn ensure(condition: bool, otherwise: Reason) -> Result<(), Reason> {
 }
 
 /// Returns the Maximum Packet Size that the listener announces. It leaves room for a topic name and
-/// properties, because a client discards a longer packet even if its payload is valid.
+/// properties, because a client discards a longer packet even if its payload is valid. A packet of
+/// this size is accepted regardless of its payload's size, for which MQTT can announce no limit.
 pub(crate) fn announced_len_max(payload_len_max: usize) -> usize {
     payload_len_max + (payload_len_max / 4).clamp(HEADERS_LEN_MIN, HEADERS_LEN_MAX)
-}
-
-/// Returns the length up to which a packet is accepted regardless of its payload's size. MQTT can
-/// announce a limit on packets to a client, but none on payloads.
-pub(crate) fn accepted_len_max(payload_len_max: usize) -> usize {
-    if payload_len_max <= EXACT_PAYLOAD_LEN {
-        payload_len_max
-    } else {
-        announced_len_max(payload_len_max)
-    }
 }
 
 /// Returns the length of the longest packet that is read whole. It is accepted if its payload is
@@ -228,7 +215,7 @@ pub(crate) fn decode(
                 Some(given) => Qos::Two(id(given)?),
             };
             let is_too_long = is_cut
-                || (len > accepted_len_max(payload_len_max)
+                || (len > announced_len_max(payload_len_max)
                     && publish.payload.len() > payload_len_max);
             let defect = is_too_long.then_some(Defect::PacketLen(len as u32));
             Request::Publish(qos, message(publish, defect)?)

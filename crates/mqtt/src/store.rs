@@ -207,7 +207,7 @@ impl Store {
             Defect::PacketLen(len) => format!(
                 "the packet has {len} bytes and the limit is {}; send less, or raise \
                  mqtt.max_payload_size",
-                codec::accepted_len_max(self.payload_len_max)
+                codec::announced_len_max(self.payload_len_max)
             ),
             Defect::UserProperties => {
                 format!("the message has more than {USER_PROPERTIES_MAX} user properties")

@@ -4,7 +4,7 @@
 //! connection errors. All later requests share it.
 
 use crate::channel;
-use crate::error::{ErrorKind, OpError};
+use crate::error::OpError;
 use danube_catalog::access::Permission;
 use danube_wire::connect::{self, Channel, Credentials, Token};
 use danube_wire::proto::control::WhoAmIRequest;
@@ -17,10 +17,9 @@ use danube_wire::proto::danube_admin::topic_admin_client::TopicAdminClient;
 use danube_wire::proto::danube_schema::schema_registry_client::SchemaRegistryClient;
 use danube_wire::proto::queue::queues_client::QueuesClient;
 use danube_wire::proto::task::tasks_client::TasksClient;
-use std::sync::OnceLock;
 use tokio::sync::OnceCell;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::{Code, Request, transport};
+use tonic::{Request, transport};
 
 /// Maximum size of a response in bytes, large enough to peek at messages of any size.
 const RESPONSE_LEN_MAX: usize = 64 << 20;
@@ -33,10 +32,6 @@ const ACTOR_HEADER: &str = "x-danube-actor";
 pub struct AdminClient {
     /// The broker's address; `None` for an in-process client.
     endpoint: Option<String>,
-    /// The address to try if `endpoint` does not serve administration.
-    fallback: Option<String>,
-    /// The fallback address, set once the client has connected to it instead of `endpoint`.
-    fallback_in_use: OnceLock<String>,
     credentials: Credentials,
     /// Name of the user or tool that the broker records in its change histories.
     actor: Option<MetadataValue<Ascii>>,
@@ -53,17 +48,6 @@ impl AdminClient {
     pub fn in_process(channel: transport::Channel, token: Option<&str>) -> AdminClient {
         let channel = connect::over(channel, token.map(Token::fixed));
         AdminClient { channel: OnceCell::new_with(Some(channel)), ..AdminClient::default() }
-    }
-
-    /// Sets an address to connect to if the endpoint is unreachable or has no admin API.
-    #[must_use]
-    pub fn with_fallback(self, fallback: &str) -> AdminClient {
-        AdminClient { fallback: Some(fallback.to_owned()), ..self }
-    }
-
-    /// Returns the fallback address if the client is connected to it.
-    pub fn fallback_in_use(&self) -> Option<&str> {
-        self.fallback_in_use.get().map(String::as_str)
     }
 
     /// Sets the actor name that the broker records for changes. An empty name, or one that is not a
@@ -84,28 +68,8 @@ impl AdminClient {
 
     /// Returns the connection to the broker, opening it on first use.
     pub(crate) async fn channel(&self) -> Result<Channel, OpError> {
-        self.channel.get_or_try_init(|| self.connect()).await.cloned()
-    }
-
-    /// Connects to the endpoint, or to the fallback. If neither works, returns the result of
-    /// connecting to the endpoint.
-    async fn connect(&self) -> Result<Channel, OpError> {
         let endpoint = self.endpoint.as_deref().unwrap_or_default();
-        let first = channel::connect(endpoint, &self.credentials).await;
-        let Some(fallback) = &self.fallback else { return first };
-        let needs_fallback = match &first {
-            Ok(channel) => !serves_administration(channel.clone()).await,
-            Err(error) => error.kind == ErrorKind::Unreachable,
-        };
-        // Other gRPC servers often use the fallback port, so check that it serves the admin API.
-        if needs_fallback
-            && let Ok(second) = channel::connect(fallback, &self.credentials).await
-            && serves_administration(second.clone()).await
-        {
-            self.fallback_in_use.get_or_init(|| fallback.clone());
-            return Ok(second);
-        }
-        first
+        self.channel.get_or_try_init(|| channel::connect(endpoint, &self.credentials)).await.cloned()
     }
 
     /// Connects to another broker of the same cluster at its advertised `url`. An in-process
@@ -184,11 +148,4 @@ impl AdminClient {
                 && !granted.any(|name| name == permission.as_str())
         })
     }
-}
-
-/// Probes for the admin service with `WhoAmI`, which needs no permission. Any response other than
-/// `UNIMPLEMENTED` counts as success.
-async fn serves_administration(channel: Channel) -> bool {
-    let response = channel::call(ControlClient::new(channel).who_am_i(WhoAmIRequest {})).await;
-    !response.is_err_and(|status| status.code() == Code::Unimplemented)
 }

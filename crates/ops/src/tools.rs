@@ -154,24 +154,11 @@ const TOOL_NAMES: &[ToolName] = &[
 /// the tool's description, but is not listed as a tool.
 const TOOL_ALIASES: &[(&str, &str, ArgumentRenames)] = &[
     ("analyze_consumer_lag", "explain_consumer_stall", &[]),
-    ("apply_manifest", "apply_desired_state", &[]),
     ("get_cluster_metrics", "get_broker_metrics", &[]),
     ("get_recommendations", "health_check", &[]),
     ("get_topic_metrics", "get_broker_metrics", &[]),
     ("get_schema_by_id", "get_schema", &[("id", "schema_id")]),
 ];
-
-/// Tool names from earlier releases, each with its current name. They stay listed, because many
-/// clients call only listed tools.
-const EARLIER_TOOLS: &[(&str, &str)] = &[
-    ("apply_manifest", "apply_desired_state"),
-    ("get_overview", "health_check"),
-    ("why_not_delivering", "explain_consumer_stall"),
-];
-
-/// Renamed arguments as (tool, name in an earlier release, current name). Both names stay in the
-/// schema, because clients validate against it.
-const EARLIER_ARGUMENTS: &[(&str, &str, &str)] = &[("replay_dlq", "limit", "max_messages")];
 
 /// Arguments that make an otherwise harmless operation delete data.
 const DESTRUCTIVE_ARGUMENTS: &[&str] =
@@ -189,8 +176,10 @@ const ADDITIVE_VERBS: &[&str] = &[
     "signal",
 ];
 
-/// The name of the confirmation argument, followed by its short alias.
-const CONFIRM: [&str; 2] = ["confirm_destructive", "confirm"];
+/// The argument that confirms a tool call.
+const CONFIRM: &str = "confirm_destructive";
+/// The flag with which some operations are confirmed. A tool sets it from [`CONFIRM`].
+const CONFIRM_FLAG: &str = "confirm";
 
 /// The access level of an MCP client, which decides which tools it is offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -294,19 +283,9 @@ pub fn tools(level: ToolAccess) -> impl Iterator<Item = Tool> {
     OPS.iter().filter(allowed).map(Tool::of)
 }
 
-/// Returns the entries of `tools/list`: [`tools`], followed by the same tools under their names
-/// from earlier releases.
-pub fn listed_tools(level: ToolAccess) -> impl Iterator<Item = Tool> {
-    let earlier = EARLIER_TOOLS.iter().filter_map(move |(earlier, current)| {
-        let tool = tools(level).find(|tool| tool.name == Some(current))?;
-        Some(Tool { name: Some(earlier), ..tool })
-    });
-    tools(level).chain(earlier)
-}
-
 /// Looks up a tool by name or alias. Returns `None` if it is not offered at this access level.
 pub fn tool(level: ToolAccess, name: &str) -> Option<Tool> {
-    if let Some(found) = listed_tools(level).find(|tool| tool.name() == name) {
+    if let Some(found) = tools(level).find(|tool| tool.name() == name) {
         return Some(found);
     }
     let (_, tool_name, renamed) = TOOL_ALIASES.iter().find(|(alias, ..)| *alias == name)?;
@@ -330,9 +309,6 @@ impl Tool {
 
     /// Returns the tool's description, including its required alternatives and its aliases.
     pub fn about(&self) -> String {
-        if let Some((_, current)) = EARLIER_TOOLS.iter().find(|(name, _)| self.name == Some(name)) {
-            return format!("The earlier name of `{current}`; prefer that tool");
-        }
         let mut about = self.op.about();
         for names in self.op.alternatives() {
             let names: Vec<&str> = names.iter().map(|name| self.exposed_name(name)).collect();
@@ -376,7 +352,7 @@ impl Tool {
         let removes = self.op.can_destroy() || self.op.is_security_write();
         if let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) {
             let op_properties = std::mem::take(properties).into_iter();
-            let op_properties = op_properties.filter(|(name, _)| !CONFIRM.contains(&name.as_str()));
+            let op_properties = op_properties.filter(|(name, _)| name != CONFIRM_FLAG);
             properties.extend(
                 op_properties
                     .map(|(name, property)| (self.exposed_name(&name).to_owned(), property)),
@@ -391,13 +367,7 @@ impl Tool {
                     "Set to true after the user has agreed; not needed for a dry run"
                 };
                 let confirm = json!({"type": "boolean", "description": help});
-                properties.insert(CONFIRM[0].to_owned(), confirm);
-                add_earlier_name(properties, CONFIRM[1], CONFIRM[0]);
-            }
-            for (tool, earlier, current) in EARLIER_ARGUMENTS {
-                if self.name == Some(tool) {
-                    add_earlier_name(properties, earlier, current);
-                }
+                properties.insert(CONFIRM.to_owned(), confirm);
             }
         }
         if let Some(required) = schema.get_mut("required").and_then(Value::as_array_mut) {
@@ -436,8 +406,8 @@ impl Tool {
                 .renamed
                 .iter()
                 .find(|(op_name, shown)| [*op_name, *shown].contains(&argument.as_str()));
-            if CONFIRM.contains(&argument.as_str()) {
-                is_confirmed |= value == Value::Bool(true);
+            if argument == CONFIRM {
+                is_confirmed = value == Value::Bool(true);
             } else if is_known || renamed.is_some() {
                 op_arguments
                     .insert(renamed.map_or(argument, |(op_name, _)| (*op_name).to_owned()), value);
@@ -464,19 +434,10 @@ impl Tool {
             let what =
                 if changes_permissions { "changes permissions" } else { "destroys or moves data" };
             return Err(OpError::usage(format!("`{name}` {what} and was not confirmed"))
-                .help(format!("ask the user, then call it again with `{}: true`", CONFIRM[0])));
+                .help(format!("ask the user, then call it again with `{CONFIRM}: true`")));
         }
-        // Some operations have a `confirm` argument of their own.
-        op_arguments.insert(CONFIRM[1].to_owned(), is_confirmed.into());
+        op_arguments.insert(CONFIRM_FLAG.to_owned(), is_confirmed.into());
         self.op.read_as(&op_arguments, self.renamed)
-    }
-}
-
-/// Adds `earlier` to the schema as an alias of the argument `current`.
-fn add_earlier_name(properties: &mut Map<String, Value>, earlier: &str, current: &str) {
-    if let Some(mut property) = properties.get(current).cloned() {
-        property["description"] = format!("The earlier name of `{current}`").into();
-        properties.insert(earlier.to_owned(), property);
     }
 }
 
@@ -521,7 +482,7 @@ mod tests {
         let error =
             delete.call(ToolAccess::Destructive, arguments(topic)).expect_err("unconfirmed");
         assert!(error.message.contains("was not confirmed"), "{error}");
-        let confirmed = json!({"topic": "/default/t", "confirm": true});
+        let confirmed = json!({"topic": "/default/t", "confirm_destructive": true});
         assert!(delete.call(ToolAccess::Destructive, arguments(confirmed)).is_ok());
         let apply = tool("apply_desired_state").expect("a tool");
         let prune = json!({"manifest": "topics: []", "prune": true});
@@ -565,9 +526,9 @@ mod tests {
         };
         assert!(is_allowed(ToolAccess::Default, json!({})));
         assert!(is_allowed(ToolAccess::Default, json!({"enable": true})));
-        assert!(!is_allowed(ToolAccess::Default, json!({"disable": true, "confirm": true})));
+        assert!(!is_allowed(ToolAccess::Default, json!({"disable": true, "confirm_destructive": true})));
         assert!(!is_allowed(ToolAccess::Destructive, json!({"disable": true})));
-        assert!(is_allowed(ToolAccess::Destructive, json!({"disable": true, "confirm": true})));
+        assert!(is_allowed(ToolAccess::Destructive, json!({"disable": true, "confirm_destructive": true})));
     }
 
     /// These arguments follow the upstream Danube project's documentation.

@@ -76,10 +76,10 @@ def lost_majority(cluster: Cluster, victims: list[Broker]) -> None:
     recovery = survivor.home / "recovery.yml"
     recovery.write_text(json.dumps({"seed_nodes": [cluster.raft[survivor]]}))
     cluster.start_alone(survivor, "--recovery-config", str(recovery))
-    cluster.operate("force_move_topics", broker_id=cluster.ids[second], accept_loss=True, confirm=True)
+    cluster.operate("force_move_topics", broker_id=cluster.ids[second], accept_loss=True, confirm_destructive=True)
     cluster.wait_for_failover(second)
     for lost in (first, second):
-        cluster.operate("remove_node", node_id=cluster.ids[lost], confirm=True)
+        cluster.operate("remove_node", node_id=cluster.ids[lost], confirm_destructive=True)
         shutil.rmtree(lost.data)
     cluster.start()
     spread(cluster)

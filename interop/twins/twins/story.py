@@ -137,7 +137,7 @@ class Story:
 
         def call(side: Side) -> None:
             side.name_receipt(
-                side.client.tool("create_token", subject=subject, ttl="24h", compact=compact, confirm=True)["token"], name
+                side.client.tool("create_token", subject=subject, ttl="24h", compact=compact, confirm_destructive=True)["token"], name
             )
 
         self.write(f"issue {name}", call)
@@ -145,7 +145,7 @@ class Story:
 
     def apply(self, manifest: dict[str, Any], **options: Any) -> None:
         with APPLY_LOCK:
-            self.tool("apply_desired_state", manifest=json.dumps(manifest), owner=self.name, confirm=True, **options)
+            self.tool("apply_desired_state", manifest=json.dumps(manifest), owner=self.name, confirm_destructive=True, **options)
 
     def ask(self, side: Side, call: Callable[[Side], Any], topic: str) -> Any:
         def attempt() -> Any:

@@ -354,7 +354,7 @@ def _entry(partition: str, message: Any) -> Entry:
     attributes = message["attributes"]
     number = json.loads(message["payload"])["number"]
     replayed_for = attributes.get("x-danube-replayed-subscription")
-    return Entry(Position(partition, message["offset"]), number, message["key"], attributes["kind"], replayed_for)
+    return Entry(Position(partition, message["offset"]), number, message["routing_key"], attributes["kind"], replayed_for)
 
 
 def _record(line: dict[str, Any]) -> Record:

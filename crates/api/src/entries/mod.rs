@@ -53,11 +53,9 @@ impl Entry {
         }
     }
 
-    /// Returns whether this entry alone exceeds the worker's memory limit, `share`. Always false
-    /// for the kinds of entry that existed in release 0.2.0, which must still get the documented
-    /// `Busy` refusal.
+    /// Returns whether this entry alone exceeds the worker's memory limit, `share`.
     fn is_too_large_for(&self, share: u64) -> bool {
-        self.needs_workflows() && self.encoded_len() as u64 > share
+        self.encoded_len() as u64 > share
     }
 
     /// Returns a permanent refusal if the entry alone exceeds its worker's whole `share` of memory.

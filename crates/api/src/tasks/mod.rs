@@ -21,7 +21,6 @@ mod output;
 mod paging;
 mod park;
 mod probe;
-mod released;
 mod results;
 mod retries;
 mod row;
@@ -45,7 +44,6 @@ use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
 use danube_wire::unary::Message;
 pub use deps::TaskDeps;
 use output::Origin;
-use released::ResultsClient;
 use results::Awaited;
 use std::sync::Arc;
 
@@ -339,13 +337,22 @@ impl TaskService {
         self.dispatcher.routed(method, context, request, decode_message, handler).await
     }
 
+    /// Handles `GetResults` of the service `Tasks`.
+    pub fn get_results<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: proto::GetResultsRequest,
+    ) -> CallFuture<'a, proto::GetResultsResponse> {
+        const METHOD: Method = Method::of("Tasks", "get_results");
+        // During a rolling upgrade, the partition's owner may be a broker that needs this flag.
+        let request = proto::GetResultsRequest { exact_states: true, ..request };
+        let handler = move |caller, request| find_results(&self.deps, caller, request);
+        Box::pin(self.dispatcher.routed(&METHOD, context, request, decode_message, handler))
+    }
+
     typed!(
         "Tasks", create_queue, proto::CreateQueueRequest => proto::CreateQueueResponse,
         |deps, _, request| create_queue::call(deps, request)
-    );
-    typed!(
-        "Tasks", get_results, proto::GetResultsRequest => proto::GetResultsResponse,
-        |deps, caller, request| find_results(deps, caller, request)
     );
     typed!(
         "Tasks", probe_task, proto::ProbeTaskRequest => proto::ProbeTaskResponse,
@@ -366,17 +373,12 @@ async fn find_results(
     caller: Caller,
     request: proto::GetResultsRequest,
 ) -> Result<proto::GetResultsResponse, Fault> {
-    let exact_states = request.exact_states;
     let results = move |request| retries::results(deps, caller, request);
-    let mut response = deleted::results_or(deps, request, results).await?;
-    if !exact_states {
-        response.tasks.iter_mut().for_each(outcome::unknown_as_done);
-    }
-    Ok(response)
+    deleted::results_or(deps, request, results).await
 }
 
-/// Waits for tasks to end, like `GetResults` with `exact_states` at the partition's owner. A
-/// blocked task does not end the wait.
+/// Waits for tasks to end, like `GetResults` at the partition's owner. A blocked task does
+/// not end the wait.
 pub(crate) async fn wait_for_ends(
     deps: &TaskDeps,
     caller: Caller,
@@ -390,14 +392,7 @@ impl Tasks for TaskService {
     adapter!(create_queue, proto::CreateQueueRequest => proto::CreateQueueResponse);
     adapter!(list_tasks, proto::ListTasksRequest => proto::ListTasksResponse);
     adapter!(get_depth, proto::GetDepthRequest => proto::GetDepthResponse);
-    grpc_method!(
-        get_results, proto::GetResultsRequest => proto::GetResultsResponse,
-        |this, context, request| {
-            let client = ResultsClient::of(&context, &request);
-            let response = this.get_results(&context, client.adapt_request(request)).await?;
-            Ok(tonic::Response::new(client.adapt_response(response)))
-        }
-    );
+    adapter!(get_results, proto::GetResultsRequest => proto::GetResultsResponse);
     adapter!(cancel_tasks, proto::CancelTasksRequest => proto::CancelTasksResponse);
     adapter!(park_task, proto::ParkTaskRequest => proto::Changed);
     adapter!(resume_task, proto::ResumeTaskRequest => proto::Changed);

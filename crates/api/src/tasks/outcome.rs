@@ -2,7 +2,7 @@
 //! and the task's history.
 //!
 //! Invariant: a row is `done` only with an ack on record. A task whose outcome is unknown is
-//! `discarded` and expired, except in the results for clients of earlier releases.
+//! `discarded` and expired.
 
 use danube_broker_topics::history_search::TaskHistory;
 use danube_core::delivery::records::EndReason;
@@ -103,15 +103,6 @@ pub(super) fn needs_owner(task: &Task) -> bool {
     }
 }
 
-/// Reports an unknown outcome as `done`, because clients of earlier releases raise `ResultExpired`
-/// only for that state.
-pub(super) fn unknown_as_done(task: &mut Task) {
-    if task.unknown_outcome().is_some() {
-        task.set_state(TaskState::Done);
-        task.error = None;
-    }
-}
-
 fn error(kind: &str, message: &str) -> TaskError {
     TaskError { r#type: kind.to_owned(), message: message.to_owned(), ..TaskError::default() }
 }
@@ -130,14 +121,12 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_outcome_is_done_only_for_earlier_clients() {
+    fn a_forgotten_outcome_is_not_reported_as_done() {
         assert_eq!(expired_row(true).state, "done");
-        let mut forgotten = expired_row(false);
+        let forgotten = expired_row(false);
         let why = UnknownOutcome::Forgotten.message();
         assert_eq!(forgotten.state, "discarded");
         assert_eq!(forgotten.unknown_outcome(), Some(UnknownOutcome::Forgotten));
         assert_eq!(forgotten.error, Some(error("Forgotten", why)));
-        unknown_as_done(&mut forgotten);
-        assert_eq!(forgotten, Task { detail: why.to_owned(), ..expired_row(true) });
     }
 }

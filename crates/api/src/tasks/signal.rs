@@ -90,15 +90,10 @@ impl Sending<'_> {
     /// Refuses a signal for a task that has ended, or drops it if it is an answer, unless the task
     /// has recently received it. The sender may be retrying the signal that ended the task.
     async fn refuse_unless_taken(&self, task: Offset) -> Result<SignalOutcome, Fault> {
-        let is_answer = self.signal.is_answer();
-        // Accept another repeated signal only in a queue with named tasks. Other queues keep the
-        // behaviour that release 0.2.0 documents: a task that has ended refuses every signal.
-        if (is_answer || self.queue.runner().is_some())
-            && self.signal.is_among(&self.deps.topics.recent_signals(self.queue, task).await?)
-        {
+        if self.signal.is_among(&self.deps.topics.recent_signals(self.queue, task).await?) {
             return Ok(SignalOutcome::Stored);
         }
-        if is_answer {
+        if self.signal.is_answer() {
             return Ok(SignalOutcome::Dropped);
         }
         let queue = &self.queue.identity().name;

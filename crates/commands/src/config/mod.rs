@@ -129,23 +129,22 @@ pub struct Flags {
     /// Silence the warning about running without authentication
     #[arg(long)]
     pub insecure: bool,
-    // Released versions let the flags below be repeated. The last value counts.
     /// In mode edge, the edge's name, which is also the namespace that it forwards
     #[arg(long, value_name = "NAME")]
-    pub edge_name: Vec<String>,
+    pub edge_name: Option<String>,
     /// In mode edge, the URL of any broker of the cluster
     #[arg(long, value_name = "URL")]
-    pub cloud_endpoint: Vec<String>,
+    pub cloud_endpoint: Option<String>,
     /// In mode edge, the token for the cluster; other users of this machine can read flags
     #[arg(long, value_name = "TOKEN")]
-    pub edge_token: Vec<Hidden>,
+    pub edge_token: Option<Hidden>,
     /// Listen address for MQTT clients, or off; an edge uses 127.0.0.1:1883 without it
     #[arg(long, value_name = "ADDR:PORT")]
-    pub mqtt_addr: Vec<String>,
+    pub mqtt_addr: Option<String>,
     /// What to run if DANUBE_LAKEHOUSE_CONFIG is set: broker, lakehouse (the exporter) or all
     /// [default: all]
     #[arg(long, value_name = "ROLE")]
-    pub node_role: Vec<String>,
+    pub node_role: Option<String>,
 }
 
 /// The programs that `danube start` runs. A path is the exporter's configuration file.
@@ -219,9 +218,6 @@ impl Flags {
         let path = |flag: &'static str, value: &Option<PathBuf>, set: fn(&mut Layer, PathBuf)| {
             value.clone().map(|value| Source::single(flag, |layer| set(layer, value)))
         };
-        let last = |flag: &'static str, values: &[String], set: fn(&mut Layer, String)| {
-            text(flag, &values.last().cloned(), set)
-        };
         [
             text("--mode", &self.mode, |layer, value| layer.mode = Some(value)),
             text("--raft-addr", &self.raft_addr, |layer, value| layer.raft_addr = Some(value)),
@@ -269,15 +265,15 @@ impl Flags {
             }),
             self.insecure
                 .then(|| Source::single("--insecure", |layer| layer.auth.insecure = Some(true))),
-            last("--edge-name", &self.edge_name, |layer, value| layer.edge.edge_name = Some(value)),
-            last("--cloud-endpoint", &self.cloud_endpoint, |layer, value| {
+            text("--edge-name", &self.edge_name, |layer, value| layer.edge.edge_name = Some(value)),
+            text("--cloud-endpoint", &self.cloud_endpoint, |layer, value| {
                 layer.edge.cluster_url = Some(value);
             }),
-            self.edge_token.last().map(|token| {
-                Source::single("--edge-token", |layer| layer.edge.token = Some(token.clone()))
+            self.edge_token.clone().map(|token| {
+                Source::single("--edge-token", |layer| layer.edge.token = Some(token))
             }),
-            last("--mqtt-addr", &self.mqtt_addr, |layer, value| layer.mqtt.listener = Some(value)),
-            last("--node-role", &self.node_role, |layer, value| layer.node_role = Some(value)),
+            text("--mqtt-addr", &self.mqtt_addr, |layer, value| layer.mqtt.listener = Some(value)),
+            text("--node-role", &self.node_role, |layer, value| layer.node_role = Some(value)),
         ]
         .into_iter()
         .flatten()

@@ -255,11 +255,7 @@ async fn run_action(arguments: Arguments) -> Result<(), Failure> {
         return watch::run(&matches, &admin, format, seconds).await;
     }
     call.warning().as_deref().map_or(Ok(()), confirm::prompt)?;
-    let reply = call.run(&admin).await;
-    if let Some(address) = admin.fallback_in_use() {
-        eprint_line!("note: {DEFAULT_ADDRESS} does not serve administration; used {address}");
-    }
-    let Reply { data, text, notes, partial, refused, pending, .. } = reply?;
+    let Reply { data, text, notes, partial, refused, pending, .. } = call.run(&admin).await?;
     match file {
         Some(file) => std::fs::write(&file, text + "\n").map_err(|error| {
             Failure::usage(format!("cannot write `{}`: {error}", file.display()))

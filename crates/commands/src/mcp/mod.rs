@@ -74,20 +74,18 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Treats `--token` as `--http-token`, its meaning in the first release, if it does not have
-    /// the form of a broker token.
-    fn reassign_token(&mut self) {
-        let is_for_broker = |token: &str| {
-            (token.starts_with("eyJ") && token.split('.').count() == 3)
-                || token.starts_with(danube_keys::COMPACT_TOKEN_PREFIX)
-        };
-        if self.http.is_none() || self.http_token.is_some() {
-            return;
+    /// Refuses a `--token` that is not a broker's if HTTP has no token. It was probably meant for
+    /// the HTTP clients, which would then not be authenticated.
+    fn check_token(&self) -> Result<(), Failure> {
+        let Some(token) = &self.security.0.token else { return Ok(()) };
+        let token = token.expose().trim();
+        let is_for_broker = (token.starts_with("eyJ") && token.split('.').count() == 3)
+            || token.starts_with(danube_keys::COMPACT_TOKEN_PREFIX);
+        if self.http.is_none() || self.http_token.is_some() || token.is_empty() || is_for_broker {
+            return Ok(());
         }
-        let token = &mut self.security.0.token;
-        let for_http = token
-            .take_if(|token| !token.expose().is_empty() && !is_for_broker(token.expose().trim()));
-        self.http_token = for_http.map(|token| token.expose().to_owned());
+        Err(Failure::usage("--token is not a token of a broker")
+            .help("give the token that HTTP clients must send with --http-token"))
     }
 
     fn level(&self) -> ToolAccess {
@@ -100,8 +98,8 @@ impl Arguments {
 }
 
 /// Serves MCP until a signal arrives or the stdio client disconnects.
-pub(crate) async fn run(mut arguments: Arguments) -> Result<(), Failure> {
-    arguments.reassign_token();
+pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
+    arguments.check_token()?;
     let response_len_max = arguments.max_answer_bytes;
     let level = arguments.level();
     let toolset = arguments.toolset;

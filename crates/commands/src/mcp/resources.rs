@@ -81,9 +81,6 @@ pub(super) fn templates() -> Vec<ResourceTemplate> {
     vec![
         ResourceTemplate::new(format!("{TOPICS}/{{namespace}}/{{+topic}}"), "topic")
             .with_mime_type("application/json"),
-        // The earlier form of the template, kept for clients that look it up by its exact text.
-        ResourceTemplate::new(format!("{TOPICS}/{{namespace}}/{{topic}}"), "topic without slashes")
-            .with_mime_type("application/json"),
         ResourceTemplate::new(format!("{MANIFESTS}{{namespace}}"), "manifest")
             .with_mime_type("application/yaml"),
     ]

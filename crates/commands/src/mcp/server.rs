@@ -6,7 +6,7 @@ use super::{prompts, resources, tasks};
 use crate::channel::Target;
 use danube_core::secret::REDACTED;
 use danube_core::text::{escape_document, message};
-use danube_ops::tools::{Tool, ToolAccess, Toolset, listed_tools, tool};
+use danube_ops::tools::{Tool, ToolAccess, Toolset, tool, tools};
 use danube_ops::{AdminClient, Effect, OpError};
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, CancelTaskParams, ContentBlock,
@@ -247,7 +247,7 @@ impl ServerHandler for Server {
         _: Option<PaginatedRequestParams>,
         _: RequestContext<RoleServer>,
     ) -> Result<ListToolsResult, ErrorData> {
-        let offered = listed_tools(self.level).filter(|tool| self.toolset.contains(tool));
+        let offered = tools(self.level).filter(|tool| self.toolset.contains(tool));
         let listed = offered.map(|tool| self.listed(tool)).collect();
         Ok(ListToolsResult::with_all_items(listed))
     }

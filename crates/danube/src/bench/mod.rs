@@ -50,8 +50,6 @@ enum Workload {
     Fanout(fanout::Arguments),
     /// Measure a work queue in which each message goes to one of several workers
     Queue(queue::Arguments),
-    /// Publish to many topics in round-robin order
-    Topics(topics::Arguments),
     /// Measure request-reply latency through a worker
     Request(request::Arguments),
     /// Run all workloads and print a table of them
@@ -91,7 +89,6 @@ impl Workload {
             Workload::E2e(arguments) => Some(&arguments.subject),
             Workload::Fanout(arguments) => Some(&arguments.subject),
             Workload::Queue(arguments) => Some(&arguments.subject),
-            Workload::Topics(arguments) => Some(&arguments.subject),
             Workload::Request(arguments) => Some(&arguments.subject),
             Workload::Suite(arguments) => Some(&arguments.subject),
             Workload::Echo(_) | Workload::Log(_) | Workload::EchoServer | Workload::LogIdle(_) => {
@@ -108,7 +105,6 @@ async fn measure(workload: Workload) -> Result<(), Failure> {
         Workload::E2e(arguments) => e2e::run(arguments).await,
         Workload::Fanout(arguments) => fanout::run(arguments).await,
         Workload::Queue(arguments) => queue::run(arguments).await,
-        Workload::Topics(arguments) => topics::run(arguments).await,
         Workload::Request(arguments) => request::run(arguments).await,
         Workload::Suite(arguments) => suite::run(arguments).await,
         Workload::Echo(arguments) => echo::run(arguments).await,

@@ -1,5 +1,5 @@
-//! `danube bench topics`: publishes to many topics in round-robin order over one connection. Topic
-//! creation is timed separately.
+//! `danube bench publish --topics`: publishes to many topics in round-robin order over one
+//! connection. Topic creation is timed separately.
 
 use super::drive::drive;
 use super::load::{Load, RunLength, RunLimit, Subject, unique_name};
@@ -21,39 +21,6 @@ use tonic::Status;
 
 /// Maximum number of topics created or opened concurrently.
 const SETUP_CONCURRENCY: usize = 64;
-
-/// Publish to many topics in round-robin order
-#[derive(Debug, clap::Args)]
-pub struct Arguments {
-    #[command(flatten)]
-    pub subject: Subject,
-    #[command(flatten)]
-    load: Load,
-    /// Number of topics
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 1_000,
-        value_parser = clap::value_parser!(u32).range(1..=100_000)
-    )]
-    topics: u32,
-    /// Number of messages per topic
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 20,
-        value_parser = clap::value_parser!(u32).range(1..)
-    )]
-    rounds: u32,
-}
-
-/// Runs the benchmark and prints the report.
-pub async fn run(arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { subject, load, topics, rounds } = arguments;
-    let extent = RunLength { count: Some(u64::from(topics) * u64::from(rounds)), seconds: None };
-    let report = measure(&subject, extent, &load, topics).await?;
-    Report { name: "topics", ..report }.print(load.output)
-}
 
 /// Generates topic names under `/default/{base}`, and creates the topics if `--intent` is set.
 pub async fn make(subject: &Subject, base: &str, topics: u32) -> Result<Vec<String>, Failure> {

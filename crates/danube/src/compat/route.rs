@@ -85,7 +85,6 @@ impl Cluster {
         } else {
             let broker = Target {
                 address: url.to_owned(),
-                is_default: false,
                 credentials: self.credentials.clone(),
             };
             broker.connect().await.map_err(|failure| {

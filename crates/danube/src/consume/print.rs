@@ -91,8 +91,7 @@ pub fn text(message: &PrintableMessage, decoded: Option<&Decoded>) -> String {
 }
 
 /// Formats a message as a JSON object. `encoding` is `text`, `base64`, or the schema type if
-/// `payload` holds the decoded value. `key` and `producer` are legacy aliases of `routing_key` and
-/// `producer_name`.
+/// `payload` holds the decoded value.
 pub fn json(message: &PrintableMessage, decoded: Option<&Decoded>) -> Value {
     let (payload, encoding) = match decoded {
         Some(decoded) => (decoded.value.clone(), decoded.kind.as_str()),
@@ -105,11 +104,9 @@ pub fn json(message: &PrintableMessage, decoded: Option<&Decoded>) -> Value {
         "topic": message.topic,
         "offset": message.offset,
         "routing_key": message.key,
-        "key": message.key,
         "attributes": message.attributes,
         "publish_time": message.publish_time,
         "producer_name": message.producer,
-        "producer": message.producer,
         "payload": payload,
         "encoding": encoding,
     });
@@ -153,8 +150,8 @@ mod tests {
 
     #[test]
     fn json_output_is_lossless() {
-        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"text","key":"user-1","offset":7,"payload":"two\nlines","producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(b"two\nlines"), None).to_string());
-        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"base64","key":"user-1","offset":7,"payload":"/wA=","producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(&[0xff, 0x00]), None).to_string());
+        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"text","offset":7,"payload":"two\nlines","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(b"two\nlines"), None).to_string());
+        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"base64","offset":7,"payload":"/wA=","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(&[0xff, 0x00]), None).to_string());
     }
 
     #[test]
@@ -163,6 +160,6 @@ mod tests {
             Decoded { kind: danube_schema::SchemaType::Avro, value: json!({"a": "x\ny"}) };
         let tagged = PrintableMessage { schema: Some((3, Some(2))), ..message(b"\x06") };
         expect![[r#"offset=7 topic=/default/t-part-0 key=user-1 attributes=a:1,b:x\ny payload.avro={"a":"x\ny"}"#]].assert_eq(&text(&tagged, Some(&decoded)));
-        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"avro","key":"user-1","offset":7,"payload":{"a":"x\ny"},"producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","schema_id":3,"schema_version":2,"topic":"/default/t-part-0"}"#]].assert_eq(&json(&tagged, Some(&decoded)).to_string());
+        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"avro","offset":7,"payload":{"a":"x\ny"},"producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","schema_id":3,"schema_version":2,"topic":"/default/t-part-0"}"#]].assert_eq(&json(&tagged, Some(&decoded)).to_string());
     }
 }

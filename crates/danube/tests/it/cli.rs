@@ -634,6 +634,8 @@ fn wrong_flags_are_usage_errors() {
     usage_error(&["produce", "-m", "x", "-t", "/jobs"], "/namespace/topic");
     usage_error(&["produce", "-f", "/no/such/file"], "/no/such/file");
     usage_error(&["produce", "-m", "x", "-s", "http://h:1", "--token", "t"], "in the clear");
+    let mcp = ["mcp", "--http", "127.0.0.1:0", "--endpoint", "127.0.0.1:1", "--token", "t"];
+    usage_error(&mcp, "--http-token");
     usage_error(&["ctl", "topics", "create", "a b"], "`/default/a b`");
     usage_error(&["ctl", "topics", "create", "t", "--intent", "queue"], "task_queue");
     usage_error(&["ctl", "topics", "set-failure-policy", "t", "-s", "s"], "--poison-policy");

@@ -130,18 +130,10 @@ fn the_port_requires_tls_and_a_token_like_the_main_one() {
 }
 
 #[test]
-fn ctl_without_an_address_falls_back_to_the_port_and_says_so() {
+fn ctl_without_an_address_uses_only_the_client_port() {
     in_own_network(|| {
-        for flag in ["--broker-addr=127.0.0.1:7000", "--admin-addr=127.0.0.1:50051"] {
-            let _broker = Broker::start(&[flag]);
-            let run = danube(&["ctl", "topics", "create", "jobs"]);
-            assert!(
-                run.code == 0 && run.stderr.contains("used 127.0.0.1:50051"),
-                "{flag}: {run:?}"
-            );
-            let given = danube(&["ctl", "--endpoint", "127.0.0.1:6650", "topics", "list"]);
-            assert_ne!(given.code, 0, "an explicit address has no fallback");
-        }
+        let _broker = Broker::start(&["--broker-addr=127.0.0.1:7000"]);
+        topics_at(ADMIN);
         let run = danube(&["ctl", "topics", "list"]);
         assert!(run.code == 3 && run.stderr.contains("127.0.0.1:6650"), "{run:?}");
     });

@@ -107,9 +107,8 @@ fn an_oversized_publish_is_read_up_to_its_packet_id() {
 }
 
 #[test]
-fn the_announced_length_is_accepted_unless_the_payload_limit_is_exact() {
-    for payload_len_max in (EXACT_PAYLOAD_LEN + 1..5_000).chain([256 << 10, 3 << 20]) {
-        assert_eq!(accepted_len_max(payload_len_max), announced_len_max(payload_len_max));
+fn the_announced_length_is_read_whole() {
+    for payload_len_max in (1..5_000).chain([256 << 10, 3 << 20]) {
         assert!(announced_len_max(payload_len_max) <= buffered_len_max(payload_len_max));
     }
 }
@@ -174,7 +173,7 @@ proptest! {
         let bytes = packet(0x34 | u8::from(retain), &body);
         let version = if is_v5 { V5 } else { V3 };
         let fits =
-            payload.len() <= payload_len_max || bytes.len() <= accepted_len_max(payload_len_max);
+            payload.len() <= payload_len_max || bytes.len() <= announced_len_max(payload_len_max);
         let publish = if fits {
             Publish { topic, payload: payload.into(), retain, ..Publish::default() }
         } else {

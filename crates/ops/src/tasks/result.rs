@@ -84,6 +84,7 @@ impl WaitArg {
             topic: id.topic.to_string(),
             offsets: vec![id.offset.0],
             subscription,
+            // During a rolling upgrade, the command may reach a broker that needs this flag.
             exact_states: true,
             ..GetResultsRequest::default()
         };

@@ -51,7 +51,7 @@ impl Tool {
         admin: &AdminClient,
     ) -> Result<(), OpError> {
         let is_confirmed =
-            CONFIRM.iter().any(|name| arguments.get(*name) == Some(&Value::Bool(true)));
+            arguments.get(CONFIRM) == Some(&Value::Bool(true));
         let changes = match self.op.spec.path {
             CONFIGURE if !is_confirmed => self.configured_retention(arguments)?,
             APPLY if !is_confirmed => self.planned_retention(arguments, admin).await?,

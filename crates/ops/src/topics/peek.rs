@@ -74,14 +74,10 @@ struct MessageView {
     topic: String,
     offset: u64,
     routing_key: Option<String>,
-    /// A copy of `routing_key`, under its name from an earlier release.
-    key: Option<String>,
     attributes: BTreeMap<String, String>,
     /// Publish time by the producer's clock, in milliseconds since the Unix epoch.
     publish_time: u64,
     producer_name: String,
-    /// A copy of `producer_name`, under its name from an earlier release.
-    producer: String,
     schema_id: Option<u64>,
     schema_version: Option<u32>,
     /// Size of the payload in bytes.
@@ -168,12 +164,10 @@ impl From<PeekedMessage> for MessageView {
         MessageView {
             topic: wire.topic,
             offset: wire.offset,
-            routing_key: wire.key.clone(),
-            key: wire.key,
+            routing_key: wire.key,
             attributes: wire.attributes.into_iter().collect(),
             publish_time: wire.publish_time,
-            producer_name: wire.producer_name.clone(),
-            producer: wire.producer_name,
+            producer_name: wire.producer_name,
             schema_id: wire.schema_id,
             schema_version: wire.schema_version,
             size: wire.payload.len(),

@@ -248,7 +248,6 @@ impl Client {
             offsets: vec![id.offset.0],
             wait_ms: millis(wait),
             ignores_retries: wait.is_zero(),
-            exact_states: true,
             ..Default::default()
         };
         let found = self

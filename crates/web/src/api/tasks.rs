@@ -6,7 +6,7 @@ use super::response::json_response;
 use super::sessions::task_id;
 use axum::response::Response;
 use danube_catalog::access::Permission;
-use danube_core::task::{DiscardReason, TaskRef, TaskState};
+use danube_core::task::TaskRef;
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::proto::task as proto;
 use std::ops::RangeInclusive;
@@ -31,7 +31,7 @@ pub(super) async fn get(call: Call) -> Result<Response, Fault> {
             subscription: subscription.clone(),
             wait_ms,
             ignores_retries: wait.is_zero(),
-            exact_states: true,
+            ..Default::default()
         };
         let mut found = get_results(&call, request).await?;
         if let Some(task) = found.tasks.pop() {
@@ -49,31 +49,17 @@ pub(super) async fn get(call: Call) -> Result<Response, Fault> {
 }
 
 pub(super) async fn results(call: Call) -> Result<Response, Fault> {
-    let json::ResultsRequest { offsets, subscription, wait_ms, exact_states } = call.body.json()?;
-    let exact_states = exact_states.unwrap_or(false);
+    let json::ResultsRequest { offsets, subscription, wait_ms, .. } = call.body.json()?;
     let request = proto::GetResultsRequest {
         topic: call.name.clone(),
         offsets,
         subscription: subscription.unwrap_or_default(),
         wait_ms: wait_ms.unwrap_or(0),
-        ignores_retries: false,
-        exact_states,
+        ..Default::default()
     };
     let found = get_results(&call, request).await?;
-    let shown = |task| if exact_states { task } else { lost_as_expired(task) };
-    let tasks = found.tasks.into_iter().map(shown).map(json::Task::from).collect();
+    let tasks = found.tasks.into_iter().map(json::Task::from).collect();
     Ok(json_response(&json::ResultsResponse { tasks, unknown: found.unknown }))
-}
-
-/// Reports a lost task as `done` and expired, with its error. This is for the released TypeScript
-/// client, which must throw `ResultExpired` for a lost task but does so only in the state `done`.
-fn lost_as_expired(task: proto::Task) -> proto::Task {
-    let reason =
-        task.error.as_ref().and_then(|error| DiscardReason::from_error_type(&error.r#type));
-    if task.state() == TaskState::Discarded && reason == Some(DiscardReason::Lost) {
-        return proto::Task { state: TaskState::Done.to_string(), is_expired: true, ..task };
-    }
-    task
 }
 
 async fn get_results(

@@ -16,13 +16,13 @@ LIMITS = {"max_message_size": (2000, 4000, 8000), "max_subscriptions_per_topic":
 
 class TenantStory(TopicStory):
     def set_role(self, permissions: list[str]) -> None:
-        self.tool("create_role", name=self.name, permissions=permissions, confirm=True)
+        self.tool("create_role", name=self.name, permissions=permissions, confirm_destructive=True)
         self.await_catalog()
 
     def bind(self, subject: str, scope: str = "namespace") -> dict[str, Any]:
         """Gives the story's role to `subject`, and returns the arguments that delete the binding."""
         resource = f"/{self.name}" if scope == "namespace" else f"/{self.name}/**"
-        binding = {"id": subject, "scope": scope, "resource": resource, "confirm": True}
+        binding = {"id": subject, "scope": scope, "resource": resource, "confirm_destructive": True}
         self.tool("create_binding", **binding, principal_type="service_account", principal_name=subject, roles=[self.name])
         self.await_catalog()
         return binding
@@ -76,7 +76,7 @@ class Access(TenantStory):
     @operation(2)
     def revoke(self) -> None:
         subject = self.pick(self.tokens)
-        self.tool("revoke_tokens", subject=subject, confirm=True)
+        self.tool("revoke_tokens", subject=subject, confirm_destructive=True)
         self.await_catalog()
         self.revoked.append(self.tokens[subject])
         self.tokens[subject] = self.issue_token(subject, compact=self.chance(0.5))

@@ -21,7 +21,7 @@ class AdministeredStory(PulledStory):
     def seek(self) -> None:
         subscription = self.pick(self.subscriptions)
         topic, position = self.position(subscription.topic)
-        self.tool("seek_subscription", topic=topic, subscription=subscription.name, to=position, clamp=True, confirm=True)
+        self.tool("seek_subscription", topic=topic, subscription=subscription.name, to=position, clamp=True, confirm_destructive=True)
         for partition in self.topics.get(topic, [topic]):
             self.sought_at_ms[partition] = time.time() * 1000
         self.changed()
@@ -31,7 +31,7 @@ class AdministeredStory(PulledStory):
         if not self.keeps_finished:
             raise Skip
         topic, position = self.position(self.pick(self.topics))
-        self.tool("purge_topic", topic=topic, up_to=position, confirm=True)
+        self.tool("purge_topic", topic=topic, up_to=position, confirm_destructive=True)
         self.changed()
 
     @operation(0.3, "http", "rpc", "tool")
@@ -69,13 +69,13 @@ class AdministeredStory(PulledStory):
     @operation(1.5)
     def replay(self) -> None:
         options = self.one_of({}, {"max_messages": 1}, {"again": True, "max_messages": 2}, {"offset": self.dead_letter()})
-        self.tool("replay_dlq", topic=self.dead_letters, **options, confirm=True)
+        self.tool("replay_dlq", topic=self.dead_letters, **options, confirm_destructive=True)
         self.learn_offsets()
         self.changed()
 
     @operation(0.5)
     def discard(self) -> None:
-        self.tool("discard_dead_letter", topic=self.dead_letters, offset=self.dead_letter(), confirm=True)
+        self.tool("discard_dead_letter", topic=self.dead_letters, offset=self.dead_letter(), confirm_destructive=True)
 
     def learn_offsets(self) -> None:
         for side in self.sides:

@@ -51,7 +51,7 @@ class Schemas(TopicStory):
         def call(side: Side) -> Any:
             version = side.client.rpc("SchemaRegistry/ListVersions", subject=self.name)["versions"][index]["version"]
             if way == "tool":
-                return bool(side.client.tool("delete_schema_version", subject=self.name, version=version, confirm=True))
+                return bool(side.client.tool("delete_schema_version", subject=self.name, version=version, confirm_destructive=True))
             return side.client.rpc("SchemaRegistry/DeleteSchemaVersion", subject=self.name, version=version)["success"]
 
         self.write(f"delete the version at index {index}", call)
@@ -168,7 +168,7 @@ class Definitions(Story):
             topic = {"name": f"/{self.name}/declared", "intent": "audit_log", "labels": {"version": self.word()}}
             self.apply({"templates": [template], "topics": [topic]})
         else:
-            self.tool("delete_template", pattern=self.pattern, confirm=True)
+            self.tool("delete_template", pattern=self.pattern, confirm_destructive=True)
 
     @operation(6)
     def publish(self) -> None:
@@ -189,19 +189,18 @@ class Definitions(Story):
             self.tool("create_namespace", namespace=namespace)
             self.post(f"/topics/{namespace}/jobs:publish", text=self.word())
         else:
-            self.tool("delete_topic", topic=f"/{namespace}/jobs", confirm=True)
-            self.tool("delete_topic", topic=f"/{namespace}/jobs-dlq", confirm=True)
-            self.tool("delete_namespace", namespace=namespace, confirm=True)
+            self.tool("delete_topic", topic=f"/{namespace}/jobs", confirm_destructive=True)
+            self.tool("delete_namespace", namespace=namespace, confirm_destructive=True)
 
     @operation()
     def toggle_access(self) -> None:
-        binding = {"id": self.name, "scope": "namespace", "resource": f"/{self.name}", "confirm": True}
+        binding = {"id": self.name, "scope": "namespace", "resource": f"/{self.name}", "confirm_destructive": True}
         if self.toggle("access"):
-            self.tool("create_role", name=self.name, permissions=[self.one_of("Produce", "Consume")], confirm=True)
+            self.tool("create_role", name=self.name, permissions=[self.one_of("Produce", "Consume")], confirm_destructive=True)
             self.tool("create_binding", **binding, principal_type="user", principal_name=self.name, roles=[self.name])
         else:
             self.tool("delete_binding", **binding)
-            self.tool("delete_role", name=self.name, confirm=True)
+            self.tool("delete_role", name=self.name, confirm_destructive=True)
 
     @operation()
     def observe(self) -> None:

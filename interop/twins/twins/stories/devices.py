@@ -38,7 +38,7 @@ class Mqtt(Story):
         self.unreleased: dict[int, str] = {}
         principal = {"principal_type": "service_account", "principal_name": self.name}
         self.tool(
-            "create_binding", id=self.name, **principal, roles=["producer"], scope="topic", resource=self.topic, confirm=True
+            "create_binding", id=self.name, **principal, roles=["producer"], scope="topic", resource=self.topic, confirm_destructive=True
         )
         self.token = self.issue_token(self.name, compact=True)
         self.await_catalog()
@@ -111,7 +111,7 @@ class Mqtt(Story):
 
     @operation(0.3)
     def replace_token(self) -> None:
-        self.tool("revoke_tokens", subject=self.name, confirm=True)
+        self.tool("revoke_tokens", subject=self.name, confirm_destructive=True)
         self.await_catalog()
         self.visit("connect with the revoked token", lambda _: None)
         # That refusal is what the operation expects.

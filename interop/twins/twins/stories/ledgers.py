@@ -25,7 +25,7 @@ class Ledgers(AdministeredStory):
         self.filters: dict[str, list[str]] = {}
         self.create(self.topic, ordered=self.chance(0.3))
         if self.chance(0.3):
-            self.tool("configure_topic", topic=self.topic, queue=["blame=reported"], confirm=True)
+            self.tool("configure_topic", topic=self.topic, queue=["blame=reported"], confirm_destructive=True)
         for kind in self.random.sample(TYPES, 2):
             self.add_subscription(kind)
         # It reads without a consumer only once it has granted a lease.
@@ -53,7 +53,7 @@ class Ledgers(AdministeredStory):
         self.await_background_work()
 
     def configure(self, subscription: Subscription, **settings: Any) -> None:
-        self.tool("create_subscription", **subscription.arguments, **settings, confirm=True)
+        self.tool("create_subscription", **subscription.arguments, **settings, confirm_destructive=True)
 
     def new_filter(self, name: str) -> list[str]:
         self.filters[name] = self.one_of(*FILTERS)
@@ -75,13 +75,13 @@ class Ledgers(AdministeredStory):
         self.configure(subscription, **{way: value})
         if way.endswith("filter"):
             # A change does not apply to what has been read ahead, which a disturbance reads again.
-            self.tool("seek_subscription", **subscription.arguments, to=self.one_of("earliest", "latest"), confirm=True)
+            self.tool("seek_subscription", **subscription.arguments, to=self.one_of("earliest", "latest"), confirm_destructive=True)
         self.changed()
 
     @operation(0.4, "on", "off")
     def order_topic(self, way: str) -> None:
         change = {"ordered": True} if way == "on" else {"unset": ["ordered"]}
-        self.tool("configure_topic", topic=self.topic, **change, confirm=True)
+        self.tool("configure_topic", topic=self.topic, **change, confirm_destructive=True)
 
     @operation(0.3)
     def declare(self) -> None:
@@ -98,7 +98,7 @@ class Ledgers(AdministeredStory):
             self.fail()
         if way == "replay_dlq":
             self.dead_letter()
-            self.tool(way, topic=self.dead_letters, only_failed_subscription=True, confirm=True)
+            self.tool(way, topic=self.dead_letters, only_failed_subscription=True, confirm_destructive=True)
         else:
             failed = self.get(f"/tasks?topic={self.topic}&state=failed")["tasks"]
             task, subscription = self.pick((each["id"], each["subscription"]) for each in failed)
@@ -126,7 +126,7 @@ class Ledgers(AdministeredStory):
         consume = {"loop": attach_as_loop, "worker": attach_as_worker, "stream": report_starts, "pull": pull_with_type}[way]
         self.write(f"consume {count} from {subscription}: {way}", lambda side: consume(side, subscription, count), self.topic)
         self.get(f"/topics{self.topic}:depth?subscription={subscription.name}")
-        self.tool("unsubscribe", **subscription.arguments, confirm=True)
+        self.tool("unsubscribe", **subscription.arguments, confirm_destructive=True)
         self.changed()
 
 

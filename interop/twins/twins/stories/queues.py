@@ -69,7 +69,7 @@ class Limits(PulledStory):
         self.limit = self.one_of(None, "of the queue", "of the task")
         self.create(self.topic)
         if self.limit == "of the queue":
-            self.tool("configure_topic", topic=self.topic, queue=["concurrency_per_key=2", "weights=a=3"], confirm=True)
+            self.tool("configure_topic", topic=self.topic, queue=["concurrency_per_key=2", "weights=a=3"], confirm_destructive=True)
         self.workers = self.subscribe(self.topic, "workers")
 
     def key(self) -> str | None:
@@ -86,10 +86,10 @@ class Limits(PulledStory):
 
     @operation(0.3)
     def expire_backlog(self) -> None:
-        self.tool("configure_topic", topic=self.topic, queue=["expire_after=workers=1s"], confirm=True)
+        self.tool("configure_topic", topic=self.topic, queue=["expire_after=workers=1s"], confirm_destructive=True)
         for side in self.sides:
             side.wait_until("all tasks have expired", lambda side=side: not side.get(f"/tasks?topic={self.topic}")["tasks"])
-        self.tool("configure_topic", topic=self.topic, queue=["expire_after=workers=1d"], confirm=True)
+        self.tool("configure_topic", topic=self.topic, queue=["expire_after=workers=1d"], confirm_destructive=True)
 
     @operation()
     def peek(self) -> None:

@@ -24,7 +24,7 @@ class Settings(PulledStory):
         self.declare()
         self.brief = f"/{self.name}/brief"
         self.tool("create_topic", name=self.brief, intent="task_queue")
-        self.tool("configure_topic", topic=self.brief, queue=["keep_finished=1s"], confirm=True)
+        self.tool("configure_topic", topic=self.brief, queue=["keep_finished=1s"], confirm_destructive=True)
 
     @operation(3)
     def configure(self) -> None:
@@ -37,7 +37,7 @@ class Settings(PulledStory):
             {"limit": [f"max_publish_rate={self.one_of(5000, 9000)}"]},
             {"queue": [self.one_of("keep_output=9h", "rate_per_key=1000/s", "priorities=weighted")]},
         )
-        self.tool("configure_topic", topic=self.one_of(self.topic, self.declared), **change, confirm=True)
+        self.tool("configure_topic", topic=self.one_of(self.topic, self.declared), **change, confirm_destructive=True)
 
     @operation()
     def declare(self) -> None:

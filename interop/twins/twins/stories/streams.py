@@ -29,7 +29,7 @@ class Streams(AdministeredStory):
     def unsubscribe(self) -> None:
         subscription = self.pick(self.subscriptions)
         self.subscriptions.remove(subscription)
-        self.tool("unsubscribe", **subscription.arguments, confirm=True)
+        self.tool("unsubscribe", **subscription.arguments, confirm_destructive=True)
 
     @operation(0.5)
     def set_window(self) -> None:
@@ -61,7 +61,9 @@ class Streams(AdministeredStory):
             raise Skip
         self.delete(topic)
         if topic == self.topic:
-            self.delete(self.dead_letters)
+            # This is refused if the dead-letter topic was empty, and so went with its topic.
+            self.tool("delete_topic", topic=self.dead_letters, confirm_destructive=True)
+            self.forget_topic(self.dead_letters)
             self.create(topic)
 
     @operation()
@@ -131,4 +133,4 @@ class Streams(AdministeredStory):
             self.drain(subscription, consumers.upstream)
         finally:
             self.subscriptions.remove(subscription)
-            self.tool("unsubscribe", **subscription.arguments, confirm=True)
+            self.tool("unsubscribe", **subscription.arguments, confirm_destructive=True)

@@ -177,7 +177,7 @@ class Tasks(QueueStory):
             raise Skip
         subscription = self.pick(self.subscriptions)
         self.subscriptions.remove(subscription)
-        self.tool("unsubscribe", **subscription.arguments, confirm=True)
+        self.tool("unsubscribe", **subscription.arguments, confirm_destructive=True)
 
     @operation(0.01)
     def delete_and_restore(self) -> None:
@@ -185,8 +185,8 @@ class Tasks(QueueStory):
             with side.deployment.backup_lock, TemporaryDirectory() as directory:
                 location = Path(directory).as_uri()
                 side.client.tool("back_up", to=location)
-                side.client.tool("delete_topic", topic=self.topic, confirm=True)
-                return side.client.tool("restore_topic", topic=self.topic, replace=True, confirm=True, **{"from": location})[
+                side.client.tool("delete_topic", topic=self.topic, confirm_destructive=True)
+                return side.client.tool("restore_topic", topic=self.topic, replace=True, confirm_destructive=True, **{"from": location})[
                     "topics"
                 ]
 

@@ -71,13 +71,16 @@ class TopicStory(Story):
         self.tool("create_topic", name=topic, intent=self.intent, partitions=partitions, **settings)
         self.topics[topic] = [f"{topic}-part-{number}" for number in range(partitions)] or [topic]
         if self.intent == "task_queue" and self.keeps_finished:
-            self.tool("configure_topic", topic=topic, queue=["keep_finished=24h"], confirm=True)
+            self.tool("configure_topic", topic=topic, queue=["keep_finished=24h"], confirm_destructive=True)
         if self.needs_read_ahead:
-            self.tool("configure_topic", topic=topic, queue=["read_ahead=always"], confirm=True)
+            self.tool("configure_topic", topic=topic, queue=["read_ahead=always"], confirm_destructive=True)
 
     def delete(self, topic: str) -> None:
-        if self.tool("delete_topic", topic=topic, confirm=True) is None:
+        if self.tool("delete_topic", topic=topic, confirm_destructive=True) is None:
             raise Skip
+        self.forget_topic(topic)
+
+    def forget_topic(self, topic: str) -> None:
         self.subscriptions = [each for each in self.subscriptions if each.topic != topic]
         partitions = self.topics.pop(topic, [topic])
         # Only a queue's ids outlive it.
@@ -226,7 +229,7 @@ class TopicStory(Story):
 
     def read_tasks(self, messages: list[str], subscription: str | None) -> None:
         path = f"/topics{topic_of(messages[0])}:results"
-        request = {"offsets": [Offset(message) for message in messages], "subscription": subscription, "exact_states": True}
+        request = {"offsets": [Offset(message) for message in messages], "subscription": subscription}
 
         def read(side: Side) -> Any:
             response = side.client.http("POST", path, side.localize(request))

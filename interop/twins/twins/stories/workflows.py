@@ -178,7 +178,7 @@ class Deploys(TopicStory):
             case "rpc":
                 self.rpc("Tasks/AcceptChange", task=task)
             case "tool":
-                self.tool("accept_change", task=task, confirm=True)
+                self.tool("accept_change", task=task, confirm_destructive=True)
 
     @operation(2, "http", "tool")
     def accept_all(self, way: str) -> None:
@@ -187,7 +187,7 @@ class Deploys(TopicStory):
         if way == "http":
             self.post(f"/topics{self.topic}:accept", reason=reason)
         else:
-            self.tool("accept_change", topic=self.topic, reason=reason, confirm=True)
+            self.tool("accept_change", topic=self.topic, reason=reason, confirm_destructive=True)
 
     @operation(2)
     def export(self) -> None:

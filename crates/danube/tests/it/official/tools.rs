@@ -95,7 +95,7 @@ fn tools() -> Vec<(&'static str, Value)> {
         ("unload_topic", json!({"topic": "/garden/birds"})),
         ("replay_dlq", confirmed(json!({"topic": "/garden/water-dlq"}))),
         ("apply_desired_state", json!({"manifest": manifest})),
-        ("apply_manifest", json!({"manifest": manifest, "dry_run": true})),
+        ("apply_desired_state", json!({"manifest": manifest, "dry_run": true})),
         ("delete_topic", confirmed(json!({"topic": "/garden/water"}))),
         ("delete_schema_version", confirmed(json!({"subject": "drops", "version": 1}))),
         ("create_role", confirmed(json!({"name": "gardener", "permissions": "Produce,Lookup"}))),
@@ -116,7 +116,7 @@ fn tools() -> Vec<(&'static str, Value)> {
         ),
         ("delete_role", confirmed(json!({"name": "gardener"}))),
         ("create_namespace", json!({"namespace": "shed"})),
-        ("delete_namespace", json!({"namespace": "shed", "confirm": true})),
+        ("delete_namespace", confirmed(json!({"namespace": "shed"}))),
     ]
 }
 
@@ -142,9 +142,7 @@ fn each_tool_is_listed_once_and_its_description_names_its_aliases() {
             let description = listing["description"].as_str().unwrap_or_default();
             listing["name"] == tool || description.split([' ', ',']).any(|word| word == tool)
         });
-        // An earlier release listed this name, so it is still listed beside the current one.
-        let expected = if tool == "apply_manifest" { 2 } else { 1 };
-        assert_eq!(named.count(), expected, "{tool}");
+        assert_eq!(named.count(), 1, "{tool}");
     }
     let create = &find("create_topic").expect("listed")["inputSchema"];
     let intents = json!(["realtime", "event_stream", "task_queue", "audit_log"]);

@@ -150,11 +150,11 @@ fn lakehouse_status_covers_the_topics_of_other_brokers() {
 }
 
 #[test]
-fn a_queue_and_its_empty_dead_letter_topic_are_deleted_in_turn_at_any_broker() {
+fn a_queue_and_its_empty_dead_letter_topic_are_deleted_together_at_any_broker() {
     let mut cluster = Cluster::start();
     cluster.ok("topics create /default/old --intent task_queue");
     cluster.ctl_target = (cluster.owner("/default/old") + 1) % 3;
     cluster.ok("topics delete /default/old");
-    cluster.ok("topics delete /default/old-dlq");
+    cluster.until("both are deleted", |cluster| !cluster.ok("topics list").contains("/default/old"));
     cluster.refused("topics delete /default/old-dlq", "does not exist");
 }

@@ -291,7 +291,8 @@ pub(crate) struct ResultsRequest {
     /// How long to wait for a requested task to be finished or blocked, in milliseconds, capped at
     /// 5,000. If above 0, the response has only finished or blocked tasks.
     pub wait_ms: Option<u64>,
-    /// Unless this is true, a task whose outcome is unknown is `done` and `is_expired`.
+    /// Has no effect: states are always exact.
+    #[expect(dead_code, reason = "a request with an unknown field is refused")]
     pub exact_states: Option<bool>,
 }
 
