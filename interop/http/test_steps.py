@@ -263,6 +263,15 @@ class Signals(StepsCase):
         self.assertEqual(self.signal(task).status_code, 409)
         self.assertEqual(names(self.api, task), ["early", "running", "s0"])
 
+    def test_the_repeat_of_a_taken_signal_succeeds_after_the_end(self) -> None:
+        lease = self.start()
+        ok(self.signal(lease["id"], id="click-81"))
+        taken = step(lease, 0, text='{"signal": "go", "number": 1}', tag="wait")
+        apply(self.api, record=[taken], ack=[lease["receipt"]])
+        ok(self.signal(lease["id"], id="click-81"))
+        self.assert_error(self.signal(lease["id"], id="click-82"), 409, "has ended")
+        self.assertEqual(names(self.api, lease["id"]), ["go", "s0"])
+
     def test_a_signal_sent_just_before_the_park_is_not_missed(self) -> None:
         first = self.start()
         ok(self.signal(first["id"]))

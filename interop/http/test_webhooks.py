@@ -8,14 +8,13 @@ import tempfile
 import threading
 import time
 import unittest
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-import grpc
 import requests
 from brokers import TIMEOUT_S, Broker, wait_until
 from cloudevents.core.bindings.http import HTTPMessage, from_http_event, to_binary_event
@@ -267,15 +266,6 @@ class Standalone(WebhookCase):
         self.assertRaisesRegex(AssertionError, "24 to 64 bytes", self.subscribe, secret="c2hvcnQ=")
         self.assertRaisesRegex(AssertionError, "needs both", self.ctl, "create-subscription", "--push-url", self.endpoint.url)
         self.assertEqual(self.subscriptions(), [])
-
-    def test_a_broker_without_webhooks_creates_nothing(self) -> None:
-        older = grpc.server(self.enterContext(ThreadPoolExecutor(1)))
-        methods = dict.fromkeys(["WhoAmI", "CreateSubscription"], grpc.unary_unary_rpc_method_handler(lambda *_: b""))
-        older.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("danube.control.v1.Control", methods)])
-        self.broker.url = f"http://127.0.0.1:{older.add_insecure_port('127.0.0.1:0')}"
-        older.start()
-        self.addCleanup(older.stop, None)
-        self.assertRaisesRegex(AssertionError, "has no webhooks; upgrade it", self.subscribe)
 
     def test_a_host_that_leaves_the_list_suspends_its_webhook(self) -> None:
         self.subscribe()

@@ -96,3 +96,12 @@ class SmallShare(OutputCase):
         kind, message = refusal(self.api, record=[step(lease, 0), step(lease, 1, text="x" * 3 * MIB, is_workflow=True)])
         self.assertEqual(kind, "StepTooLarge")
         self.assertIn("limits.publish_bytes", message)
+
+
+class TinyShare(OutputCase):
+    environment = {"DANUBE_LIMITS__PUBLISH_BYTES": str(256 * KIB)}
+
+    def test_a_plain_step_beyond_the_whole_share_is_refused_for_good(self) -> None:
+        kind, message = refusal(self.api, record=[step(self.start(), 0, text="x" * 512 * KIB)])
+        self.assertEqual(kind, "StepTooLarge")
+        self.assertIn("limits.publish_bytes", message)

@@ -31,7 +31,9 @@ impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Error {
         let why = format!("broker: {}", status.message());
         match status.code() {
-            Code::Unimplemented => Error::Refused("the broker is too old; upgrade it".into()),
+            Code::Unimplemented => Error::Refused(
+                "the server does not support exports; give a broker's client address".into(),
+            ),
             Code::InvalidArgument
             | Code::FailedPrecondition
             | Code::PermissionDenied

@@ -69,7 +69,10 @@ impl AdminClient {
     /// Returns the connection to the broker, opening it on first use.
     pub(crate) async fn channel(&self) -> Result<Channel, OpError> {
         let endpoint = self.endpoint.as_deref().unwrap_or_default();
-        self.channel.get_or_try_init(|| channel::connect(endpoint, &self.credentials)).await.cloned()
+        self.channel
+            .get_or_try_init(|| channel::connect(endpoint, &self.credentials))
+            .await
+            .cloned()
     }
 
     /// Connects to another broker of the same cluster at its advertised `url`. An in-process

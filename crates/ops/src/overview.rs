@@ -100,7 +100,7 @@ struct TrafficStats {
     /// Number of topics and partitions that are left out because their broker did not respond.
     /// Unless it is 0, the other values are lower bounds.
     unknown_partitions: u64,
-    /// The backlog by state. Absent if a broker of an earlier release owns a part of it.
+    /// The backlog by state.
     depth: Option<Depth>,
     /// The mean time for which recent tasks were ready before they started. Only queues have this
     /// and the next two, once a task has run.

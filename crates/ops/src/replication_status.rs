@@ -137,22 +137,18 @@ impl Output for ClusterReplication {
 }
 
 impl TopicReplication {
-    /// Fetches the copies of `topic`. Returns `None` from a broker of an earlier release.
+    /// Fetches the copies of `topic`.
     pub(crate) async fn fetch(
         topic: &TopicName,
         admin: &AdminClient,
-    ) -> Result<Option<TopicReplication>, OpError> {
+    ) -> Result<TopicReplication, OpError> {
         let request = control::DescribeTopicReplicationRequest { name: topic.to_string() };
-        match call(admin.control().await?.describe_topic_replication(request)).await {
-            Ok(control::TopicReplication { survives, warning, logs }) => {
-                let logs = logs.into_iter().map(Into::into).collect();
-                Ok(Some(TopicReplication { survives, warning, logs }))
-            }
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
-            Err(status) => {
-                Err(channel::error(&format!("topic `{topic}` cannot be described"), &status))
-            }
-        }
+        let response = call(admin.control().await?.describe_topic_replication(request)).await;
+        let control::TopicReplication { survives, warning, logs } = response.map_err(|status| {
+            channel::error(&format!("topic `{topic}` cannot be described"), &status)
+        })?;
+        let logs = logs.into_iter().map(Into::into).collect();
+        Ok(TopicReplication { survives, warning, logs })
     }
 
     pub(crate) fn lines(&self) -> Vec<String> {

@@ -1,7 +1,6 @@
 //! The options of `tasks retry` and `topics replay-dlq` that select which workflow steps run again,
 //! and the report on those steps.
 
-use crate::error::OpError;
 use crate::view::one_line;
 use danube_wire::proto::task::RetryPlan;
 use schemars::JsonSchema;
@@ -18,18 +17,6 @@ pub(crate) struct RetryStepsArgs {
     /// Give this step a new idempotency key, because its effect was undone; repeatable
     #[arg(long, value_name = "NAME")]
     pub(crate) new_key: Vec<String>,
-}
-
-impl RetryStepsArgs {
-    pub(crate) fn names_steps(&self) -> bool {
-        self.from_step.is_some() || !self.new_key.is_empty()
-    }
-}
-
-/// Returns the error for an older broker that would ignore `--from-step` and `--new-key`.
-pub(crate) fn needs_upgrade() -> OpError {
-    OpError::refused("the broker does not support --from-step and --new-key")
-        .help("upgrade the broker, and in a cluster run `danube ctl cluster finalize-upgrade`")
 }
 
 /// What a retry does with the recorded steps. Each list has the first 50.

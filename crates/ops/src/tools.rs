@@ -526,9 +526,15 @@ mod tests {
         };
         assert!(is_allowed(ToolAccess::Default, json!({})));
         assert!(is_allowed(ToolAccess::Default, json!({"enable": true})));
-        assert!(!is_allowed(ToolAccess::Default, json!({"disable": true, "confirm_destructive": true})));
+        assert!(!is_allowed(
+            ToolAccess::Default,
+            json!({"disable": true, "confirm_destructive": true})
+        ));
         assert!(!is_allowed(ToolAccess::Destructive, json!({"disable": true})));
-        assert!(is_allowed(ToolAccess::Destructive, json!({"disable": true, "confirm_destructive": true})));
+        assert!(is_allowed(
+            ToolAccess::Destructive,
+            json!({"disable": true, "confirm_destructive": true})
+        ));
     }
 
     /// These arguments follow the upstream Danube project's documentation.

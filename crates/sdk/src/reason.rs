@@ -35,8 +35,7 @@ pub(crate) fn attach_all(frame: &mut BrokerFrame) {
 }
 
 fn attach_code(text: &mut String, code: &str) {
-    let reason = danube_wire::reason::read(code, text);
-    attach(text, reason);
+    attach(text, Reason::from_code(code));
 }
 
 #[cfg(test)]

@@ -27,8 +27,6 @@ pub(crate) struct CachedProducer {
     pub(crate) producer: Producer,
     /// When the last reply to a request on this topic arrived.
     pub(crate) last_reply: Mutex<Option<Instant>>,
-    /// Set once the broker has confirmed that it discards tasks at their expiry time.
-    pub(crate) enforces_expires: OnceCell<()>,
 }
 
 /// A size-limited cache from topic name to a producer or subscription that is opened on first use.

@@ -25,7 +25,6 @@ pub mod peer;
 pub mod process;
 pub mod proto;
 mod protobuf;
-pub mod reason;
 pub mod receipt;
 pub mod record;
 pub mod retry_options;

@@ -51,7 +51,7 @@ impl RetryOptions {
         Err(Fault::invalid(format!("the name of a step has 1 to {ENTRY_NAME_LEN_MAX} bytes")))
     }
 
-    /// Returns whether any option is set that release 0.2.0 would ignore.
+    /// Returns whether an option names a step.
     pub fn names_steps(&self) -> bool {
         self.from_step.is_some() || !self.new_keys.is_empty()
     }

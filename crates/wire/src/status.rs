@@ -5,12 +5,13 @@
 //! publish without backoff on `FAILED_PRECONDITION` and `PERMISSION_DENIED`, so a message rejected
 //! for its content must be a [`FaultKind::Invalid`].
 
-use crate::reason;
 use danube_core::{Fault, FaultKind, Reason, text};
 use std::borrow::Cow;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
+/// The metadata key of the reason code in a gRPC error status.
+const REASON_HEADER: &str = "x-danube-reason";
 /// Backoff advice that is appended to the message of every [`FaultKind::Exhausted`] error.
 /// [`from_status`] removes it again by exact match.
 const RETRY_HINT: &str = "; try again in about 200 ms, and more slowly each time";
@@ -45,18 +46,18 @@ pub fn to_status(fault: &Fault) -> Status {
     let hint = if fault.kind == FaultKind::Exhausted { RETRY_HINT } else { "" };
     let message = format!("{}{hint}", fault.message);
     let mut status = Status::new(code_of(fault.kind), fit_header(&message));
-    status.metadata_mut().insert(reason::HEADER, MetadataValue::from_static(fault.reason.code()));
+    status.metadata_mut().insert(REASON_HEADER, MetadataValue::from_static(fault.reason.code()));
     status
 }
 
 /// Returns the reason code that a broker has sent with `status`.
 pub fn reason_code(status: &Status) -> Option<&str> {
-    status.metadata().get(reason::HEADER)?.to_str().ok()
+    status.metadata().get(REASON_HEADER)?.to_str().ok()
 }
 
-/// Returns the reason of `status`, which may come from a version that sends no code.
+/// Returns the reason of `status`.
 pub fn reason_of(status: &Status) -> Reason {
-    reason::read(reason_code(status).unwrap_or_default(), status.message())
+    reason_code(status).map_or(Reason::Other, Reason::from_code)
 }
 
 /// Truncates `message` so that it takes at most [`STATUS_LEN_MAX`] bytes in `grpc-message`.

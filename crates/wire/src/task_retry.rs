@@ -35,8 +35,6 @@ pub trait RetryCalls {
 pub enum RetryRefusal {
     #[error("it has expired")]
     Expired,
-    #[error("`from_step` and `new_keys` need the cluster's upgrade to be finalized")]
-    NeedsUpgrade,
     #[error("it was already retried as `{0}`")]
     RetriedAs(String),
     #[error("it was already retried or discarded")]
@@ -64,10 +62,6 @@ pub async fn retry<C: RetryCalls>(
     let mut tasks = found.tasks;
     if tasks.iter().all(|task| task.is_expired && task.subscription.is_empty()) {
         return Err(calls.refuse(RetryRefusal::Expired));
-    }
-    let names_steps = request.from_step.is_some() || !request.new_keys.is_empty();
-    if names_steps && !found.knows_retry_options {
-        return Err(calls.refuse(RetryRefusal::NeedsUpgrade));
     }
     tasks
         .retain(|task| request.subscription.as_ref().is_none_or(|name| *name == task.subscription));

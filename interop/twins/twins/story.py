@@ -137,7 +137,8 @@ class Story:
 
         def call(side: Side) -> None:
             side.name_receipt(
-                side.client.tool("create_token", subject=subject, ttl="24h", compact=compact, confirm_destructive=True)["token"], name
+                side.client.tool("create_token", subject=subject, ttl="24h", compact=compact, confirm_destructive=True)["token"],
+                name,
             )
 
         self.write(f"issue {name}", call)

@@ -9,7 +9,6 @@ use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
 use bytes::Bytes;
 use danube_core::{Fault, Reason};
-use danube_wire::reason::RESPONSE_DROPPED;
 use http_body::{Frame, SizeHint};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -20,7 +19,7 @@ const PIECE_LEN: usize = 64 << 10;
 
 /// Returns the error of a call whose response got no memory. The call may have taken effect.
 pub(super) fn dropped_response(refusal: &Fault) -> Fault {
-    Fault::retry(format!("{RESPONSE_DROPPED}, because {}", refusal.message))
+    Fault::retry(format!("the response was dropped, because {}", refusal.message))
         .because(Reason::ResponseDropped)
 }
 

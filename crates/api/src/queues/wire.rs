@@ -143,7 +143,7 @@ pub(super) fn decode_published(response: Response<Bytes>) -> Result<Published, F
     let response: proto::PublishResponse = decode_message(response)?;
     let decode = |proto::Published { id, code, error, reason_code }| {
         let Some(id) = id else {
-            let reason = danube_wire::reason::read(&reason_code, &error);
+            let reason = danube_core::Reason::from_code(&reason_code);
             return Err(Fault::new(kind_of(code.into()), error).because(reason));
         };
         parse_id(id)

@@ -28,8 +28,7 @@ use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::peer::SESSION_BROKER;
 use danube_wire::status::to_status;
 use danube_wire::stream::{
-    BrokerFrame, ClientFrame, ClientFrames, NativeStreamServer,
-    StreamHandler,
+    BrokerFrame, ClientFrame, ClientFrames, NativeStreamServer, StreamHandler,
 };
 pub use deps::StreamDeps;
 use outbox::StreamError;

@@ -61,10 +61,10 @@ mod tests {
     }
 
     #[test]
-    fn the_wording_decides_only_for_a_broker_that_sends_no_code() {
+    fn the_code_decides_and_not_the_wording() {
         let fault = in_doubt::fault("the topic is fenced");
         assert!(may_have_run(&to_status(&fault.reworded("other words"))));
         assert!(!may_have_run(&to_status(&Fault::retry(fault.message.clone()))));
-        assert!(may_have_run(&Status::unavailable(fault.message)));
+        assert!(!may_have_run(&Status::unavailable(fault.message)));
     }
 }

@@ -1,8 +1,7 @@
 //! Follows a topic from a position without a subscription, so it leaves no state on the broker.
 //!
-//! Each partition has one waiting `Queues/Read`. Where that call is not served, as on an older
-//! broker or a separate admin port, the partition is polled instead. Its messages are returned once
-//! and in order.
+//! Each partition has one waiting `Queues/Read`. Where that call is not served, as on a separate
+//! admin port, the partition is polled instead. Its messages are returned once and in order.
 
 use crate::compat::GROWTH_CHECK_INTERVAL;
 use crate::retries::RetryBudget;

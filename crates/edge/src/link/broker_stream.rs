@@ -115,9 +115,7 @@ impl BrokerStream {
         let (channel, response) = opened.map_err(|why| Fault::retry(redact_urls(&why)))?;
         let header = |name: &str| response.metadata().get(name)?.to_str().ok();
         let broker_url = header(SESSION_BROKER).ok_or_else(|| {
-            Fault::precondition(
-                "the cluster runs a release that does not support edges; upgrade it",
-            )
+            Fault::precondition("the server at the cluster's URL does not support edges")
         })?;
         let stream = Arc::new(BrokerStream {
             channel,

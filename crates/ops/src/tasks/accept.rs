@@ -1,10 +1,10 @@
 //! `tasks accept`: resumes tasks that were put on hold because their changed workflow code no
 //! longer matches their step logs.
 
-use super::{TaskArg, log_error};
+use super::TaskArg;
 use crate::admin_client::AdminClient;
 use crate::args::topic_name;
-use crate::channel::call;
+use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use clap::builder::NonEmptyStringValueParser;
@@ -70,7 +70,7 @@ impl Operation for Accept {
         };
         let response = call(admin.tasks().await?.accept_change(admin.request(request))).await;
         let response =
-            response.map_err(|status| log_error("the change cannot be accepted", &status))?;
+            response.map_err(|status| channel::error("the change cannot be accepted", &status))?;
         if response.accepted == 0 {
             return Err(OpError::refused(format!(
                 "no task of `{topic}` is held for exactly that reason; see danube ctl tasks list \

@@ -73,10 +73,7 @@ impl Output for QueueDepth {
         let mut notes = Vec::new();
         if self.unknown_partitions > 0 {
             let count = self.unknown_partitions;
-            notes.push(format!(
-                "{count} partitions are left out: their broker did not respond, or has an earlier \
-                 version"
-            ));
+            notes.push(format!("{count} partitions are left out: their broker did not respond"));
         }
         if self.depth.is_estimate {
             notes.push("a part of the backlog is still being examined, and counts as ready".into());

@@ -2,10 +2,10 @@
 //!
 //! The field names are those of the HTTP route `:unfinished`, which the libraries' tests load.
 
+use super::TaskArg;
 use super::history::text;
-use super::{TaskArg, log_error};
 use crate::admin_client::AdminClient;
-use crate::channel::call;
+use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::view::base64;
@@ -118,7 +118,7 @@ impl Operation for Export {
     async fn run(self, admin: &AdminClient) -> Result<TaskExport, OpError> {
         let id = self.task.id(admin, Self::SPEC.access).await?;
         let subscription = self.subscription.unwrap_or_default();
-        let failed = |status| log_error("the task cannot be exported", &status);
+        let failed = |status| channel::error("the task cannot be exported", &status);
         let mut client = admin.tasks().await?;
         let request = ExportTasksRequest {
             topic: id.topic.to_string(),

@@ -53,11 +53,6 @@ impl Operation for List {
     };
 
     async fn run(self, admin: &AdminClient) -> Result<TaskList, OpError> {
-        let is_by_key = self.key.is_some();
-        let needs_paging = self.cursor.is_some()
-            || self.signal.is_some()
-            || self.needs_input
-            || self.task_name.is_some();
         let request = ListTasksRequest {
             state: self.state.unwrap_or_default(),
             key: self.key.unwrap_or_default(),
@@ -68,21 +63,7 @@ impl Operation for List {
             limit: self.limit,
             ..self.within.request()?
         };
-        let mut found = find(admin, request).await?;
-        if !found.knows_paging {
-            if needs_paging {
-                return Err(OpError::refused(
-                    "the broker runs a version without --cursor, --signal, --needs-input and \
-                     --task-name; upgrade it",
-                ));
-            }
-            found.is_truncated = found.tasks.len() >= self.limit as usize;
-        }
-        if is_by_key && !found.is_by_key {
-            return Err(OpError::refused(
-                "the broker runs a version that cannot search tasks by key; upgrade it",
-            ));
-        }
-        Ok(TaskList { has_pages: found.knows_paging, ..found.into() })
+        let found = find(admin, request).await?;
+        Ok(TaskList { has_pages: true, ..found.into() })
     }
 }

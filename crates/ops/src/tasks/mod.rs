@@ -228,7 +228,7 @@ pub struct TaskList {
     is_truncated: bool,
     /// With a cursor: that of the next page, even after an empty one. Null after the last.
     next_cursor: Option<String>,
-    /// Whether the command and the broker take a cursor.
+    /// Whether the command takes a cursor.
     #[serde(skip)]
     has_pages: bool,
 }
@@ -392,16 +392,6 @@ async fn find_one_with_gaps(
 fn no_such_task(id: &TaskId) -> OpError {
     let message = format!("there is no task `{id}`; see danube ctl tasks list");
     OpError { not_found: true, ..OpError::refused(message) }
-}
-
-/// Converts the error of an RPC for a task's name, steps or output. Suggests an upgrade if the
-/// broker does not implement the RPC.
-fn log_error(context: &str, status: &Status) -> OpError {
-    let error = channel::error(context, status);
-    if status.code() != Code::Unimplemented {
-        return error;
-    }
-    error.help("upgrade the broker, and in a cluster run `danube ctl cluster finalize-upgrade`")
 }
 
 async fn find(

@@ -53,12 +53,6 @@ impl Operation for Park {
         let response = call(admin.tasks().await?.park_task(admin.request(request))).await;
         let response =
             response.map_err(|status| channel::error("the task cannot be parked", &status))?;
-        if self.yes_or_no && !response.yes_or_no {
-            return Err(OpError::refused(format!(
-                "task `{task}` is parked, but takes any answer: its broker is too old for \
-                 --yes-or-no"
-            )));
-        }
         Ok(TaskStateChange { task, change: "parked", subscriptions: response.subscriptions })
     }
 }

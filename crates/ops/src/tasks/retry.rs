@@ -6,7 +6,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
-use crate::retry_steps::{RetriedSteps, RetryStepsArgs, needs_upgrade};
+use crate::retry_steps::{RetriedSteps, RetryStepsArgs};
 use crate::topics::other_subscriptions_note;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{ReplayDeadLettersRequest, ReplayDeadLettersResponse};
@@ -46,7 +46,7 @@ pub struct Retried {
     subscription: String,
     /// The topic that received the copy.
     topic: String,
-    /// The ID under which it runs again; null if a broker of an earlier release does not say.
+    /// The ID under which it runs again.
     new_task: Option<String>,
     /// Present and true if the task's steps are no longer kept, so that they all run again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -129,7 +129,6 @@ impl RetryCalls for AdminRpcs<'_> {
     fn refuse(&self, refusal: RetryRefusal) -> OpError {
         let error = OpError::refused(format!("{}: {refusal}", self.failure));
         match refusal {
-            RetryRefusal::NeedsUpgrade => needs_upgrade(),
             RetryRefusal::Expired => error
                 .help("if its dead letter is kept, danube ctl topics replay-dlq submits it again"),
             RetryRefusal::RetriedAs(_) | RetryRefusal::RetriedOrDiscarded => {

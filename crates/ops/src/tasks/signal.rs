@@ -2,9 +2,9 @@
 
 use super::submit::{random_id, start};
 use super::wait::{Wait, answer_command};
-use super::{TaskArg, TaskRef, find_one, log_error};
+use super::{TaskArg, TaskRef, find_one};
 use crate::admin_client::AdminClient;
-use crate::channel::call;
+use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::questions::is_answer;
@@ -121,7 +121,7 @@ impl Operation for Signal {
         let request = SignalTaskRequest { task: task.clone(), ..signal };
         let response = call(admin.tasks().await?.signal_task(admin.request(request))).await;
         let response =
-            response.map_err(|status| log_error("the signal cannot be sent", &status))?;
+            response.map_err(|status| channel::error("the signal cannot be sent", &status))?;
         Ok(SentSignal {
             task,
             signal: self.name,

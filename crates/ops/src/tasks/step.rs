@@ -1,9 +1,9 @@
 //! `tasks step`: shows the whole value of one entry of a task's step log.
 
+use super::TaskArg;
 use super::history::{TaskError, TaskResult};
-use super::{TaskArg, log_error};
 use crate::admin_client::AdminClient;
-use crate::channel::call;
+use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Output, Spec};
@@ -54,7 +54,7 @@ impl Operation for GetStep {
             value_bytes_max: 0,
         };
         let page = call(admin.tasks().await?.read_steps(request)).await;
-        let page = page.map_err(|status| log_error("the step cannot be read", &status))?;
+        let page = page.map_err(|status| channel::error("the step cannot be read", &status))?;
         let Some(entry) = page.entries.into_iter().next() else {
             let message = if page.is_expired {
                 format!("the steps of `{task}` have expired; raise the queue's `keep_finished`")

@@ -1,6 +1,5 @@
 //! `tasks submit`: publishes a task to a queue that stores it, and can wait for its result.
 
-use super::log_error;
 use super::result::{TaskOutcome, WaitArg};
 use crate::admin_client::AdminClient;
 use crate::args::{KeyValueArg, pairs};
@@ -57,7 +56,6 @@ impl Operation for Submit {
         task_name.as_deref().map(TaskName::parse).transpose()?;
         if let Some(expires) = expires {
             let value = expiry_time(&expires)?.0.to_string();
-            check_enforces_expires(admin, &topic).await?;
             publish.attribute.retain(|pair| pair.key != attribute::EXPIRES_AT);
             publish.attribute.push(KeyValueArg { key: attribute::EXPIRES_AT.into(), value });
         }
@@ -117,7 +115,7 @@ async fn send(admin: &AdminClient, mut publish: Publish) -> Result<(TaskId, Vec<
         None if published.survives == crate::topics::SURVIVES_NOTHING => Err(keeps_nothing(&topic)),
         None => {
             let why = format!("the task was published to `{topic}`, but the broker returned no ID");
-            Err(OpError::refused(why).help("upgrade the broker"))
+            Err(OpError::refused(why))
         }
     }
 }
@@ -140,7 +138,7 @@ pub(super) async fn start(
     };
     let started = call(admin.tasks().await?.start_task(admin.request(request))).await;
     let context = format!("no named task can start on `{topic}`");
-    Ok((started.map_err(|status| log_error(&context, &status))?, encoded.warnings))
+    Ok((started.map_err(|status| channel::error(&context, &status))?, encoded.warnings))
 }
 
 /// Returns a random deduplication ID, so that a request takes effect once even if a broker forwards
@@ -158,18 +156,6 @@ fn expiry_time(text: &str) -> Result<WallMs, OpError> {
     input::time(text, Some(now)).map_err(|fault| {
         OpError::usage(format!("--expires: {}, or a duration such as 10m", fault.message))
     })
-}
-
-/// Fails if the broker would store the expiry time and ignore it.
-async fn check_enforces_expires(admin: &AdminClient, topic: &TopicName) -> Result<(), OpError> {
-    let context = format!("the task cannot be submitted to `{topic}`");
-    let request = admin.request(ProbeTaskRequest { topic: topic.to_string(), offset: None });
-    let probe = call(admin.tasks().await?.probe_task(request)).await;
-    if probe.map_err(|status| channel::error(&context, &status))?.enforces_expires {
-        return Ok(());
-    }
-    Err(OpError::refused(format!("{context}: the broker does not enforce --expires"))
-        .help("upgrade it, and in a cluster run `danube ctl cluster finalize-upgrade`"))
 }
 
 /// Creates the queue if it is missing.

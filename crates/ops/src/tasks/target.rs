@@ -1,9 +1,9 @@
 //! Finds the task or the tree that an argument names.
 
-use super::{TopicScopeArg, find, find_one, log_error};
+use super::{TopicScopeArg, find, find_one};
 use crate::admin_client::AdminClient;
 use crate::args::topic_name;
-use crate::channel::call;
+use crate::channel::{self, call};
 use crate::error::OpError;
 use danube_catalog::access::Access;
 use danube_core::task::{TaskId, TaskRef};
@@ -39,7 +39,8 @@ impl TaskArg {
             for_permission: access.permission.as_str().to_owned(),
         };
         let found = call(admin.tasks().await?.resolve_task(request)).await;
-        let found = found.map_err(|status| log_error("the name cannot be resolved", &status))?;
+        let found =
+            found.map_err(|status| channel::error("the name cannot be resolved", &status))?;
         Ok(found.task.parse()?)
     }
 }

@@ -37,8 +37,6 @@ impl Wait {
         }
         Wait {
             awaits: Some(task.awaits.clone()),
-            // Parse the signal names from `detail`, because a broker of an earlier release reports
-            // them nowhere else.
             signals: SignalNames::parse(&task.detail).names,
             has_unnamed_signals: task.has_unnamed_signals,
             questions: Question::all_in(&task.detail),

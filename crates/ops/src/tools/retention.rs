@@ -50,8 +50,7 @@ impl Tool {
         arguments: &Map<String, Value>,
         admin: &AdminClient,
     ) -> Result<(), OpError> {
-        let is_confirmed =
-            arguments.get(CONFIRM) == Some(&Value::Bool(true));
+        let is_confirmed = arguments.get(CONFIRM) == Some(&Value::Bool(true));
         let changes = match self.op.spec.path {
             CONFIGURE if !is_confirmed => self.configured_retention(arguments)?,
             APPLY if !is_confirmed => self.planned_retention(arguments, admin).await?,

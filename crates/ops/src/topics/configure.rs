@@ -121,12 +121,6 @@ impl Operation for Configure {
         })?;
 
         let warning = match (response.previous_partitions, change.partitions) {
-            (None, Some(_)) => {
-                let why = format!("topic `{topic}` got no partitions: its broker is too old");
-                return Err(
-                    OpError::refused(why).help("upgrade it, or set `partitions` in a manifest")
-                );
-            }
             (Some(before), Some(now)) if before < now => Some(format!(
                 "topic `{topic}` grew from {before} to {now} partitions. Keys now map to other \
                  partitions, so per-key order does not hold across the resize. Upstream clients \

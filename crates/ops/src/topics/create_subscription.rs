@@ -1,7 +1,7 @@
 //! `topics create-subscription`: creates a subscription ahead of its first consumer, or changes its
 //! order and filter.
 
-use super::set_webhook::{PushArgs, explain_unimplemented};
+use super::set_webhook::PushArgs;
 use crate::admin_client::AdminClient;
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
@@ -133,11 +133,10 @@ impl Operation for CreateSubscription {
             };
             call(control.create_subscription(admin.request(request))).await
         } else {
-            // An older broker refuses this RPC, whereas it would ignore new fields of the other.
             let create = Some(NewSubscription { r#type, position, set });
             let request = SetWebhookRequest { create, ..self.push.request(&self.subscription)? };
             let response = call(control.set_webhook(admin.request(request))).await;
-            let topics = response.map_err(explain_unimplemented).map(|created| created.topics);
+            let topics = response.map(|created| created.topics);
             topics.map(|topics| CreateSubscriptionResponse { topics, ..Default::default() })
         };
         let verb = if update_existing { "created or changed" } else { "created" };

@@ -36,7 +36,7 @@ impl Operation for Describe {
     async fn run(self, admin: &AdminClient) -> Result<DescribedTopic, OpError> {
         let name = self.topic.name()?;
         let described = describe_topic(&name, admin).await?;
-        let replication = TopicReplication::fetch(&name, admin).await?;
+        let replication = Some(TopicReplication::fetch(&name, admin).await?);
         Ok(DescribedTopic { replication, ..described.into() })
     }
 }

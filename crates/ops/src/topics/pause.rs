@@ -97,12 +97,6 @@ impl Target {
         let response = call(control.set_paused(admin.request(request))).await;
         let response = response.map_err(|status| {
             let verb = if is_paused { "pause" } else { "resume" };
-            let status = match status.code() {
-                Code::Unimplemented => {
-                    Status::failed_precondition("this broker's version has no pauses; upgrade it")
-                }
-                _ => status,
-            };
             channel::error(&format!("failed to {verb} `{topic}`"), &status)
         })?;
         Ok(PauseChanged { topic, pause: response.pause.map(Into::into).unwrap_or_default() })

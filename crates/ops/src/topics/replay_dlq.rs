@@ -12,7 +12,7 @@ use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
-use crate::retry_steps::{RetryStepsArgs, needs_upgrade};
+use crate::retry_steps::RetryStepsArgs;
 use crate::view::{Table, one_line};
 use danube_catalog::access::{self, Effect};
 use danube_core::{SubscriptionName, TopicName};
@@ -177,9 +177,6 @@ impl Operation for ReplayDlq {
             dry_run: self.dry_run,
             ..ReplayReport::default()
         };
-        if self.steps.names_steps() {
-            check_retry_options(admin, &mut control, &request).await?;
-        }
         if self.only_failed_subscription {
             require_order_level(admin, "--only-failed-subscription").await?;
         }
@@ -242,20 +239,6 @@ impl ReplayDlq {
             ..ReplayDeadLettersRequest::default()
         })
     }
-}
-
-/// Checks with a dry run that the broker supports the step options in `request`. An older broker
-/// would ignore them.
-async fn check_retry_options(
-    admin: &AdminClient,
-    control: &mut ControlClient,
-    request: &ReplayDeadLettersRequest,
-) -> Result<(), OpError> {
-    let probe = ReplayDeadLettersRequest { dry_run: true, end: Some(0), ..request.clone() };
-    let response = send_batch(admin, control, &probe).await.map_err(|status| {
-        channel::error(&format!("dead letters of `{}` cannot be replayed", request.name), &status)
-    })?;
-    if response.knows_retry_options { Ok(()) } else { Err(needs_upgrade()) }
 }
 
 /// Returns the number of dead letters to ask for in the next request.

@@ -68,16 +68,6 @@ impl PushArgs {
     }
 }
 
-/// Explains the status with which a broker from before webhooks responds.
-pub(super) fn explain_unimplemented(status: Status) -> Status {
-    match status.code() {
-        Code::Unimplemented => {
-            Status::failed_precondition("this broker's version has no webhooks; upgrade it")
-        }
-        _ => status,
-    }
-}
-
 /// The webhook of a subscription after a change.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct WebhookSet {
@@ -110,7 +100,7 @@ impl Operation for SetWebhook {
         let response =
             call(control.set_webhook(admin.request(request))).await.map_err(|status| {
                 let context = format!("webhook of `{subscription}` on `{topic}` cannot be set");
-                channel::error(&context, &explain_unimplemented(status))
+                channel::error(&context, &status)
             })?;
         Ok(WebhookSet { topic, subscription, push_url: response.url })
     }

@@ -103,8 +103,7 @@ async fn reasons(
     Ok(reasons)
 }
 
-/// Explains a topic that has no subscription. The backlog is 0 if it cannot be counted, as with a
-/// broker of an earlier release.
+/// Explains a topic that has no subscription. The backlog is 0 if it cannot be counted.
 async fn without_subscription(
     topic: &TopicName,
     is_paused: bool,

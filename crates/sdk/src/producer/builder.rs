@@ -100,7 +100,7 @@ enum BootstrapAnswer {
     Opened(PartitionSet),
     /// The existing partitions, and the route to the broker that listed them.
     Located(Vec<PartitionOwner>, BrokerRoute),
-    /// The broker is of an earlier release, is unavailable or has refused.
+    /// The broker has not named itself, is unavailable or has refused.
     NeedsLookup(Option<AbandonedOpen>),
 }
 

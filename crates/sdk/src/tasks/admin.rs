@@ -2,11 +2,9 @@
 
 use super::proto;
 use crate::names::qualified;
-use crate::{Client, Error, FaultKind};
-use danube_core::task::TaskId;
+use crate::{Client, Error};
 use danube_wire::proto::task::task_admin_client::TaskAdminClient;
 use std::fmt::Display;
-use tonic::{Code, Status};
 
 /// How [`Client::retry`] runs a task again. By default it continues at its failure.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -100,13 +98,10 @@ impl Client {
     /// because a repeat could run the task again: after a transient error, check the task.
     pub async fn retry(&self, task: impl Display, how: TaskRetry) -> Result<Retried, Error> {
         let id = self.resolve(task.to_string(), "ManageTopic").await?;
-        if how.0.only_failed_subscription {
-            self.check_only_failed_subscription(&id).await?;
-        }
         let request = proto::RetryTaskRequest { task: id.to_string(), ..how.0 };
         let retried = self
             .call_once(id.topic.as_str(), request, |channel, request| async move {
-                TaskAdminClient::new(channel).retry_task(request).await.map_err(explain_missing)
+                TaskAdminClient::new(channel).retry_task(request).await
             })
             .await?;
         let plan = retried.plan.unwrap_or_default();
@@ -123,22 +118,6 @@ impl Client {
             has_expired_steps: retried.has_expired_steps,
             warnings: plan.warnings,
         })
-    }
-
-    /// Fails if the cluster may ignore [`TaskRetry::only_failed_subscription`].
-    async fn check_only_failed_subscription(&self, id: &TaskId) -> Result<(), Error> {
-        let request = proto::ListTasksRequest { task: id.to_string(), ..Default::default() };
-        let found = self
-            .call_with_retry(id.topic.as_str(), request, |mut tasks, request| async move {
-                tasks.list_tasks(request).await
-            })
-            .await?;
-        if found.knows_only_failed_subscription || found.tasks.is_empty() {
-            return Ok(());
-        }
-        let reason = "the broker cannot retry a task for one subscription only; upgrade it, and in \
-                      a cluster run `danube ctl cluster finalize-upgrade`";
-        Err(Error::refused(FaultKind::Unsupported, &format!("retry of `{id}`"), reason))
     }
 
     /// Stops the deliveries of a queue, or of one subscription. Running tasks continue, and new
@@ -161,7 +140,7 @@ impl Client {
         let subscription = subscription.map(str::to_owned);
         let request = proto::SetQueuePausedRequest { topic: topic.into(), subscription, is_paused };
         self.call_channel_with_retry(topic, request, |channel, request| async move {
-            TaskAdminClient::new(channel).set_queue_paused(request).await.map_err(explain_missing)
+            TaskAdminClient::new(channel).set_queue_paused(request).await
         })
         .await
         .map(drop)
@@ -183,11 +162,4 @@ impl Client {
         });
         Ok(schedules.collect())
     }
-}
-
-fn explain_missing(status: Status) -> Status {
-    if status.code() != Code::Unimplemented {
-        return status;
-    }
-    Status::failed_precondition("the broker lacks this call; upgrade it, or use `danube ctl`")
 }

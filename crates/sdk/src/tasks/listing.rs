@@ -75,8 +75,8 @@ impl Client {
     /// Returns the first page of a listing, or the one at the previous page's `next_cursor`.
     ///
     /// # Errors
-    /// Fails without the permission `ReadPayload`, if a partition is unavailable for the call
-    /// timeout, or if the broker is of a release without paging.
+    /// Fails without the permission `ReadPayload`, or if a partition is unavailable for the call
+    /// timeout.
     pub async fn task_page(
         &self,
         filter: &TaskFilter,
@@ -92,11 +92,6 @@ impl Client {
                     tasks.list_tasks(request).await
                 })
                 .await?;
-            if !found.knows_paging {
-                let reason = "the broker cannot list tasks in pages; upgrade it";
-                let subject = format!("listing of `{topic}`");
-                return Err(Error::refused(FaultKind::Unsupported, &subject, reason));
-            }
             gaps.extend(found.gaps);
             cursor = found.next_cursor;
             // The broker bounds the work of a page, so it may return an empty one before the end.

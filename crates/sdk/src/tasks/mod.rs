@@ -42,7 +42,6 @@ use danube_wire::proto::task::tasks_client::TasksClient;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::OnceCell;
 use tonic::{Request, Response, Status};
 
 /// The times at which the broker publishes a recurring message. See [`Client::schedule`].
@@ -91,24 +90,9 @@ impl Client {
     pub async fn submit(&self, topic: &str, message: NewMessage) -> Result<MessageId, Error> {
         let cached = self.task_producer(&qualified(topic)).await?;
         self.check_stores_tasks(&cached)?;
-        if message.has_attribute(attribute::EXPIRES_AT) {
-            let check = || Box::pin(self.check_enforces_expires(cached.producer.topic()));
-            cached.enforces_expires.get_or_try_init(check).await?;
-        }
         let id = self.send(&cached, message).await?;
         // The producer may have reopened meanwhile, on a new topic of the same name.
         self.check_stores_tasks(&cached).map(|()| id)
-    }
-
-    /// Fails if the broker would store an expiry time and ignore it.
-    async fn check_enforces_expires(&self, topic: &str) -> Result<(), Error> {
-        if self.probe(topic, None).await?.enforces_expires {
-            return Ok(());
-        }
-        let reason = "the broker does not enforce `expires`; upgrade it, and in a cluster run \
-                      `danube ctl cluster finalize-upgrade`";
-        let subject = format!("task for topic `{topic}`");
-        Err(Error::refused(FaultKind::Precondition, &subject, reason.to_owned()))
     }
 
     fn check_stores_tasks(&self, cached: &CachedProducer) -> Result<(), Error> {
@@ -276,11 +260,7 @@ impl Client {
     async fn task_producer(&self, topic: &str) -> Result<Arc<CachedProducer>, Error> {
         let open = async {
             let opening = self.producer(topic).open_with(Some(Box::pin(self.create_queue(topic))));
-            Ok(CachedProducer {
-                producer: Box::pin(opening).await?,
-                last_reply: Mutex::default(),
-                enforces_expires: OnceCell::new(),
-            })
+            Ok(CachedProducer { producer: Box::pin(opening).await?, last_reply: Mutex::default() })
         };
         self.topic_cache.producers.get(topic, open).await
     }
@@ -292,7 +272,6 @@ impl Client {
             Ok(CachedProducer {
                 producer: Box::pin(self.producer(topic).non_reliable().open()).await?,
                 last_reply: Mutex::default(),
-                enforces_expires: OnceCell::new(),
             })
         };
         self.topic_cache.producers.get(topic, open).await

@@ -72,38 +72,13 @@ impl Client {
     /// Like [`output`](Self::output), but begins with the task's predecessor, and goes on through
     /// the later tasks of a name. A reader of a session thus gets the reply after which its task
     /// has continued.
-    ///
-    /// # Errors
-    /// Also fails if the broker is older than 0.4.0.
     pub async fn output_with_previous(
         &self,
         task: impl Display,
         after: Option<&str>,
     ) -> Result<Vec<OutputEvent>, Error> {
         let id = parse_task(&task.to_string())?;
-        if after.is_none() {
-            self.check_includes_previous(&id).await?;
-        }
         self.read_output(id, after, true).await
-    }
-
-    /// Fails if the broker would ignore `include_previous`. Other errors are left to the read.
-    async fn check_includes_previous(&self, id: &TaskRef) -> Result<(), Error> {
-        let request = proto::ResolveTaskRequest {
-            task: id.to_string(),
-            with_first_task: true,
-            ..Default::default()
-        };
-        let found =
-            self.call_with_retry(id.topic().as_str(), request, |mut tasks, request| async move {
-                tasks.resolve_task(request).await
-            });
-        if found.await.is_ok_and(|found| found.first_task.is_empty()) {
-            let reason = "the broker cannot begin with a task's predecessor; upgrade it";
-            let subject = format!("output of `{id}`");
-            return Err(Error::refused(FaultKind::Unsupported, &subject, reason));
-        }
-        Ok(())
     }
 
     async fn read_output(

@@ -50,7 +50,7 @@ impl TaskResult {
     }
 
     /// Raises the size limit of this result, step value or signal from 1 MiB to the maximum message
-    /// size. Brokers up to 0.2.0 refuse such large values.
+    /// size.
     #[must_use]
     pub fn allow_large(self) -> TaskResult {
         TaskResult { allow_large: true, ..self }
@@ -90,13 +90,10 @@ impl TaskResult {
     }
 
     pub(super) fn into_proto(self) -> proto::TaskResult {
-        // Send `allow_large` only if it is needed. A cluster whose upgrade is not finalized refuses
-        // it, even for a small value.
-        let allow_large = self.allow_large && self.payload.len() > RESULT_LEN_MAX;
         proto::TaskResult {
             payload: self.payload.into(),
             content_type: self.content_type,
-            allow_large,
+            allow_large: self.allow_large,
         }
     }
 }

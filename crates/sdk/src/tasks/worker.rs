@@ -155,8 +155,7 @@ impl Task {
     }
 
     /// Returns whether the task will not be retried if this attempt fails. That is always true in a
-    /// request-reply call. For other stored tasks, it is false if the broker is too old to report
-    /// it.
+    /// request-reply call.
     pub fn is_last_attempt(&self) -> bool {
         self.lease.is_last_attempt || self.caller().is_some()
     }
@@ -262,11 +261,11 @@ impl Task {
     /// attempt and after a retry or a replay, and differs between any two tasks.
     ///
     /// # Errors
-    /// Fails if the broker is of a release that has no such keys.
+    /// Fails if the broker has sent no valid seed for the keys.
     pub fn idempotency_key(&self) -> Result<String, Error> {
         let message = &self.lease.message;
         let Some(seed) = message.queue.key_seed else {
-            let why = "the broker gives no idempotency keys; upgrade it";
+            let why = "the broker has sent no valid seed for idempotency keys";
             return Err(Error::refused(
                 FaultKind::Unsupported,
                 &format!("task `{}`", self.id()),

@@ -89,12 +89,24 @@ async fn credit_is_returned_as_messages_are_consumed() {
     assert_eq!(returned, 8);
 }
 
+/// Receives a message while the broker confirms every request. A message whose lease may have
+/// expired reaches the application only once its start is confirmed.
+async fn next_confirmed(consumer: &Consumer, stream: &mut MockStream) -> danube_sdk::Message {
+    let mut next = std::pin::pin!(wait_for("a message", consumer.next()));
+    loop {
+        tokio::select! {
+            message = &mut next => return message.expect("received"),
+            settle = stream.next_settle_request() => stream.settled_all(&settle).await,
+        }
+    }
+}
+
 #[tokio::test]
 async fn leases_of_prefetched_messages_are_extended() {
     let mut server = MockBroker::start().await;
     let (consumer, mut stream) = subscribed(&mut server).await;
     stream.deliver_all(10..14, 60).await;
-    let first = wait_for("a message", consumer.next()).await.expect("received");
+    let first = next_confirmed(&consumer, &mut stream).await;
     assert_eq!(first.offset(), 10);
     // Only buffered messages are extended, repeatedly for as long as they stay buffered.
     let mut extensions = 0;
@@ -125,10 +137,7 @@ async fn leases_of_prefetched_messages_are_extended() {
         }
     }
     for offset in [11, 13] {
-        assert_eq!(
-            wait_for("a message", consumer.next()).await.expect("received").offset(),
-            offset
-        );
+        assert_eq!(next_confirmed(&consumer, &mut stream).await.offset(), offset);
     }
 }
 

@@ -104,7 +104,7 @@ async fn a_refusing_or_silent_broker_does_not_block_the_topics_of_others() {
 }
 
 #[tokio::test]
-async fn an_earlier_broker_is_always_asked_first() {
+async fn a_broker_that_does_not_name_itself_is_always_asked_first() {
     let mut server = MockBroker::start().await;
     let client = server.client();
     let opening = tokio::spawn(async move {

@@ -89,7 +89,7 @@ pub struct Topology {
     pub lookups: Arc<AtomicU32>,
     /// If set, the next lookup sends a handle here, and is answered only once that is dropped.
     held_lookup: Arc<Mutex<Option<oneshot::Sender<HeldLookup>>>>,
-    /// The response headers of a stream. Without any, the mock is a broker of an earlier release.
+    /// The response headers of a stream. Without any, clients look every topic up.
     pub stream_metadata: Arc<Mutex<MetadataMap>>,
     pub partition_lookups: Arc<AtomicU32>,
     /// Partition names for each partitioned topic.
@@ -490,8 +490,21 @@ impl MockStream {
         self.respond(proto::BrokerFrame { consumers_closed: closed, ..Default::default() }).await;
     }
 
-    /// Waits for the next settlement request (acks, nacks and extensions).
+    /// Waits for the next request with acks, nacks or extensions. Confirms any before it that have
+    /// only starts, which a consumer sends by a timer.
     pub async fn next_settlement(&mut self) -> proto::Settle {
+        loop {
+            let settle = self.next_settle_request().await;
+            if !(settle.acks.is_empty() && settle.nacks.is_empty() && settle.extensions.is_empty())
+            {
+                return settle;
+            }
+            self.settled_all(&settle).await;
+        }
+    }
+
+    /// Waits for the next `Settle`, whatever it has.
+    pub async fn next_settle_request(&mut self) -> proto::Settle {
         self.next(|received| &mut received.rest.settles).await
     }
 

@@ -16,7 +16,7 @@ fn range(first: u64, count: u32) -> proto::Range {
     proto::Range { first, count, attempt: 1, epoch: 1 }
 }
 
-/// A consumer of a mock broker that knows starts.
+/// A consumer of a mock broker.
 struct Scene {
     consumer: Arc<Consumer>,
     stream: MockStream,
@@ -26,10 +26,6 @@ struct Scene {
 
 impl Scene {
     async fn start() -> Scene {
-        Scene::with_broker_that_knows_starts(true).await
-    }
-
-    async fn with_broker_that_knows_starts(knows_starts: bool) -> Scene {
         let mut broker = MockBroker::start().await;
         let (warn, warnings) = mpsc::channel(64);
         let client = broker.builder().on_warning(move |text| drop(warn.try_send(text.to_owned())));
@@ -40,8 +36,7 @@ impl Scene {
         assert!(open.reports_starts);
         let consumer = open.consumer;
         let topic = "/default/t".to_owned();
-        let joined =
-            proto::Joined { consumer, queue: 1, topic, knows_starts, ..Default::default() };
+        let joined = proto::Joined { consumer, queue: 1, topic, ..Default::default() };
         stream.respond(proto::BrokerFrame { joined: vec![joined], ..Default::default() }).await;
         let subscribed = wait_for("the consumer", subscribing).await.expect("no panic");
         let consumer = subscribed.expect("subscribed");
@@ -84,12 +79,12 @@ async fn only_unsettled_messages_are_reported_and_at_the_latest_by_a_timer() {
     let messages = scene.consumer.next_batch(5, Duration::from_secs(1)).await.expect("received");
     drop(scene.consumer.ack_all(&messages[..2]));
     drop(scene.consumer.nack(&messages[3], Duration::ZERO, "no"));
-    let settle = scene.stream.next_settlement().await;
+    let settle = scene.stream.next_settle_request().await;
     assert_eq!(settle.starts, [range(2, 1), range(4, 1)]);
     scene.stream.settled_all(&settle).await;
     drop(clock);
     scene.next().await;
-    assert_eq!(scene.stream.next_settlement().await.starts, [range(5, 1)]);
+    assert_eq!(scene.stream.next_settle_request().await.starts, [range(5, 1)]);
 }
 
 #[tokio::test]
@@ -97,20 +92,20 @@ async fn a_suspect_waits_for_its_confirmation_and_is_never_started_ahead() {
     let mut scene = Scene::start().await;
     scene.deliver_suspects(0..3).await;
     let asking = scene.ask();
-    let settle = scene.stream.next_settlement().await;
+    let settle = scene.stream.next_settle_request().await;
     assert_eq!(settle.starts, [range(0, 1)]);
     scene.answer(&settle, proto::Settled { failure: "full".into(), ..Default::default() }).await;
-    let settle = scene.stream.next_settlement().await;
+    let settle = scene.stream.next_settle_request().await;
     assert_eq!(settle.starts, [range(0, 1)], "a failed start is repeated");
     scene.answer(&settle, proto::Settled { stale: vec![range(0, 1)], ..Default::default() }).await;
-    let settle = scene.stream.next_settlement().await;
+    let settle = scene.stream.next_settle_request().await;
     assert_eq!(settle.starts, [range(1, 1)], "a stale one is dropped");
     assert!(!asking.is_finished());
     scene.stream.settled_all(&settle).await;
     assert_eq!(wait_for("the message", asking).await.unwrap(), 1);
     let recalls = vec![proto::Recall { queue: 1 }];
     scene.stream.respond(proto::BrokerFrame { recalls, ..Default::default() }).await;
-    let settle = scene.stream.next_settlement().await;
+    let settle = scene.stream.next_settle_request().await;
     assert_eq!(settle.starts, []);
     assert_eq!(settle.extensions, [proto::Extension { range: Some(range(2, 1)), by_ms: 0 }]);
     assert!(scene.consumer.next().now_or_never().is_none());
@@ -122,7 +117,7 @@ async fn a_batch_of_suspects_is_confirmed_by_one_request() {
     scene.deliver_suspects(0..9).await;
     let consumer = Arc::clone(&scene.consumer);
     let asking = tokio::spawn(async move { consumer.next_batch(4, Duration::MAX).await });
-    let settle = scene.stream.next_settlement().await;
+    let settle = scene.stream.next_settle_request().await;
     assert_eq!(settle.starts, [range(0, 4)]);
     scene.answer(&settle, proto::Settled { stale: vec![range(1, 1)], ..Default::default() }).await;
     let batch = wait_for("the batch", asking).await.unwrap().expect("received");
@@ -149,7 +144,7 @@ async fn a_message_whose_lease_may_have_ended_needs_a_confirmation() {
     assert!(scene.consumer.next().now_or_never().is_none());
     let asking = scene.ask();
     loop {
-        let settle = scene.stream.next_settlement().await;
+        let settle = scene.stream.next_settle_request().await;
         scene.stream.settled_all(&settle).await;
         if !settle.starts.is_empty() {
             break;
@@ -163,19 +158,9 @@ async fn an_extension_returns_its_own_duration_and_not_that_of_the_start() {
     let mut scene = Scene::start().await;
     scene.stream.deliver_all(0..1, LEASE_MS).await;
     let extension = scene.consumer.extend(&scene.next().await, Duration::from_secs(7));
-    let settle = scene.stream.next_settlement().await;
+    let settle = scene.stream.next_settle_request().await;
     let granted = |by_ms| proto::Extension { range: Some(range(0, 1)), by_ms };
     let extended = vec![granted(LEASE_MS), granted(7_000)];
     scene.answer(&settle, proto::Settled { extended, ..Default::default() }).await;
     assert_eq!(extension.await.expect("extended"), Some(Duration::from_secs(7)));
-}
-
-#[tokio::test]
-async fn an_older_broker_gets_no_starts_and_cannot_keep_the_type() {
-    let mut scene = Scene::with_broker_that_knows_starts(false).await;
-    assert!(scene.warnings.try_recv().expect("a warning").contains("too old to keep the type"));
-    scene.stream.deliver_all(0..2, LEASE_MS).await;
-    scene.next().await;
-    drop(scene.consumer.nack(&scene.next().await, Duration::ZERO, "no"));
-    assert_eq!(scene.stream.next_settlement().await.starts, []);
 }

@@ -41,7 +41,7 @@ pub(super) async fn get(call: Call) -> Result<Response, Fault> {
     if !is_usable(&response) {
         return Err(Fault::retry(format!(
             "{} of the {} partitions of `{}` cannot be counted, because their broker does not \
-             respond or has an earlier version, or their log is damaged; try again",
+             respond, or their log is damaged; try again",
             response.unknown_partitions, response.partitions, call.name
         )));
     }

@@ -133,22 +133,7 @@ pub(super) async fn of_topic(call: Call) -> Result<Response, Fault> {
 
 async fn subject_for_producer(call: &Call) -> Result<GetTopicSchemaResponse, Fault> {
     let request = GetTopicSchemaRequest { topic: call.name.clone() };
-    let found = call.backend.native_schemas.get_topic_schema(&call.credentials, request).await;
-    match found.map_err(Fault::from) {
-        // During an upgrade, the topic's owner may lack this call.
-        Err(fault) if fault.kind == FaultKind::Unsupported => configured_subject(call).await,
-        found => found,
-    }
-}
-
-/// Reads the topic's subject from its settings, which needs `ManageSchema`.
-async fn configured_subject(call: &Call) -> Result<GetTopicSchemaResponse, Fault> {
-    let request = GetTopicSchemaConfigRequest { topic_name: call.name.clone() };
-    let config = call.backend.registry.get_topic_schema_config(&call.credentials, request).await?;
-    Ok(GetTopicSchemaResponse {
-        subject: config.schema_subject,
-        is_enforced: config.validation_policy.eq_ignore_ascii_case("enforce"),
-    })
+    Ok(call.backend.native_schemas.get_topic_schema(&call.credentials, request).await?)
 }
 
 pub(super) async fn encode(call: Call) -> Result<Response, Fault> {

@@ -70,12 +70,6 @@ pub(super) async fn resolve(call: Call) -> Result<Response, Fault> {
     };
     let proto::ResolveTaskResponse { task, first_task } =
         call.backend.tasks.resolve_task(&call.credentials, request).await?;
-    if first_task.is_empty() {
-        return Err(Fault::new(
-            FaultKind::Unsupported,
-            "the queue's broker runs a version without `:resolve`; complete the upgrade",
-        ));
-    }
     Ok(json_response(&ResolveResponse { task, first_task }))
 }
 

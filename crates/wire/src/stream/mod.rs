@@ -20,6 +20,4 @@ mod transport;
 pub use broker_frame::{BrokerFrame, Delivered, Deliveries};
 pub use client_frame::{Batch, ClientFrame, EncodedMessages};
 pub use message::Message;
-pub use transport::{
-    ClientFrames, NativeStreamServer, StreamHandler, encode, open,
-};
+pub use transport::{ClientFrames, NativeStreamServer, StreamHandler, encode, open};

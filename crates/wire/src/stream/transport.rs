@@ -156,7 +156,8 @@ impl<S: StreamHandler> Service<http::Request<Body>> for NativeStreamServer<S> {
             Ok(frames) => frames,
             Err(refused) => return ready(Ok(refused.into_http())),
         };
-        let mut response = http::Response::new(Body::new(StreamBody::new(FrameCoder, frames, None)));
+        let mut response =
+            http::Response::new(Body::new(StreamBody::new(FrameCoder, frames, None)));
         response.headers_mut().insert(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
         response.headers_mut().extend(self.serve.stream_metadata().into_headers());
         ready(Ok(response))

@@ -21,7 +21,9 @@ class AdministeredStory(PulledStory):
     def seek(self) -> None:
         subscription = self.pick(self.subscriptions)
         topic, position = self.position(subscription.topic)
-        self.tool("seek_subscription", topic=topic, subscription=subscription.name, to=position, clamp=True, confirm_destructive=True)
+        self.tool(
+            "seek_subscription", topic=topic, subscription=subscription.name, to=position, clamp=True, confirm_destructive=True
+        )
         for partition in self.topics.get(topic, [topic]):
             self.sought_at_ms[partition] = time.time() * 1000
         self.changed()

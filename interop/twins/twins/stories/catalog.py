@@ -51,7 +51,9 @@ class Schemas(TopicStory):
         def call(side: Side) -> Any:
             version = side.client.rpc("SchemaRegistry/ListVersions", subject=self.name)["versions"][index]["version"]
             if way == "tool":
-                return bool(side.client.tool("delete_schema_version", subject=self.name, version=version, confirm_destructive=True))
+                return bool(
+                    side.client.tool("delete_schema_version", subject=self.name, version=version, confirm_destructive=True)
+                )
             return side.client.rpc("SchemaRegistry/DeleteSchemaVersion", subject=self.name, version=version)["success"]
 
         self.write(f"delete the version at index {index}", call)

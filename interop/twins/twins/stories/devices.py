@@ -38,7 +38,13 @@ class Mqtt(Story):
         self.unreleased: dict[int, str] = {}
         principal = {"principal_type": "service_account", "principal_name": self.name}
         self.tool(
-            "create_binding", id=self.name, **principal, roles=["producer"], scope="topic", resource=self.topic, confirm_destructive=True
+            "create_binding",
+            id=self.name,
+            **principal,
+            roles=["producer"],
+            scope="topic",
+            resource=self.topic,
+            confirm_destructive=True,
         )
         self.token = self.issue_token(self.name, compact=True)
         self.await_catalog()

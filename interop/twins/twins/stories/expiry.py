@@ -69,7 +69,8 @@ class IdleTopics(Story):
         self.tool("configure_topic", topic=topic, queue=["keep_finished=1s"], confirm_destructive=True)
         # Allowed.FINISHED: the response says where the topic began.
         self.write(
-            f"purge {topic}", lambda side: bool(side.client.tool("purge_topic", topic=topic, up_to="latest", confirm_destructive=True))
+            f"purge {topic}",
+            lambda side: bool(side.client.tool("purge_topic", topic=topic, up_to="latest", confirm_destructive=True)),
         )
 
     def abandon(self, topic: str) -> None:

@@ -75,7 +75,9 @@ class Ledgers(AdministeredStory):
         self.configure(subscription, **{way: value})
         if way.endswith("filter"):
             # A change does not apply to what has been read ahead, which a disturbance reads again.
-            self.tool("seek_subscription", **subscription.arguments, to=self.one_of("earliest", "latest"), confirm_destructive=True)
+            self.tool(
+                "seek_subscription", **subscription.arguments, to=self.one_of("earliest", "latest"), confirm_destructive=True
+            )
         self.changed()
 
     @operation(0.4, "on", "off")

@@ -69,7 +69,9 @@ class Limits(PulledStory):
         self.limit = self.one_of(None, "of the queue", "of the task")
         self.create(self.topic)
         if self.limit == "of the queue":
-            self.tool("configure_topic", topic=self.topic, queue=["concurrency_per_key=2", "weights=a=3"], confirm_destructive=True)
+            self.tool(
+                "configure_topic", topic=self.topic, queue=["concurrency_per_key=2", "weights=a=3"], confirm_destructive=True
+            )
         self.workers = self.subscribe(self.topic, "workers")
 
     def key(self) -> str | None:

@@ -186,9 +186,9 @@ class Tasks(QueueStory):
                 location = Path(directory).as_uri()
                 side.client.tool("back_up", to=location)
                 side.client.tool("delete_topic", topic=self.topic, confirm_destructive=True)
-                return side.client.tool("restore_topic", topic=self.topic, replace=True, confirm_destructive=True, **{"from": location})[
-                    "topics"
-                ]
+                return side.client.tool(
+                    "restore_topic", topic=self.topic, replace=True, confirm_destructive=True, **{"from": location}
+                )["topics"]
 
         if not self.keeps_finished:
             raise Skip

@@ -27,8 +27,7 @@ pub(super) async fn find<'a>(
     name: &'a str,
 ) -> Option<NamedTasks<'a>> {
     let arguments = json!({"task_name": name, "topic": queue.map(|queue| shared.qualify(queue))});
-    // Treat an error as no match: a tree's root need not be a valid task name, and an older broker
-    // does not support names.
+    // Treat an error as no match: a tree's root need not be a valid task name.
     let listed: OpResult<Tasks> = shared.admin.read(("tasks", "list"), arguments).await.ok()?;
     (!listed.data.tasks.is_empty()).then_some(NamedTasks { queue, name, listed })
 }

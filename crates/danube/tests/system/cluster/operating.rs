@@ -155,6 +155,7 @@ fn a_queue_and_its_empty_dead_letter_topic_are_deleted_together_at_any_broker() 
     cluster.ok("topics create /default/old --intent task_queue");
     cluster.ctl_target = (cluster.owner("/default/old") + 1) % 3;
     cluster.ok("topics delete /default/old");
-    cluster.until("both are deleted", |cluster| !cluster.ok("topics list").contains("/default/old"));
+    cluster
+        .until("both are deleted", |cluster| !cluster.ok("topics list").contains("/default/old"));
     cluster.refused("topics delete /default/old-dlq", "does not exist");
 }

@@ -7,7 +7,7 @@ use crate::operation::{Operation, Output, Spec};
 use crate::{choices, view};
 use danube_catalog::access::{self, Effect};
 use danube_catalog::manifest::lifetime_s;
-use danube_keys::{COMPACT_TOKEN_HEADER, COMPACT_TOKEN_PREFIX};
+use danube_keys::COMPACT_TOKEN_HEADER;
 use danube_wire::proto::danube_admin::IssueTokenRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -71,10 +71,6 @@ impl Operation for Issue {
         let mut security = admin.security().await?;
         let issued = call(security.issue_token(request)).await;
         let issued = issued.map_err(|status| channel::error(&context, &status))?;
-        if compact && !issued.token.starts_with(COMPACT_TOKEN_PREFIX) {
-            let message = format!("{context}: this broker's version has no compact tokens");
-            return Err(OpError::refused(message).help("upgrade it, or leave out --compact"));
-        }
         let expires_at = view::time(issued.expires_at.saturating_mul(1_000));
         Ok(Issued { token: issued.token, expires_at })
     }

@@ -7,7 +7,7 @@ mod transcript;
 pub use parts::TaskOutput;
 pub use transcript::Transcript;
 
-use super::{TaskArg, log_error};
+use super::TaskArg;
 use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -136,7 +136,7 @@ impl GetOutput {
                     let outage = failing_since.get_or_insert_with(Instant::now).elapsed();
                     if !channel::is_retryable(&status) || left.is_zero() || outage > OUTAGE {
                         let context = format!("the output of `{task}` cannot be read");
-                        return Err(log_error(&context, &status));
+                        return Err(channel::error(&context, &status));
                     }
                     tokio::time::sleep(RETRY_BACKOFF).await;
                     continue;

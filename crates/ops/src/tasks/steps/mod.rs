@@ -9,9 +9,9 @@ mod timeline;
 
 pub(super) use timeline::Steps;
 
-use super::{Wait, find_one, log_error};
+use super::{Wait, find_one};
 use crate::admin_client::AdminClient;
-use crate::channel::call;
+use crate::channel::{self, call};
 use crate::error::OpError;
 use danube_wire::proto::task::{self as wire, ReadStepsRequest};
 use timeline::Timeline;
@@ -62,7 +62,7 @@ async fn read_log(
             value_bytes_max: READ_VALUE_LEN,
         };
         let page = call(client.read_steps(request)).await;
-        let page = page.map_err(|status| log_error("the steps cannot be read", &status))?;
+        let page = page.map_err(|status| channel::error("the steps cannot be read", &status))?;
         let len = page.len;
         let count = page.entries.len() as u32;
         after = page.entries.last().map_or(len, |last| last.position);

@@ -101,10 +101,10 @@ impl Intake {
         });
     }
 
-    pub(super) fn open(self, place: PlaceId, can_withdraw: bool, send: FlowSender) {
+    pub(super) fn open(self, place: PlaceId, send: FlowSender) {
         dispatch(self.0, |dispatcher| {
             if let Some(slots) = dispatcher.scheduler.slots(self.0) {
-                slots.open(place, can_withdraw);
+                slots.open(place);
                 dispatcher.places.insert(place, (self.0, send));
             }
         });

@@ -81,13 +81,6 @@ pub(crate) struct Entries {
     pub(crate) result: Option<TaskResult>,
 }
 
-fn defers_or_continues(steps: &[Step]) -> bool {
-    steps
-        .iter()
-        .filter_map(|step| step.spawn.as_ref())
-        .any(|spawn| !spawn.on.is_empty() || spawn.is_successor)
-}
-
 impl TaskCommand {
     fn uses_logs(&self) -> bool {
         match self {
@@ -301,19 +294,6 @@ impl TaskLease {
         let deliveries = DeliveryRanges::one(delivery);
         let range = Some(delivery);
         let ticket = match command {
-            _ if command.uses_logs() && !queue.knows_steps => {
-                let why = "the broker has no steps; upgrade it, and in a cluster run \
-                           `danube ctl cluster finalize-upgrade`";
-                return Err(self.refused("Unsupported", why));
-            }
-            TaskCommand::Record(entries)
-                if !queue.knows_workflows && defers_or_continues(&entries.steps) =>
-            {
-                let why = "the broker has no deferred tasks or successors; upgrade it, in a \
-                           cluster run `danube ctl cluster finalize-upgrade`, and restart this \
-                           worker";
-                return Err(self.refused("Unsupported", why));
-            }
             TaskCommand::Emit(output) => {
                 let emit = EmitOutput { range, output: Some(output.clone()) };
                 let chunks = output.chunks.iter().map(|chunk| chunk.len() + 4);
@@ -371,10 +351,6 @@ impl TaskLease {
                         add,
                     )
                     .await
-            }
-            TaskCommand::Park(park) if park.yes_or_no && !queue.knows_yes_or_no => {
-                let why = "the broker is too old for yes-or-no questions; upgrade it";
-                return Err(Error::refused(FaultKind::Unsupported, "park", why));
             }
             TaskCommand::Park(park) => {
                 let add = |settle: &mut Settle| settle.parks.push(Park { range, ..park.clone() });

@@ -49,7 +49,7 @@ impl ReceiveDriver {
             stream.add_consumer(|number| StreamConsumer::new(number, &stream, &supervisor));
         let consumer = consumer.expect("the stream is open");
         let queue = consumer
-            .joined(Joined { queue: 1, knows_starts: true, ..Joined::default() })
+            .joined(Joined { queue: 1, ..Joined::default() })
             .expect("a nonzero queue number creates a queue");
         consumer.collect(Instant::now(), &mut ClientFrame::default());
         ReceiveDriver { supervisor, consumer, queue, received, offset: 0 }

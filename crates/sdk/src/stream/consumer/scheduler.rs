@@ -285,7 +285,7 @@ mod tests {
     fn running_one(concurrency: u32) -> Scheduler {
         let mut scheduler = Scheduler::default();
         scheduler.add(0, concurrency);
-        after(&mut scheduler, |it| it.slots(0).unwrap().open(0, true));
+        after(&mut scheduler, |it| it.slots(0).unwrap().open(0));
         assert_eq!(after(&mut scheduler, |it| it.deliver(1, 0, 0, false)), [Run(1)]);
         scheduler
     }
@@ -294,7 +294,7 @@ mod tests {
     fn a_suspect_waits_until_no_worker_has_a_task_or_credit() {
         let it = &mut running_one(3);
         it.add(7, 1);
-        it.slots(7).unwrap().open(7, true);
+        it.slots(7).unwrap().open(7);
         assert_eq!(it.plan(7, Instant::now()), [grant(7, 1)]);
         let withdrawals = [Effect::Flow(0, Flow::Withdraw), Effect::Flow(7, Flow::Withdraw)];
         assert_eq!(after(it, |it| it.deliver(2, 0, 0, true)), withdrawals);

@@ -3,7 +3,7 @@
 //! broker's notice that a task waits for credit. This module does no I/O and reads no clock.
 //!
 //! Invariant: a worker never grants so much credit that its tasks plus its outstanding credit
-//! exceed its concurrency, provided that all its brokers support withdrawing credit.
+//! exceed its concurrency.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,6 @@ pub(super) enum Flow {
 #[derive(Debug, Default)]
 struct Place {
     id: PlaceId,
-    can_withdraw: bool,
     credit: u32,
     tasks: u32,
     /// The number of slots that tasks from this broker have freed since credit was last
@@ -56,7 +55,7 @@ impl Place {
     }
 
     fn withdraw(&mut self, now: Instant, out: &mut Requests) {
-        if self.can_withdraw && self.credit > 0 {
+        if self.credit > 0 {
             self.withdraw_by = Some(now + WITHDRAW_TIME);
             out.push((self.id, Flow::Withdraw));
         }
@@ -82,9 +81,9 @@ impl Slots {
         self.places.iter_mut().find(|place| place.id == id)
     }
 
-    pub(super) fn open(&mut self, id: PlaceId, can_withdraw: bool) {
+    pub(super) fn open(&mut self, id: PlaceId) {
         if self.place(id).is_none() {
-            self.places.push(Place { id, can_withdraw, keep: FIRST_KEEP, ..Place::default() });
+            self.places.push(Place { id, keep: FIRST_KEEP, ..Place::default() });
         }
     }
 
@@ -130,9 +129,9 @@ impl Slots {
         place.credit = 0;
     }
 
-    /// Returns whether a broker that can withdraw credit still has some.
+    /// Returns whether any broker still has credit.
     pub(super) fn has_credit(&self) -> bool {
-        self.places.iter().any(|place| place.can_withdraw && place.credit > 0)
+        self.places.iter().any(|place| place.credit > 0)
     }
 
     /// Moves the credit to where it is needed, or withdraws it all if `is_stopped`. Returns when it
@@ -143,22 +142,15 @@ impl Slots {
         is_stopped: bool,
         out: &mut Requests,
     ) -> Option<Instant> {
-        let is_exact = self.places.iter().all(|place| place.can_withdraw);
         for place in &mut self.places {
             match place.withdraw_by {
                 Some(by) if by <= now => place.credit = 0,
                 None if is_stopped => place.withdraw(now, out),
-                // At least one broker does not support withdrawing credit, so every broker gets
-                // credit for the worker's full concurrency. Surplus tasks wait in this process.
-                None if !is_exact => {
-                    let room = self.concurrency.saturating_sub(place.tasks + place.credit);
-                    place.grant(room, out);
-                }
                 _ => {}
             }
         }
         let mut kept_until = None;
-        if is_exact && !is_stopped {
+        if !is_stopped {
             self.share(now, out);
             kept_until = self.free_credit(now, out);
         }
@@ -228,9 +220,9 @@ mod tests {
     fn one_slot_follows_the_demand_and_leaves_a_silent_broker() {
         let now = Instant::now();
         let mut slots = Slots::new(1);
-        slots.open(1, true);
+        slots.open(1);
         assert_eq!(plan(&mut slots, now), [(1, Grant(1))]);
-        slots.open(2, true);
+        slots.open(2);
         assert_eq!(plan(&mut slots, now), [(2, Watch), (1, Watch)]);
         slots.demanded(2, now);
         assert_eq!(plan(&mut slots, now), [(1, Withdraw)]);
@@ -249,21 +241,13 @@ mod tests {
     fn a_running_task_keeps_its_slot_after_a_reconnect() {
         let now = Instant::now();
         let mut slots = Slots::new(2);
-        slots.open(1, true);
+        slots.open(1);
         assert_eq!(plan(&mut slots, now), [(1, Grant(2))]);
         slots.delivered(1);
         slots.close(1);
-        slots.open(2, true);
+        slots.open(2);
         assert_eq!(plan(&mut slots, now), [(2, Grant(1))]);
         slots.freed(1);
         assert_eq!(plan(&mut slots, now), [(2, Grant(1))]);
-    }
-
-    #[test]
-    fn with_an_old_broker_each_place_has_all_credit() {
-        let mut slots = Slots::new(2);
-        slots.open(1, false);
-        slots.open(2, true);
-        assert_eq!(plan(&mut slots, Instant::now()), [(1, Grant(2)), (2, Grant(2))]);
     }
 }

@@ -127,20 +127,10 @@ enum CloseState {
 pub(crate) struct DeliveryQueue {
     number: u32,
     topic: Arc<str>,
-    /// The seed from which the idempotency keys of tasks are derived. Set for a worker, unless the
-    /// broker is of an earlier release.
+    /// The seed from which the idempotency keys of tasks are derived. Set for a worker.
     pub(crate) key_seed: Option<KeySeed>,
     consumer: Arc<StreamConsumer>,
-    /// Whether the broker supports parking a task with a yes-or-no question. An older one would
-    /// treat that as a plain park.
-    pub(super) knows_yes_or_no: bool,
-    /// Whether the broker supports steps, output and waits for the step log. An older one would
-    /// ignore them.
-    pub(super) knows_steps: bool,
-    /// Whether the broker supports deferred tasks, which are published when their parent ends. An
-    /// older one might publish them at once.
-    pub(super) knows_workflows: bool,
-    /// `None` for a worker, which buffers nothing, and if the broker is too old for starts.
+    /// `None` for a worker, which buffers nothing.
     starts: Option<Arc<UnsentStarts>>,
     /// The offset after the highest that was delivered. A lower one may repeat a buffered message.
     delivered_end: AtomicU64,
@@ -400,13 +390,11 @@ impl StreamConsumer {
     /// the topic's new delivery queue. Returns `None` for the confirmation of a topic pattern,
     /// which has no queue of its own.
     pub(crate) fn joined(self: &Arc<StreamConsumer>, joined: Joined) -> Option<Arc<DeliveryQueue>> {
-        let Joined {
-            queue: number, topic, warning, knows_yes_or_no, knows_steps, key_seed, ..
-        } = joined;
+        let Joined { queue: number, topic, warning, key_seed, .. } = joined;
         if let Some(leases) = self.supervisor.leases() {
             let consumer = Arc::clone(self);
             let send = Box::new(move |flow| consumer.send_flow(flow));
-            leases.intake.open(self.place(), joined.knows_withdraw, send);
+            leases.intake.open(self.place(), send);
             // Undo the registration with the scheduler if the supervisor has closed this consumer
             // meanwhile.
             if self.is_closed() {
@@ -417,13 +405,10 @@ impl StreamConsumer {
         if let Some(warning) = warning {
             self.supervisor.warn(&topic, &warning);
         }
-        if number > 0 && !joined.knows_starts {
-            self.supervisor.joined_older_broker(&topic);
-        }
         let topic: Arc<str> = topic.into();
         self.supervisor.joined(self, &topic);
         (number > 0).then(|| {
-            let reports_starts = joined.knows_starts && self.supervisor.leases().is_none();
+            let reports_starts = self.supervisor.leases().is_none();
             let starts = reports_starts.then(Arc::<UnsentStarts>::default);
             let settlements =
                 QueueSettlements { starts: starts.clone(), ..QueueSettlements::default() };
@@ -434,9 +419,6 @@ impl StreamConsumer {
                 topic,
                 key_seed,
                 consumer,
-                knows_yes_or_no,
-                knows_steps,
-                knows_workflows: joined.knows_workflows,
                 starts,
                 delivered_end: AtomicU64::new(0),
             });

@@ -47,7 +47,6 @@ pub(crate) struct ConsumerSupervisor {
     cluster: Arc<ClusterConnections>,
     prefetch: PrefetchBuffer,
     start_timer: StartTimer,
-    older_broker_warning: Once,
     state: Mutex<SupervisorState>,
     /// Wakes the supervisor task before its next scheduled run.
     changed: Notify,
@@ -174,7 +173,6 @@ impl ConsumerSupervisor {
             cluster: Arc::clone(cluster),
             prefetch,
             start_timer: StartTimer::default(),
-            older_broker_warning: Once::new(),
             state: Mutex::new(state),
             changed: Notify::new(),
         };
@@ -190,20 +188,6 @@ impl ConsumerSupervisor {
         tracing::warn!(topic, "{warning}");
         if let Some(report) = &self.cluster.options.on_warning {
             report.0(warning);
-        }
-    }
-
-    /// Warns once if the consumer was to keep any stored type, which this broker cannot do.
-    pub(super) fn joined_older_broker(&self, topic: &str) {
-        if self.spec.open.kept_types().any(|kind| kind == SubscriptionType::Exclusive) {
-            self.older_broker_warning.call_once(|| {
-                let warning = format!(
-                    "the broker is too old to keep the type of subscription `{}` of `{topic}`, \
-                     which is now shared; upgrade the broker, or name the type",
-                    self.spec.open.subscription
-                );
-                self.warn(topic, &warning);
-            });
         }
     }
 

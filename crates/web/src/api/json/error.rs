@@ -19,7 +19,6 @@ pub(crate) struct Error {
     kind: FaultKind,
     message: String,
     /// A stable code for the cause, such as `message_too_large` or `other`. More may be added.
-    /// Version 0.2.0 and earlier send only `non_reliable`.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
 }
