@@ -19,11 +19,11 @@ use danube_broker_telemetry::logs::Logs;
 use danube_broker_topics::Topics;
 use danube_core::Intent;
 use danube_core::WallMs;
-use danube_core::{Offset, SubscriptionId, TopicId, TopicName};
+use danube_core::{Offset, SubscriptionId, TopicId};
 use danube_store::Store;
 use danube_wire::proto::control::{DescribeEdgeResponse, ExporterProcess};
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, Semaphore, watch};
 

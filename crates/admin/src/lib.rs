@@ -54,9 +54,7 @@ mod webhooks;
 mod workers;
 mod write_buffer;
 
-use danube_broker_api::{
-    Dispatcher, adapter, grpc_method, scatter_gather, typed, unary, unary_with_caller,
-};
+use danube_broker_api::{Dispatcher, adapter, scatter_gather, typed, unary, unary_with_caller};
 use danube_broker_registry as schema;
 use danube_catalog::SPREAD_LEVEL;
 use danube_core::{Delivery, Fault, NamespaceName, Offset, Position, TopicName};

@@ -9,7 +9,6 @@ use danube_core::TopicName;
 use danube_wire::proto::control;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tonic::Code;
 
 /// The cost of replication, for the commands that start it.
 pub(crate) const DISK_SPACE_NOTE: &str =

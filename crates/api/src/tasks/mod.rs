@@ -34,7 +34,7 @@ mod token;
 mod unsubscribed;
 
 use crate::dispatch::{CallFuture, Dispatcher, Method, decode_message};
-use crate::{CallError, adapter, grpc_method, typed};
+use crate::{CallError, adapter, typed};
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_cluster::gateway::RoutedRequest;
 use danube_catalog::ORDER_LEVEL;

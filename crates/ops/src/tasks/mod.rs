@@ -68,7 +68,6 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use target::{TaskArg, resolve_named_root, resolve_root};
 use timing::Span;
-use tonic::{Code, Status};
 use wait::Wait;
 
 /// The topics in which to search for tasks.

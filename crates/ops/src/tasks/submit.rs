@@ -12,9 +12,7 @@ use danube_catalog::access::{self, Effect};
 use danube_core::quantity::finite_duration_ms;
 use danube_core::task::{TaskId, TaskName, attribute};
 use danube_core::{TopicName, WallMs, input};
-use danube_wire::proto::task::{
-    CreateQueueRequest, ProbeTaskRequest, StartTaskRequest, StartTaskResponse,
-};
+use danube_wire::proto::task::{CreateQueueRequest, StartTaskRequest, StartTaskResponse};
 use serde::de::IgnoredAny;
 use std::hash::{BuildHasher, RandomState};
 
@@ -51,7 +49,7 @@ impl Operation for Submit {
     async fn run(self, admin: &AdminClient) -> Result<TaskOutcome, OpError> {
         let Submit { mut publish, expires, task_name, restart, wait } = self;
         // Parse the arguments first, so that a typo creates no queue.
-        let topic = publish.check()?;
+        publish.check()?;
         let waits = wait.limit()?.is_some();
         task_name.as_deref().map(TaskName::parse).transpose()?;
         if let Some(expires) = expires {

@@ -67,7 +67,7 @@ impl Tool {
                      or results, and was not confirmed",
                     self.name()
                 ))
-                .help(format!("ask the user, then call it again with `{}: true`", CONFIRM[0])));
+                .help(format!("ask the user, then call it again with `{CONFIRM}: true`")));
             }
         }
         Ok(())
@@ -87,9 +87,8 @@ impl Tool {
             self.name()
         ))
         .help(format!(
-            "ask the user, then call it again with `{}: true`; `create_subscription` with \
-             `if_not_exists: true` needs no confirmation",
-            CONFIRM[0]
+            "ask the user, then call it again with `{CONFIRM}: true`; `create_subscription` with \
+             `if_not_exists: true` needs no confirmation"
         ))
     }
 

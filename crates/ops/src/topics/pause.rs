@@ -13,7 +13,6 @@ use danube_wire::proto::control::{self, SetPausedRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
-use tonic::{Code, Status};
 
 /// Stop delivering the messages of a topic or of one subscription; publishes go on, and running
 /// tasks finish

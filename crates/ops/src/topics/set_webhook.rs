@@ -13,7 +13,6 @@ use danube_wire::proto::control::SetWebhookRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::path::PathBuf;
-use tonic::{Code, Status};
 
 /// Set or remove the webhook of a subscription, which keeps its backlog
 #[derive(Debug, clap::Args)]

@@ -2,7 +2,7 @@
 
 use super::{TaskInfo, proto};
 use crate::names::qualified;
-use crate::{Client, Error, FaultKind};
+use crate::{Client, Error};
 
 /// Selects the tasks of [`Client::task_page`].
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -34,7 +34,7 @@ use crate::names::qualified;
 use crate::stream::cluster::is_pattern;
 use crate::topic_cache::CachedProducer;
 use crate::{Client, Error, FaultKind, MessageId, NewMessage};
-use danube_core::task::{TaskId, attribute};
+use danube_core::task::TaskId;
 use danube_wire::connect::Channel;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::task as proto;

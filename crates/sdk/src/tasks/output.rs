@@ -4,7 +4,7 @@ use super::named::parse_task;
 use super::proto;
 use crate::message::millis;
 use crate::stream::consumer::Waiting;
-use crate::{Client, Error, FaultKind};
+use crate::{Client, Error};
 use danube_core::task::TaskRef;
 use std::fmt::{self, Display};
 use std::time::Duration;

@@ -4,7 +4,7 @@ use super::finite::Finite;
 use crate::Error;
 use crate::task_error::TaskError;
 use bytes::Bytes;
-use danube_core::task::{RESULT_LEN_MAX, RESULT_TOO_LARGE, result_error_type};
+use danube_core::task::{RESULT_TOO_LARGE, result_error_type};
 use danube_wire::proto::stream as proto;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -60,7 +60,7 @@ pub struct ParentEnd<'a> {
 }
 
 /// An entry for a task's step log. See [`Task::record`](crate::Task::record).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Step(stream::Step);
 
 impl Step {

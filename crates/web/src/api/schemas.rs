@@ -136,6 +136,16 @@ async fn subject_for_producer(call: &Call) -> Result<GetTopicSchemaResponse, Fau
     Ok(call.backend.native_schemas.get_topic_schema(&call.credentials, request).await?)
 }
 
+/// Reads the topic's subject from its settings, which needs `ManageSchema`.
+async fn configured_subject(call: &Call) -> Result<GetTopicSchemaResponse, Fault> {
+    let request = GetTopicSchemaConfigRequest { topic_name: call.name.clone() };
+    let config = call.backend.registry.get_topic_schema_config(&call.credentials, request).await?;
+    Ok(GetTopicSchemaResponse {
+        subject: config.schema_subject,
+        is_enforced: config.validation_policy.eq_ignore_ascii_case("enforce"),
+    })
+}
+
 pub(super) async fn encode(call: Call) -> Result<Response, Fault> {
     let request: ConvertRequest = call.body.json()?;
     if request.reader_version.is_some() {

@@ -13,7 +13,7 @@ use super::slots::PlaceId;
 use super::stream_consumer::DeliveryQueue;
 use crate::error::Error;
 use crate::task_error::TaskError;
-use danube_core::{FaultKind, Reason};
+use danube_core::Reason;
 use danube_wire::proto::stream::{
     EmitOutput, Extension, Left, Nack, Output, Park, RecordStep, Refusal, Report, Settle, Settled,
     Step, TaskResult,

@@ -16,12 +16,12 @@ use crate::error::{Error, StreamFailure};
 use crate::stream::cluster::{BrokerRoute, ClusterConnections, is_pattern};
 use crate::stream::growth::FollowedTopic;
 use danube_core::FaultKind;
-use danube_wire::proto::stream::{Credit, Left, OpenConsumer, Refusal, SubscriptionType};
+use danube_wire::proto::stream::{Credit, Left, OpenConsumer, Refusal};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot};
 
