@@ -131,10 +131,6 @@ impl NewMessage {
         &mut self.attributes
     }
 
-    pub(crate) fn has_attribute(&self, name: &str) -> bool {
-        self.attributes.iter().any(|(given, _)| given == name)
-    }
-
     pub(crate) fn key_ref(&self) -> Option<&str> {
         self.key.as_deref()
     }

@@ -9,7 +9,7 @@ mod follow;
 mod tokens;
 mod watch;
 
-use crate::channel::{Broker, DEFAULT_ADDRESS, HEADING, Target};
+use crate::channel::{Broker, HEADING, Target};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::security::{AdminSecurity, Security};
