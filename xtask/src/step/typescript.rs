@@ -12,8 +12,6 @@ use xshell::{Shell, cmd};
 
 /// The pages of the user guide. The tests run the code of some.
 const GUIDE: &str = "*.md";
-/// The recorded API of each release, which the tests compare with the package.
-const RECORDS: &str = "compat/surface/*/typescript.txt";
 /// The package's files, and the commands of the build.
 const BUILD_INPUTS: &[&str] = &["typescript", "xtask/src/step/dist/npm.rs"];
 /// The file in the package's copy that identifies the inputs of its build. Any build removes it.
@@ -49,7 +47,7 @@ pub fn setup(workspace: &Workspace) -> Result<()> {
     let node = tools::node(workspace)?;
     let shell = package_shell(workspace, &node)?;
     build_package(workspace)?;
-    npm::copy_files(workspace, &[GUIDE, RECORDS])?;
+    npm::copy_files(workspace, &[GUIDE])?;
     if TestFilter::current().is_some() {
         return Ok(());
     }
