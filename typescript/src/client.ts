@@ -24,14 +24,7 @@ import {
   outputUrl,
   type OutputUrlOptions,
 } from "./messaging/task-output.js";
-import {
-  explained,
-  readSteps,
-  sendSignal,
-  signalOf,
-  type SignalOptions,
-  type StepEntry,
-} from "./messaging/task-steps.js";
+import { readSteps, sendSignal, signalOf, type SignalOptions, type StepEntry } from "./messaging/task-steps.js";
 import { cancelNamed, cancelTree, fullRoot, listTasks } from "./messaging/trees.js";
 import {
   type DataAnd,
@@ -236,18 +229,15 @@ export class Client implements AsyncDisposable {
   async resume(task: string | TaskName, answer?: unknown, options: ResumeOptions = {}): Promise<void> {
     checkNames(options, ["waitId"]);
     if ("waitId" in options && !options.waitId) {
-      throw new TypeError(
-        "`waitId` is empty: the task was not parked when it was read, or the broker is older than 0.4.0",
-      );
+      throw new TypeError("`waitId` is empty: the task was not parked when it was read");
     }
     const { transport } = this.#backend;
     const given = parseTask(task);
-    const sent = transport.call(topicPath(topicOf(given), "resume"), {
+    await transport.call(topicPath(topicOf(given), "resume"), {
       task: given.id,
       answer: toBase64(bounded(answer)),
       wait_id: options.waitId,
     });
-    await explained(transport, given.id, sent);
   }
 
   /** Sends a signal for `ctx.wait`, at any time until the task ends. The task ignores one with a repeated `id`. */

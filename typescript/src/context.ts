@@ -146,7 +146,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   get idempotencyKey(): string {
     const key = this.#delivery.message.idempotency_key;
     if (key === undefined)
-      throw new Refused(`the broker gives task ${this.id} no idempotency key; upgrade it`, "unsupported");
+      throw new Refused(`task ${this.id} has no idempotency key, because its topic stores nothing`, "unsupported");
     return key;
   }
 

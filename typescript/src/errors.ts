@@ -115,7 +115,7 @@ export class StepFailed extends PermanentError {
 }
 
 /**
- * A step or another durable call was not recorded, because of a limit, a permission, an old broker or a misuse. `type`
+ * A step or another durable call was not recorded, because of a limit, a permission or a misuse. `type`
  * says which.
  */
 export class StepRefused extends PermanentError {

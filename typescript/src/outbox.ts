@@ -4,7 +4,6 @@ import { DanubeError, Refused, ResultExpired } from "./errors.js";
 import { sending } from "./messaging/sending.js";
 import { checkTask, checkTopic, storedLength } from "./outbox-checks.js";
 import { type DataAnd, type Named, resolve, type Target } from "./queue.js";
-import { reasonCode } from "./transport/reasons.js";
 import { bytesOf, encodeLabelled, toBase64 } from "./values/codec.js";
 import { topicName } from "./values/names.js";
 import { namingOf, SUBMIT_OPTION_NAMES } from "./values/naming.js";
@@ -112,7 +111,7 @@ export async function taskId(
       `the task with ticket ${ticket} was refused, and waits for \`danube-tasks outbox retry\`: ${error}`,
       "invalid",
       // The relay appends the reason code to the error text, because the table has no column for it.
-      reasonCode(error, / \[reason: ([a-z0-9_]+)\]$/.exec(error)?.[1]),
+      / \[reason: ([a-z0-9_]+)\]$/.exec(error)?.[1],
     );
   return task;
 }

@@ -60,9 +60,9 @@ export interface TaskInfo {
   root: string;
   parent: string;
   /** The task that continues this one after a retry, or "". */
-  retriedAs?: string;
+  retriedAs: string;
   /** The failed task that this one continues, or "". */
-  retryOf?: string;
+  retryOf: string;
   error: TaskError | undefined;
   result: unknown;
   history: Attempt[];
@@ -113,8 +113,8 @@ export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
     status,
     root,
     parent,
-    retriedAs: task.retried_as ?? "",
-    retryOf: task.retry_of ?? "",
+    retriedAs: task.retried_as,
+    retryOf: task.retry_of,
     error: stored ?? task.error,
     result: task.result && !stored ? valueOrBytes(task.result, readInteger) : null,
     history: task.history.map((past) => ({
@@ -131,7 +131,7 @@ export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
     ...(task.key && { key: task.key }),
     ...(task.signals && { signals: task.signals }),
     ...(!!task.questions?.length && { questions: task.questions.map(({ signal, text = "" }) => ({ signal, text })) }),
-    ...((task.has_unnamed_signals ?? (task.awaits === "signal" && !task.signals)) && { hasUnnamedSignals: true }),
+    ...(task.has_unnamed_signals && { hasUnnamedSignals: true }),
     ...(task.task_name && { taskName: task.task_name }),
     ...(task.continued_as && { continuedAs: task.continued_as }),
     ...(task.first_task && { firstTask: task.first_task }),

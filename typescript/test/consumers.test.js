@@ -1,9 +1,10 @@
 // Named consumers: subscription types, their failures, reply topics and worker names.
 
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { NoResponder, Refused, TimeoutError, worker } from "danube-tasks";
-import { connect, launch, puppet, range, sharedBroker, until } from "./support.js";
+import { CLI, connect, launch, puppet, range, sharedBroker, until } from "./support.js";
 
 const broker = await sharedBroker();
 const describe = (topic) => broker.ctl("topics", "describe", topic);
@@ -151,6 +152,23 @@ test("a worker recognizes a topic that stores nothing, whatever the error's text
     await client.working(worker(topic, () => 7));
     assert.equal(await client.request(topic), 7);
   }
+});
+
+test("workers that share child processes serve a topic that stores nothing, without idempotency keys", async (t) => {
+  const client = connect(t, broker);
+  await broker.ctl("topics", "create", "unstored-pooled", "--intent", "realtime");
+  writeFileSync(
+    "unstored.mjs",
+    `import { worker } from "danube-tasks";
+    export const unstored = worker("unstored-pooled", (ctx) => (ctx.data ? ctx.idempotencyKey : 7));
+    export const stored = worker("stored-pooled", () => 8);`,
+  );
+  await launch(t, [CLI, "worker", "unstored.mjs", "--processes", "1", "--url", broker.url]).prints(" started on ");
+  await until(
+    async () => (await (await fetch(`${broker.url}/v1/topics/default/unstored-pooled:probe`)).json()).has_consumers,
+  );
+  assert.equal(await client.request("unstored-pooled"), 7);
+  await assert.rejects(client.request("unstored-pooled", true), /no idempotency key, because its topic stores nothing/);
 });
 
 test("only tasks and workers create a task queue, and consumers end with their topic", async (t) => {

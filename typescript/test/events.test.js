@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { DanubeError, TimeoutError, worker, workflow } from "danube-tasks";
 import { TestContext } from "danube-tasks/testing";
 import { CLI, connect, launch, puppet, range, sharedBroker, until } from "./support.js";
@@ -32,15 +31,6 @@ async function take(messages, count) {
 
 const logs = (client, pattern) => until(() => client.logged.some((line) => pattern.test(line)));
 const isKeyShared = async (topic) => /key_?shared/i.test(await topics("describe", topic));
-
-/** Returns a `fetch` that refuses the newer options, as version 0.3.0 does. */
-async function oldBroker(url, init) {
-  const body = JSON.parse(init.body ?? "{}");
-  const newer = url.endsWith(":pull") ? ["type", "position"] : ["reports_starts", "key_filters", "concurrency"];
-  const unknown = [...newer, "is_refresh"].find((name) => name in body);
-  if (!unknown) return fetch(url, init);
-  return Response.json({ error: { kind: "invalid", message: `unknown field \`${unknown}\`` } }, { status: 400 });
-}
 
 test("bad options are refused before anything is sent", async (t) => {
   const client = connect(t, broker);
@@ -512,16 +502,3 @@ for (const kind of ["loop", "worker"]) {
     assert.equal(client.logged.filter((line) => line.includes("left out")).length, 1);
   });
 }
-
-test("with an older broker, a loop works and no option is ignored in silence", async (t) => {
-  const client = connect(t, broker, { fetch: oldBroker });
-  await prepare(client, "older", { count: 2 });
-  const messages = await client.subscribe("older", "s", { type: "keep" });
-  await logs(client, /does not know the type "keep"/);
-  const message = await messages.receive();
-  await sleep(150);
-  assert.equal(await message.ack(), true);
-  await assert.rejects(client.subscribe("older", "t", { type: "key_shared", keyFilters: ["a"] }), /upgrade it/);
-  for (const options of [{ type: "key_shared" }, { type: "keep" }, { start: "latest" }])
-    await assert.rejects(client.working(worker("older", options, () => 1)), /upgrade it/);
-});

@@ -104,17 +104,8 @@ test("a refusal has its reason code", async (t) => {
   await assert.rejects(client.publish("/missing/events", 1), { name: "Refused", reason: "other" });
 });
 
-test("the wording counts only without a reason code", async (t) => {
-  const refused = (message, reason) => {
-    const fetch = async () => Response.json({ error: { kind: "invalid", message, reason } }, { status: 400 });
-    return connect(t, broker, { fetch }).steps("jobs@0");
-  };
-  const tooLarge = "message of `500` bytes on topic `/default/jobs` is larger than its max_message_size of 400 bytes";
-  await assert.rejects(refused(tooLarge), { reason: "message_too_large" });
-  await assert.rejects(refused(tooLarge, "other"), { reason: "other" });
-  await assert.rejects(refused("unknown query parameter"), { kind: "unsupported" });
-  await assert.rejects(refused("unknown query parameter", "other"), { kind: "invalid" });
-  for (const error of [tooLarge, "reworded [reason: message_too_large]"]) {
-    await assert.rejects(taskId({ query: async () => [{ error }] }, "0".repeat(32)), { reason: "message_too_large" });
-  }
+test("the reason code of a refused outbox row is the one that ends its error", async () => {
+  const lookUp = (error) => taskId({ query: async () => [{ error }] }, "0".repeat(32));
+  await assert.rejects(lookUp("too large [reason: message_too_large]"), { reason: "message_too_large" });
+  await assert.rejects(lookUp("too large"), (error) => error instanceof Refused && !error.reason);
 });

@@ -70,11 +70,10 @@ describe("the monitor", { concurrency: true }, () => {
     assert.deepEqual([value.kind, cluster.calls], ["end", "ab"]);
   });
 
-  test("a broker of an earlier release, which lacks the probe's route, keeps its requests", async (t) => {
+  test("a broker that denies the probe keeps its requests", async (t) => {
     const cluster = await mockCluster(t, "ab");
-    const noRoute = () => Response.json({ error: { kind: "not_found", message: "not a route" } }, { status: 404 });
-    cluster.faults.a = async (_, isProbe) =>
-      isProbe ? noRoute() : void (await until(() => cluster.probes.length > 1));
+    const denied = () => Response.json({ error: { kind: "denied", message: "no" } }, { status: 403 });
+    cluster.faults.a = async (_, isProbe) => (isProbe ? denied() : void (await until(() => cluster.probes.length > 1)));
     await cluster.call();
     assert.equal(cluster.calls, "a");
   });

@@ -15,9 +15,6 @@ function normalized(url) {
   return origin + path + search;
 }
 
-/** Makes the broker respond as that of 0.3.0, which has neither `:resolve` nor names in the query. */
-const withoutNamesInQuery = (url) => url.replace(":resolve?", ":missing?").replace(/(@named[^?]*\?)task_name/, "$1x");
-
 /** Starts a task for each name, which emits and returns its name and the signal that it gets. */
 async function startAll(t, topic) {
   const direct = connect(t, broker);
@@ -28,7 +25,7 @@ async function startAll(t, topic) {
   });
   await direct.working(queue);
   for (const taskName of NAMES) await direct.submit(queue, null, { taskName });
-  return { direct, queue };
+  return queue;
 }
 
 async function assertReaches(client, queue, name) {
@@ -40,31 +37,7 @@ async function assertReaches(client, queue, name) {
 }
 
 test("a name selects its own task behind a proxy that normalizes paths", async (t) => {
-  const { queue } = await startAll(t, "proxied");
+  const queue = await startAll(t, "proxied");
   const client = connect(t, broker, { fetch: (url, request) => fetch(normalized(url), request) });
   for (const name of NAMES.toReversed()) await assertReaches(client, queue, name);
-});
-
-test("a broker that needs names in the path gets them there", async (t) => {
-  const { queue } = await startAll(t, "older");
-  const client = connect(t, broker, { fetch: (url, request) => fetch(withoutNamesInQuery(url), request) });
-  for (const name of NAMES) await assertReaches(client, queue, name);
-});
-
-test("with such a broker, a name that the proxy changes is refused", async (t) => {
-  const { direct, queue } = await startAll(t, "older-proxied");
-  const proxy = (url, request) => fetch(normalized(withoutNamesInQuery(url)), request);
-  const client = connect(t, broker, { fetch: proxy });
-  const refusal = { kind: "unsupported", message: /a proxy changes the task name/ };
-  for (const name of ["a//b", "a/../b", "a/./b"]) {
-    await assert.rejects(client.signal(queue.named(name), "go", name), refusal);
-    await assert.rejects(client.get(queue.named(name)), refusal);
-    await assert.rejects(client.output(queue.named(name)).next(), refusal);
-  }
-  for (const name of ["user:42", "a:steps", "a:cancel"]) {
-    await assert.rejects(client.get(queue.named(name)), refusal);
-    await client.signal(queue.named(name), "go", name);
-    assert.deepEqual(await direct.result(queue.named(name)), [name, name]);
-  }
-  for (const name of ["a", "b", "a/b"]) await assertReaches(client, queue, name);
 });

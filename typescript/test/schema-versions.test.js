@@ -44,27 +44,14 @@ async function stored(client, topic, count, options = {}) {
   return found;
 }
 
-/** Refuses what version 0.3.0 does not know, in its words. */
-function asOldBroker(url, init) {
-  const refuse = (message) => Response.json({ error: { kind: "invalid", message, reason: "other" } }, { status: 400 });
-  if (/:schema\?.*\b(for|version)=/.test(url)) return refuse("unknown query parameter; this route takes `subject`");
-  if (url.endsWith("/decode") && "reader_version" in JSON.parse(init.body))
-    return refuse("unknown field `reader_version`, expected one of `schema_id`, `schema_version`, `payloads`");
-  return fetch(url, init);
-}
-
-test("every call that takes a schema can pin its version, also on an older broker", async (t) => {
+test("every call that takes a schema can pin its version", async (t) => {
   await createQueue("pinned", [ID, COUPON]);
   await register("pinned", [ID]);
   const order = { id: 1, coupon: "A" };
   const seen = [];
   await connect(t, broker).working(worker("pinned", (ctx) => void seen.push([ctx.schemaVersion, ctx.data])));
-  for (const [round, [options, clientOptions]] of [
-    [{ schemaVersion: 1 }, {}],
-    [{ schemaVersion: 1, schema: "pinned" }, {}],
-    [{ schemaVersion: 1 }, { fetch: asOldBroker }],
-  ].entries()) {
-    const client = connect(t, broker, clientOptions);
+  for (const [round, options] of [{ schemaVersion: 1 }, { schemaVersion: 1, schema: "pinned" }].entries()) {
+    const client = connect(t, broker);
     await client.publish("pinned", order, options);
     await client.submit("pinned", order, options);
     await client.submit("pinned", order, { ...options, taskName: `named-${round}` });
@@ -80,8 +67,8 @@ test("every call that takes a schema can pin its version, also on an older broke
     await client.working(parent);
     await client.result(await client.submit(parent));
   }
-  await until(() => seen.length >= 30);
-  assert.deepEqual(seen, Array(30).fill([1, order]));
+  await until(() => seen.length >= 20);
+  assert.deepEqual(seen, Array(20).fill([1, order]));
 });
 
 test("an encoded message does not overtake one that is sent again after a switch to enforce", async (t) => {
@@ -471,30 +458,4 @@ test("a worker waits for a reader's version that does not exist, and uses no att
     await register(topic, [ID, optional("a")]);
     assert.deepEqual(await client.result(task), [1, { id: 1, a: 0 }]);
   }
-});
-
-test("an older broker encodes by the topic's schema, and refuses a reader's version before any delivery", async (t) => {
-  const client = connect(t, broker, { fetch: asOldBroker });
-  await createQueue("old", [ID]);
-  const task = await client.submit("old", { id: 1 });
-  await assert.rejects(client.schedule("old", "tick", { id: 1 }, { every: 1 }), /cannot have a schema/);
-  const refusal = { kind: "unsupported", message: /does not know `readerVersion`/ };
-  await assert.rejects(client.subscribe("old", "all", { readerVersion: 1 }), refusal);
-  await assert.rejects(stored(client, "old", 1, { readerVersion: 1 }), refusal);
-  for (const type of ["shared", "exclusive"])
-    await assert.rejects(client.serve(worker("old", { type, readerVersion: 1 }, () => 1)), refusal);
-  assert.equal((await client.get(task)).attempts, 0);
-  assert.deepEqual(await stored(client, "old", 1), [[1, { id: 1 }]]);
-});
-
-test("if an older broker denies the lookup, a refusal names the permission and the option", async (t) => {
-  const denied = () => Response.json({ error: { kind: "denied", message: "no" } }, { status: 403 });
-  const client = connect(t, broker, {
-    fetch: (url, init) => (url.endsWith(":schema") ? denied() : asOldBroker(url, init)),
-  });
-  await createQueue("hidden", [ID]);
-  for (const options of [{}, { taskName: "first" }])
-    await assert.rejects(client.submit("hidden", { id: 1 }, options), /`ManageSchema`.* the option `schema`$/);
-  await client.submit("hidden", { id: 1 }, { schema: "hidden" });
-  assert.deepEqual(await stored(client, "hidden", 1), [[1, { id: 1 }]]);
 });

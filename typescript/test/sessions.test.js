@@ -298,10 +298,3 @@ test("a misused name is refused before any request", async (t) => {
     await assert.rejects(call, error);
   }
 });
-
-test("a broker without the routes for names is reported as too old", async (t) => {
-  const withoutRoutes = (url, request) => fetch(url.replace(/:start$|@name:.*/, ":unknown"), request);
-  const client = connect(t, broker, { fetch: withoutRoutes });
-  await assert.rejects(client.submit("jobs", 1, { taskName: "ann" }), { kind: "unsupported" });
-  await assert.rejects(client.result(named("jobs", "ann")), { kind: "unsupported" });
-});

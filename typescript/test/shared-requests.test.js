@@ -116,7 +116,7 @@ test("queues that hang leave requests for the others", async (t) => {
 });
 
 for (const [name, refusal] of Object.entries({
-  "an older broker": () => Response.json(fault("not_found"), { status: 404 }),
+  "the broker": () => Response.json(fault("invalid"), { status: 400 }),
   "a proxy": () => fromProxy(403),
   "a mock that knows only :batch": () => Response.json({ results: [] }),
 })) {

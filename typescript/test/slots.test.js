@@ -91,7 +91,7 @@ class Model {
     }
     worker.call = undefined;
     const hasMore = max ? batch.length === max : worker.queue.length > 0;
-    this.slots.answered(worker, { hasMore, isExact: true }, this.now);
+    this.slots.answered(worker, hasMore, this.now);
     this.slots.ready(worker);
   }
 
@@ -197,8 +197,8 @@ function withWorkers(names, isPooled) {
     slots
       .plan(now)
       .effects.map(({ type, worker, task, call }) => `${worker ?? task} ${call ? `max ${call.max}` : type}`);
-  const answer = (name, hasMore, now, isExact = true) => {
-    slots.answered(name, { hasMore, isExact }, now);
+  const answer = (name, hasMore, now) => {
+    slots.answered(name, hasMore, now);
     slots.ready(name);
   };
   return { slots, plan, answer };
@@ -232,15 +232,17 @@ test("a suspect whose lease ends just before it runs leaves its child process to
   assert.deepEqual([...effects, ...plan(0)], ["suspect run", "a max 1"]);
 });
 
-test("with an older broker, every worker pulls its share of the children, and none peeks again", () => {
-  const { slots, plan, answer } = withWorkers(["a", "b"], true);
+test("attached consumers share the idle children, except one that a suspect has reserved", () => {
+  const { slots } = withWorkers(["a", "b"], true);
+  const capacities = () => [slots.capacity("a"), slots.capacity("b")];
   slots.setIdleChildren(1);
-  plan(0);
-  for (const name of ["a", "b"]) answer(name, false, 0, false);
-  assert.deepEqual(plan(0), ["a max 1", "b max 1"]);
-  assert.deepEqual([slots.admit("a", "first", false), slots.admit("b", "second", false)], [true, true]);
-  for (const name of ["a", "b"]) answer(name, true, 0, false);
-  assert.deepEqual(plan(KEEP_ALIVE_MS), []);
+  assert.deepEqual(capacities(), [1, 1]);
+  slots.admit("a", "suspect", true);
+  assert.deepEqual(capacities(), [0, 0]);
+  slots.setIdleChildren(2);
+  assert.deepEqual(capacities(), [1, 1]);
+  assert.equal(slots.admit("b", "plain", false), true);
+  assert.deepEqual(capacities(), [0, 0]);
 });
 
 test("a suspect outwaits a handler that has lost its lease, and idle workers stay live meanwhile", () => {

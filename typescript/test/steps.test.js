@@ -197,20 +197,6 @@ test("a wait that has lost a race does not park the task while a middleware runs
   assert.equal(await client.result(task, { timeout: 60 }), 1);
 });
 
-test("an old broker is named as the cause", async (t) => {
-  const invalid = (message, status = 400) => json({ error: { kind: "invalid", message } }, status);
-  const client = observed(t, ({ record }, url) => {
-    if (record) return invalid("the request body is invalid: unknown field `record`, expected one of `ack`, `nack`");
-    if (url.includes(":steps")) return invalid("unknown query parameter; this route takes `wait_ms`, `subscription`");
-    if (url.includes(":output")) return invalid("`/default/old@0:output` is not a task, such as /default/jobs@17");
-    return /:(signal|token)$/.test(url) ? invalid("`/v1/tasks/default/old@0` takes GET, not POST", 405) : undefined;
-  });
-  const task = await start(client, "old", (ctx) => ctx.step("a", () => 1).catch(({ type }) => ctx.wait(type)));
-  await assert.rejects(client.result(task), /step "Unsupported" was refused: Unsupported: .*upgrade it/);
-  const calls = [client.signal(task, "a"), client.steps(task), collect(client.output(task)), client.outputUrl(task)];
-  await Promise.all(calls.map((call) => assert.rejects(call, { kind: "unsupported", message: /upgrade it/ })));
-});
-
 test("a sleep that ends during a step wins in the first run and in a replay", async (t) => {
   const client = connect(t, broker);
   const winners = new Set();

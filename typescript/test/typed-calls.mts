@@ -153,7 +153,7 @@ workflow(emails, async (ctx) => {
   return ctx.continueWith(ctx.data);
 });
 
-// As in earlier releases.
+// Calls that name a topic by text, and give or infer the result's type.
 const plain = await client.submit("emails", 1);
 is<string>()(plain);
 is<unknown>()(await client.result(plain));

@@ -5,7 +5,6 @@ import { describe, test } from "node:test";
 import { PermanentError, workflow } from "danube-tasks";
 import { Held, Parked, TestContext } from "danube-tasks/testing";
 import { Deferrals } from "./node_modules/danube-tasks/dist/steps/deferrals.js";
-import { SimulatedTask } from "./node_modules/danube-tasks/dist/steps/test-store.js";
 import { connect, sharedBroker, until, untilState } from "./support.js";
 
 const broker = await sharedBroker();
@@ -101,23 +100,6 @@ describe("withdrawals", { concurrency: true }, () => {
     assert.match(await deploy(task, defer(1), strict(13), "go", withdraw), /with other arguments/);
     assert.equal(await deploy(task, defer(1), strict(12), "go"), undefined);
     assert.deepEqual(published(task), [1]);
-  });
-
-  test("a broker that cannot withdraw holds the task until its upgrade", async (t) => {
-    const task = await waitingAfter(defer(1, "until the upgrade"));
-    const calls = [defer(1, "until the upgrade"), "go", (ctx) => ctx.withdrawDeferred("until the upgrade")];
-    const { append } = SimulatedTask.prototype;
-    const oldBroker = t.mock.method(SimulatedTask.prototype, "append", function (entries, attempt) {
-      const isRefused = entries.record.some(({ withdraws }) => withdraws?.includes("until the upgrade"));
-      return isRefused ? { type: "Unsupported", message: "finalize the upgrade" } : append.call(this, entries, attempt);
-    });
-    const reason = await deploy(task, ...calls);
-    assert.match(reason, /^would withdraw `until the upgrade`, but the broker is too old/);
-    task.accept(reason);
-    assert.equal(await deploy(task, ...calls), reason);
-    oldBroker.mock.restore();
-    assert.equal(await deploy(task, ...calls), undefined);
-    assert.deepEqual(published(task), []);
   });
 
   test("a new task adds to no withdrawn one", () => {

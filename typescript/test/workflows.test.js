@@ -217,19 +217,3 @@ test("a workflow passes its tenant on, and its deferred task learns of a cancell
   await client.cancel(task);
   assert.deepEqual(await until(() => seen.deferred), ["acme", "urgent", undefined, { task, state: "cancelled" }]);
 });
-
-test("a workflow takes no task until its broker knows workflows", async (t) => {
-  let isUpgraded = false;
-  const withoutHeader = async (...request) => {
-    const response = await fetch(...request);
-    const copy = new Response(response.body, response);
-    if (!isUpgraded) copy.headers.delete("x-danube-knows-workflows");
-    return copy;
-  };
-  const client = connect(t, broker, { fetch: withoutHeader });
-  const task = await client.submit("upgrade");
-  await client.working(workflow("upgrade", (ctx) => [isUpgraded, ctx.attempt]));
-  await until(() => client.logged.some((line) => line.includes("does not know workflows")));
-  isUpgraded = true;
-  assert.deepEqual(await client.result(task, { timeout: 60 }), [true, 1]);
-});

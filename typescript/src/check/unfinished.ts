@@ -38,7 +38,6 @@ export class NewQueue extends Error {}
 export async function* batches(transport: Transport, worker: Worker, size: number): AsyncGenerator<Unfinished[]> {
   const decoder = new Decoder(transport, worker.readerVersion);
   for await (const { tasks, now } of workerPages(transport, worker)) {
-    await decoder.checkBroker(undefined);
     await decoder.decode(tasks, AbortSignal.timeout(DECODE_MS));
     const batch: Unfinished[] = [];
     for (const task of tasks) {
@@ -77,7 +76,7 @@ async function isUnused(transport: Transport, topic: string): Promise<boolean> {
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
     // The answer is the same for a pattern if the caller may read none of its queues, and for a URL with a wrong path.
-    return isNotFound(error) && !topic.includes("*") && (await hasExportRoute(transport)) === true;
+    return isNotFound(error) && !topic.includes("*") && (await isBroker(transport));
   }
 }
 
@@ -93,25 +92,16 @@ async function* pages(
   let after = "";
   do {
     const path = topicPath(topic, "unfinished") + queryOf({ subscription, after });
-    const page = await transport.call<ExportPage>(path).catch(async (error: unknown) => {
-      if (!(error instanceof Refused && (await isFromOldBroker(transport, error)))) throw error;
-      throw new Refused("the broker cannot export tasks; upgrade it, and in a cluster finalize the upgrade");
-    });
+    const page = await transport.call<ExportPage>(path);
     yield page;
     after = page.next;
   } while (after);
 }
 
-/** Returns whether the broker is too old to export tasks. A missing route and a missing queue both give `not_found`. */
-async function isFromOldBroker(transport: Transport, { kind }: Refused): Promise<boolean> {
-  if (kind !== "not_found") return kind === "unsupported";
-  return (await hasExportRoute(transport)) === false;
-}
-
-/** Returns whether the broker lists the route `:unfinished`, or undefined if its list cannot be read. */
-async function hasExportRoute(transport: Transport): Promise<boolean | undefined> {
+/** Returns whether the client's URL leads to the broker's API. */
+async function isBroker(transport: Transport): Promise<boolean> {
   const document = await transport.call<{ paths?: object }>("/v1/openapi.json").catch(() => undefined);
-  return document?.paths && Object.keys(document.paths).some((path) => path.endsWith(":unfinished"));
+  return !!document?.paths;
 }
 
 /** Reads the rest of a task's step log. Returns undefined if the task has finished meanwhile, and its log is gone. */

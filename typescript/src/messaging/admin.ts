@@ -1,6 +1,6 @@
 // Retries tasks, pauses queues and lists schedules.
 
-import { DanubeError, Refused, Unavailable } from "../errors.js";
+import { DanubeError, Unavailable } from "../errors.js";
 import type { Transport } from "../transport/transport.js";
 import { taskPath, topicPath } from "../values/names.js";
 import { checkNames, type Optional } from "../values/options.js";
@@ -72,18 +72,15 @@ export async function retryTask(transport: Transport, task: string, options: Ret
     "takeName",
   ]);
   const { id } = await resolveTask(transport, task, "ReadPayload");
-  if ((await listTasks(transport, { task: id })).is_truncated === undefined) {
-    throw new Refused("the broker runs a version that lacks this call; upgrade it, or use `danube ctl`", "unsupported");
-  }
+  await listTasks(transport, { task: id });
   const body = JSON.stringify({
     from_step: options.fromStep,
     from_start: options.fromStart,
     new_keys: options.newKeys,
     again: options.again,
     subscription: options.subscription || undefined,
-    // A broker of an earlier release refuses these fields.
-    only_failed_subscription: options.onlyFailedSubscription || undefined,
-    take_name: options.takeName || undefined,
+    only_failed_subscription: options.onlyFailedSubscription,
+    take_name: options.takeName,
   });
   let response: RetryResponse;
   try {

@@ -41,8 +41,8 @@ export interface Owner {
 export interface Terms {
   topic: string;
   handle: string;
-  /** Whether the broker takes reports of starts, and recalls messages. */
-  knowsStarts: boolean;
+  /** Whether the consumer reports starts, which lets the broker recall messages. */
+  reportsStarts: boolean;
   /** Whether the subscription may be of a type that delivers a whole partition in order. */
   mayKeepOrder: boolean;
   /** Whether the leases outlast the attachment, as those of a worker do. */
@@ -136,12 +136,12 @@ export class Attachment {
   take(lease: Lease): void {
     this.#buffered.delete(lease);
     lease.stopRenewing();
-    if (this.terms.knowsStarts && lease.message.receipt && !lease.message.awaits_start) lease.reportStart();
+    if (this.terms.reportsStarts && lease.message.receipt && !lease.message.awaits_start) lease.reportStart();
   }
 
   /** Asks for recalls that have not been reported yet. If that fails, gives up all buffered messages. */
   async catchUp(): Promise<void> {
-    if (!this.terms.knowsStarts || this.#ending.signal.aborted) return;
+    if (!this.terms.reportsStarts || this.#ending.signal.aborted) return;
     await this.#receive({ max: 0 }, 0).catch(() => this.#end());
   }
 
@@ -153,7 +153,7 @@ export class Attachment {
     if (earlier && !this.#buffered.has(earlier)) lease.end();
     else {
       earlier?.end();
-      if (this.terms.knowsStarts && message.receipt) this.#buffered.set(lease, this.#received);
+      if (this.terms.reportsStarts && message.receipt) this.#buffered.set(lease, this.#received);
     }
     this.#received++;
     return lease;

@@ -1,7 +1,7 @@
 // The parts that a client's calls, workers and subscriptions share until the client is closed.
 
 import { Refused } from "../errors.js";
-import { brokerLacks, concernsSchema } from "../transport/reasons.js";
+import { concernsSchema } from "../transport/reasons.js";
 import { type Limits, type Settings, Transport } from "../transport/transport.js";
 import type { NewSignal } from "../transport/wire.js";
 import { randomHex, topicName, topicPath } from "../values/names.js";
@@ -26,9 +26,6 @@ export class Backend {
   /** The pending calls that ask whether a topic has consumers, by topic. Concurrent requests share one call. */
   readonly probes = new Map<string, Promise<{ has_consumers: boolean }>>();
   readonly #starter: Starter;
-  #enforcesExpires = false;
-  /** The pending calls that ask whether the broker enforces `expires`, by topic. Concurrent submits share one. */
-  readonly #expiresProbes = new Map<string, Promise<void>>();
 
   constructor(settings: Settings) {
     this.transport = new Transport(settings);
@@ -61,7 +58,8 @@ export class Backend {
         return this.#starter.start(topic, encoded, start);
       });
     } catch (error) {
-      throw this.encoder.noteFailure(topic, draft, error);
+      this.encoder.noteFailure(topic, draft, error);
+      throw error;
     }
   }
 
@@ -69,25 +67,7 @@ export class Backend {
   prepare(topic: string, data: unknown, options: ChildOptions, mustStore = true): (limits?: Limits) => Promise<string> {
     const name = topicName(topic);
     const draft = draftOfTask(data, options);
-    const send = (limits?: Limits) => this.encoder.send(name, draft, { must_store: mustStore }, limits);
-    if (options.expires == null || this.#enforcesExpires) return send;
-    return async (limits = {}) => {
-      const probe =
-        this.#expiresProbes.get(name) ?? this.#requireExpires(name).finally(() => this.#expiresProbes.delete(name));
-      this.#expiresProbes.set(name, probe);
-      await this.transport.within(`a publish to ${name}`, limits, () => probe);
-      return send(limits);
-    };
-  }
-
-  /** Refuses a broker that would store `expires` and ignore it. */
-  async #requireExpires(topic: string): Promise<void> {
-    try {
-      await this.transport.call(`${topicPath(topic, "probe")}?require=expires`);
-    } catch (error) {
-      throw brokerLacks("expires", error) ? new Refused("the broker does not enforce `expires`; upgrade it") : error;
-    }
-    this.#enforcesExpires = true;
+    return (limits) => this.encoder.send(name, draft, { must_store: mustStore }, limits);
   }
 
   /** Posts to a route that needs its topic to exist, and creates a missing topic as a task queue. */

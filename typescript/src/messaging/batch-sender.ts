@@ -168,7 +168,7 @@ export class BatchSender {
     results.reject(error);
   }
 
-  /** Stops multi-topic requests for a while, because an older broker or a proxy may not support their route. */
+  /** Stops multi-topic requests for a while, because a proxy may not support their route. */
   #pause(): void {
     if (performance.now() < this.#pausedUntil) return;
     this.#pausedUntil = performance.now() + this.#pauseMs;

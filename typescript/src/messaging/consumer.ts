@@ -4,10 +4,8 @@
 
 import { asError, Refused, Unavailable } from "../errors.js";
 import { backoffMs, Condition, sleep } from "../transport/async.js";
-import { lacksConsumerOptions } from "../transport/reasons.js";
 import { isExhausted, type Transport } from "../transport/transport.js";
 import { Warnings } from "../transport/warnings.js";
-import { NO_CONSUMER_OPTIONS } from "../transport/wire.js";
 import { topicPath } from "../values/names.js";
 import type { Optional } from "../values/options.js";
 import type { Subscribing, SubscriptionType } from "../values/subscribing.js";
@@ -45,7 +43,6 @@ interface Attached {
   handle?: string;
   topics: string[];
   warning?: string;
-  knows_starts?: boolean;
 }
 
 export class Consumer implements Feed, Owner {
@@ -63,8 +60,6 @@ export class Consumer implements Feed, Owner {
   readonly #followed = new Set<string>();
   readonly #joining = new Set<string>();
   readonly #warnings: Warnings;
-  /** Whether a broker has refused the options that version 0.3.0 does not know. */
-  #isOldBroker = false;
 
   constructor(
     readonly transport: Transport,
@@ -165,8 +160,7 @@ export class Consumer implements Feed, Owner {
         continue;
       }
       try {
-        await this.decoder.checkBroker(this.closed);
-        const { handle, topics, warning, knows_starts = false } = await this.#attach(topic, start);
+        const { handle, topics, warning } = await this.#attach(topic, start);
         // A listing repeats its warning at each refresh.
         if (!handle) this.#warnings.log(warning);
         else if (warning) this.transport.logger.warn(warning);
@@ -176,7 +170,7 @@ export class Consumer implements Feed, Owner {
         createsQueue = false;
         failures = 0;
         this.#joined(topic);
-        await (handle ? this.#consume(topic, handle, knows_starts) : sleep(REFRESH_MS, this.closing));
+        await (handle ? this.#consume(topic, handle) : sleep(REFRESH_MS, this.closing));
       } catch (error) {
         // A topic that stores nothing refuses a pattern's position. Any other refusal comes again without it.
         if (start.position && this.#isMatch(topic) && error instanceof Refused && error.kind === "precondition") {
@@ -202,41 +196,30 @@ export class Consumer implements Feed, Owner {
     this.changed.notify();
   }
 
-  /** Sends one request to `:attach`, and a second without the newer options if the broker is too old for them. */
-  async #attach(topic: string, start: Start): Promise<Attached> {
+  #attach(topic: string, start: Start): Promise<Attached> {
     const { subscription, consumer, type, key_filters, reportsStarts, worker } = this.target;
-    const post = (fields: object) =>
-      this.transport.once<Attached>(topicPath(topic, "attach"), JSON.stringify({ subscription, consumer, ...fields }), {
-        signal: this.closed,
-        headers: worker ? workerHeaders(worker.isWorkflow) : {},
-      });
-    if (!this.#isOldBroker) {
-      const { concurrency, retries, backoff_ms } = worker ?? {};
-      try {
-        return await post({
-          ...start,
-          type,
-          key_filters,
-          reports_starts: reportsStarts,
-          concurrency,
-          retries,
-          backoff_ms,
-        });
-      } catch (error) {
-        if (!lacksConsumerOptions(error)) throw error;
-        if (key_filters || worker) throw new Refused(NO_CONSUMER_OPTIONS, "unsupported");
-        this.#isOldBroker = true;
-      }
-    }
-    if (type === "keep")
-      this.#warnings.log(`the broker does not know the type "keep", so ${subscription} becomes shared; upgrade it`);
-    return post({ ...start, is_refresh: undefined, type: type === "keep" ? "shared" : type });
+    const { concurrency, retries, backoff_ms } = worker ?? {};
+    const body = JSON.stringify({
+      subscription,
+      consumer,
+      ...start,
+      type,
+      key_filters,
+      reports_starts: reportsStarts,
+      concurrency,
+      retries,
+      backoff_ms,
+    });
+    return this.transport.once(topicPath(topic, "attach"), body, {
+      signal: this.closed,
+      headers: worker ? workerHeaders(worker.isWorkflow) : {},
+    });
   }
 
-  #consume(topic: string, handle: string, knowsStarts: boolean): Promise<void> {
-    const { type, worker } = this.target;
+  #consume(topic: string, handle: string): Promise<void> {
+    const { type, worker, reportsStarts = false } = this.target;
     const mayKeepOrder = type !== "shared" && type !== "key_shared";
-    const attachment = new Attachment(this, { topic, handle, knowsStarts, mayKeepOrder, keepsLeases: !!worker });
+    const attachment = new Attachment(this, { topic, handle, reportsStarts, mayKeepOrder, keepsLeases: !!worker });
     this.#attachments.set(topic, attachment);
     return attachment.run();
   }

@@ -3,7 +3,6 @@
 import { DanubeError, InvalidPayload, Refused, Unavailable } from "../errors.js";
 import { backoffMs, sleep } from "../transport/async.js";
 import { groupBy } from "../transport/batch.js";
-import { lacksReaderVersion } from "../transport/reasons.js";
 import type { Transport } from "../transport/transport.js";
 import type { Stored } from "../transport/wire.js";
 import { checkReaderVersion, type ReaderVersion } from "../values/schema-options.js";
@@ -30,7 +29,6 @@ export class Decoder {
   readonly #versions = new Map<number, number>();
   /** The types of the writers' versions, by schema id and version. */
   readonly #types = new Map<string, string>();
-  #hasCheckedBroker = false;
   #quietUntil = 0;
 
   constructor(
@@ -40,21 +38,6 @@ export class Decoder {
   ) {
     checkReaderVersion(readerVersion);
     this.#wanted = readerVersion ?? undefined;
-  }
-
-  /** Refuses a broker that is too old for `readerVersion`, before any task is taken. Throws `Unavailable` in an outage. */
-  async checkBroker(signal: AbortSignal | undefined): Promise<void> {
-    if (this.#wanted === undefined || this.#hasCheckedBroker) return;
-    try {
-      // Every broker refuses a request without payloads before it checks a permission. An old one names the field.
-      const body = JSON.stringify({ schema_id: 1, reader_version: this.#wanted, payloads: [] });
-      await this.transport.once("/v1/decode", body, { signal });
-    } catch (error) {
-      if (lacksReaderVersion(error))
-        throw new Refused("the broker does not know `readerVersion`; upgrade it", "unsupported");
-      if (!(error instanceof Refused)) throw error;
-    }
-    this.#hasCheckedBroker = true;
   }
 
   /**

@@ -3,16 +3,15 @@
 import { Refused, Unavailable } from "../errors.js";
 import { backoffMs, type Deferred, nextTurn, sleep } from "../transport/async.js";
 import { BATCH_MAX } from "../transport/batch.js";
-import { concernsSchema } from "../transport/reasons.js";
 import type { Limits, Transport } from "../transport/transport.js";
-import type { NewMessage, SchemaTag } from "../transport/wire.js";
+import type { NewMessage, SchemaTag, TopicSchema } from "../transport/wire.js";
 import { encodeLabelled } from "../values/codec.js";
 import { type Attributes, attributesOf, type ChildOptions, INHERITED, PREFIX } from "../values/options.js";
 import { type SchemaChoice, schemaChoiceOf, type SchemaOptions } from "../values/schema-options.js";
 import { mark } from "../values/typed-json.js";
 import type { Publisher, Reencoder } from "./publisher.js";
 import { CACHED_MAX, remember } from "./registry.js";
-import { lookUpSchema, schemaOfTopic } from "./schema-lookup.js";
+import { lookUpSchema, producerSchemaPath } from "./schema-lookup.js";
 import { SchemaWriter, unmarked } from "./schema-writer.js";
 
 /** The age at which a topic's schema is looked up again. */
@@ -86,7 +85,8 @@ export class Encoder {
       ? this.publisher.send(topic, unencoded(route, draft), options, limits, this.#reencoder(route, draft))
       : this.#enqueue(route, draft, options, limits);
     return stored.catch((error: unknown) => {
-      throw this.noteFailure(topic, draft, error);
+      this.noteFailure(topic, draft, error);
+      throw error;
     });
   }
 
@@ -103,7 +103,8 @@ export class Encoder {
     };
     this.#push(route, { ...draft, send, sent, needsLookup });
     await sent.promise.catch((error: unknown) => {
-      throw this.noteFailure(topic, draft, error);
+      this.noteFailure(topic, draft, error);
+      throw error;
     });
     return encoded;
   }
@@ -122,20 +123,15 @@ export class Encoder {
     );
   }
 
-  /** Returns the error to throw for a failed message. After a refusal, the next message looks up the schema again. */
-  noteFailure(topic: string, { choice }: Draft, error: unknown): unknown {
-    if (!(error instanceof Refused)) return error;
-    const route = this.#route(topic, choice);
-    route.refreshAt = 0;
-    if (!route.isDenied || !concernsSchema(error)) return error;
-    const remedy = "this broker tells a topic's subject only with `ManageSchema`, so name it with the option `schema`";
-    return new Refused(`${error.message}; ${remedy}`, error.kind, error.reason);
+  /** Notes that a message has failed. After a refusal, the next message looks up the schema again. */
+  noteFailure(topic: string, { choice }: Draft, error: unknown): void {
+    if (error instanceof Refused) this.#route(topic, choice).refreshAt = 0;
   }
 
   /** Returns false also if this client may not read the topic's setting. */
   async isEnforced(topic: string): Promise<boolean> {
     try {
-      return (await schemaOfTopic(topic, (path) => this.transport.call(path))).is_enforced === true;
+      return (await this.transport.call<TopicSchema>(producerSchemaPath(topic))).is_enforced === true;
     } catch (error) {
       if (error instanceof Refused) return false;
       throw error;
@@ -230,7 +226,7 @@ export class Encoder {
 
 /**
  * Returns a message that is sent without a schema. If its topic has begun to enforce one, the broker would give it that
- * schema's id. With the version 0, it is refused instead. An older broker would store the 0.
+ * schema's id. With the version 0, it is refused instead.
  */
 function unencoded({ isTold }: Route, { message }: Draft): NewMessage {
   return isTold ? { ...unmarked(message), schema_version: 0 } : unmarked(message);

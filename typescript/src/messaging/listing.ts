@@ -66,14 +66,14 @@ export class Listing {
       try {
         return await this.#extend(found.tasks.map((task) => infoOf(task, this.transport.readInteger)));
       } catch (error) {
-        // Fall back to the unpaged result, because a paged listing fails if one broker is down or not upgraded.
+        // Fall back to the unpaged result, because a paged listing fails if one broker is down.
         if (!(error instanceof Refused || error instanceof TimeoutError)) throw error;
         this.transport.logger.warn(`cannot list more than ${count} tasks: ${error.message}`);
       }
     }
     if ((this.filters.key || this.filters.task_name) && found.gaps.length && !count)
       throw new Refused(this.#describeGaps(found));
-    if (found.is_truncated ?? count >= Math.min(this.limit, PAGE_LEN_MAX)) this.#warnOfCut(count);
+    if (found.is_truncated) this.#warnOfCut(count);
     return this.#read(found);
   }
 
@@ -104,19 +104,8 @@ export class Listing {
     return [...tasks.values()].slice(0, this.limit);
   }
 
-  async #request(limit: number, cursor: string): Promise<TaskList> {
-    const { transport, filters } = this;
-    try {
-      return await listTasks(transport, { ...filters, cursor, limit: String(Math.min(limit, PAGE_LEN_MAX)) });
-    } catch (error) {
-      const needsPaging = cursor || filters.signal || filters.needs_input || filters.task_name;
-      if (!(needsPaging && error instanceof Refused && error.kind === "invalid")) throw error;
-      const plain = await listTasks(transport, { topic: filters.topic, limit: "1" });
-      if (plain.is_truncated !== undefined) throw error;
-      const message =
-        "the broker runs a version that cannot list tasks in pages, by name or by what they wait for; upgrade it";
-      throw new Refused(message, "unsupported");
-    }
+  #request(limit: number, cursor: string): Promise<TaskList> {
+    return listTasks(this.transport, { ...this.filters, cursor, limit: String(Math.min(limit, PAGE_LEN_MAX)) });
   }
 
   #read(found: TaskList): TaskInfo[] {

@@ -1,10 +1,9 @@
 // Finds the version of a schema with which a producer encodes.
 
 import { Refused } from "../errors.js";
-import { lacksQueryParameter } from "../transport/reasons.js";
 import type { Transport } from "../transport/transport.js";
 import type { SchemaTag, TopicSchema } from "../transport/wire.js";
-import { topicPath } from "../values/names.js";
+import { queryOf, topicPath } from "../values/names.js";
 import type { SchemaChoice } from "../values/schema-options.js";
 import { convertAll } from "./registry.js";
 
@@ -20,19 +19,13 @@ export interface SelectedSchema extends Required<SchemaTag> {
 export interface Lookup {
   /** The broker's refusal if the call asks for no schema and the topic tells of none. */
   found: SelectedSchema | Refused;
-  /** Whether the answer is that of a broker from 0.4.0, which tells each producer of a schema that is enforced. */
+  /** Whether a broker has answered the lookup, and so would have told of a schema that is enforced. */
   isTold: boolean;
 }
 
-/** Gets a topic's schema, as far as a producer may know it. An older broker tells it only to a holder of `ManageSchema`. */
-export async function schemaOfTopic(topic: string, get: (path: string) => Promise<TopicSchema>): Promise<TopicSchema> {
-  const path = topicPath(topic, "schema");
-  try {
-    return await get(`${path}?for=producer`);
-  } catch (error) {
-    if (!lacksQueryParameter(error)) throw error;
-    return get(path);
-  }
+/** Returns the path of a topic's schema, as far as a producer may know it. */
+export function producerSchemaPath(topic: string): string {
+  return `${topicPath(topic, "schema")}?for=producer`;
 }
 
 /**
@@ -45,37 +38,29 @@ export async function lookUpSchema(
   choice: SchemaChoice,
   knownSubject: string | undefined,
 ): Promise<Lookup> {
-  let isOldBroker = false as boolean;
-  const get = (path: string) =>
-    transport.once<TopicSchema>(path, undefined).catch((error: unknown) => {
-      isOldBroker ||= lacksQueryParameter(error);
-      throw error;
-    });
-  const found = await selectSchema(transport, get, topic, choice, knownSubject);
+  const found = await selectSchema(transport, topic, choice, knownSubject);
   // A proxy's 404 has no reason code.
-  const isAnswered = !(found instanceof Refused) || (found.kind === "not_found" && found.reason !== undefined);
-  return { found, isTold: isAnswered && !isOldBroker };
+  const isTold = !(found instanceof Refused) || (found.kind === "not_found" && found.reason !== undefined);
+  return { found, isTold };
 }
 
 async function selectSchema(
   transport: Transport,
-  get: (path: string) => Promise<TopicSchema>,
   topic: string,
   choice: SchemaChoice,
   knownSubject: string | undefined,
 ): Promise<SelectedSchema | Refused> {
   const { subject, pinned, minimum, isSuccessor } = choice;
   const isAskedFor = !!subject || (!isSuccessor && (pinned ?? minimum) !== undefined);
+  const path = subject ? topicPath(topic, "schema") + queryOf({ subject }) : producerSchemaPath(topic);
   let latest: TopicSchema;
   try {
-    latest = await (subject
-      ? get(`${topicPath(topic, "schema")}?subject=${encodeURIComponent(subject)}`)
-      : schemaOfTopic(topic, get));
+    latest = await transport.once(path, undefined);
   } catch (error) {
     if (subject || !(error instanceof Refused)) throw error;
     if (!isAskedFor) return error;
     if (error.kind !== "not_found" && error.kind !== "denied") throw error;
-    if (knownSubject) return selectSchema(transport, get, topic, { ...choice, subject: knownSubject }, undefined);
+    if (knownSubject) return selectSchema(transport, topic, { ...choice, subject: knownSubject }, undefined);
     const problem = `\`schemaVersion\` needs a subject, and the broker tells this client none for ${topic}`;
     // The broker's text says that the topic has no subject, also if it only keeps the subject from this client.
     const cause = error.kind === "denied" ? error.message : UNTOLD;
@@ -89,7 +74,7 @@ async function selectSchema(
   const isRequired = isAskedFor || latest.is_enforced !== false;
   const selected = { subject: latest.subject, schema_id, schema_version, type, isRequired };
   if (pinned === undefined || pinned === schema_version || !isRequired) return selected;
-  // A conversion shows on a broker of any release that the version exists, and its type, which may not be the latest's.
+  // A conversion shows that the version exists, and its type, which may not be the latest's.
   const converted = await convertAll(transport, "encode", { schema_id, schema_version: pinned }, [{ text: "" }]);
   return { ...selected, schema_version: pinned, type: converted.type };
 }

@@ -1,11 +1,9 @@
 // Starts tasks under a name, alone or with a signal, and finds the task that has a name.
 
-import { Refused } from "../errors.js";
 import type { Limits, Transport } from "../transport/transport.js";
-import type { NewMessage, NewSignal, Task } from "../transport/wire.js";
-import { type NamedTask, parseTask, parseTaskId, type TaskId, topicPath } from "../values/names.js";
+import type { NewMessage, NewSignal } from "../transport/wire.js";
+import { type NamedTask, parseTask, parseTaskId, type TaskId, taskPath, topicPath } from "../values/names.js";
 import { checkMessageSize } from "./publisher.js";
-import { requestTask, taskUrl } from "./task-address.js";
 
 /** The permission that a call needs with a task's id. A denial of the name's lookup names it. */
 export type Permission = "Produce" | "Consume" | "ReadPayload" | "ManageTopic";
@@ -41,8 +39,7 @@ export class Starter {
       if (++this.#requests > REQUESTS_MAX) await new Promise<void>((resolve) => this.#queued.push(resolve));
       try {
         const limits = { timeoutMs: Infinity, signal: ended };
-        const started = transport.call<{ task: string }>(topicPath(topic, "start"), body, limits);
-        return (await byName(transport, topic, started)).task;
+        return (await transport.call<{ task: string }>(topicPath(topic, "start"), body, limits)).task;
       } finally {
         this.#requests--;
         this.#queued.shift()?.();
@@ -66,46 +63,11 @@ export async function resolveTask(
 }
 
 /** Finds the task that has a name, and the first task of its chain. Any permission on tasks is enough. */
-export async function holderOf(
+export function holderOf(
   transport: Transport,
-  { id, topic }: NamedTask,
+  { id }: NamedTask,
   permission: Permission,
   limits?: Limits,
 ): Promise<Holder> {
-  try {
-    const url = taskUrl({ task: id, action: "resolve", query: { for_permission: permission } });
-    return await transport.call<Holder>(url, undefined, limits);
-  } catch (error) {
-    if (!(error instanceof Refused && mayLackResolve(error))) throw error;
-  }
-  // Before 0.4.0, a broker tells the id only with the task's state, which needs `Produce`.
-  const get = (url: string) => transport.call<Task>(url, undefined, limits);
-  const found = await byName(transport, topic, requestTask(transport, { task: id }, get, limits));
-  return { task: found.id, first_task: found.first_task ?? found.id };
-}
-
-/** A broker without names responds to an unknown route with `not_found`, and a later one with `invalid`. */
-function mayLackResolve({ kind, message }: Refused): boolean {
-  return kind === "not_found" ? message.includes("is not a route") : ["invalid", "unsupported"].includes(kind);
-}
-
-/** Awaits a request that addresses a task by name. If the broker is too old for names, throws an error that says so. */
-export async function byName<T>(transport: Transport, topic: string, request: Promise<T>): Promise<T> {
-  try {
-    return await request;
-  } catch (error) {
-    const mayBeOld = error instanceof Refused && ["invalid", "not_found"].includes(error.kind);
-    if (!mayBeOld || !(await isOldBroker(transport, topic))) throw error;
-    throw new Refused("the broker runs a version that does not know task names; upgrade it", "unsupported");
-  }
-}
-
-/**
- * Probes the route `:start` with a GET, which needs no permission and no queue. An old broker responds with
- * `not_found`, and a newer one refuses only the method.
- */
-async function isOldBroker(transport: Transport, topic: string): Promise<boolean> {
-  const response = transport.once(topicPath(topic, "start"), undefined, { isOptional: true });
-  const error = await response.catch((error: unknown) => error);
-  return error instanceof Refused && error.kind === "not_found";
+  return transport.call(taskPath(id, "resolve", { for_permission: permission }), undefined, limits);
 }

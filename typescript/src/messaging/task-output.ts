@@ -7,11 +7,9 @@ import { errorOf, type Transport } from "../transport/transport.js";
 import type { Fault } from "../transport/wire.js";
 import { type Duration, millis } from "../values/duration.js";
 import { parseJson } from "../values/json.js";
-import { queryOf, taskPath } from "../values/names.js";
+import { taskPath } from "../values/names.js";
 import { checkNames, type Optional } from "../values/options.js";
 import { resolveTask } from "./sessions.js";
-import { requestTask } from "./task-address.js";
-import { explained, explainOldBroker } from "./task-steps.js";
 
 const KINDS = ["begin", "chunks", "gap", "end"] as const;
 
@@ -65,16 +63,13 @@ export async function* output<Chunk>(
 ): AsyncGenerator<OutputEvent<Chunk>, void> {
   checkNames(options, ["after", "subscription", "includePrevious", "signal"]);
   const { signal, subscription } = options;
-  // A broker of an earlier release refuses this parameter.
   const include_previous = options.includePrevious ? "true" : undefined;
   const isStopped = () => transport.closed.aborted || signal?.aborted;
   let { after } = options;
   for (let failures = 0; !isStopped();) {
     try {
-      const open = (url: string) => transport.openStream(url, signal);
-      const route = { task, action: "output", query: { after, subscription, include_previous } };
-      const opened = requestTask(transport, route, open, { signal, timeoutMs: Infinity });
-      const stream = await explained(transport, task, opened);
+      const path = taskPath(task, "output", { after, subscription, include_previous });
+      const stream = await transport.openStream(path, signal);
       if (stream.response.status === 204) return;
       for await (const { id = "", event = "chunks", data } of fieldsOf(transport, stream, signal)) {
         if (isStopped()) return;
@@ -114,6 +109,6 @@ export async function outputUrl(transport: Transport, task: string, options: Out
   const body = { ttl_ms: Math.max(1, millis(ttl)), may_cancel: mayCancel };
   // Resolve a name to an id: a token covers one task and its successors, not a later task with the same name.
   const { id } = await resolveTask(transport, task, "Produce");
-  const { token } = await transport.call<{ token: string }>(taskPath(id, "token"), body).catch(explainOldBroker);
-  return baseUrl.replace(/\/$/, "") + taskPath(id, "output") + queryOf({ access_token: token });
+  const { token } = await transport.call<{ token: string }>(taskPath(id, "token"), body);
+  return baseUrl.replace(/\/$/, "") + taskPath(id, "output", { access_token: token });
 }

@@ -1,18 +1,14 @@
 // Reads a task's step log, and sends signals to it.
 
-import { Refused, ResultExpired, type TaskError } from "../errors.js";
-import { brokerLacks } from "../transport/reasons.js";
+import { ResultExpired, type TaskError } from "../errors.js";
 import type { Limits, Transport } from "../transport/transport.js";
 import type { LogEntry, LogPage, NewSignal } from "../transport/wire.js";
 import { bytesOf, decodeEntry } from "../values/codec.js";
 import type { IntegerReader } from "../values/json.js";
-import { parseTask, queryOf, randomHex, taskPath } from "../values/names.js";
+import { randomHex, taskPath } from "../values/names.js";
 import { checkNames, checkText, type Optional } from "../values/options.js";
 import { encodeSignal } from "../values/sizes.js";
-import { byName, resolveTask } from "./sessions.js";
-import { requestTask } from "./task-address.js";
-
-export const OLD_BROKER = "the broker does not know durable steps and task output; upgrade it";
+import { resolveTask } from "./sessions.js";
 
 export type SignalOptions = Optional<{
   /** The task ignores a signal with the name and the id of an earlier one. The default is random. */
@@ -59,19 +55,6 @@ export interface StepEntry {
   error: TaskError | undefined;
 }
 
-/** Throws `error` again, or advice to upgrade if it shows that the broker lacks the routes for steps and output. */
-export function explainOldBroker(error: unknown): never {
-  throw brokerLacks("steps", error) ? new Refused(OLD_BROKER, "unsupported") : error;
-}
-
-/**
- * Awaits a request that addresses a task by id or name. If the broker is too old for it, throws an error that says so.
- */
-export function explained<T>(transport: Transport, task: string, request: Promise<T>): Promise<T> {
-  const given = parseTask(task);
-  return "text" in given ? byName(transport, given.topic, request) : request.catch(explainOldBroker);
-}
-
 export function readPage(
   transport: Transport,
   task: string,
@@ -79,8 +62,8 @@ export function readPage(
   after: number,
   limits?: Limits,
 ): Promise<LogPage> {
-  const path = taskPath(task, "steps") + queryOf({ after: String(after), subscription });
-  return transport.call<LogPage>(path, undefined, limits).catch(explainOldBroker);
+  const path = taskPath(task, "steps", { after: String(after), subscription });
+  return transport.call<LogPage>(path, undefined, limits);
 }
 
 export async function readSteps(transport: Transport, task: string, subscription: string): Promise<StepEntry[]> {
@@ -104,10 +87,8 @@ export async function sendSignal(
 ): Promise<void> {
   checkNames(options, ["id", "subscription", "allowLarge", "start"]);
   const body = { ...signalOf(name, value, options), subscription: options.subscription };
-  const sent = requestTask(transport, { task, action: "signal" }, (url) =>
-    transport.call<{ is_dropped?: boolean } | undefined>(url, body),
-  );
-  if ((await explained(transport, task, sent))?.is_dropped)
+  const answer = await transport.call<{ is_dropped?: boolean }>(taskPath(task, "signal"), body);
+  if (answer.is_dropped)
     transport.logger.warn(
       `task ${task} has dropped the answer ${JSON.stringify(name)}: its question is unknown, answered or timed out`,
     );

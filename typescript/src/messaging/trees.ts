@@ -5,7 +5,7 @@ import { TaskName } from "../queue.js";
 import type { Transport } from "../transport/transport.js";
 import type { TaskList } from "../transport/wire.js";
 import { baseName, isSpelledName, namedTask, parseTaskId, topicPath } from "../values/names.js";
-import { byName, holderOf, type Permission } from "./sessions.js";
+import { holderOf, type Permission } from "./sessions.js";
 
 const SHORT_ID = /^[^/].*@\d{1,15}$/;
 const FULL_ID = /^\/[^/]+\/.+@\d{1,15}$/;
@@ -75,7 +75,7 @@ export async function cancelTree(
 
 /** Cancels the task with this name. One request is enough, because the broker finds the task's descendants. */
 export function cancelNamed(transport: Transport, name: TaskName, reason: string): Promise<number> {
-  return byName(transport, name.topic, cancelOn(transport, name.topic, name, reason));
+  return cancelOn(transport, name.topic, name, reason);
 }
 
 async function cancelOn(transport: Transport, topic: string, root: string | TaskName, reason: string): Promise<number> {

@@ -35,8 +35,6 @@ export interface RunOwner {
   id: string;
   attempt: number;
   signal: AbortSignal;
-  /** Whether the broker predates workflows, and so refuses their fields in requests. */
-  isOldBroker: boolean;
   workflow(): WorkflowPolicy | undefined;
   /** Keeps the next `ms` from counting towards the time limit of a workflow's delivery. */
   allowTime(ms: number): void;

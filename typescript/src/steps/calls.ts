@@ -122,9 +122,9 @@ export class Steps {
 
   /** Returns the entries that are to be stored with the ack. */
   entriesWithAck(): Indexed<NewStep>[] {
-    const { log, owner } = this.run;
-    const undone = owner.isOldBroker ? [] : log.waitsToUndo();
-    return undone
+    const { log } = this.run;
+    return log
+      .waitsToUndo()
       .map((name): NewStep => ({ tag: "unwait", name, value: encode({}) }))
       .concat(this.children.entriesWithAck(), this.continuation.entry ?? [])
       .map((entry, offset) => ({ ...this.calls.flagged(entry), index: log.nextIndex + offset }));

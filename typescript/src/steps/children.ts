@@ -3,13 +3,13 @@
 import { ChildFailed, StepRefused } from "../errors.js";
 import { storedError } from "../task.js";
 import { concernsSchema } from "../transport/reasons.js";
-import { type LogEntry, type NewMessage, type NewStep, NO_WORKFLOWS } from "../transport/wire.js";
+import type { LogEntry, NewMessage, NewStep } from "../transport/wire.js";
 import { byteLength, type DataType } from "../values/codec.js";
 import { checkNames, type Optional, type Options, PREFIX } from "../values/options.js";
 import { reasonOf } from "../workers/outcome.js";
 import type { Call } from "./call.js";
 import { beforeDefer, beforeWithdrawal } from "./deferral-doubts.js";
-import { isUseOf, unsupportedWithdrawal } from "./deferrals.js";
+import { isUseOf } from "./deferrals.js";
 import { fingerprintOf, fingerprintOfItems, hashIn } from "./fingerprint.js";
 import { storedFailure } from "./function.js";
 import { REQUEST_LEN_MAX } from "./log.js";
@@ -135,7 +135,6 @@ export class Children {
     const { log, owner } = calls.run;
     return calls.named("defer", name, fingerprintOf([data], topic), async (call) => {
       if (!log.find("defer", call.name)) {
-        if (owner.isOldBroker) throw new StepRefused(call.name, "Unsupported", NO_WORKFLOWS);
         const message = await encodeTask(options, "recent");
         await calls.admit(call);
         if (log.deferrals.addsToInherited(call.name, call.fingerprint))
@@ -165,16 +164,7 @@ export class Children {
         const withdraws = this.#deferredAs(name, call.mark);
         for (const warning of beforeWithdrawal(log, name, call.mark, new Set(withdraws)))
           host.warn(`task ${owner.id} ${warning}`);
-        try {
-          await calls.record(call, { tag: "withdraw", withdraws });
-        } catch (error) {
-          // To fail the task could publish the very task that it withdraws.
-          if (owner.workflow() && error instanceof StepRefused && error.type === "Unsupported") {
-            call.objection = unsupportedWithdrawal(name);
-            await calls.admit(call);
-          }
-          throw error;
-        }
+        await calls.record(call, { tag: "withdraw", withdraws });
       }
       await calls.takeTurn(call, log.endOf("withdraw", call.name));
       return true;

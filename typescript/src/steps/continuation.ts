@@ -1,7 +1,7 @@
 // Ends a task with a successor, and decides when its log is long enough for that.
 
 import { asError, StepRefused } from "../errors.js";
-import { type NewMessage, type NewStep, NO_WORKFLOWS } from "../transport/wire.js";
+import type { NewMessage, NewStep } from "../transport/wire.js";
 import { bytesOf, encode, exceeds } from "../values/codec.js";
 import { LARGE_VALUE_LEN_MAX } from "../values/sizes.js";
 import { never } from "./call.js";
@@ -101,7 +101,6 @@ export class Continuation {
   async #prepare(topic: string, encodeSuccessor: () => Promise<NewMessage>): Promise<void> {
     const { calls } = this;
     calls.checkOutsideStep(NAME);
-    if (calls.run.owner.isOldBroker) throw new StepRefused(NAME, "Unsupported", NO_WORKFLOWS);
     if (calls.currentBranch) throw invalid("it is inside a race; call it once the race has ended");
     const other = [...calls.open].find(({ kind }) => kind !== "submit");
     if (other)

@@ -1,14 +1,9 @@
 // Tracks which deferred tasks of a step log are armed, and which have been withdrawn. It does no I/O.
 
-import { type LogEntry, NO_WITHDRAWALS } from "../transport/wire.js";
+import type { LogEntry } from "../transport/wire.js";
 import { unnumbered } from "./path.js";
 
 type Entry = Pick<LogEntry, "tag" | "name" | "index" | "fingerprint" | "topic" | "on" | "withdraws">;
-
-/** Returns the reason to hold a workflow until its broker can withdraw deferred tasks. */
-export function unsupportedWithdrawal(name: string): string {
-  return `would withdraw \`${name}\`, but ${NO_WITHDRAWALS} (accepting has no effect)`;
-}
 
 export function isUseOf(name: string, numbered: string): boolean {
   return numbered === name || unnumbered(numbered) === name;

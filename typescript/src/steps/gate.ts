@@ -46,8 +46,7 @@ export class Gate {
   async pass(move: Move): Promise<void> {
     const { log, owner } = this.run;
     const { replayLength, renames, strict, hasUnfitState } = log.path;
-    const hasObjection = move.action === "run" && !!move.call.objection;
-    if (!replayLength && !renames.arePossible && !strict.arePossible && !hasUnfitState && !hasObjection) return;
+    if (!replayLength && !renames.arePossible && !strict.arePossible && !hasUnfitState) return;
     const workflow = owner.workflow();
     if (!workflow) {
       if (move.action === "run" && log.path.divergence(move)) await this.run.takeTurnAfterReplay();

@@ -63,8 +63,6 @@ export interface PathCall {
    * when checking whether this call was renamed.
    */
   readonly cancelledAt?: number | undefined;
-  /** A reason to hold the task at this call, even if it fits the log. */
-  objection?: string | undefined;
 }
 
 export type End = "return" | `fail with ${string}`;
@@ -489,8 +487,6 @@ export class Path {
   }
 
   #ownDivergence(move: Move): Divergence | undefined {
-    if (move.action === "run" && move.call.objection && move.call.cancelledAt === undefined)
-      return { reason: move.call.objection, isAccepted: false };
     if (move.action === "run") return this.#renameOf(move.call);
     return move.action === "return" ? (this.submitDivergence() ?? this.#successorDivergence()) : undefined;
   }

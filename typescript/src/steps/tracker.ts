@@ -163,12 +163,9 @@ export class CallTracker {
     return this.flagged(entry);
   }
 
-  /** Sets `is_workflow` on a workflow's step log entry. For an older broker, removes the unsupported fields instead. */
+  /** Sets `is_workflow` on a workflow's step log entry. */
   flagged(entry: NewStep): NewStep {
-    if (this.run.owner.isOldBroker) {
-      delete entry.fingerprint;
-      delete entry.is_inserted;
-    } else if (this.run.owner.workflow()) entry.is_workflow = true;
+    if (this.run.owner.workflow()) entry.is_workflow = true;
     return entry;
   }
 

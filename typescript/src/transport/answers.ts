@@ -19,7 +19,7 @@ const hasMessages = ({ messages }: Fields) => isListOf(messages, (each) => "id" 
 const hasResults = ({ results }: Fields) => isListOf(results, (each) => typeof each.id === "string" || !!faultOf(each));
 const hasConverted = ({ type, results }: Fields) => typeof type === "string" && isListOf(results);
 
-/** Checks for the response fields that every broker release sends, by the last word of the route. */
+/** Checks for the response fields that a broker always sends, by the last word of the route. */
 const FORMS: Record<string, (answer: Fields) => boolean> = {
   attach: ({ topics }) => Array.isArray(topics),
   batch: hasResults,
@@ -42,7 +42,6 @@ const FORMS: Record<string, (answer: Fields) => boolean> = {
   settle: ({ stale }) => Array.isArray(stale),
   start: ({ task, is_new }) => typeof task === "string" && typeof is_new === "boolean",
   steps: ({ entries, len }) => isListOf(entries) && typeof len === "number",
-  task: ({ id, state }) => typeof id === "string" && typeof state === "string",
   tasks: ({ tasks, gaps }) => isListOf(tasks) && Array.isArray(gaps),
   token: ({ token }) => typeof token === "string",
   unfinished: ({ tasks, next }) => isListOf(tasks) && typeof next === "string",
@@ -68,8 +67,8 @@ export class Foreign extends Unavailable {
 
 /** Returns the JSON of a broker's successful response, or nothing for an event stream. Throws `Foreign` for any other. */
 export async function answerOf(path: string, response: HttpResponse): Promise<unknown> {
-  // The last word of the path identifies the route, except that a path ending in a task's name is the route `task`.
-  const route = /@name:[^:]*$/.test(path) ? "task" : (/(\w+)(\?|$)/.exec(path)?.[1] ?? "");
+  // The last word of the path identifies the route.
+  const route = /(\w+)(\?|$)/.exec(path)?.[1] ?? "";
   if (route === "output" && response.status === 204 && isUncached(response)) return undefined;
   if (route === "events" || route === "output") {
     if (response.headers.get("content-type")?.includes("text/event-stream") || isHandMade(response)) return undefined;

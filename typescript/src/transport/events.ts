@@ -38,7 +38,6 @@ export async function* events<T>(
   const headers: Record<string, string> = {};
   for (let failures = 0; !hasEnded();) {
     try {
-      await decoder.checkBroker(signal);
       const path = `${topicPath(topic, "events")}?from=${encodeURIComponent(from)}`;
       const stream = await transport.openStream(path, signal, headers);
       for await (const { id, event, data } of fieldsOf(transport, stream, signal)) {

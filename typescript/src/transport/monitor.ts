@@ -8,7 +8,7 @@ import type { Brokers } from "./brokers.js";
 const PROBE_INTERVAL_MS = 3_000;
 /** An idle client asks for the list of brokers at every third interval. */
 const IDLE_INTERVALS = 3;
-/** The same after a refusal. An older broker lacks the route, and each denial is audited. */
+/** The same after a refusal, because each denial is audited. */
 const REFUSED_INTERVALS = 100;
 
 export type Probed =

@@ -12,7 +12,6 @@ import { processHeader } from "./identity.js";
 import type { Log } from "./log.js";
 import { Monitor, type Probed } from "./monitor.js";
 import { netInPlaceOfFetch } from "./plain-fetch.js";
-import { reasonCode } from "./reasons.js";
 import type { Send } from "./tls.js";
 import type { Fault } from "./wire.js";
 
@@ -61,7 +60,7 @@ class Exhausted extends Unavailable {}
 
 export function errorOf({ kind, message, reason }: Fault): DanubeError {
   if (kind === "exhausted") return new Exhausted(message);
-  return TRANSIENT.includes(kind) ? new Unavailable(message) : new Refused(message, kind, reasonCode(message, reason));
+  return TRANSIENT.includes(kind) ? new Unavailable(message) : new Refused(message, kind, reason);
 }
 
 /** Returns whether a request has failed at a limit or quota. */
@@ -154,7 +153,7 @@ export class Transport {
 
   /** Sends one request. Throws `Unavailable` if it may be retried. */
   once<T>(path: string, body: string | undefined, limits: RequestSettings = {}): Promise<T> {
-    return this.exchange(path, body, limits, (_, answer) => answer as T);
+    return this.#exchange(path, body, limits, (_, answer) => answer as T);
   }
 
   /** Opens a stream of server-sent events. */
@@ -163,7 +162,7 @@ export class Transport {
     signal: AbortSignal | undefined,
     headers: Record<string, string> = {},
   ): Promise<EventStream> {
-    return this.exchange(path, undefined, { signal, headers }, (response, _, url) => ({ response, url }));
+    return this.#exchange(path, undefined, { signal, headers }, (response, _, url) => ({ response, url }));
   }
 
   /** Calls `abort` if the stream's broker is silent or cannot serve. Returns a function that ends the watch. */
@@ -172,7 +171,7 @@ export class Transport {
   }
 
   /** Sends one request, and passes a broker's successful response and its parsed JSON to `read`. */
-  async exchange<T>(
+  async #exchange<T>(
     path: string,
     body: string | undefined,
     { timeoutMs = RESPONSE_MS, signal, headers: given, isOptional }: RequestSettings,

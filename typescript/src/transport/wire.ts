@@ -5,11 +5,6 @@ import type { Attributes } from "../values/options.js";
 import type { ReaderVersion } from "../values/schema-options.js";
 
 export const REASON_LEN_MAX = 1024;
-export const NO_WITHDRAWALS =
-  "the broker is too old to withdraw deferred tasks; upgrade it, and finalize the upgrade of a cluster";
-export const NO_WORKFLOWS = "the broker does not know workflows; upgrade it, and finalize the upgrade of a cluster";
-export const NO_CONSUMER_OPTIONS =
-  "the broker knows neither `keyFilters` nor a worker's `type` and `start`; upgrade it";
 
 export interface Body {
   text?: string;
@@ -64,8 +59,6 @@ export interface Stored extends NewMessage {
   idempotency_key?: string;
   /** The length of the step log, if it has entries. */
   steps?: number;
-  /** Added by this package if the broker predates workflows, and so refuses their fields in requests. */
-  isFromOldBroker?: boolean;
 }
 
 export interface Leased extends Stored {
@@ -203,9 +196,8 @@ export interface Task {
   status: string;
   root: string;
   parent: string;
-  /** A broker of an earlier release sends neither `retried_as` nor `retry_of`. */
-  retried_as?: string;
-  retry_of?: string;
+  retried_as: string;
+  retry_of: string;
   error?: TaskError;
   result?: Content;
   history: { number: number; worker: string; started: number; ended: number; error?: TaskError }[];
@@ -214,7 +206,6 @@ export interface Task {
   held_since?: number;
   wait_id?: string;
   key?: string;
-  awaits?: string;
   signals?: string[];
   questions?: { signal: string; text?: string }[];
   has_unnamed_signals?: boolean;
@@ -230,7 +221,6 @@ export interface TaskList {
   tasks: Task[];
   topics: string[];
   gaps: string[];
-  /** Absent only from a broker of an earlier release, which has no paging. */
-  is_truncated?: boolean;
+  is_truncated: boolean;
   next_cursor?: string;
 }

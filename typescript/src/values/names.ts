@@ -86,15 +86,15 @@ export function topicPath(topic: string, action: string): string {
   return `/v1/topics${topicName(topic).split("/").map(encodeURIComponent).join("/")}:${action}`;
 }
 
-/** Returns the path of a task's route. A proxy may change a name in it; see `task-address.ts`. */
-export function taskPath(task: string, action = ""): string {
+/**
+ * Returns the path and the query of a task's route. A task's name goes in the query, because a proxy may decode and
+ * normalize a path, which turns the name `a//b` into `a/b`.
+ */
+export function taskPath(task: string, action: string, query: Record<string, string | undefined> = {}): string {
   const parsed = parseTask(task);
-  const selector = "offset" in parsed ? `${parsed.offset}` : `name:${encodeURIComponent(parsed.text)}`;
-  return selectorPath(topicOf(parsed), selector, action);
-}
-
-export function selectorPath(topic: string, selector: string, action: string): string {
-  return `/v1/tasks${topic.split("/").map(encodeURIComponent).join("/")}@${selector}${action && `:${action}`}`;
+  const prefix = `/v1/tasks${topicOf(parsed).split("/").map(encodeURIComponent).join("/")}`;
+  if ("offset" in parsed) return `${prefix}@${parsed.offset}:${action}${queryOf(query)}`;
+  return `${prefix}@named:${action}${queryOf({ task_name: parsed.text, ...query })}`;
 }
 
 /** Builds a URL query string from the parameters that are not empty. */

@@ -19,7 +19,7 @@ export function resultLenMax(attributes: Attributes, isWorkflow = false): number
   return valueLenMax(isWorkflow || attributes[ALLOW_LARGE_RESULT] === "true");
 }
 
-/** Adds `allow_large` only where it is needed, because brokers up to 0.2.0 refuse the field. */
+/** Adds `allow_large` to a value that exceeds the broker's default limit. */
 export function markIfLarge(content: Content): Content {
   return exceeds(content, VALUE_LEN_MAX) ? { ...content, allow_large: true } : content;
 }

@@ -58,9 +58,7 @@ export function interrupt(ctx: Context, reason: Error): void {
 
 function parkFields({ reason, timeoutMs, defaultAnswer, yesOrNo, wait, isHold }: Parked): Actions["park"] {
   if (wait) return { reason, timeout_ms: timeoutMs, ...wait, ...(isHold && { is_hold: true }) };
-  // An older broker refuses `yes_or_no`, so the field is sent only if it is true.
-  const question = yesOrNo && { yes_or_no: true };
-  return { reason, timeout_ms: timeoutMs, default_answer: toBase64(defaultAnswer), ...question };
+  return { reason, timeout_ms: timeoutMs, default_answer: toBase64(defaultAnswer), yes_or_no: yesOrNo };
 }
 
 function logLateError(logger: Log, ctx: Context, error: unknown): void {

@@ -93,7 +93,6 @@ export class HandlerRun {
       {
         id: this.ctx.id,
         attempt: this.ctx.attempt,
-        isOldBroker: !!this.delivery.message.isFromOldBroker,
         workflow: () => this.ctx.workflow,
         allowTime: (ms) => {
           // Ignore a failure: in a child process, the call rejects once the attempt has ended.

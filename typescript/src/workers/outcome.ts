@@ -38,9 +38,9 @@ export function storedFailure({ type, message, traceback }: TaskError): Content 
   return { ...encode({ error: { type, message, traceback } }), content_type: REQUEST_FAILED };
 }
 
-export function nackOf(failure: Failure, isOldBroker = false): Actions["nack"] {
+export function nackOf(failure: Failure): Actions["nack"] {
   const { type, message, traceback, permanent, delayMs, step } = failure;
-  const error = { type, message, traceback, permanent, ...(step && !isOldBroker && { step }) };
+  const error = { type, message, traceback, permanent, ...(step && { step }) };
   return { reason: reasonOf(failure), error, ...(!!delayMs && { delay_ms: delayMs }) };
 }
 

@@ -4,20 +4,17 @@ import { asError, Refused, Unavailable } from "../errors.js";
 import { type Decoder, MissingReaderVersion } from "../messaging/decoder.js";
 import { after, backoffMs, BLOCKED_MS, CATCH_UP_MS, Condition, nextTurn, sleep } from "../transport/async.js";
 import { BATCH_MAX } from "../transport/batch.js";
-import { lacksConsumerOptions } from "../transport/reasons.js";
 import { RESPONSE_MS, type Transport } from "../transport/transport.js";
 import { Warnings } from "../transport/warnings.js";
-import { type Leased, NO_CONSUMER_OPTIONS, NO_WORKFLOWS } from "../transport/wire.js";
+import type { Leased } from "../transport/wire.js";
 import { topicPath } from "../values/names.js";
 import type { Optional } from "../values/options.js";
 import type { Subscribing } from "../values/subscribing.js";
 import { Lease } from "./lease.js";
-import type { Answer, Call } from "./scheduler.js";
+import type { Call } from "./scheduler.js";
 import type { Settler } from "./settler.js";
 
 export const WAIT_MS = 20_000;
-/** A younger pull is not aborted: its response may be under way, and those messages would wait for their lease. */
-const ABORT_AGE_MS = 500;
 const LEFT_OUT = /topic `.*` is left out for now: .*/;
 const LEFT_OUT_RETRY_MS = 1_000;
 /** The pause after a worker has released tasks, because its `readerVersion` does not exist. */
@@ -36,8 +33,6 @@ const INTERRUPT_AGAIN_MS = 50;
 const LAST_PEEK_MS = 100;
 /** How long closing waits for the last settlements. */
 export const CLOSE_MS = 5_000;
-/** How often a workflow's worker polls a broker that is too old for workflows, to detect its upgrade. */
-const UPGRADE_POLL_MS = 1_000;
 const ISOLATES_SUSPECTS = { "x-danube-isolates-suspects": "true" };
 const RUNS_WORKFLOWS = { ...ISOLATES_SUSPECTS, "x-danube-runs-workflows": "true" };
 
@@ -58,7 +53,8 @@ export interface Receiver {
 export interface Intake extends Omit<Receiver, "capacity"> {
   /** Called when the puller is idle. The puller then waits for the next `Puller.call`. */
   ready(): void;
-  answered(answer: Answer): void;
+  /** Called when a pull has ended. `hasMore` says whether the queue seems to have more tasks. */
+  answered(hasMore: boolean): void;
 }
 
 interface Pulled {
@@ -95,15 +91,8 @@ export class Puller implements Feed {
   #isStopped = false;
   #hasJoined = false;
   #hasSetPolicy = false;
-  /**
-   * Whether the broker can peek (report tasks without leasing them) and interrupt a pull. Presumed until a response
-   * shows otherwise.
-   */
-  #isExact = true;
-  /** Whether the last response came from a broker that does not know workflows. */
-  #isOldBroker = false;
   #next: Call | undefined;
-  #request: { sentAt: number; waits: boolean; isInterrupted: boolean } | undefined;
+  #request: { waits: boolean; isInterrupted: boolean } | undefined;
   readonly #warnings: Warnings;
   /** Where new subscriptions start. The broker does not apply it to the topics that are new to a pattern. */
   #position: string | undefined;
@@ -141,7 +130,7 @@ export class Puller implements Feed {
   interrupt(): void {
     if (this.#next) this.#next = { ...this.#next, waits: false };
     const request = this.#request;
-    if (!request?.waits || request.isInterrupted || !this.#isExact) return;
+    if (!request?.waits || request.isInterrupted) return;
     request.isInterrupted = true;
     void (async () => {
       for (let delayMs = INTERRUPT_AGAIN_MS; this.#request === request; delayMs = Math.min(1000, 2 * delayMs)) {
@@ -156,9 +145,7 @@ export class Puller implements Feed {
     this.#isStopped = true;
     this.interrupt();
     this.changed.notify();
-    const abortAt = (this.#request?.sentAt ?? -Infinity) + ABORT_AGE_MS;
-    const delayMs = this.#request && this.#isExact ? STOP_MS : abortAt - performance.now();
-    const cancel = after(delayMs, () => this.#abort.abort());
+    const cancel = after(this.#request ? STOP_MS : 0, () => this.#abort.abort());
     void this.#pulling?.finally(cancel);
   }
 
@@ -177,7 +164,7 @@ export class Puller implements Feed {
     if (!this.#hasJoined) return;
     if (!this.source.topic.includes("*")) await this.#notify({ leave: true });
     // A pull on a topic pattern does not support `leave`, but aborting a long poll also unregisters the worker.
-    else if (this.#isExact) await this.#notify({ peek: true, wait_ms: WAIT_MS }, AbortSignal.timeout(LAST_PEEK_MS));
+    else await this.#notify({ peek: true, wait_ms: WAIT_MS }, AbortSignal.timeout(LAST_PEEK_MS));
   }
 
   /** Sends a request that leases nothing, and ignores its outcome. */
@@ -199,26 +186,18 @@ export class Puller implements Feed {
       this.#next = undefined;
       if (!call) return;
       if (this.#isStopped) {
-        this.intake.answered({ hasMore: false, isExact: this.#isExact });
+        this.intake.answered(false);
         return;
       }
       try {
-        const neededUpgrade = this.#needsUpgrade();
-        const max = neededUpgrade && this.#isExact ? 0 : Math.min(BATCH_MAX, call.max);
-        await this.#perform({ max, waits: call.waits && this.#hasJoined && !failures && !neededUpgrade });
-        if (this.#needsUpgrade()) {
-          if (!neededUpgrade) logger.error(`the workflow of ${this.source.topic} takes no tasks: ${NO_WORKFLOWS}`);
-          await sleep(UPGRADE_POLL_MS, this.#abort.signal);
-          continue;
-        }
-        if (failures || neededUpgrade) logger.info(`pulling from ${this.source.topic} again`);
+        await this.#perform({ max: Math.min(BATCH_MAX, call.max), waits: call.waits && this.#hasJoined && !failures });
+        if (failures) logger.info(`pulling from ${this.source.topic} again`);
         failures = 0;
       } catch (error) {
         if (error instanceof MissingReaderVersion) {
           await sleep(MISSING_VERSION_RETRY_MS, this.#abort.signal);
           continue;
         }
-        if (lacksConsumerOptions(error)) throw new Refused(NO_CONSUMER_OPTIONS, "unsupported");
         if (!(error instanceof Unavailable)) throw error;
         if (!failures) logger.warn(`cannot pull from ${this.source.topic}, retrying: ${error.message}`);
         await sleep(backoffMs(failures++), this.#abort.signal);
@@ -226,24 +205,15 @@ export class Puller implements Feed {
     }
   }
 
-  #needsUpgrade(): boolean {
-    return this.#isOldBroker && !!this.source.isWorkflow;
-  }
-
   async #perform(call: Call): Promise<void> {
     let hasMore = false;
     try {
-      await this.decoder.checkBroker(this.#abort.signal);
       if (this.#needsListing()) await this.#dropPositionIfNoMatch();
       const { messages, ready = false } = await this.#post(call);
-      hasMore = !this.#needsUpgrade() && (call.max ? messages.length >= call.max : ready);
+      hasMore = call.max ? messages.length >= call.max : ready;
       await this.#deliver(messages.map((message) => new Lease(message, this.settler, this.#ended)));
-    } catch (error) {
-      if (error instanceof Refused) this.#isExact = false;
-      // Ignore a refused peek, which an older broker does not support. Any other cause will refuse the next pull too.
-      if (call.max || !(error instanceof Refused)) throw error;
     } finally {
-      this.intake.answered({ hasMore, isExact: this.#isExact });
+      this.intake.answered(hasMore);
     }
   }
 
@@ -252,7 +222,7 @@ export class Puller implements Feed {
   }
 
   /**
-   * A cluster below format level 22 tells a pattern's new topics only by the age of its subscriptions. If nothing
+   * A broker that fails to record a pattern tells its new topics only by the age of its subscriptions. If nothing
    * matches yet there is none, and the position would skip the messages of a topic that appears between two pulls.
    */
   async #dropPositionIfNoMatch(): Promise<void> {
@@ -277,17 +247,12 @@ export class Puller implements Feed {
     // Workers with different retry policies would overwrite each other at every pull.
     const policy = (max ? this.#hasSetPolicy : this.#hasJoined) ? {} : { retries, backoff_ms };
     const wanted = max ? { max, lease_ms } : { peek: true };
-    this.#request = { sentAt: performance.now(), waits, isInterrupted: false };
+    this.#request = { waits, isInterrupted: false };
     try {
-      const pulled = await this.transport.exchange(
+      const pulled = await this.transport.once<Pulled>(
         topicPath(topic, "pull"),
         JSON.stringify({ ...subscribing, worker, must_exist: this.#hasJoined, wait_ms, ...wanted, ...policy }),
         { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers: workerHeaders(isWorkflow) },
-        (response, answer) => {
-          this.#isExact = response.headers.get("x-danube-pull-options")?.includes("interrupt") ?? false;
-          this.#isOldBroker = response.headers.get("x-danube-knows-workflows") !== "true";
-          return answer as Pulled;
-        },
       );
       this.#warnings.log(pulled.warning);
       for (const text of pulled.left_out ?? []) this.#warnings.log(text);
@@ -313,12 +278,7 @@ export class Puller implements Feed {
   /** Pauses after handlers that block. Run back to back, they could outlast the leases of the whole batch. */
   async #deliver(batch: Lease[]): Promise<void> {
     for (const lease of batch) this.leases.add(lease);
-    if (this.#needsUpgrade()) {
-      for (const lease of batch) lease.release();
-      return;
-    }
     const messages = batch.map(({ message }) => message);
-    for (const message of messages) message.isFromOldBroker = this.#isOldBroker;
     try {
       await this.decoder.decode(messages, this.#abort.signal, { canRelease: true });
     } catch (error) {

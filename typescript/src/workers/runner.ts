@@ -27,7 +27,7 @@ import type { Lease } from "./lease.js";
 import { failureOf, nackOf, REFUSALS, refusedResult, storedFailure, storedResult } from "./outcome.js";
 import { OwnWaits } from "./own-waits.js";
 import { type Feed, type Intake, Puller, type Receiver, type Source } from "./puller.js";
-import { type Answer, type Call, OVERDUE_MAX } from "./scheduler.js";
+import { type Call, OVERDUE_MAX } from "./scheduler.js";
 
 /** How long closing waits for aborted handlers to clean up. */
 const CLEANUP_MS = 1_000;
@@ -132,8 +132,8 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     this.#puller.interrupt();
   }
 
-  answered(answer: Answer): void {
-    update().answered(this, answer, performance.now());
+  answered(hasMore: boolean): void {
+    update().answered(this, hasMore, performance.now());
   }
 
   wake(): void {
@@ -142,9 +142,6 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
 
   deliver(lease: Lease): void {
     const { message } = lease;
-    // An older broker, which sends no idempotency key, does not mark the last attempt either, so derive that from
-    // `retries`.
-    if (!message.idempotency_key) message.is_last_attempt ??= message.attempt > (this.worker.retries ?? Infinity);
     message.is_last_attempt ||= isRequest(message.attributes) || !message.receipt;
     const task = new ScheduledTask(new Context(this.client, lease), lease, this.#runSuspect);
     if (update().admit(this, task, !!message.runs_alone)) void this.#run(task);
@@ -275,7 +272,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const entries = record ? { record } : {};
     // A failed request is acknowledged too, because its caller decides about a retry.
     if (isRequest(attributes)) await reply(this.backend, lease.message, outcome);
-    else if (failure) return lease.finish("nack", nackOf(failure, lease.message.isFromOldBroker));
+    else if (failure) return lease.finish("nack", nackOf(failure));
     const isStored = this.worker.storeResult || REPLY_AS_RESULT in attributes;
     if (!isStored || (!failure && value == null)) return lease.finish("ack", entries);
     const lenMax = resultLenMax(attributes, this.worker.isWorkflow);

@@ -1,6 +1,6 @@
 // Decides which worker of this process may pull and which task may run. It does no I/O, and reads no clock.
 //
-// Invariant: a worker asks for no more tasks than can start at once, unless its broker cannot interrupt a pull.
+// Invariant: a worker asks for no more tasks than can start at once, unless it is an attached consumer.
 // Invariant: a suspect (a task that may have killed a worker) starts in this process only when no pull is under way,
 // and every other lease is on standby, where a crash costs no attempt.
 
@@ -31,13 +31,6 @@ export interface Call {
   waits: boolean;
 }
 
-export interface Answer {
-  /** Whether the queue seems to have more tasks. */
-  hasMore: boolean;
-  /** Whether the broker can peek (report tasks without leasing them) and interrupt a waiting pull. */
-  isExact: boolean;
-}
-
 export type Effect<Worker, Task> =
   { type: "call"; worker: Worker; call: Call } | { type: "interrupt"; worker: Worker } | TaskEffect<Task>;
 
@@ -52,7 +45,6 @@ interface WorkerState<Worker> {
   concurrency: number;
   /** Whether the worker's handlers run in child processes. */
   isPooled: boolean;
-  isExact: boolean;
   isStopped: boolean;
   /** Whether the worker can send a pull now. */
   isReady: boolean;
@@ -90,7 +82,6 @@ export class Slots<Worker, Task> {
       worker,
       concurrency,
       isPooled,
-      isExact: true,
       isStopped: false,
       isReady: false,
       call: undefined,
@@ -131,8 +122,11 @@ export class Slots<Worker, Task> {
     if (state) state.isReady = !state.isStopped;
   }
 
-  /** Notes that a worker's pull has ended. Call it after `admit` has taken the pull's deliveries. */
-  answered(worker: Worker, { hasMore, isExact }: Answer, now: number): void {
+  /**
+   * Notes that a worker's pull has ended, and whether its queue seems to have more tasks. Call it after `admit` has
+   * taken the pull's deliveries.
+   */
+  answered(worker: Worker, hasMore: boolean, now: number): void {
     const state = this.#workers.get(worker);
     if (!state?.call) return;
     if (!hasMore) state.demand = undefined;
@@ -141,13 +135,12 @@ export class Slots<Worker, Task> {
       this.#workers.delete(worker);
       this.#workers.set(worker, state);
     }
-    state.isExact = isExact;
     state.answeredAt = now;
     state.call = undefined;
     state.credit = 0;
   }
 
-  /** Returns how many tasks a worker may ask for if its broker cannot interrupt a pending pull request. */
+  /** Returns how many tasks a worker may ask for as an attached consumer, whose requests cannot be interrupted. */
   capacity(worker: Worker): number {
     const state = this.#workers.get(worker);
     return state ? this.#capacity(state) : 0;
@@ -258,9 +251,9 @@ export class Slots<Worker, Task> {
       if (state.isStopped) continue;
       if (!state.isPooled && this.#isolation.isClosed && state.call?.max) this.#interrupt(state);
       if (!state.isReady) continue;
-      const max = state.isPooled && state.isExact ? 0 : this.#capacity(state);
+      const max = state.isPooled ? 0 : this.#capacity(state);
       if (max) this.#call(state, { max, waits: true }, now);
-      else if (state.isExact) this.#watch(state, pooled.length > 1, now);
+      else this.#watch(state, pooled.length > 1, now);
     }
     for (const held of this.#starting) if (held.phase === "running") this.#begin(held);
     return { effects: this.#effects.splice(0), wakeAt: this.#wakeAt };
@@ -272,15 +265,16 @@ export class Slots<Worker, Task> {
 
   #capacity(state: WorkerState<Worker>): number {
     if (!state.isPooled) return this.#isolation.isClosed ? 0 : room(state);
-    // Round up, so that every worker may ask for a task while a child process is idle. Workers cannot take turns,
-    // because their pull requests cannot be interrupted.
-    return Math.min(room(state), Math.ceil(this.#idleChildren / Math.max(1, this.#pooled().length)));
+    const free = Math.max(0, this.#idleChildren - this.#starting.size);
+    // Round up, so that every worker may ask for a task while a child process is free. Attached consumers cannot
+    // take turns, because their requests cannot be interrupted.
+    return Math.min(room(state), Math.ceil(free / Math.max(1, this.#pooled().length)));
   }
 
   #accepts(owner: WorkerState<Worker>, isSuspect: boolean): boolean {
     if (!owner.isPooled) return this.#isolation.accepts(isSuspect);
     // Check again for an idle child process, because one can die while a pull waits on its behalf.
-    return (!owner.isExact && !isSuspect) || this.#idleChildren > this.#starting.size;
+    return this.#idleChildren > this.#starting.size;
   }
 
   #begin(held: Held<Worker, Task>): void {
@@ -312,10 +306,9 @@ export class Slots<Worker, Task> {
    * reserve children which are needed elsewhere.
    */
   #shareChildren(pooled: WorkerState<Worker>[], now: number): void {
-    const exact = pooled.filter(({ isExact }) => isExact);
     const isAlone = pooled.length === 1;
-    let free = this.#idleChildren - this.#starting.size - exact.reduce((sum, { credit }) => sum + credit, 0);
-    const wanting = exact.filter((state) => state.isReady && room(state) && (isAlone || state.demand));
+    let free = this.#idleChildren - this.#starting.size - pooled.reduce((sum, { credit }) => sum + credit, 0);
+    const wanting = pooled.filter((state) => state.isReady && room(state) && (isAlone || state.demand));
     let isShort = false;
     for (const [index, state] of wanting.entries()) {
       const max = Math.min(room(state), Math.ceil(free / (wanting.length - index)));
@@ -327,7 +320,7 @@ export class Slots<Worker, Task> {
       if (state.running && state.demand === "presumed" && !this.#isDue(state.answeredAt + LINGER_MS, now)) continue;
       this.#call(state, { max, waits: isAlone || state.demand === "reported" }, now);
     }
-    for (const state of exact) {
+    for (const state of pooled) {
       if (state.credit && (free < 0 || (isShort && this.#isDue(state.calledAt + KEEP_MS, now)))) this.#interrupt(state);
     }
   }
@@ -360,7 +353,7 @@ export class Slots<Worker, Task> {
   }
 
   #interrupt(state: WorkerState<Worker>): void {
-    if (state.isInterrupted || !state.call?.waits || !state.isExact) return;
+    if (state.isInterrupted || !state.call?.waits) return;
     state.isInterrupted = true;
     this.#effects.push({ type: "interrupt", worker: state.worker });
   }

@@ -1,13 +1,11 @@
 // Sends the settlements of one turn of the event loop together, and retries them through outages.
 
 import { Refused, Unavailable } from "../errors.js";
-import { OLD_BROKER } from "../messaging/task-steps.js";
 import { TooLarge } from "../transport/answers.js";
 import { after, backoffMs, Deferred, nextTurn, sleep } from "../transport/async.js";
 import { groupBy, jsonArray } from "../transport/batch.js";
-import { brokerLacks, lacksWithdrawals } from "../transport/reasons.js";
 import type { Transport } from "../transport/transport.js";
-import { type Actions, type Entries, type Leased, NO_WITHDRAWALS, type Refusal } from "../transport/wire.js";
+import type { Actions, Entries, Leased, Refusal } from "../transport/wire.js";
 import { parseTaskId } from "../values/names.js";
 
 const FIRST_RESPONSE_MS_MAX = 5_000;
@@ -174,8 +172,6 @@ function fail({ items, settled }: Entry, error: unknown): void {
   const refuse = (type: string, message: string) => settled.resolve({ isStale: false, refusal: { type, message } });
   if (!items || !(error instanceof Refused && error.kind === "invalid")) settled.reject(error);
   else if (error instanceof TooLarge) refuse("StepTooLarge", error.message);
-  else if (brokerLacks("entries", error)) refuse("Unsupported", OLD_BROKER);
-  else if (lacksWithdrawals(error)) refuse("Unsupported", NO_WITHDRAWALS);
   else refuse("Invalid", error.message);
 }
 
