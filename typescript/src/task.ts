@@ -7,6 +7,8 @@ import type { IntegerReader } from "./values/json.js";
 import { reasonOf, REFUSALS, REQUEST_FAILED } from "./workers/outcome.js";
 
 const UNFINISHED = ["running", "parked", "retrying", "waiting", "delayed"] as const;
+/** The error types of a discarded task that may have succeeded. */
+const UNKNOWN_OUTCOMES = ["Forgotten", "Lost", "QueueDeleted"];
 
 export type TaskState =
   | (typeof UNFINISHED)[number]
@@ -142,12 +144,13 @@ export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
 /** Returns the result of a task that has ended, or throws why it has none. */
 export function resultOf(task: Task, readInteger: IntegerReader): unknown {
   const { id, state, detail, result } = task;
-  if (state !== "done") {
+  const isUnknown = state === "discarded" && UNKNOWN_OUTCOMES.includes(task.error?.type ?? "");
+  if (state !== "done" && !isUnknown) {
     const error = task.error ?? { type: "", message: detail, traceback: "" };
     const reason = state === "cancelled" || state === "duplicate" ? detail : reasonOf(error);
     throw new TaskFailed(`task ${id} ended as ${state}${reason && `: ${reason}`}`, id, state, error, task.duplicate_of);
   }
-  if (task.is_expired)
+  if (isUnknown || task.is_expired)
     throw new ResultExpired(
       `the result of task ${id} is no longer kept; ${detail || "raise the queue's `keep_finished`"}`,
     );

@@ -30,6 +30,23 @@ test("a task that does not start in time is discarded", async (t) => {
   await assert.rejects(client.submit("unattended", 1, { expires: "soon" }), RangeError);
 });
 
+test("a discarded task that may have succeeded has an expired result, and any other has failed", async (t) => {
+  const discarded = (type) => {
+    const task = { id: "/default/jobs@0", state: "discarded", detail: "why", error: { type, message: "why" } };
+    return connect(t, broker, { fetch: async () => Response.json({ tasks: [task], unknown: [] }) }).result(task.id);
+  };
+  for (const type of ["Forgotten", "Lost", "QueueDeleted"])
+    await assert.rejects(discarded(type), { name: "ResultExpired", message: /; why$/ });
+  await assert.rejects(discarded("Purged"), { name: "TaskFailed" });
+});
+
+test("the result of a task whose queue was deleted has expired", async (t) => {
+  const client = connect(t, broker);
+  const task = await client.submit("deleted");
+  await broker.ctl("topics", "delete", "deleted", "--yes");
+  await assert.rejects(client.result(task, { timeout: 60 }), { name: "ResultExpired", message: /queue was deleted/ });
+});
+
 test("a refused task does not affect the others of its batch", async (t) => {
   const client = connect(t, broker);
   const tasks = [[1], [2, { priority: "soon" }], [3, { key: "\ud800" }], [new Uint8Array(5 << 20)], [5]];
