@@ -28,7 +28,8 @@ try {
   const files = process.argv[2]
     ? process.argv.slice(2)
     : readdirSync(project).filter((name) => name.endsWith(".test.js"));
-  const flags = ["--test", "--test-reporter=spec", "--test-concurrency=2"];
+  // The tests wait for most of their time, so more files than cores run at once.
+  const flags = ["--test", "--test-reporter=spec", "--test-concurrency=4"];
   if (limitMs) {
     const watchdog = pathToFileURL(join(project, "watchdog.js"));
     flags.push(`--test-timeout=${limitMs}`, `--import=${watchdog}?limitMs=${limitMs}`);

@@ -25,7 +25,7 @@ async function mocked(t, queues, answer = () => undefined) {
   const clock = stopClock(t);
   const sent = [];
   let isReady = false;
-  const mock = async (url, { body }) => {
+  const mock = async (url, { body, signal }) => {
     if (url.endsWith(":schema?for=producer")) return Response.json(fault("not_found"), { status: 404 });
     const isShared = url.endsWith("/v1/publish");
     const entries = isShared ? JSON.parse(body).entries : [{ topic: url.slice(0, -6), batch: JSON.parse(body) }];
@@ -33,7 +33,8 @@ async function mocked(t, queues, answer = () => undefined) {
     if (isReady) sent.push(request);
     const results = entries.map(({ batch }) => stored(batch));
     return (
-      (isReady && (await answer(request, isShared))) || Response.json(isShared ? { entries: results } : results[0])
+      (isReady && (await answer(request, isShared, signal))) ||
+      Response.json(isShared ? { entries: results } : results[0])
     );
   };
   const client = connect(t, { url: "http://127.0.0.1:1" }, { fetch: mock });
@@ -106,9 +107,11 @@ test("a refused entry fails alone, and a slow queue gets its own requests until 
 
 test("queues that hang leave requests for the others", async (t) => {
   const hanging = range(70).map((number) => `q${number}`);
-  const { client, sent, round } = await mocked(t, [...hanging, "a", "b"], (request, isShared) => {
+  const { client, sent, round } = await mocked(t, [...hanging, "a", "b"], (request, isShared, signal) => {
     if (!request.startsWith("q")) return undefined;
-    return isShared ? Response.json({ entries: hanging.map(() => fault("retry")) }) : new Promise(() => {});
+    if (isShared) return Response.json({ entries: hanging.map(() => fault("retry")) });
+    // A request that outlived its client would keep the process alive until its timeout.
+    return new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
   });
   for (const queue of hanging) client.submit(queue).catch(() => {});
   await until(() => sent.length > 48);
