@@ -10,6 +10,7 @@ from weakref import WeakSet
 
 try:
     from pydantic import JsonValue
+    from pydantic_ai import __version__ as _pydantic_ai_version
     from pydantic_ai.agent import EventStreamHandler
     from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, WrapRunHandler
     from pydantic_ai.durable_exec import (
@@ -64,21 +65,38 @@ _run_id: ContextVar[str | None] = ContextVar("danube_agent_run", default=None)
 _warned: WeakSet[object] = WeakSet()
 
 
+def _unsuitable_version(problem: str) -> ImportError:
+    advice = "run `pip install --upgrade 'danube-tasks[pydantic-ai]'`, or if both are the latest, install an earlier Pydantic AI"
+    return ImportError(f"DanubeDurability does not work with Pydantic AI {_pydantic_ai_version}: {problem}; {advice}")
+
+
+def _engine_spec() -> DurabilityEngineSpec:
+    """Describes Danube to Pydantic AI. Raises `ImportError` if the installed version lacks a hook or a field."""
+    for hook in _PRIVATE_HOOKS:
+        if not hasattr(BaseDurabilityCapability, hook):
+            raise _unsuitable_version(f"it lacks `{hook}`")
+    try:
+        return DurabilityEngineSpec(
+            engine_name="Danube",
+            durable_unit_noun="step",
+            durable_container_noun="task",
+            codec=JSON_CODEC,
+            # MCP toolsets are entered inside a step, so a replay connects to an MCP server only for a call that is not recorded.
+            toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
+            unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+            control_flow_error_types=(Parked,),
+            # A wait ends the handler's run, and with it the asyncio tasks that the agent has started.
+            keeps_tasks_across_waits=False,
+        )
+    except TypeError as error:
+        raise _unsuitable_version(str(error)) from error
+
+
 @dataclass(init=False)
 class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
     """Records each model call and each tool call of an agent as a step of the running task. Outside a task it does nothing."""
 
-    engine_spec = DurabilityEngineSpec(
-        engine_name="Danube",
-        durable_unit_noun="step",
-        durable_container_noun="task",
-        codec=JSON_CODEC,
-        # MCP toolsets are entered inside a step, so a replay connects to an MCP server only for a call that is not recorded yet.
-        toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
-        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
-        control_flow_error_types=(Parked,),
-        _suspends_by_ending_run=True,
-    )
+    engine_spec = _engine_spec()
     _records_wrapper_toolset_leaves = True
 
     def __init__(
@@ -94,9 +112,6 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
 
         With `approval_timeout`, a tool call that needs approval asks a question like `ctx.ask`, and waits that long. The other
         options are those of every durable engine of Pydantic AI."""
-        if missing := [hook for hook in _PRIVATE_HOOKS if not hasattr(BaseDurabilityCapability, hook)]:
-            advice = "upgrade danube-tasks, or install an earlier Pydantic AI"
-            raise ImportError(f"this version of Pydantic AI lacks `{missing[0]}`, which DanubeDurability needs; {advice}")
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
         self._streams = stream
         self._approval_timeout_ms = None if approval_timeout is None else millis(approval_timeout)
