@@ -16,9 +16,9 @@ from pathlib import Path
 from danube_tasks import Client
 from lab import PATIENCE_S, ROUNDS, Package
 
-from .checks import CHECKS, violations
+from .checks import violations
 from .history import History
-from .plan import Versions, draw_plan
+from .plan import draw_plan
 from .round import Round
 from .site import Site
 
@@ -29,8 +29,6 @@ ROUNDS_PER_WAVE = 30
 STANDALONE_EVERY = 5
 #: Rounds mostly wait, for leases, backoffs and brokers.
 AT_A_TIME = 6
-#: The released packages keep their buffers, and do not say which event the application has.
-BEYOND_RELEASED_PACKAGES = {"after_block", "after_seek", "healthy_dead_letter"}
 VIOLATIONS_SHOWN = 2
 
 
@@ -40,7 +38,6 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=ROUNDS or DEFAULT_ROUNDS)
     parser.add_argument("--first", type=int, default=0, help="the number of the first round")
     parser.add_argument("--standalone", action="store_true", help="use no cluster")
-    parser.add_argument("--released", choices=["packages", "all"], help="leave out the options that 0.3.0 lacks")
     parser.add_argument("--keep-going", action="store_true", help="begin further rounds after a violation")
     return parser.parse_args()
 
@@ -52,8 +49,6 @@ class Run:
         self.failures: Counter[str] = Counter()
         self._options = options
         self._directory = directory
-        self._versions = Versions(options.released is not None, options.released == "all")
-        self._checks = CHECKS.keys() - (BEYOND_RELEASED_PACKAGES if options.released == "packages" else set())
         self._packages = {name: Package(name, directory / name) for name in ("python", "typescript")}
 
     def play(self) -> None:
@@ -87,7 +82,7 @@ class Run:
 
     async def _play_round(self, number: int, site: Site, client: Client, directory: Path) -> None:
         dice = random.Random(f"{self._options.seed} {number}")
-        played = Round(f"r{number}", draw_plan(number, dice, self._versions), site, client, directory, self._versions)
+        played = Round(f"r{number}", draw_plan(number, dice), site, client, directory)
         histories = await played.play(self._packages, dice)
         self.counts.update(played.counts)
         self.counts.update(["rounds", f"rounds on a {played.plan.layout} topic"])
@@ -97,12 +92,12 @@ class Run:
         for history in histories:
             self._count(history)
             # A stuck round has not had the time to deliver every event.
-            self._check(history, self._checks - {"missed"} if played.problem else self._checks, directory)
+            self._check(history, {"missed"} if played.problem else set(), directory)
 
-    def _check(self, history: History, checks: set[str], directory: Path) -> None:
+    def _check(self, history: History, excused: set[str], directory: Path) -> None:
         name = history.subscription.name
         for check, found in violations(history).items():
-            if check in checks:
+            if check not in excused:
                 self.failures[check] += 1
                 shown = "; ".join(found[:VIOLATIONS_SHOWN])
                 print(f"{directory.name}, {name}: {check} ({len(found)}): {shown}", flush=True)

@@ -22,14 +22,6 @@ ROUNDS_PER_BROKER_FAULT = 5
 
 
 @dataclass(frozen=True)
-class Versions:
-    """Which sides are those of 0.3.0. The plan leaves out the options that they lack."""
-
-    has_released_packages: bool = False
-    has_released_broker: bool = False
-
-
-@dataclass(frozen=True)
 class Consumer:
     package: str
     form: str
@@ -75,10 +67,10 @@ class Plan:
     broker_fault_at: int | None
 
 
-def draw_plan(number: int, dice: random.Random, versions: Versions) -> Plan:
+def draw_plan(number: int, dice: random.Random) -> Plan:
     """Layouts, types and plots come in turn, so that a few rounds have them all."""
     layout = LAYOUTS[number % len(LAYOUTS)]
-    is_ordered = dice.random() < 0.2 and not versions.has_released_broker
+    is_ordered = dice.random() < 0.2
     events = [
         Event(index, dice.choice(KEYS), dice.choice(KINDS), dice.choice([0, 0, 1, 5])) for index in range(BATCHES * BATCH_SIZE)
     ]
@@ -86,19 +78,17 @@ def draw_plan(number: int, dice: random.Random, versions: Versions) -> Plan:
     for index in range(number * SUBSCRIPTIONS, (number + 1) * SUBSCRIPTIONS):
         kind = TYPES[index % len(TYPES)]
         plot = PLOTS[(index + index // len(TYPES)) % len(PLOTS)]
-        subscription = _draw_subscription(kind, plot, layout, is_ordered, dice, versions)
-        _draw_fates(subscription, events, dice, versions)
+        subscription = _draw_subscription(kind, plot, layout, is_ordered, dice)
+        _draw_fates(subscription, events, dice)
         subscriptions.append(subscription)
     has_fault = number % ROUNDS_PER_BROKER_FAULT == 1
     return Plan(layout, is_ordered, subscriptions, events, dice.randrange(BATCHES) if has_fault else None)
 
 
-def _draw_subscription(
-    kind: str, plot: str, layout: str, is_topic_ordered: bool, dice: random.Random, versions: Versions
-) -> Subscription:
+def _draw_subscription(kind: str, plot: str, layout: str, is_topic_ordered: bool, dice: random.Random) -> Subscription:
     # The subscriptions of a pattern's later topic are created by their consumers, and have no settings of their own.
-    has_settings = layout != "pattern" and not versions.has_released_broker
-    has_handlers = dice.random() < 0.4 and (kind == "shared" or not versions.has_released_packages)
+    has_settings = layout != "pattern"
+    has_handlers = dice.random() < 0.4
     count = 1 if kind == "exclusive" else dice.choice([1, 2])
     return Subscription(
         name=f"{kind}-{plot}",
@@ -108,29 +98,26 @@ def _draw_subscription(
         kinds=FILTER if has_settings and dice.random() < 0.3 else (),
         retries=dice.choice([0, 0, RETRIES]) if plot == "block" else RETRIES,
         has_handlers=has_handlers,
-        consumers=tuple(_draw_consumer(kind, has_handlers, layout, dice, versions) for _ in range(count)),
+        consumers=tuple(_draw_consumer(kind, has_handlers, layout, dice) for _ in range(count)),
         culprit=dice.randrange(1, BATCH_SIZE // 3),
         disturbances=tuple(dice.sample(["", "", "", "", "", "", "kill", "leave"], BATCHES)),
     )
 
 
-def _draw_consumer(kind: str, is_handler: bool, layout: str, dice: random.Random, versions: Versions) -> Consumer:
+def _draw_consumer(kind: str, is_handler: bool, layout: str, dice: random.Random) -> Consumer:
     options: dict[str, Any] = {}
     if is_handler:
         form = "handler"
         options["concurrency"] = dice.choice([1, 4])
     else:
-        form = "loop" if versions.has_released_packages else dice.choice(["loop", "auto_ack"])
+        form = dice.choice(["loop", "auto_ack"])
         options["prefetch"] = dice.choice([1, 10, 100, 100])
-    if not (is_handler and versions.has_released_packages):
-        can_keep = layout != "pattern" and not versions.has_released_packages
-        options["type"] = dice.choice([kind, "keep"]) if can_keep else kind
+    options["type"] = kind if layout == "pattern" else dice.choice([kind, "keep"])
     return Consumer(dice.choice(["python", "typescript"]), form, dice.random() < 0.5, options)
 
 
-def _draw_fates(subscription: Subscription, events: list[Event], dice: random.Random, versions: Versions) -> None:
-    # No broker can tell that an exception has left the loop of a released package.
-    failures = ["nack"] if versions.has_released_packages and not versions.has_released_broker else ["nack", "raise"]
+def _draw_fates(subscription: Subscription, events: list[Event], dice: random.Random) -> None:
+    failures = ["nack", "raise"]
     if subscription.retries:
         for event in dice.sample(events, 3):
             event.fates[subscription.name] = {"action": dice.choice(failures), "until": dice.choice([1, 1, 2])}

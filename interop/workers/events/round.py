@@ -15,7 +15,7 @@ from lab import PATIENCE_S, POLL_S, Package
 
 from .consumers import Supervisor
 from .history import FAILURES, Entry, History, Position, Record
-from .plan import BATCH_SIZE, BATCHES, KEYS, Event, Plan, Subscription, Versions
+from .plan import BATCH_SIZE, BATCHES, KEYS, Event, Plan, Subscription
 from .site import Site
 
 PARTITIONS = 3
@@ -38,7 +38,7 @@ class Stuck(Exception):
 
 
 class Round:
-    def __init__(self, name: str, plan: Plan, site: Site, client: Client, directory: Path, versions: Versions) -> None:
+    def __init__(self, name: str, plan: Plan, site: Site, client: Client, directory: Path) -> None:
         self.plan = plan
         self.counts: Counter[str] = Counter()
         #: Why the round has not ended, if it has not.
@@ -46,7 +46,6 @@ class Round:
         self._site = site
         self._client = client
         self._directory = directory
-        self._versions = versions
         self._topic = f"/default/{name}/first/orders"
         self._later_topic = f"/default/{name}/later/orders"
         self._consumed = f"/default/{name}/*/orders" if plan.layout == "pattern" else self._topic
@@ -211,8 +210,7 @@ class Round:
     async def _replay(self, subscription: Subscription) -> None:
         self._replayed[subscription.name] = (await self._dead_letters([self._topic])).get(subscription.name, set())
         self._open_gate(f"fixed-{subscription.name}")
-        flags = [] if self._versions.has_released_broker else ["--only-failed-subscription"]
-        await self._site.ctl("topics", "replay-dlq", self._topic, "-s", subscription.name, *flags, "--yes")
+        await self._site.ctl("topics", "replay-dlq", self._topic, "-s", subscription.name, "--only-failed-subscription", "--yes")
 
     async def _drain(self, subscription: Subscription) -> None:
         for topic in self._topics:
