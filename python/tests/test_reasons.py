@@ -11,7 +11,7 @@ from unittest import mock
 from danube_tasks import DanubeError, Refused
 from danube_tasks._session import Session
 from danube_tasks._transport.proxy import Doubtful, believed
-from danube_tasks._transport.reasons import reason_of
+from danube_tasks._transport.reasons import refusal_of
 from danube_tasks._wire import BrokerFrame
 from danube_tasks.outbox._checks import check_task
 from danube_tasks.outbox._progress import printable
@@ -66,11 +66,10 @@ class WithBroker(Case):
 
 
 class WithoutBroker(unittest.IsolatedAsyncioTestCase):
-    def test_the_wording_counts_only_without_a_code(self) -> None:
-        self.assertEqual(reason_of(TOO_LARGE, ""), "message_too_large")
-        self.assertEqual(reason_of("it has 10001 attributes; at most 10000 are allowed", ""), "too_many_attributes")
-        self.assertEqual(reason_of(TOO_LARGE, "other"), "other")
-        self.assertIsNone(reason_of("topic `/default/max_message_size` does not exist", ""))
+    def test_only_the_code_gives_the_reason(self) -> None:
+        self.assertEqual(refusal_of("reworded", "message_too_large").reason, "message_too_large")
+        self.assertEqual(refusal_of(TOO_LARGE, "other").reason, "other")
+        self.assertIsNone(refusal_of(TOO_LARGE, "").reason)
 
     def test_a_code_survives_a_proxy_and_pickling(self) -> None:
         refusal = pickle.loads(pickle.dumps(believed(Doubtful("no", reason="saved_state_full"))))
@@ -94,8 +93,8 @@ class WithoutBroker(unittest.IsolatedAsyncioTestCase):
     def test_a_refused_row_of_the_outbox_keeps_its_code(self) -> None:
         for text, code, reason in (
             ("reworded " * 200, "message_too_large", "message_too_large"),
-            (TOO_LARGE, "", "message_too_large"),
-            (TOO_LARGE, "other", "other"),
+            (TOO_LARGE, "", None),
+            ("denied [reason: message_too_large]", "other", "other"),
             ("denied", "other", None),
         ):
             result = mock.Mock(HasField=lambda _: False, code=3, error=text, reason_code=code)

@@ -58,7 +58,7 @@ class World:
 
     def __init__(self, seed: int) -> None:
         self.random, self.scheduler, self.now = random.Random(seed), Scheduler(), 1.0
-        self.has_faults, self.has_old_broker = self.random.random() < 0.5, self.random.random() < 0.2
+        self.has_faults = self.random.random() < 0.5
         self.pool = Slots(self.random.randint(1, 4), is_pooled=True)
         self.members = [Member(self.pool, self.random.randint(1, 4)) for _ in range(self.random.randint(0, 3))]
         sizes = [self.random.randint(1, 5) for _ in range(self.random.randint(0, 2))]
@@ -77,13 +77,13 @@ class World:
         return self.scheduler
 
     def connect(self, member: Member, backlog: deque[Task]) -> None:
-        place = Place(member, can_withdraw=not self.has_old_broker or self.random.random() < 0.5)
+        place = Place(member)
         self.brokers[place] = Broker(place, backlog)
         self.change().open(place)
 
     def submit(self) -> None:
         broker = self.random.choice(list(self.brokers.values()))
-        task = Task(broker.place.can_withdraw and self.random.random() < 0.3, is_submitted=True)
+        task = Task(self.random.random() < 0.3, is_submitted=True)
         member = broker.place.member
         if member is not self.members[-1] and member.slots is not self.pool and self.random.random() < 0.5:
             task.child, task.polls = Task(self.random.random() < 0.5), self.random.random() < 0.3
@@ -114,9 +114,8 @@ class World:
         if action is Action.GRANT:
             broker.credit += messages
         elif action is Action.WATCH:
-            broker.is_watched = place.can_withdraw
+            broker.is_watched = True
         else:
-            assert place.can_withdraw
             broker.credit = 0
             broker.responses.append(lambda: self.change().withdrawn(place))
 
@@ -194,9 +193,9 @@ class World:
 
     def check_holdings(self) -> None:
         unstarted = [ticket for ticket, attempt in self.attempts.items() if not attempt.has_begun]
-        assert all(ticket.runs_alone or not ticket.place.member.slots.is_exact for ticket in unstarted)
+        assert all(ticket.runs_alone for ticket in unstarted)
         assert sum(ticket.runs_alone and ticket.place.member.slots is not self.pool for ticket in unstarted) <= 1
-        if self.has_faults or self.has_old_broker:
+        if self.has_faults:
             return
         for slots in {member.slots for member in self.members}:
             brokers = [broker for broker in self.brokers.values() if broker.place.member.slots is slots]
@@ -209,7 +208,7 @@ class World:
             if suspect.is_executing or not suspect.is_standby:
                 others = [attempt for attempt in local if attempt is not suspect]
                 assert not any(other.has_begun and (other.is_executing or not other.is_standby) for other in others)
-                brokers = [it for it in self.brokers.values() if it.place.member.slots is not self.pool and it.place.can_withdraw]
+                brokers = [it for it in self.brokers.values() if it.place.member.slots is not self.pool]
                 assert not any(broker.credit or broker.in_transit for broker in brokers)
         assert not any(attempt.is_executing and attempt.is_standby for attempt in local)
 
@@ -304,7 +303,7 @@ class Scheduling(unittest.TestCase):
 
     def test_a_silent_broker_does_not_keep_a_slot_from_another(self) -> None:
         scheduler, silent = self.one_place(1)
-        scheduler.open(busy := Place(silent.member, can_withdraw=True))
+        scheduler.open(busy := Place(silent.member))
         scheduler.demanded(busy, 0)
         self.assertIn(Effect(Action.WITHDRAW, silent), scheduler.plan(0))
         self.assertIn(Effect(Action.GRANT, busy, 1), scheduler.plan(scheduler.deadline))
@@ -318,7 +317,7 @@ class Scheduling(unittest.TestCase):
         self.assertIn(Effect(Action.RUN, message), scheduler.plan(0))
 
     def one_place(self, concurrency: int) -> tuple[Scheduler, Place]:
-        scheduler, place = Scheduler(), Place(Member(Slots(concurrency), concurrency), can_withdraw=True)
+        scheduler, place = Scheduler(), Place(Member(Slots(concurrency), concurrency))
         scheduler.add(place.member)
         scheduler.open(place)
         self.assertEqual(scheduler.plan(0), [Effect(Action.GRANT, place, concurrency)])

@@ -11,8 +11,7 @@ from unittest import mock
 
 from danube_tasks import Client, Context, DanubeError, InvalidPayload, Refused, SyncClient, TaskFailed, named, worker, workflow
 from danube_tasks._cluster import Cluster
-from danube_tasks._errors import with_code
-from danube_tasks._messaging.registry import OLDER_MAX, UNIMPLEMENTED
+from danube_tasks._messaging.registry import OLDER_MAX
 from danube_tasks._producer import BATCH_LEN
 from danube_tasks._steps.child_schemas import _warn_of_older_successor
 from danube_tasks.testing import TestContext, local_broker
@@ -88,16 +87,13 @@ class SchemaCase(Case):
         async with self.client.subscribe("orders", name, start="earliest", **options) as messages:
             return [await soon(messages.receive()) for _ in range(count)]
 
-    def count_calls(self, unknown: str = "") -> Counter[str]:
-        """Counts the RPCs by name from now on. The broker seems to lack the `unknown` one."""
+    def count_calls(self) -> Counter[str]:
+        """Counts the RPCs by name from now on."""
         calls: Counter[str] = Counter()
         call_once = Cluster.call_once
 
         async def counted(cluster: Cluster, name: str, *arguments: Any) -> Any:
-            method = name.rpartition("/")[2]
-            calls[method] += 1
-            if method == unknown:
-                raise with_code(Refused("gRPC status 12"), UNIMPLEMENTED)
+            calls[name.rpartition("/")[2]] += 1
             return await call_once(cluster, name, *arguments)
 
         self.enterContext(mock.patch.object(Cluster, "call_once", counted))
@@ -254,14 +250,6 @@ class Producers(SchemaCase):
         async with self.client.working(parent):
             await soon(self.client.result(await self.client.submit(JOBS)))
         self.assertEqual([(child.schema_version, child.data) for child in await self.received(1)], [(1, OLD)])
-
-    async def test_an_older_broker_is_asked_by_the_released_call(self) -> None:
-        await self.two_versions()
-        calls = self.count_calls(unknown="GetTopicSchema")
-        await self.client.publish("orders", NEW)
-        await self.client.publish("orders", OLD, schema_version=1)
-        self.assertEqual([message.schema_version for message in await self.received(2)], [2, 1])
-        self.assertEqual((calls["GetTopicSchema"], calls["GetTopicSchemaConfig"]), (1, 2))
 
 
 class Readers(SchemaCase):

@@ -30,7 +30,6 @@ from danube_tasks import (
     StepRefused,
     SyncClient,
     SyncContext,
-    TaskFailed,
     WaitTimeout,
     around_submit,
     worker,
@@ -626,19 +625,3 @@ class WithBroker(Case):
                 events = [event async for event in self.client.output(task)]
         self.assertTrue([chunk for event in events for chunk in event.data] == chunks)
         self.assertEqual(events[-1].state, "done")
-
-    async def test_an_old_broker_fails_the_task_before_the_step_runs(self) -> None:
-        join = SessionQueue.__init__
-
-        def join_old(queue: SessionQueue, *arguments: Any) -> None:
-            join(queue, *arguments)
-            queue.knows_steps = False
-
-        @worker("jobs")
-        async def job(ctx: Context) -> None:
-            await ctx.step("plan", self.fail)
-
-        with mock.patch.object(SessionQueue, "__init__", join_old):
-            async with self.client.working(job):
-                with self.assertRaisesRegex(TaskFailed, 'step "plan" was refused: Unsupported: .* upgrade it'):
-                    await soon(self.client.result(await self.client.submit(job)))

@@ -2,12 +2,11 @@
 
 from unittest.mock import patch
 
-from danube_tasks import PermanentError, StepRefused, worker, workflow
-from danube_tasks._lease import Refusal
+from danube_tasks import PermanentError, workflow
 from danube_tasks._steps import once
 from danube_tasks._steps.deferrals import Deferrals
 from danube_tasks._wire import StepEntry
-from danube_tasks.testing import Held, TestContext
+from danube_tasks.testing import TestContext
 from test_payments import OTHER_ARGUMENTS, Deploying, other
 
 
@@ -126,44 +125,6 @@ class Withdrawals(Deploying):
         self.assertEqual(await self.deploy(defer(1), self.strict(13), "go", withdraw), OTHER_ARGUMENTS)
         self.assertIsNone(await self.deploy(defer(1), self.strict(12), "go"))
         self.assertEqual(published(self.ctx), [1])
-
-    async def test_a_broker_that_would_ignore_it_holds_the_task_until_its_upgrade(self):
-        self.ctx._store.knows_withdrawals = False
-        reason = await self.deploy(defer(1), withdraw)
-        self.assertRegex(reason, "^would withdraw `refund`, but the broker is too old")
-        self.ctx.accept(reason)
-        self.assertEqual(await self.deploy(defer(1), withdraw), reason)
-        self.ctx._store.knows_withdrawals = True
-        self.assertIsNone(await self.deploy(defer(1), withdraw))
-        self.assertEqual(published(self.ctx), [])
-
-    async def test_so_does_an_upgrade_that_is_not_finalized(self):
-        @workflow("orders")
-        def fulfil(ctx):
-            ctx.defer("refund", "refunds", 1)
-            ctx.wait("go")
-            ctx.withdraw_deferred("refund")
-            return "shipped"
-
-        await self.wait_after(defer(1))
-        append = self.ctx._store.append
-
-        async def refuse(settle):
-            is_withdrawal = any(record.step.withdraws for record in settle.records)
-            return Refusal("Unsupported", "finalize the upgrade") if is_withdrawal else await append(settle)
-
-        with patch.object(self.ctx._store, "append", refuse), self.assertRaisesRegex(Held, "too old to withdraw"):
-            await self.ctx.run(fulfil)
-        self.assertEqual((await self.ctx.run(fulfil), published(self.ctx)), ("shipped", []))
-
-    async def test_a_plain_worker_is_refused_by_such_a_broker(self):
-        @worker("orders")
-        async def fulfil(ctx):
-            await withdraw(ctx)
-
-        self.ctx._store.knows_withdrawals = False
-        with self.assertRaisesRegex(StepRefused, "Unsupported: the broker is too old"):
-            await self.ctx.run(fulfil)
 
     def test_a_new_task_adds_to_no_withdrawn_one(self):
         deferrals = Deferrals([StepEntry(tag="void", name="refund", fingerprint="old", on=["failed"])])

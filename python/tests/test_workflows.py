@@ -6,10 +6,8 @@ import unittest
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from unittest import mock
 
 from danube_tasks import Context, PermanentError, Queue, Retry, StepFailed, StepRefused, TaskFailed, step, worker, workflow
-from danube_tasks._session import Queue as SessionQueue
 from danube_tasks.testing import TestContext
 from support import PATIENCE_S, Case, soon, time_limits_wait_for
 
@@ -240,23 +238,3 @@ class WithBroker(Case):
             message = await soon(anext(aiter(messages)))
         tenant = [message.attributes[f"x-danube-{name}"] for name in ("fairness-key", "priority")]
         self.assertEqual((tenant, message.key), (["acme", "urgent"], None))
-
-    async def test_a_workflow_waits_for_the_upgrade_of_its_broker(self):
-        joins = threading.Semaphore(0)
-        attempts = []
-
-        def old_queue(session, joined, receiver):
-            joined.knows_workflows = False
-            joins.release()
-            return SessionQueue(session, joined, receiver)
-
-        self.enterContext(mock.patch("danube_tasks._workers.runner._UPGRADE_POLL_S", 0.01))
-        with mock.patch("danube_tasks._session.Queue", old_queue), self.assertLogs("danube_tasks", "ERROR") as logs:
-            await self.start(workflow("jobs", retries=0)(lambda ctx: attempts.append(ctx.attempt)))
-            task = await self.client.submit("jobs")
-            for _ in range(4):
-                self.assertTrue(await asyncio.to_thread(joins.acquire, timeout=PATIENCE_S))
-            self.assertEqual(attempts, [])
-        await soon(self.client.result(task))
-        self.assertEqual(attempts, [1])
-        self.assertIn("upgrade it", logs.output[0])

@@ -22,8 +22,6 @@ from ._values.duration import Duration, millis, seconds
 from ._errors import Refused, ResultExpired
 from ._workers.group import running
 from ._transport.io import Mailbox, Promise, io_thread, log, on_io
-from ._transport.reasons import is_unknown_call
-from ._lease import NO_STEPS
 from ._message import (
     PREFIX,
     Options,
@@ -49,7 +47,7 @@ from ._step_types import OutputEvent, StepEntry, entry_of
 from ._subscription import SubscribeOptions, Subscription
 from ._task import UNFINISHED, TaskInfo, TaskPage, info_of, result_of
 from ._task_id import TaskId, expected_of, expecting
-from ._task_name import NO_SESSIONS, Naming, SubmitOptions, TaskName, address_of, as_name, check_task_name, split_options
+from ._task_name import Naming, SubmitOptions, TaskName, address_of, as_name, check_task_name, split_options
 from ._workers.waiting import waiting_for_task
 from ._values.sizes import VALUE_LEN_MAX, check_signal
 from ._values.versions import SchemaChoice
@@ -61,8 +59,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _NO_START: Any = type("NoStart", (), {"__repr__": lambda self: "<no start>"})()
-# The gRPC status INVALID_ARGUMENT.
-_INVALID = 3
 
 
 class Client:
@@ -134,9 +130,6 @@ class Client:
         if signal:
             raise TypeError("a middleware has removed the `task_name` of a signal with `start`")
         entry = new_entry(Purpose.TASK, data, payload, attributes)
-        if options.get("expires") is not None and not (backend := self._backend()).skips_expires_probe:
-            await self._within("ProbeTask", on_io(backend.require_expires(topic), self._timeout_s))
-            backend.skips_expires_probe = True
         return await self._publish(topic, schema_choice(options), entry)
 
     @overload
@@ -253,7 +246,7 @@ class Client:
         """
         if isinstance(root, TaskName):
             if not topics:
-                return await self._by_name(root, Trees(self._call).cancel_named(root, reason))
+                return await Trees(self._call).cancel_named(root, reason)
             root = await self._root(root, "Consume")
         return await Trees(self._call).cancel(root, topics, reason)
 
@@ -263,8 +256,8 @@ class Client:
         With the `wait_id` of a `TaskInfo`, the answer is refused once that wait is over, and so cannot reach a later one.
         """
         if wait_id == "":
-            raise ValueError("`wait_id` is empty: the task was not parked when it was read, or the broker is older than 0.4.0")
-        await self._by_name(task, self._call("ResumeTask", task=address_of(task), answer=encode(answer)[0], wait_id=wait_id))
+            raise ValueError("`wait_id` is empty: the task was not parked when it was read")
+        await self._call("ResumeTask", task=address_of(task), answer=encode(answer)[0], wait_id=wait_id)
 
     @overload
     async def signal(
@@ -302,7 +295,7 @@ class Client:
             return await self._signal_with_start(task, request, start, options)
         if options:
             raise TypeError(f"`signal` takes no `{next(iter(options))}`; the options of a submit need `start`")
-        response = await self._by_name(task, _needing_steps(self._call("SignalTask", task=address_of(task), **request)))
+        response = await self._call("SignalTask", task=address_of(task), **request)
         if response.is_dropped:
             log.warning("task %s has dropped the answer %r: its question is unknown, answered or timed out", task, name)
 
@@ -321,7 +314,7 @@ class Client:
         task = await self._id_of(task, "Consume", self._timeout_s)
         entries: list[StepEntry] = []
         while True:
-            page = await _needing_steps(self._call("ReadSteps", task=task_id(task), subscription=subscription, after=len(entries)))
+            page = await self._call("ReadSteps", task=task_id(task), subscription=subscription, after=len(entries))
             if page.is_expired:
                 raise ResultExpired(f"the steps of task {task_id(task)} are no longer kept; raise the queue's `keep_finished`")
             entries += map(entry_of, page.entries)
@@ -336,12 +329,9 @@ class Client:
         With `include_previous`, it begins with the task's predecessor, and goes on through the later tasks of a name.
         """
         request = {"task": address_of(task), "subscription": subscription, "include_previous": include_previous}
-        if include_previous and await on_io(self._backend().names.ignores_include_previous(address_of(task))):
-            raise Refused("`include_previous` needs a newer broker; upgrade it")
 
         async def read(after: str | None, wait_ms: int) -> Any:
-            reading = on_io(self._backend().cluster.call(TASKS + "ReadOutput", after=after, wait_ms=wait_ms, **request))
-            return await self._by_name(task, _needing_steps(reading))
+            return await on_io(self._backend().cluster.call(TASKS + "ReadOutput", after=after, wait_ms=wait_ms, **request))
 
         async for event in OutputReader(read, after).events():
             yield event
@@ -352,7 +342,7 @@ class Client:
         `base_url` is the broker's HTTP address as the browser reaches it: by default DANUBE_HTTP_ADDR, or else port 8080.
         """
         task = task_id(await self._id_of(task, "Produce", self._timeout_s))
-        issued = await _needing_steps(self._call("IssueTaskToken", task=task, ttl_ms=max(1, millis(ttl)), may_cancel=may_cancel))
+        issued = await self._call("IssueTaskToken", task=task, ttl_ms=max(1, millis(ttl)), may_cancel=may_cancel)
         base = self._backend().cluster.http_url(base_url or os.environ.get("DANUBE_HTTP_ADDR"))
         return f"{base}/v1/tasks{quote(task, safe='/@')}:output" + (issued.token and f"?access_token={quote(issued.token)}")
 
@@ -398,7 +388,7 @@ class Client:
 
     async def get(self, task: TaskRef) -> TaskInfo:
         """How a task stands; of several subscriptions, with the one that runs it."""
-        found = await self._by_name(task, self._call("ListTasks", task=address_of(task)))
+        found = await self._call("ListTasks", task=address_of(task))
         if not found.tasks:
             raise Refused("; ".join(found.gaps) or f"there is no task {task}")
         for gap in found.gaps:
@@ -504,22 +494,10 @@ class Client:
         typed: str = expecting(found, expected_from(name._queue))
         return typed
 
-    async def _by_name(self, task: TaskRef, call: Awaitable[T]) -> T:
-        """Explains the refusal of a broker that is too old, and takes a name for a malformed id."""
-        try:
-            return await call
-        except Refused as refusal:
-            if refusal._code == _INVALID and as_name(task) is not None and await on_io(self._backend().names.are_unknown(str(task))):
-                raise Refused(NO_SESSIONS) from None
-            raise
-
     async def _root(self, root: TaskRef, permission: str = "ReadPayload") -> str:
         if isinstance(root, TaskName):
             lookup = self._backend().names.first_task(str(root), permission)
-            if first := await self._within("ResolveTask", on_io(lookup, self._timeout_s)):
-                return first
-            info = await self.get(root)
-            return info.first_task or info.id
+            return await self._within("ResolveTask", on_io(lookup, self._timeout_s))
         return await Trees(self._call).full_root(root)
 
     def _backend(self) -> Backend:
@@ -552,16 +530,6 @@ class Client:
             why = "" if cluster.trouble is before else f"; {cluster.trouble}"
             limit_s = self._timeout_s if limit is None else seconds(limit)
             raise TimeoutError(f"{doing} has no answer after {limit_s:g} s, and may still take effect{why}") from None
-
-
-async def _needing_steps(call: Awaitable[T]) -> T:
-    """Explains the refusal of a broker that does not have the call."""
-    try:
-        return await call
-    except Refused as refusal:
-        if is_unknown_call(refusal):
-            raise Refused(NO_STEPS) from None
-        raise
 
 
 def _close_abandoned(backends: dict[Mailbox, Backend]) -> None:

@@ -190,7 +190,7 @@ class Cluster:
                 # The headers of an old session must not replace a newer list.
                 if not self._brokers.listed:
                     self._learn_brokers(headers)
-                return await ask(session) if session.broker_url else None
+                return await ask(session)
         except TimeoutError:
             self.trouble = Away(f"broker at {url}: no response within {LOOKUP_S:g} s")
             self._pass_over(url, is_down=True)

@@ -45,8 +45,6 @@ class Consumer:
         # The topics and patterns that the caller has named. Any other topic is a match of a pattern.
         self._named: set[str] = set()
         self._left_out: set[str] = set()
-        # Whether to warn of a broker that would change the type anyway.
-        self.must_keep_type = keeps_any_type(fields)
         self._followers: list[asyncio.Task[None]] = []
         self._is_closed = False
         self._placeholder = _Placeholder(cluster, fields)
@@ -190,9 +188,6 @@ class Consumer:
         if joined.topic in self._left_out:
             self._left_out.remove(joined.topic)
             log.info("%s was left out of the pattern, and is now joined", joined.topic)
-        if joined.queue and not joined.knows_starts and self.must_keep_type:
-            self.must_keep_type = False
-            log.warning("the broker is too old for the type `keep`, so the subscription of %s is shared now; upgrade it", joined.topic)
 
     def _match_left(self, left: Any) -> None:
         """Handles a topic that matches a pattern, and that the broker has refused or ended."""

@@ -170,8 +170,6 @@ class Context(MessageFields, Generic[T]):
         """
         # docs/formats/idempotency-key.md specifies how the key is derived.
         lease, message = self._lease, self._lease.message
-        if not lease.key_seed:
-            raise Refused(f"the broker gives task {self.id} no idempotency key; upgrade it")
         inherited: str | None = message.attributes.get("x-original-idempotency-key")
         if inherited is not None and "x-poison-policy" not in message.attributes:
             return inherited

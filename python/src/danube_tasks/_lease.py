@@ -25,7 +25,6 @@ STUCK_S = 1.0
 _BUSY_WARNING_AFTER = 3
 # How long a renewal timer takes further leases, in seconds. Those are renewed this much too early, at most.
 _SHARING_S = 0.005
-NO_STEPS = "the broker is too old for steps and output; upgrade it"
 
 
 class Refusal(NamedTuple):
@@ -71,9 +70,6 @@ class Lease:
         self._is_marked_last: bool = delivered.is_last_attempt
         self.runs_alone: bool = delivered.runs_alone
         self.is_stored = bool(deliveries.lease_ms)
-        self.knows_steps = queue.knows_steps
-        self.knows_workflows = queue.knows_workflows
-        self.knows_withdrawn_deferrals = queue.knows_withdrawn_deferrals
         # The latest deadline of a step's try, by the I/O loop's clock.
         self.allowed_until = 0.0
         self.account = queue.account
@@ -87,11 +83,9 @@ class Lease:
         self._renewal: _Renewal | None = None
         self._renew_within(self._length_ms)
 
-    def is_last_attempt(self, retries: int | None) -> bool:
+    def is_last_attempt(self) -> bool:
         """Returns whether a failure now ends the task. A topic that stores nothing never retries."""
-        # A broker that sends no seed does not say it either, so the worker's `retries` must do.
-        is_exhausted = not self.key_seed and retries is not None and self.range["attempt"] > retries
-        return self._is_marked_last or is_exhausted or not self._length_ms
+        return self._is_marked_last or not self._length_ms
 
     def renew(self) -> None:
         self._renew_within(self._length_ms)
@@ -155,18 +149,11 @@ class Lease:
 
     async def append(self, settlement: bytes) -> Refusal:
         """Sends a `Settle` with steps, output or a wait for the log. The refusal has no type if the broker has stored it."""
-
-        def add(settle: Any) -> None:
-            # An old broker would ignore the entries, and apply an ack that comes with them.
-            if not self._leases.queues[self.topic].knows_steps:
-                raise _Unsendable(Refusal("Unsupported", NO_STEPS))
-            settle.MergeFromString(settlement)
-
         pause_s = AGAIN_S
         tries = itertools.count(1)
         while True:
             try:
-                settled, refusal = await self._ask(add, len(settlement))
+                settled, refusal = await self._ask(lambda settle: settle.MergeFromString(settlement), len(settlement))
             except _Unsendable as unsendable:
                 return unsendable.refusal
             if settled is None or settled.stale:
@@ -212,11 +199,6 @@ class Lease:
         if self.is_lost:
             raise LeaseLost(f"task {self.topic}@{self.offset} was cancelled or parked, or its lease ran out")
         return answered
-
-    def check_yes_or_no(self) -> None:
-        """Raises `Refused` if the task's broker would take a yes-or-no question for a plain park, and so accept any answer."""
-        if not self._leases.queues[self.topic].knows_yes_or_no:
-            raise Refused("the broker is too old for yes-or-no questions; upgrade it")
 
     def _queue(self) -> Queue | None:
         queue = self._leases.queues[self.topic]

@@ -32,7 +32,7 @@ class Receiver(Protocol):
 class Account(Protocol):
     """Manages the credit of a consumer that opens without any."""
 
-    def joined(self, knows_withdraw: bool) -> None: ...
+    def joined(self) -> None: ...
     def withdrawn(self) -> None: ...
     def demanded(self) -> None: ...
     def closed(self) -> None: ...
@@ -64,7 +64,7 @@ class Session:
 
     @property
     def broker_url(self) -> str:
-        """The broker's own URL. Empty until it has answered, and if it does not support `OpenProducer.locate`."""
+        """The broker's own URL. Empty until it has answered."""
         return self._stream.call.headers.get(SESSION_BROKER, b"").decode()
 
     async def headers(self) -> dict[bytes, bytes]:
@@ -141,7 +141,7 @@ class Session:
 
     def _on_joined(self, joined: Any) -> None:
         if account := self.accounts.get(joined.consumer):
-            account.joined(joined.knows_withdraw)
+            account.joined()
         if joined.queue and (receiver := self.receivers.get(joined.consumer)):
             self._queues[joined.queue] = Queue(self, joined, receiver)
             receiver.joined(self._queues[joined.queue])
@@ -230,11 +230,6 @@ class Queue:
         self.account: Any = session.accounts.get(self.consumer)
         self.topic: str = joined.topic
         self.key_seed: bytes = joined.key_seed
-        self.knows_yes_or_no: bool = joined.knows_yes_or_no
-        self.knows_steps: bool = joined.knows_steps
-        self.knows_workflows: bool = joined.knows_workflows
-        self.knows_withdrawn_deferrals: bool = joined.knows_withdrawn_deferrals
-        self.knows_starts: bool = joined.knows_starts
         # For a receiver with a buffer: called when the broker takes that back, and when the queue has ended.
         self.on_recall: Callable[[], None] | None = None
         self.on_end: Callable[[], None] | None = None

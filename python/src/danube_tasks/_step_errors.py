@@ -23,7 +23,7 @@ class StepFailed(_StepError):
 
 
 class StepRefused(_StepError):
-    """Nothing was recorded, because of a limit, a missing permission, an old broker or a misuse. `type` says which."""
+    """Nothing was recorded, because of a limit, a missing permission, an unsuitable topic or a misuse. `type` says which."""
 
     _verb = "was refused"
 

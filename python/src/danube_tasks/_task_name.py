@@ -21,7 +21,6 @@ else:
 NAME_ATTRIBUTE = "x-original-task-name"
 # The attribute that identifies the first task of a chain. Only a successor, started by `continue_with`, has it.
 FIRST_TASK_ATTRIBUTE = "x-original-first-task"
-NO_SESSIONS = "the broker is too old for task names and `continue_with`; upgrade it, and finalize the upgrade of a cluster"
 _NAME_LEN_MAX = 256
 _MARKER = "name:"
 _FORBIDDEN = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")

@@ -10,9 +10,8 @@ from .._transport.io import on_io
 from .._values.schema import Schema
 from .._worker import Worker
 
-# The gRPC statuses for a missing queue or subscription, and for an RPC that the broker does not implement.
+# The gRPC status for a missing queue or subscription.
 _NOT_FOUND = 5
-_UNIMPLEMENTED = 12
 
 
 class NewQueue(Exception):
@@ -79,12 +78,7 @@ async def _is_unused(client: Client, topic: str) -> bool:
 async def _pages(client: Client, topic: str, subscription: str) -> AsyncIterator[Any]:
     after = ""
     while True:
-        try:
-            page = await client._call("ExportTasks", topic=topic, subscription=subscription, after=after)
-        except Refused as refusal:
-            if refusal._code == _UNIMPLEMENTED:
-                raise Refused("the broker cannot export tasks; upgrade it, and in a cluster finalize the upgrade") from None
-            raise
+        page = await client._call("ExportTasks", topic=topic, subscription=subscription, after=after)
         yield page
         if not (after := page.next):
             return

@@ -46,9 +46,6 @@ class Membership:
         inbox = self._inbox
         if self._rejoining and not self._rejoining.done():
             return
-        # An older broker would skip the first messages of the topics that appear meanwhile.
-        if "*" in self._topic and not all(queue.knows_starts for queue in inbox.queues()):
-            return
         unanswered = inbox.unanswered()
         if not unanswered and self._is_exclusive is not False:
             if self._is_exclusive is None and not self._probing:
@@ -70,7 +67,6 @@ class Membership:
         name = f"probe-{self._fields['consumer_name']}"
         fields = {**self._fields, "consumer_name": name, "key_filters": [name]}
         probe = Consumer(self._cluster, NoReceiver(), 0, **fields)
-        probe.must_keep_type = False
         try:
             await probe.join([queue.topic for queue in self._inbox.queues()])
             self._is_exclusive = False

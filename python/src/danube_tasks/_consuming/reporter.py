@@ -76,12 +76,9 @@ class Reporter:
     def start(self, deliveries: list[Delivery], on_answer: Callable[[list[Delivery], Any], None]) -> None:
         """Reports that the application has these messages, which gives it a whole ack timeout for each."""
         for queue, part in _requests(deliveries):
-            if queue.knows_starts:
-                settle = queue.request(ENTRY_LEN * len(part), partial(on_answer, part))
-                for each in ranges_of(part):
-                    settle.starts.add(**each)
-            else:
-                self.extend(part, part[0].lease_ms, on_answer)
+            settle = queue.request(ENTRY_LEN * len(part), partial(on_answer, part))
+            for each in ranges_of(part):
+                settle.starts.add(**each)
 
     def extend(self, deliveries: list[Delivery], by_ms: int, on_answer: Callable[[list[Delivery], Any], None]) -> None:
         for queue, part in _requests(deliveries):

@@ -1,16 +1,13 @@
 """Retries tasks and pauses queues, and describes retries and schedules."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
 from .._cluster import Cluster
-from .._errors import Away, DanubeError, Refused
+from .._errors import Away, DanubeError
 from .._transport.io import log
 from .backend import TASKS
-from .registry import UNIMPLEMENTED
 
 _TASK_ADMIN = "/danube.task.v1.TaskAdmin/"
 
@@ -49,13 +46,9 @@ def schedule_of(listed: Any) -> ScheduleInfo:
 async def retry_task(cluster: Cluster, timeout_s: float, request: dict[str, Any]) -> Retried:
     """Sends `RetryTask` only once, because a repeat could run the task twice. A read-only call waits out any outage first."""
     task = request["task"]
-    found = await cluster.call(TASKS + "ListTasks", task=task)
-    if request["only_failed_subscription"] and found.tasks and not found.knows_only_failed_subscription:
-        remedy = "upgrade it, and in a cluster run `danube ctl cluster finalize-upgrade`"
-        raise Refused(f"`only_failed_subscription` needs a newer broker; {remedy}")
+    await cluster.call(TASKS + "ListTasks", task=task)
     try:
-        with _needing_upgrade():
-            response = await cluster.call_once(_TASK_ADMIN + "RetryTask", timeout_s, request)
+        response = await cluster.call_once(_TASK_ADMIN + "RetryTask", timeout_s, request)
     except Away as why:
         raise DanubeError(f"the retry of task {task} is not confirmed, and may still take effect; {why}") from None
     plan = response.plan
@@ -74,15 +67,4 @@ async def retry_task(cluster: Cluster, timeout_s: float, request: dict[str, Any]
 
 
 async def set_paused(cluster: Cluster, topic: str, subscription: str, is_paused: bool) -> None:
-    with _needing_upgrade():
-        await cluster.call(_TASK_ADMIN + "SetQueuePaused", topic=topic, subscription=subscription or None, is_paused=is_paused)
-
-
-@contextmanager
-def _needing_upgrade() -> Iterator[None]:
-    try:
-        yield
-    except Refused as refusal:
-        if refusal._code == UNIMPLEMENTED:
-            raise Refused("the broker runs a version that lacks this call; upgrade it, or use `danube ctl`") from None
-        raise
+    await cluster.call(_TASK_ADMIN + "SetQueuePaused", topic=topic, subscription=subscription or None, is_paused=is_paused)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._cluster import Cluster, cancel
-from .._errors import NoResponder, Refused, RequestFailed, ResponderLost
+from .._errors import NoResponder, RequestFailed, ResponderLost
 from .._message import PREFIX
 from .._producer import Purpose
 from .._replies import Replies
@@ -31,11 +31,6 @@ class Backend:
         self.publisher = Publisher(self.cluster, self.registry)
         self.names = Names(self.cluster, self.registry)
         self.results = Results(self.cluster)
-        # Whether the broker is known to enforce `expires`. The submitters set this, and not the I/O thread, so that a later
-        # submit does not overtake those that wait for the probe.
-        self.skips_expires_probe = False
-        self._enforces_expires = False
-        self._probing = asyncio.Lock()
         self._replies: dict[str, Replies] = {}
         self._answered: dict[str, float] = {}
 
@@ -46,13 +41,6 @@ class Backend:
             await replies.consumer.close()
         await self.publisher.close()
         await self.cluster.close()
-
-    async def require_expires(self, topic: str) -> None:
-        """Raises `Refused` if the broker would ignore `expires`. Concurrent submits wait for the first one's probe."""
-        async with self._probing:
-            if not (self._enforces_expires or (await self.cluster.call(TASKS + "ProbeTask", topic=topic)).enforces_expires):
-                raise Refused("the broker does not enforce `expires`; upgrade it, and in a cluster finalize the upgrade")
-            self._enforces_expires = True
 
     async def exchange(self, topic: str, choice: SchemaChoice, value: Any, payload: bytes, attributes: dict[str, str]) -> Any:
         """Publishes a request, and returns the message that replies to it."""

@@ -6,7 +6,6 @@ from typing import Any
 
 from .._errors import Refused
 from .._task import TaskInfo, TaskPage, info_of
-from .._task_name import NO_SESSIONS
 from .._transport.io import log
 
 _LIMIT_DEFAULT = 100
@@ -37,13 +36,12 @@ class Listing:
             try:
                 return await self._extend([info_of(task) for task in found.tasks], limit)
             except (Refused, TimeoutError) as error:
-                # Unlike the unpaged listing, a request for a page fails if any broker is down or not upgraded.
+                # Unlike the unpaged listing, a request for a page fails if any broker is down.
                 log.warning("cannot list more than %d tasks: %s", len(found.tasks), error)
         if self._filters.key and found.gaps and not found.tasks:
             raise Refused(f"the search for key {self._filters.key!r} is incomplete: {'; '.join(found.gaps)}")
         self._warn_of_gaps(found)
-        is_full = len(found.tasks) >= min(limit, _PAGE_LEN_MAX)
-        if found.is_truncated or (is_full and not found.knows_paging):
+        if found.is_truncated:
             _warn_of_cut(len(found.tasks))
         return [info_of(task) for task in found.tasks]
 
@@ -74,15 +72,7 @@ class Listing:
         return list(tasks.values())[:limit]
 
     async def _request(self, limit: int, cursor: str = "") -> Any:
-        filters = self._filters
-        found = await self._call("ListTasks", **asdict(filters), limit=min(limit, _PAGE_LEN_MAX), cursor=cursor)
-        if filters.key and not found.is_by_key:
-            raise Refused("the broker runs a version that cannot search tasks by key; upgrade it")
-        if filters.task_name and not found.knows_paging:
-            raise Refused(NO_SESSIONS)
-        if (cursor or filters.signal or filters.needs_input) and not found.knows_paging:
-            raise Refused("the broker runs a version that cannot list tasks in pages or by what they wait for; upgrade it")
-        return found
+        return await self._call("ListTasks", **asdict(self._filters), limit=min(limit, _PAGE_LEN_MAX), cursor=cursor)
 
     def _warn_of_gaps(self, found: Any) -> None:
         if found.gaps:

@@ -3,19 +3,17 @@
 import secrets
 from typing import Any, NamedTuple
 
-from .._cluster import LOOKUP_S, Cluster
-from .._errors import DanubeError, Refused
-from .._task_name import NO_SESSIONS, Naming
+from .._cluster import Cluster
+from .._errors import Refused
+from .._task_name import Naming
 from .._transport.reasons import MESSAGE_TOO_LARGE, concerns_schema
 from .._values.versions import SchemaChoice
 from .encoding import NeedsOlderVersions
 from .publisher import MESSAGE_LEN_MAX
-from .registry import UNIMPLEMENTED, Lookup, Registry
+from .registry import Lookup, Registry
 
 START_TASK = "/danube.task.v1.Tasks/StartTask"
 _RESOLVE_TASK = "/danube.task.v1.Tasks/ResolveTask"
-# The gRPC status of a call that lacks a permission.
-_DENIED = 7
 
 
 class Start(NamedTuple):
@@ -54,47 +52,19 @@ class Names:
 
     async def resolve(self, name: str, permission: str) -> str:
         """Returns the id of the task that has a name. A denial names `permission`, which the call with the id needs."""
-        return await self._call(_RESOLVE_TASK, task=name, for_permission=permission)
+        found = await self._cluster.call(_RESOLVE_TASK, task=name, for_permission=permission)
+        return str(found.task)
 
     async def first_task(self, name: str, permission: str) -> str:
-        """Returns the first task in the chain of the task that has a name, or "" if a broker before 0.4.0 does not tell it."""
-        try:
-            found = await self._cluster.call(_RESOLVE_TASK, task=name, with_first_task=True, for_permission=permission)
-            return str(found.first_task)
-        except Refused as refusal:
-            # Only an older broker names another permission than the given one. It admits only `Produce` to this call.
-            if refusal._code == UNIMPLEMENTED or (refusal._code == _DENIED and f" lacks {permission} " not in str(refusal)):
-                return ""
-            raise
-
-    async def ignores_include_previous(self, task: str) -> bool:
-        """Returns whether the task's broker is older than 0.4.0. A refusal is left to the read of the output to report."""
-        try:
-            return not (await self._cluster.call(_RESOLVE_TASK, task=task, with_first_task=True)).first_task
-        except Refused:
-            return False
-
-    async def are_unknown(self, name: str) -> bool:
-        """Returns whether the broker is too old to support task names."""
-        try:
-            await self._cluster.call_once(_RESOLVE_TASK, LOOKUP_S, {"task": name})
-        except DanubeError as error:
-            return error._code == UNIMPLEMENTED
-        return False
-
-    async def _call(self, method: str, **fields: Any) -> str:
-        try:
-            return str((await self._cluster.call(method, **fields)).task)
-        except Refused as refusal:
-            if refusal._code == UNIMPLEMENTED:
-                raise Refused(NO_SESSIONS) from None
-            raise
+        """Returns the first task in the chain of the task that has a name."""
+        found = await self._cluster.call(_RESOLVE_TASK, task=name, with_first_task=True, for_permission=permission)
+        return str(found.first_task)
 
     async def _send(self, start: Start, request_id: str) -> str:
         if (size := start.message.ByteSize()) > MESSAGE_LEN_MAX:
             problem = f"a message for {start.topic} has {size} bytes, more than {MESSAGE_LEN_MAX} bytes"
             raise Refused(f"{problem}; store the data elsewhere, and send a reference", reason=MESSAGE_TOO_LARGE)
-        return await self._call(
+        started = await self._cluster.call(
             START_TASK,
             topic=start.topic,
             task_name=start.naming.name,
@@ -103,6 +73,7 @@ class Names:
             signal=start.signal,
             request_id=request_id,
         )
+        return str(started.task)
 
     async def _encode(self, start: Start, lookup: Lookup) -> None:
         found = await self._registry.for_task(start.topic, start.schema, lookup)

@@ -1,7 +1,6 @@
 """Fetches schemas from the broker's registry, and caches them."""
 
 import asyncio
-import time
 from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Any, NamedTuple
@@ -19,9 +18,8 @@ CACHED_MAX = 1_024
 SCHEMA_REFRESH_S = 60.0
 # The versions before the latest that are tried, to explain a mismatch.
 OLDER_MAX = 10
-# gRPC status codes.
+# A gRPC status code.
 NOT_FOUND = 5
-UNIMPLEMENTED = 12
 
 
 class Lookup(Enum):
@@ -37,7 +35,6 @@ class _Subject(NamedTuple):
 
     name: str
     is_enforced: bool
-    is_from_old_broker: bool = False
 
 
 class Registry:
@@ -48,9 +45,8 @@ class Registry:
         self._topics: Cache[tuple[str, SchemaChoice], TopicSchema | None] = Cache(CACHED_MAX, SCHEMA_REFRESH_S)
         # The last subject that the broker has told for each topic. It tells a producer none once the schema is not enforced.
         self._subjects: Cache[str, str] = Cache(CACHED_MAX)
-        self._told: Cache[str, bool] = Cache(CACHED_MAX)
-        # Until this time, the broker is taken to lack `GetTopicSchema`. Finding that out takes several round trips.
-        self._lacks_lookup_until = 0.0
+        # The topics whose last lookup the broker has answered.
+        self._told: Cache[str, None] = Cache(CACHED_MAX)
         # With these locks, concurrent callers share the first one's result.
         self._fetching = asyncio.Lock()
         self._fetching_older = asyncio.Lock()
@@ -86,9 +82,8 @@ class Registry:
         return TaskSchema(await self.of_topic(topic, choice, lookup), self.is_told(topic))
 
     def is_told(self, topic: str) -> bool:
-        """Returns whether the last lookup would have found an enforced schema, at a broker from 0.4.0."""
-        cached = self._told.get(topic)
-        return cached is not None and cached.value
+        """Returns whether the last lookup would have found an enforced schema."""
+        return self._told.get(topic) is not None
 
     def forget(self, topic: str, choice: SchemaChoice) -> None:
         """Drops the recent result for a topic, after a refusal that may mean that its schema has changed."""
@@ -132,7 +127,7 @@ class Registry:
             log.debug("using no schema for %s: %s", topic, error)
             self._told.remove(topic)
             return None
-        self._told.put(topic, not subject.is_from_old_broker)
+        self._told.put(topic, None)
         return setting
 
     async def _chosen(self, topic: str, choice: SchemaChoice) -> TopicSchema:
@@ -159,16 +154,7 @@ class Registry:
         raise with_code(Refused(problem), NOT_FOUND)
 
     async def _subject_of(self, topic: str) -> _Subject:
-        if time.monotonic() >= self._lacks_lookup_until:
-            try:
-                found = await self._cluster.call("/danube.stream.v1.Schemas/GetTopicSchema", LOOKUP_S, topic=topic)
-                if found.subject:
-                    self._subjects.put(topic, found.subject)
-                return _Subject(found.subject, found.is_enforced)
-            except Refused as error:
-                if error._code != UNIMPLEMENTED:
-                    raise
-            self._lacks_lookup_until = time.monotonic() + SCHEMA_REFRESH_S
-        # Brokers up to version 0.3.0 have only this call, which needs ManageSchema.
-        found = await self._cluster.call("/danube_schema.SchemaRegistry/GetTopicSchemaConfig", LOOKUP_S, topic_name=topic)
-        return _Subject(found.schema_subject, found.validation_policy.lower() == "enforce", is_from_old_broker=True)
+        found = await self._cluster.call("/danube.stream.v1.Schemas/GetTopicSchema", LOOKUP_S, topic=topic)
+        if found.subject:
+            self._subjects.put(topic, found.subject)
+        return _Subject(found.subject, found.is_enforced)

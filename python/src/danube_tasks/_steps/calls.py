@@ -11,10 +11,8 @@ from dataclasses import replace
 from typing import Any
 
 from .._errors import DanubeError
-from .._step_errors import StepRefused
 from .._step_types import Signal, Winner
-from .._task_name import NO_SESSIONS
-from .._transport.io import is_blocking, log, on_io
+from .._transport.io import is_blocking, log
 from .._wire import Settle, Step, StepEntry
 from .._workers.outcome import Failure, Held, Parked, of_exception
 from .child_calls import ChildCalls
@@ -265,9 +263,6 @@ class Steps:
             # The successor task's data is already fixed, so concurrent branches of the handler must not receive any more signals.
             with self._branches.holding_turns():
                 await self._calls.load()
-                # An old broker would publish the successor as an ordinary child, and drop the waiting signals.
-                if not await on_io(self._store.knows_workflows()):
-                    raise StepRefused(CONTINUE, "Unsupported", NO_SESSIONS)
                 message = await build()
             step = Step(tag=CONTINUE, name=CONTINUE, spawn={"topic": topic, "messages": [message], "is_successor": True})
             if (complaint := nearly_full(check_size(step))) and not self._store.dry_run:
@@ -351,12 +346,9 @@ class Steps:
             return
         with self._lock:
             complaint = self.continuing.complaint(has_succeeded=failure is None)
-            unwaits = [] if failure else self.continuing.unwaits()
+            self._unwaits = [] if failure else self.continuing.unwaits()
         if complaint:
             log.warning("task %s %s", self._task, complaint)
-        if unwaits:
-            is_supported = await on_io(self._store.knows_workflows())
-            self._unwaits = unwaits if is_supported else []
 
     def explain(self, failure: Failure) -> Failure:
         """Returns the failure with the name of the durable call that has raised it. Call it after `end`."""

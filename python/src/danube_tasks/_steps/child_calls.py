@@ -8,13 +8,12 @@ from .._errors import InvalidPayload
 from .._step_errors import ChildFailed, StepRefused
 from .._step_types import Child
 from .._task_id import Expected
-from .._transport.io import log, on_io
+from .._transport.io import log
 from .._wire import Step
-from .._workers.support import NO_WORKFLOWS
 from .child_schemas import ChildSchemas
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
 from .deferral_doubts import before_defer, before_withdrawal
-from .deferrals import NO_WITHDRAWALS, is_use_of, unsupported_withdrawal
+from .deferrals import is_use_of
 from .entries import failure_step
 from .fingerprint import fingerprint_of, fingerprint_of_items, hash_in
 from .log import check_size
@@ -81,9 +80,6 @@ class ChildCalls:
             call = await self._calls.ask("defer", name, fingerprint_of([data], target=topic))
             if not self._calls.has_result(call):
                 with self._gate.preparing(call):
-                    # An old broker would publish the deferred task at once.
-                    if not await on_io(self._store.knows_workflows()):
-                        raise StepRefused(call.name, "Unsupported", NO_WORKFLOWS)
                     messages = await build([data])
                 step = Step(tag="defer", name=call.name, spawn={"topic": topic, "messages": messages, "on": endings})
                 check_size(step)
@@ -108,14 +104,7 @@ class ChildCalls:
                     break
                 call = await self._calls.ask("withdraw", name, fingerprint)
             if not entry:
-                try:
-                    await self._withdraw(name, call)
-                except StepRefused as refused:
-                    # To fail the task could publish the very task that it withdraws.
-                    if self._calls.is_workflow and refused.type == "Unsupported":
-                        call.objection = unsupported_withdrawal(name)
-                        await self._gate.admit(call)
-                    raise
+                await self._withdraw(name, call)
             await self._races.take_turn(call, self._replay.end_of("withdraw", call.name))
 
     async def join(self, children: Sequence[Child[Any]], return_errors: bool, kind: Any) -> list[Any]:
@@ -171,8 +160,6 @@ class ChildCalls:
             raise self._calls.misfit("join", child.name, str(error)) from None
 
     async def _withdraw(self, name: str, call: Call) -> None:
-        if not self._store.knows_withdrawals:
-            raise StepRefused(call.name, "Unsupported", NO_WITHDRAWALS)
         await self._gate.admit(call)
         names = self._deferred_as(name, call.mark)
         self._calls.warn_of(partial(before_withdrawal, self._replay, name, call.mark, set(names)))

@@ -5,13 +5,6 @@ from typing import Any
 
 from .path import unnumbered
 
-NO_WITHDRAWALS = "the broker is too old to withdraw deferred tasks; upgrade it, and finalize the upgrade of a cluster"
-
-
-def unsupported_withdrawal(name: str) -> str:
-    """Returns the reason to hold a workflow until its broker can withdraw deferred tasks."""
-    return f"would withdraw `{name}`, but {NO_WITHDRAWALS} (accepting has no effect)"
-
 
 def is_use_of(name: str, numbered: str) -> bool:
     return name in (numbered, unnumbered(numbered))

@@ -94,8 +94,6 @@ class Call:
     was_reached_before: bool = False
     """Whether every result before this call was replayed, which means that an earlier delivery also got as far as this call."""
     is_part_of_question: bool = False
-    objection: str = ""
-    """A reason to hold the task at this call, even if it fits the log."""
 
     @property
     def follows_interruption(self) -> bool:
@@ -472,7 +470,7 @@ class Path:
     def _own_hold(self, call: Call) -> str | None:
         if call.kind == "return":
             return self.submit_hold() or self._successor_hold(call)
-        return call.objection or self._rename_of(call)
+        return self._rename_of(call)
 
     def _successor_hold(self, end: Call) -> str | None:
         """Returns why a successor, which begins with an empty log, could repeat a call that the replay has skipped."""

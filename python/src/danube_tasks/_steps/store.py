@@ -4,13 +4,12 @@ import time
 from typing import TYPE_CHECKING, Any, Protocol
 
 from .._errors import LeaseLost
-from .._lease import NO_STEPS, Lease, Refusal
+from .._lease import Lease, Refusal
 from .._messaging.backend import TASKS
 from .._messaging.encoding import TaskSchema
 from .._messaging.registry import Lookup
 from .._transport.io import spawn
 from .._values.versions import SchemaChoice
-from .._workers.support import probe_workflows
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -37,8 +36,6 @@ class StepStore(Protocol):
     restarts: bool
     # Whether the step log outlasts the process, so that a later version of the handler may replay it.
     is_durable: bool
-    # False if the broker would ignore an entry that withdraws deferred tasks.
-    knows_withdrawals: bool
 
     @property
     def has_entries(self) -> bool: ...
@@ -54,7 +51,6 @@ class StepStore(Protocol):
     async def append(self, settle: Any) -> Refusal | None: ...
     async def read(self, after: int) -> Any: ...
     async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> TaskSchema: ...
-    async def knows_workflows(self) -> bool: ...
 
 
 class BrokerStore:
@@ -68,12 +64,7 @@ class BrokerStore:
         self.range = lease.range
         self._allowed_until = 0.0
         self.has_entries = "x-delivery-steps" in lease.message.attributes
-        self.knows_withdrawals = lease.knows_withdrawn_deferrals
-        self.unsupported = ""
-        if not lease.knows_steps:
-            self.unsupported = NO_STEPS
-        elif not lease.is_stored:
-            self.unsupported = f"{lease.topic} stores nothing; steps and output need a task queue"
+        self.unsupported = "" if lease.is_stored else f"{lease.topic} stores nothing; steps and output need a task queue"
 
     def deferred_names(self) -> list[str]:
         return []
@@ -100,10 +91,6 @@ class BrokerStore:
 
     async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> TaskSchema:
         return await self._backend.registry.for_task(topic, choice, lookup)
-
-    async def knows_workflows(self) -> bool:
-        lease = self._lease
-        return lease.knows_workflows or await probe_workflows(self._backend.cluster, lease.topic, self._task["subscription"])
 
     def allow(self, duration_s: float) -> None:
         if (deadline := time.monotonic() + duration_s) > self._allowed_until:

@@ -38,7 +38,6 @@ class Spawned(NamedTuple):
 class MemoryStore:
     unsupported = ""
     is_durable = False
-    knows_withdrawals = True
     dry_run: DryRun | None = None
 
     def __init__(self) -> None:
@@ -121,9 +120,6 @@ class MemoryStore:
 
     async def schema(self, topic: str, choice: SchemaChoice, lookup: Lookup) -> TaskSchema:
         return TaskSchema(None)
-
-    async def knows_workflows(self) -> bool:
-        return True
 
     def allow(self, duration_s: float) -> None:
         """Does nothing, because a delivery in a test has no time limit."""

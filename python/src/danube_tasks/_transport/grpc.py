@@ -26,7 +26,6 @@ from .headers import CachingDecoder, LiteralEncoder
 from .io import in_thread, spawn
 from .outage import Foreign
 from .proxy import BodyLimit, Doubtful, believed, printable, proxy_name
-from .reasons import reason_of
 
 # A worker has 15 s to claim its tasks from the next broker, so silence is noticed well within that.
 PING_S = 2.0
@@ -330,7 +329,7 @@ class Connection(asyncio.BufferedProtocol):
         if status not in _FINAL:
             return with_code(self._away(f"{message} (through {self.proxy})" if self.proxy else message), code)
         is_doubtful = (self.proxy or status == _UNIMPLEMENTED) and SESSION_BROKER not in headers
-        reason = reason_of(message, printable(headers.get(b"x-danube-reason", b"")))
+        reason = printable(headers.get(b"x-danube-reason", b"")) or None
         return with_code((Doubtful if is_doubtful else Refused)(message, reason=reason), code)
 
     def _away(self, reason: str) -> Away:

@@ -116,12 +116,12 @@ class CreditAccount:
 
     def __init__(self, dispatcher: Dispatcher, member: Member, session: Session, consumer: int) -> None:
         self._dispatcher, self.session, self.consumer = dispatcher, session, consumer
-        self.place = Place(member, can_withdraw=False, driver=self)
+        self.place = Place(member, driver=self)
         self._is_open = False
 
-    def joined(self, knows_withdraw: bool) -> None:
+    def joined(self) -> None:
         if not self._is_open:
-            self._is_open, self.place.can_withdraw = True, knows_withdraw
+            self._is_open = True
             self._dispatcher.change().open(self.place)
 
     def withdrawn(self) -> None:

@@ -35,7 +35,6 @@ from .executor import Executor, Job
 from .outcome import Failure, Held, Outcome, Parked, StepWait, Success, of_reply
 from .scheduler import Ticket
 from .slots import Member, Slots
-from .support import NO_WORKFLOWS, probe_workflows
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -43,8 +42,6 @@ if TYPE_CHECKING:
 _STILL_RUNS = "; the handler still runs in its thread, so it may overlap with its retry and later events"
 # Handlers that may outlive their time limit without counting against the concurrency. Python cannot stop a thread.
 OVERDUE_MAX = 32
-# How long a workflow waits before it releases a task to a broker that is too old for workflows, in seconds.
-_UPGRADE_POLL_S = 2.0
 # How long a worker waits before it releases a task because its `reader_version` does not exist, in seconds.
 _READER_POLL_S = 2.0
 # The time between the errors that report this, in seconds.
@@ -77,7 +74,6 @@ class Runner:
         self._consumer: Consumer | None = None
         self._running: set[Job] = set()
         self._overdue: set[Job] = set()
-        self._has_asked_for_upgrade = False
         self._report_reader_at = 0.0
         # Child processes fetch their own schemas, but only the runner can release a task whose reader's version is missing.
         self._fetches_schemas = not pool or isinstance(worker.reader_version, int)
@@ -113,8 +109,6 @@ class Runner:
         self._consumer = Consumer(cluster, self._leases, account, consumer_name=unique_name(), **fields)
         await self._consumer.follow(worker.topic, [worker.topic] if "*" in worker.topic else await cluster.queue(worker.topic))
         log.info("worker %s started on %s, concurrency %d", worker.name, worker.topic, self._concurrency)
-        if worker.is_workflow and not all(queue.knows_workflows for queue in self._leases.queues.values()):
-            self._ask_for_upgrade()
         self._consumer.ended.add_done_callback(lambda ended: log.error("a worker has ended: %s", ended.result()))
         return self._consumer.ended
 
@@ -156,7 +150,7 @@ class Runner:
         ctx: Context[Any] = Context(self._client, lease)
         as_result = _REPLY_AS_RESULT in ctx.attributes
         is_request = ctx._is_request = as_result or _has_reply_topic(ctx)
-        ctx.is_last_attempt = is_request or lease.is_last_attempt(self._worker.retries)
+        ctx.is_last_attempt = is_request or lease.is_last_attempt()
         job = Job(ctx, is_request, as_result or self._worker.store_result)
         ticket = ctx._ticket = Ticket(lease.account.place, lease.runs_alone, lease.is_stored, job)
         if self._dispatcher.scheduler.deliver(ticket):
@@ -168,9 +162,7 @@ class Runner:
     def run(self, job: Job) -> None:
         self._running.add(job)
         job.ctx._lease.has_started, job.ctx._lease.on_lost = True, None
-        if self._worker.is_workflow and not job.ctx._lease.knows_workflows:
-            spawn(self._run_if_upgraded(job))
-        elif job.ctx._lease.message.HasField("schema_id") and self._fetches_schemas:
+        if job.ctx._lease.message.HasField("schema_id") and self._fetches_schemas:
             spawn(self._start_with_schema(job))
         else:
             self._start(job)
@@ -183,30 +175,6 @@ class Runner:
         if job.ctx._ticket:
             self._dispatcher.change().put_back(job.ctx._ticket)
 
-    async def _run_if_upgraded(self, job: Job) -> None:
-        """Runs a workflow's task if the broker now supports workflows, and else releases it without using an attempt."""
-        lease = job.ctx._lease
-        queue = self._leases.queues[lease.topic]
-        with suppress(DanubeError, TimeoutError):
-            async with asyncio.timeout(self._client._timeout_s):
-                lease.knows_workflows = await probe_workflows(self._backend.cluster, lease.topic, self._worker.subscription)
-        if lease.knows_workflows:
-            queue.knows_workflows = True
-            return self.run(job)
-        self._ask_for_upgrade()
-        await self._release_after(job, _UPGRADE_POLL_S)
-
-    async def _release_after(self, job: Job, pause_s: float) -> None:
-        await asyncio.sleep(pause_s)
-        self._free_slot(job)
-        if not job.ctx._lease.is_lost:
-            job.ctx._lease.release()
-
-    def _ask_for_upgrade(self) -> None:
-        if not self._has_asked_for_upgrade:
-            self._has_asked_for_upgrade = True
-            log.error("workflow %s leaves its tasks in the queue: %s", self._worker.name, NO_WORKFLOWS)
-
     async def _start_with_schema(self, job: Job) -> None:
         if failure := await fetch_schema(self._backend, self._schemas, job.ctx):
             report_failure(job.ctx, failure)
@@ -215,7 +183,11 @@ class Runner:
             if time.monotonic() >= self._report_reader_at:
                 self._report_reader_at = time.monotonic() + _READER_REPORT_S
                 log.error("worker %s leaves tasks in the queue until its version exists: %s", self._worker.name, problem)
-            return await self._release_after(job, _READER_POLL_S)
+            await asyncio.sleep(_READER_POLL_S)
+            self._free_slot(job)
+            if not job.ctx._lease.is_lost:
+                job.ctx._lease.release()
+            return
         self._start(job)
 
     def _start(self, job: Job) -> None:
@@ -346,8 +318,6 @@ class Runner:
         park = {"reason": parked.reason, "timeout_ms": parked.timeout_ms, "default_answer": parked.default_answer}
 
         def add(settle: Any) -> None:
-            if parked.yes_or_no:
-                lease.check_yes_or_no()
             settle.parks.add(range=lease.range, yes_or_no=parked.yes_or_no, **park)
 
         try:

@@ -144,7 +144,6 @@ class Scheduler:
         else:
             place.member.held.remove(ticket)
         ticket.phase = Phase.ENDED
-        place.tasks -= 1
         place.freed += 1
         self._changed[place.member.slots] = None
         del self.tickets[ticket]
@@ -276,9 +275,8 @@ class Scheduler:
             slots.members.append(member)
             self._occupy(member.held[0], Phase.RUNNING)
             self._out.append(Effect(Action.RUN, member.held.popleft()))
-        if is_stopped or slots.is_exact:
-            for ticket in [ticket for member in holders for ticket in member.held if ticket.is_releasable]:
-                self._release(ticket)
+        for ticket in [ticket for member in holders for ticket in member.held if ticket.is_releasable]:
+            self._release(ticket)
 
     def _wake(self, now: float) -> None:
         for ticket in self._waking:

@@ -3,7 +3,7 @@
 A *place* is one worker's consumer on one stream. A *demand* is a broker's notice that it has a task for a consumer without
 credit. This module does no I/O and reads no clock.
 
-Invariant: while all brokers of a set of slots can withdraw credit, a grant never lets running tasks and credit exceed the slots.
+Invariant: a grant never lets running tasks and credit exceed the slots.
 """
 
 import math
@@ -76,11 +76,8 @@ class Place:
     """A worker's consumer on the stream to one broker, with its flow-control credit."""
 
     member: Member
-    can_withdraw: bool
     driver: Any = None
     credit: int = 0
-    # The number of this consumer's deliveries that have not ended.
-    tasks: int = 0
     # `freed` counts the slots that this consumer's tasks have released. `refund` is the withdrawn credit to grant to it again.
     # `distribute` resets both.
     freed: int = 0
@@ -97,7 +94,6 @@ class Place:
         self.member.slots.credit += messages
 
     def delivered(self) -> None:
-        self.tasks += 1
         self.keep_until, self.keep_s = 0.0, FIRST_KEEP_S
         if self.credit:
             self.add_credit(-1)
@@ -119,8 +115,6 @@ class Slots:
         self.running = self.credit = 0
         self.members: list[Member] = []
         self.places: list[Place] = []
-        # False while a broker cannot withdraw credit. Each consumer then has credit for all slots, and tasks wait in the process.
-        self.is_exact = True
         # When `distribute` must be called again.
         self.deadline = math.inf
         # The consumers whose broker has asked for credit and has not got any yet, oldest first.
@@ -132,13 +126,11 @@ class Slots:
 
     def open(self, place: Place) -> None:
         self.places.append(place)
-        self.is_exact = self.is_exact and place.can_withdraw
 
     def close(self, place: Place) -> None:
         place.add_credit(-place.credit)
         self.places = [other for other in self.places if other is not place]
         self._demands = [other for other in self._demands if other is not place]
-        self.is_exact = all(other.can_withdraw for other in self.places)
 
     def demanded(self, place: Place, now: float) -> None:
         place.is_watched = False
@@ -154,28 +146,16 @@ class Slots:
         for place in self.places:
             if place.is_withdrawing:
                 self._await_withdrawal(place, now)
-            elif is_stopped or place.member.is_closing or (self.is_exact and place.credit and place.member.room < 0):
+            elif is_stopped or place.member.is_closing or (place.credit and place.member.room < 0):
                 self._withdraw(place, now, out)
             else:
                 usable.append(place)
-        if not self.is_exact:
-            for place in usable:
-                self._grant(place, self._inexact_room(place), out)
-        elif len(self.places) > 1 or self._demands:
+        if len(self.places) > 1 or self._demands:
             self._share(usable, now, out)
         elif usable:
             self._grant(usable[0], usable[0].member.room, out)
         for place in self.places:
             place.freed = place.refund = 0
-
-    def _inexact_room(self, place: Place) -> int:
-        member = place.member
-        room = member.concurrency - place.tasks - place.credit
-        if not self.is_pooled:
-            return room
-        # A worker that shares the pool with others needs one task waiting in the process, to compete for the next free slot.
-        wanted = max(self.capacity - self.running, int(len(self.members) > 1))
-        return 0 if member.held else min(room, wanted - place.credit)
 
     def _share(self, usable: list[Place], now: float, out: list[Effect]) -> None:
         wanting = [place for place in self._demands if place in usable]
@@ -223,7 +203,7 @@ class Slots:
             out.append(Effect(Action.GRANT, place, messages))
 
     def _withdraw(self, place: Place, now: float, out: list[Effect]) -> None:
-        if place.credit and place.can_withdraw:
+        if place.credit:
             place.is_withdrawing, place.withdraw_by = True, now + WITHDRAW_S
             self.deadline = min(self.deadline, place.withdraw_by)
             out.append(Effect(Action.WITHDRAW, place))

@@ -2,15 +2,13 @@
 
 import re
 
-from .._transport.reasons import reason_of
-
 _CODE = re.compile(r" \[reason: ([a-z0-9_]+)\]\Z")
 # An error's message is cut to this length, so that the reason code still fits within the stored length.
 _MESSAGE_LEN_MAX = 900
 
 
 def with_reason(message: str, code: str | None) -> str:
-    """Appends a reason code to an error message. The code `other` is added only if the message would suggest a different one."""
+    """Appends a reason code to an error message. The code `other` is added only if the message ends like a code itself."""
     if not code or (code == "other" and stored_reason(message) is None):
         return message
     return f"{message[:_MESSAGE_LEN_MAX]} [reason: {code}]"
@@ -18,4 +16,4 @@ def with_reason(message: str, code: str | None) -> str:
 
 def stored_reason(error: str) -> str | None:
     found = _CODE.search(error)
-    return reason_of(error, found[1] if found else "")
+    return found[1] if found else None

@@ -5,14 +5,13 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from .._errors import Away, DanubeError, Refused
-from .._message import PREFIX
-from .._messaging.backend import TASKS, Backend
+from .._messaging.backend import Backend
 from .._messaging.cache import Cache
 from .._messaging.encoding import NeedsOlderVersions, TopicSchema, mark_if_unencoded
 from .._messaging.names import START_TASK
 from .._messaging.publisher import MESSAGE_LEN_MAX
-from .._messaging.registry import SCHEMA_REFRESH_S, UNIMPLEMENTED
-from .._task_name import NO_SESSIONS, Naming
+from .._messaging.registry import SCHEMA_REFRESH_S
+from .._task_name import Naming
 from .._transport.io import in_thread
 from .._values.schema import Schema
 from .._values.versions import SchemaChoice
@@ -32,7 +31,6 @@ _UNAUTHENTICATED = 16
 # How long a topic's schema is used without a lookup, in seconds, and for how many topics.
 _SCHEMA_S = 10.0
 _SCHEMAS_CACHED = 4_096
-_EXPIRES = PREFIX + "expires-at-ms"
 
 # The result of a schema lookup: the schema, an error message if the subject cannot be used, or None for no schema.
 Found = Schema | str | None
@@ -53,7 +51,6 @@ class Sender:
         self._schemas: Cache[tuple[str, SchemaChoice], Found] = Cache(_SCHEMAS_CACHED, _SCHEMA_S)
         # The topics for which a warning of bytes that do not match was logged recently.
         self._warned: Cache[str, None] = Cache(_SCHEMAS_CACHED, SCHEMA_REFRESH_S)
-        self._enforces_expires = False
         backend.registry.raised_codes.add(_UNAUTHENTICATED)
 
     async def principal(self) -> str:
@@ -136,13 +133,6 @@ class Sender:
                 mark_if_unencoded(each.message)
         if not self._warned.get(topic) and any(setting.has_warned_of_bytes for setting in pinned.values()):
             self._warned.put(topic, None)
-        expiring = (
-            [] if self._enforces_expires else [key for key, each in messages.items() if _EXPIRES in each.message.attributes]
-        )
-        if expiring and await self._ignores_expires(topic):
-            for sequence in expiring:
-                del messages[sequence]
-                errors[sequence] = "the broker does not enforce `expires`; upgrade it, and in a cluster finalize the upgrade"
         for sequence, error in errors.items():
             progress.refuse(sequence, error)
         return messages
@@ -179,8 +169,6 @@ class Sender:
             answer = Stored(started.task, due_s(message.attributes))
         except DanubeError as error:
             answer = Failure(error._code, _text_of(error))
-            if error._code == UNIMPLEMENTED:
-                progress.refuse(sequence, NO_SESSIONS)
         finally:
             progress.record([sequence], [answer])
 
@@ -208,15 +196,6 @@ class Sender:
         for choice, used in choices.items():
             if self._schemas.remove((topic, choice)) and _version_of(await self._choose(topic, choice)) != _version_of(used):
                 progress.reconsider()
-
-    async def _ignores_expires(self, topic: str) -> bool:
-        try:
-            probed = await self._backend.cluster.call_once(TASKS + "ProbeTask", _CALL_S, {"topic": topic})
-        except Refused:
-            # A refused probe is ignored, because the broker will refuse the publish too, and that error gives the reason.
-            return False
-        self._enforces_expires = probed.enforces_expires
-        return not self._enforces_expires
 
 
 def _pin_of(row: Row) -> _Pin:
