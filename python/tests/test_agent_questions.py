@@ -1,5 +1,7 @@
 """The approval of a tool call approves no other call, also if the model repeats its ids in a session."""
 
+import json
+
 from danube_tasks import workflow
 from danube_tasks.pydantic_ai import DanubeDurability
 from danube_tasks.testing import TestContext
@@ -10,7 +12,6 @@ from test_agent_workflows import AgentCase
 from test_pydantic_ai import Script, call
 
 COMPUTED = "a/1/approve refund/call_0"
-RETRIED = {"x-replayed-from": "/default/jobs-dlq"}
 DENIED = "No approval has arrived in time."
 
 
@@ -37,7 +38,6 @@ class Sessions(AgentCase):
         return handler
 
     def test_the_question_has_the_tool_and_its_recorded_arguments(self):
-        self.ctx = TestContext(20, task_name="chat")
         self.ctx.answer_question(f"{COMPUTED}/question", True, after="1d")
         self.ctx.run_sync(self.chat(approval_timeout="3d"), replay=True)
         (asked,) = [entry.value for entry in self.ctx.steps if entry.name == f"{COMPUTED}/question"]
@@ -45,64 +45,52 @@ class Sessions(AgentCase):
         self.assertEqual([emitted["signal"] for emitted in self.ctx.output[f"{COMPUTED}/ask"]], [asked["signal"]])
         self.assertEqual(self.paid, [20])
 
-    def test_a_successor_does_not_take_the_computed_name(self):
-        self.ctx.signal(COMPUTED, True)
-        self.ctx.signal(COMPUTED, True)
-        chat = self.chat(approval_timeout="3d")
-        self.ctx.run_sync(chat)
-        with self.assertLogs("danube_tasks", "WARNING") as logs:
-            self.assertEqual(self.ctx.successor.run_sync(chat), f"go {DENIED}")
-        self.assertIn(f'ignores the signal "{COMPUTED}"', logs.output[0])
-        self.assertEqual(self.paid, [20])
-
-    def test_a_successor_warns_of_the_computed_name_while_it_can_still_be_answered(self):
-        self.ctx.signal(COMPUTED, True)
-        chat = self.chat(approval_timeout="3d")
-        self.ctx.run_sync(chat)
-        successor = self.ctx.successor
-        successor.signal(COMPUTED, True, after="1d")
-        successor.answer_question(f"{COMPUTED}/question", True, after="2d")
-        with self.assertLogs("danube_tasks", "WARNING") as logs:
-            successor.run_sync(chat)
-        (asked,) = successor.output[f"{COMPUTED}/ask@1"]
-        self.assertRegex(logs.output[0], f'ignores the signal "{COMPUTED}".*answer with "{asked["signal"]}"')
-        self.assertEqual(self.paid, [20, 9000])
-
-    def test_a_retry_does_not_take_a_spare_answer_that_it_has_kept(self):
-        self.ctx = TestContext(9000, attributes=RETRIED, signals={COMPUTED: True})
-        chat = self.chat(approval_timeout="3d")
-        with self.assertLogs("danube_tasks", "WARNING") as logs:
-            self.assertEqual(self.ctx.run_sync(chat, replay=True), f"go {DENIED}")
-        (asked,) = self.ctx.output[f"{COMPUTED}/ask"]
-        self.assertRegex(logs.output[0], f'ignores the signal "{COMPUTED}".*answer with "x-danube-ask-')
-        self.assertIn(asked["signal"], logs.output[0])
+    def test_a_new_call_does_not_take_the_computed_name(self):
+        self.ctx = TestContext(9000, signals={COMPUTED: True})
+        self.ctx.signal(COMPUTED, True, after="1d")
+        self.assertEqual(self.ctx.run_sync(self.chat(approval_timeout="3d"), replay=True), f"go {DENIED}")
         self.assertEqual(self.paid, [])
 
-    def test_a_retry_takes_the_computed_name_after_it_has_asked(self):
-        self.ctx = TestContext(9000, attributes=RETRIED)
-        self.ctx.signal(COMPUTED, True, after="1d")
-        self.ctx.run_sync(self.chat(approval_timeout="3d"), replay=True)
-        self.assertEqual(self.paid, [9000])
-
-    def test_a_named_task_takes_the_computed_name(self):
-        self.ctx = TestContext(20, task_name="chat", signals={COMPUTED: True})
-        self.ctx.run_sync(self.chat(approval_timeout="3d"))
-        self.assertEqual(self.paid, [20])
-
-    def test_a_session_that_waits_under_the_computed_name_gets_its_answer(self):
-        self.ctx = TestContext(20, task_name="chat")
+    def test_a_successor_needs_an_answer_of_its_own(self):
+        self.ctx.answer_question(f"{COMPUTED}/question", True)
         chat = self.chat(approval_timeout="3d")
         self.ctx.run_sync(chat)
-        # Rewrites the log as release 0.3.0 has left it during the wait.
+        (asked,) = self.ctx.output[f"{COMPUTED}/ask"]
+        self.ctx.successor.signal(asked["signal"], True, after="1d")
+        self.assertEqual(self.ctx.successor.run_sync(chat), f"go {DENIED}")
+        self.assertEqual(self.paid, [20])
+
+    def load_announcing_computed_name(self, chat, has_question):
+        """Loads the log of a waiting call that has emitted the computed name. Release 0.3.0 has recorded no question."""
+        self.ctx = TestContext(20)
+        self.ctx.run_sync(chat)
         entries = [entry for entry in self.ctx._store.entries if entry.tag in ("step", "timer")]
-        entries = [entry for entry in entries if not entry.name.endswith(("/question", "/2/model"))]
-        entries[-1].name = COMPUTED
+        entries = [entry for entry in entries if not entry.name.endswith("/2/model")]
+        (announcement,) = [entry for entry in entries if entry.name == f"{COMPUTED}/ask"]
+        announcement.value = json.dumps({**json.loads(announcement.value), "signal": COMPUTED}).encode()
+        if not has_question:
+            entries = [entry for entry in entries if not entry.name.endswith("/question")]
+            entries[-1].name = COMPUTED
         for index, entry in enumerate(entries):
             entry.index = index
             entry.position = index + 1
-        self.ctx = TestContext(20, task_name="chat")
+        self.ctx = TestContext(20)
         self.ctx._store.load(entries, entries[-1].at)
-        self.ctx.signal(COMPUTED, True, after="1d")
+
+    def test_a_stored_call_takes_the_computed_name_that_it_has_emitted(self):
+        chat = self.chat(approval_timeout="3d")
+        for has_question in (False, True):
+            with self.subTest(has_question=has_question):
+                self.paid.clear()
+                self.load_announcing_computed_name(chat, has_question)
+                self.ctx.signal(COMPUTED, True, after="1d")
+                self.ctx.run_sync(chat, replay=True)
+                self.assertEqual(self.paid, [20])
+
+    def test_such_a_call_also_takes_the_answer_to_its_question(self):
+        chat = self.chat(approval_timeout="3d")
+        self.load_announcing_computed_name(chat, has_question=True)
+        self.ctx.answer_question(f"{COMPUTED}/question", True, after="1d")
         self.ctx.run_sync(chat, replay=True)
         self.assertEqual(self.paid, [20])
 

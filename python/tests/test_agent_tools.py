@@ -22,7 +22,7 @@ LOST = "would lose the recorded result of the tool `credit`, so the model may ca
 OTHER_ARGUMENTS = "would call the tool `refund` with other arguments than its approver was shown"
 CREDIT = call("credit", "x", order=7)
 REFUND = call("refund", "y", order=7)
-APPROVAL = "a/2/approve refund/y"
+APPROVAL = "a/2/approve refund/y/question"
 
 
 class ToolCase(AgentCase):
@@ -66,7 +66,7 @@ class RecordedCalls(ToolCase):
         self.await_approval(asking(self.agent(self.credit), "go"))
         self.assertEqual(self.check(self.agent(self.credit)), [])
         self.assertEqual(self.check(self.agent()), [(Kind.HELD, LOST)])
-        self.ctx.signal(APPROVAL, True)
+        self.ctx.answer_question(APPROVAL, True)
         for change, tools in changes.items():
             with self.subTest(change):
                 self.assertEqual(self.hold(asking(self.agent(*tools), "go")), LOST)
@@ -159,7 +159,7 @@ class RecordedCalls(ToolCase):
             return (await agent.run("go")).output
 
         self.await_approval(asking(self.agent(self.credit), "go"))
-        self.ctx.signal(APPROVAL, True)
+        self.ctx.answer_question(APPROVAL, True)
         self.assertEqual(self.ctx.run_sync(handler), "go credited 5")
 
     def test_unchanged_tools_are_not_held(self):
@@ -213,7 +213,7 @@ class Approvals(ToolCase):
         self.await_approval(asking(self.agent(self.credit), "go"))
         changed = self.agent(self.credit, default=99)
         self.assertEqual(self.check(changed), [(Kind.HELD_LATER, OTHER_ARGUMENTS)])
-        self.ctx.signal(APPROVAL, True)
+        self.ctx.answer_question(APPROVAL, True)
         self.assertEqual(self.hold(asking(changed, "go")), OTHER_ARGUMENTS)
         self.assertEqual(self.effects, ["credit"])
         self.ctx.accept(OTHER_ARGUMENTS)
@@ -222,7 +222,7 @@ class Approvals(ToolCase):
     def test_a_default_may_change_after_the_call_or_its_denial(self):
         for answer, output in ((True, "go credited 5"), ("no", "go credited no")):
             self.ctx = TestContext()
-            self.ctx.signal(APPROVAL, answer)
+            self.ctx.answer_question(APPROVAL, answer)
             self.park(asking(self.agent(self.credit), "go"))
             self.assertEqual(self.finish(asking(self.agent(self.credit, default=99), "go")), [output])
 
@@ -231,7 +231,7 @@ class Approvals(ToolCase):
             return euros
 
         self.await_approval(asking(self.agent(self.credit), "go"))
-        self.ctx.signal(APPROVAL, True)
+        self.ctx.answer_question(APPROVAL, True)
         changed = durable(self.model, self.credit, Tool(refund, requires_approval=True), approval_timeout="3d")
         self.assertEqual(self.finish(asking(changed, "go")), ["go credited 5"])
 
@@ -248,11 +248,11 @@ class Approvals(ToolCase):
             return asking(durable(self.model, self.credit, Tool(refund, requires_approval=True), approval_timeout="3d"), "go")
 
         self.await_approval(refunding(5))
-        self.ctx.signal(APPROVAL, True)
+        self.ctx.answer_question(APPROVAL, True)
         self.assertEqual(self.hold(refunding(99)), OTHER_ARGUMENTS)
         self.assertEqual(self.finish(refunding(5)), ["go credited 5"])
 
     def test_a_denial_is_not_lost(self):
-        self.ctx.signal(APPROVAL, False)
+        self.ctx.answer_question(APPROVAL, False)
         self.park(asking(self.agent(self.credit), "go"))
         self.assertIn("request to approve the tool `refund`", self.hold(asking(durable(self.model, self.credit), "go")))

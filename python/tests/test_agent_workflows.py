@@ -81,7 +81,7 @@ class Deploys(AgentCase):
 
         model = Script([call("refund", "x", order=7)])
         agent = durable(model, Tool(refund, requires_approval=True), double, approval_timeout="3d")
-        self.ctx.signal("a/1/approve refund/x", True, after="1h")
+        self.ctx.answer_question("a/1/approve refund/x/question", True, after="1h")
         self.park(asking(agent, "refund"))
 
         model.rounds = [[call("double", "y", n=n)] for n in (1, 2, 3)]

@@ -228,13 +228,13 @@ class Agents(unittest.TestCase):
     def test_only_true_approves_a_call(self) -> None:
         model, ctx = Script([call("double", str(n), n=n) for n in range(1, 5)]), TestContext("go")
         for number, answer in [(1, True), (1, True), (2, "Too much."), (3, 1)]:
-            ctx.signal(f"a/1/approve double/{number}", answer, after="1h")
+            ctx.answer_question(f"a/1/approve double/{number}/question", answer, after="1h")
         result = ctx.run_sync(handler_of(durable(model, Tool(double, requires_approval=True), approval_timeout="1d")))
         self.assertEqual(result, "go 2 Too much. The tool call was denied. No approval has arrived in time.")
         self.assertEqual((model.requests, ctx.elapsed), (2, 86_400))
         (asked,) = [entry.value for entry in ctx.steps if entry.name == "a/1/approve double/1/question"]
         self.assertEqual(asked["question"], 'Call double with {"n": 1}?')
-        question = {"signal": "a/1/approve double/1", "tool": "double", "args": {"n": 1}}
+        question = {"signal": asked["signal"], "tool": "double", "args": {"n": 1}}
         self.assertEqual(ctx.output["a/1/approve double/1/ask"], [question])
 
     def test_a_resume_token_is_the_name_of_a_signal(self) -> None:

@@ -299,10 +299,6 @@ class Replay:
     def has_signal(self, name: str) -> bool:
         return name in self._signals
 
-    def has_signal_before(self, name: str, index: int) -> bool:
-        """Returns whether a signal with this name has arrived before the handler's entry with this index."""
-        return name in self._signals and self._arrivals[self._signals[name][0].position].entries <= index
-
     def corrections_of(self, key: SignalKey) -> list[Any]:
         """Returns the later signals of the same name that no wait has skipped."""
         later = enumerate(self._signals[key.name][key.number :], key.number + 1)

@@ -29,8 +29,6 @@ from . import errors, names
 from .approvals import Approvals
 from .tools import RecordedTools
 
-_RETRY_ATTRIBUTE = "x-replayed-from"
-
 
 class Position(NamedTuple):
     """Where a call is in its run: the number of the model's request, and the id of the tool call that it belongs to."""
@@ -194,27 +192,8 @@ class AgentSteps:
         """Whether the task has a predecessor, so that it may have inherited signals that were meant for that task."""
         return FIRST_TASK_ATTRIBUTE in self.task.attributes
 
-    @property
-    def is_retry(self) -> bool:
-        """Whether an operator has retried the task, so that it may have kept signals that were meant for the failed one."""
-        return _RETRY_ATTRIBUTE in self.task.attributes
-
-    def has_signal_before(self, signal: str, step: str) -> bool:
-        """Returns whether a signal with this name came before a step's result was recorded."""
-        with self._steps.log.lock:
-            return self._steps.log.replay.has_signal_before(signal, self.index_of(step))
-
     def index_of(self, step: str) -> int:
         return int(self._steps.log.replay.find("step", step).index)
-
-    def warn_if_ignored(self, computed: str, signal: str, wait: str) -> None:
-        """Warns if the task has a signal with the `computed` name, while the unfinished `wait` takes only `signal`."""
-        with self._steps.log.lock:
-            replay = self._steps.log.replay
-            is_ignored = computed != signal and replay.has_signal(computed) and not replay.find("wait", wait)
-        if is_ignored and not self._steps.is_dry_run:
-            text = 'task %s ignores the signal "%s", which may have been meant for an earlier task; answer with "%s"'
-            log.warning(text, self.task.id, computed, signal)
 
     def has_entries(self, step: str) -> bool:
         return any(self._steps.log.replay.find(tag, step) for tag in ("step", "try", "again"))
@@ -226,7 +205,7 @@ class AgentSteps:
         if not self.is_successor or self.has_entries(f"{shared}/ask"):
             return self.take(shared)
         token = self.take(self.name(run_id, event, self._id_suffix))
-        self.warn_if_ignored(shared, token, wait=token)
+        self._warn_if_ignored(shared, token)
         return token
 
     async def step(
@@ -385,6 +364,15 @@ class AgentSteps:
     def approvals(self) -> Iterator[Approvals]:
         with self._steps.log.lock:
             yield self._delivery.approvals
+
+    def _warn_if_ignored(self, shared: str, token: str) -> None:
+        """Warns if the task has a signal with the `shared` name, while its unfinished wait takes only `token`."""
+        with self._steps.log.lock:
+            replay = self._steps.log.replay
+            is_ignored = replay.has_signal(shared) and not replay.find("wait", token)
+        if is_ignored and not self._steps.is_dry_run:
+            text = 'task %s ignores the signal "%s", which may have been meant for an earlier task; answer with "%s"'
+            log.warning(text, self.task.id, shared, token)
 
     async def _precede_inline_tool(self, run_id: str | None, request: int, tool: str, call_id: str) -> None:
         async def do_nothing() -> None:

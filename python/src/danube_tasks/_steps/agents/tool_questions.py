@@ -14,7 +14,10 @@ from .runs import AgentSteps
 
 
 class ToolQuestion:
-    """The question about one tool call. `name` is the signal for which release 0.3.0 waits instead."""
+    """The question about one tool call. The names of its steps begin with `name`.
+
+    Step logs up to release 0.4.0 may have announced `name` itself as the signal. Such a call still takes that signal.
+    """
 
     def __init__(self, agent_steps: AgentSteps, run_id: str | None, name: str) -> None:
         self.announcement = f"{name}/ask"
@@ -25,6 +28,7 @@ class ToolQuestion:
         self._name = name
         self._question = f"{name}/question"
         self._signal = name
+        self._has_announced_name = False
 
     async def ask(self, call: ToolCallPart, arguments: Any, emit: Callable[[Any], Awaitable[None]]) -> Any:
         """Records the question, and then emits it. Returns the arguments that the approver was shown."""
@@ -39,40 +43,31 @@ class ToolQuestion:
             return new_question(text)
 
         async def announce() -> dict[str, Any]:
-            # Release 0.3.0 emits the computed name. In a session or a retry, another task's call can have the same one.
-            steps = self._agent_steps
-            may_be_shared = steps.is_successor or steps.is_retry or steps.task.task_name
-            announcement = {"signal": self._signal if may_be_shared else self._name, "tool": call.tool_name, "args": shown}
+            announcement = {"signal": self._signal, "tool": call.tool_name, "args": shown}
             await emit(announcement)
             return announcement
 
         replay = self._steps.log.replay
-        # A call that release 0.3.0 has announced keeps its signal.
+        # A call that release 0.3.0 has announced has no question, and gets none.
         if replay.find("step", self._question) or not replay.find("step", self.announcement):
             # A retry may have left a marker of 0.3.0's announcement, in front of which the question has to be inserted.
             may_insert = self._agent_steps.has_entries(self.announcement)
             value = await self._agent_steps.step(self._run_id, self._question, record, is_read_only=may_insert)
             with self._steps.log.lock:
                 self._signal = self._steps.path.questions.open(self._question, value)
-        return (await self._agent_steps.step(self._run_id, self.announcement, announce))["args"]
+        announced = await self._agent_steps.step(self._run_id, self.announcement, announce)
+        self._has_announced_name = announced["signal"] == self._name
+        return announced["args"]
 
     async def await_answer(self, timeout_ms: int | None, default: Any) -> Any:
         signals = [self._signal]
         wait = ""
         if self._signal != self._name:
             wait = f"{self._question}/{self._signal}"
-            # Programs may compute the name that 0.3.0 has documented.
-            if self._may_have_spare_answer():
-                self._agent_steps.warn_if_ignored(self._name, self._signal, wait)
-            else:
+            if self._has_announced_name:
                 signals.append(self._name)
         answer = await self._steps.wait(signals, timeout_ms, Any, may_time_out=True, unique_name=wait)
         return default if answer is None else answer.value
-
-    def _may_have_spare_answer(self) -> bool:
-        """Returns whether a signal with the computed name may answer the call of a predecessor, or of the task before a retry."""
-        steps = self._agent_steps
-        return steps.is_successor or (steps.is_retry and steps.has_signal_before(self._name, self._question))
 
 
 def _text_of(tool: str, arguments: Any) -> str:
