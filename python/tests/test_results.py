@@ -4,10 +4,14 @@ import asyncio
 import dataclasses
 import json
 import threading
+import unittest
 from typing import Any
 from unittest import mock
 
 from danube_tasks import Context, PermanentError, Refused, RequestFailed, ResultExpired, TaskFailed, Worker, worker
+from danube_tasks._messaging.results import GET_RESULTS
+from danube_tasks._task import result_of
+from danube_tasks._wire import messages_of
 from support import JOBS, PATIENCE_S, Case, done, frequent_renewals, soon, time_limits_wait_for
 from test_values import ORDER, Order
 
@@ -236,3 +240,17 @@ class Failures(ResultCase):
 
         await self.start(block, block)
         self.assertEqual(await self.result(), 1)
+
+
+class ExpiredOutcomes(unittest.TestCase):
+    def ended(self, state: str, kind: str, is_expired: bool) -> Any:
+        response = messages_of(GET_RESULTS)[1]
+        return response().tasks.add(id="/default/jobs@0", state=state, error={"type": kind}, is_expired=is_expired)
+
+    def test_a_task_that_may_have_succeeded_has_not_failed(self) -> None:
+        for kind in ("QueueDeleted", "Forgotten"):
+            self.assertRaises(ResultExpired, result_of, self.ended("discarded", kind, is_expired=True), Any)
+
+    def test_a_known_failure_stays_one(self) -> None:
+        self.assertRaises(TaskFailed, result_of, self.ended("discarded", "Purged", is_expired=False), Any)
+        self.assertRaises(TaskFailed, result_of, self.ended("dead_lettered", "", is_expired=True), Any)

@@ -199,6 +199,10 @@ def result_of(task: Any, kind: Any, is_required: bool = False) -> Any:
 
     With `is_required`, a result of None is also checked against the type `kind`.
     """
+    # A discarded task is expired only if its outcome is unknown, so it may have succeeded.
+    if task.is_expired and task.state in ("done", "discarded"):
+        why = task.detail or "raise the queue's `keep_finished`"
+        raise ResultExpired(f"the result of task {task.id} is no longer kept; {why}")
     if task.state != "done":
         error = task.error
         reason = ": ".join(filter(None, (error.type, error.message)))
@@ -208,9 +212,6 @@ def result_of(task: Any, kind: Any, is_required: bool = False) -> Any:
         failed = TaskFailed(text, task.id, task.state, error.type, error.message or task.detail, error.traceback)
         failed.duplicate_of = task.duplicate_of or None
         raise failed
-    if task.is_expired:
-        why = task.detail or "raise the queue's `keep_finished`"
-        raise ResultExpired(f"the result of task {task.id} is no longer kept; {why}")
     if not task.HasField("result"):
         try:
             return convert(None, kind) if is_required else None

@@ -68,7 +68,7 @@ def task_result(result_id: str, task: Task, call: Call, progress: Progress) -> T
 async def fetch_task(client: Client, task_id: str) -> Any:
     """Returns the broker's `Task` in whatever state, or that of its last manual retry. Returns None if it is not kept."""
     partition, offset = split_task_id(task_id)
-    found = await client._call("GetResults", topic=partition, offsets=[offset], exact_states=True)
+    found = await client._call("GetResults", topic=partition, offsets=[offset])
     return next((task for task in found.tasks if not task.is_expired), None)
 
 
