@@ -2,7 +2,6 @@
 
 import asyncio
 import dataclasses
-import json
 import threading
 import unittest
 from typing import Any
@@ -45,7 +44,8 @@ class Results(ResultCase):
 
         await self.start(fixed_later)
         task = (await self.failure()).task
-        self.assertIn("dead_lettered", json.dumps(dataclasses.asdict(await self.client.get(task))))
+        fields = dataclasses.asdict(await self.client.get(task))
+        self.assertEqual((fields["state"], fields["error"]["message"]), ("dead_lettered", "not yet fixed"))
         await self.broker.ctl("topics", "seek", JOBS, "-s", "workers", "--to", "earliest", "--yes")
         self.assertIsNone(await self.client.result(task, timeout=PATIENCE_S))
 

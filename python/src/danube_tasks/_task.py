@@ -1,9 +1,8 @@
 """The state, history and result of a task, as the broker reports them."""
 
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from functools import cached_property
 from typing import Any
 
 from ._errors import InvalidPayload, ResultExpired, TaskFailed
@@ -20,12 +19,8 @@ class TaskError:
     type: str
     message: str
     traceback: str
-
-    # `step` is a property and not a dataclass field, so that programs can rely on the number of fields.
-    @cached_property
-    def step(self) -> str:
-        """The name of the step that has raised the error, if any."""
-        return ""
+    step: str = ""
+    """The name of the step that has raised the error, if any."""
 
 
 @dataclass(frozen=True)
@@ -77,94 +72,42 @@ class TaskInfo:
     status: str
     root: str
     parent: str
+    error: TaskError | None = None
+    result: Any = field(default=None, hash=False)
+    retried_as: str = ""
+    """The id of the task that continues this one after a retry."""
+    retry_of: str = ""
+    """The id of the failed task that this one continues."""
+    duplicate_of: str | None = None
+    """The id of the task that runs instead of this duplicate."""
+    history: tuple[Attempt, ...] = ()
+    events: tuple[TaskEvent, ...] = ()
+    held_since: datetime | None = None
+    """When the task was put on hold because its replay diverged from its step log. `detail` has the reason."""
+    wait_id: str = ""
+    """Identifies the present wait of a parked task, for `client.resume`."""
+    yes_or_no: bool = False
+    """Whether the task is parked with a yes-or-no question."""
+    key: str = ""
+    """The task's fairness key, or else its routing key."""
+    signals: tuple[str, ...] = ()
+    """The names of the signals that the task waits for."""
+    questions: tuple[Question, ...] = ()
+    """The open questions of a parked task."""
+    has_unnamed_signals: bool = False
+    """Whether the task waits for more signals than `signals` names."""
+    task_name: str = ""
+    """The name under which the task was started."""
+    continued_as: str = ""
+    """The id of the task's successor, after `ctx.continue_with`."""
+    first_task: str = ""
+    """For a successor, the id of the first task of its chain."""
+    untaken_signals: dict[str, int] = field(default_factory=dict, hash=False)
+    """For a finished task, how many signals of each name it has neither taken nor passed on."""
 
-    # The following are properties and not dataclass fields, so that `dataclasses.asdict` returns only JSON values, and so that
-    # programs can rely on the number of fields.
-    @cached_property
-    def error(self) -> TaskError | None:
-        return None
-
-    @cached_property
-    def result(self) -> Any:
-        return None
-
-    @cached_property
-    def retried_as(self) -> str:
-        """The id of the task that continues this one after a retry."""
-        return ""
-
-    @cached_property
-    def retry_of(self) -> str:
-        """The id of the failed task that this one continues."""
-        return ""
-
-    @cached_property
-    def duplicate_of(self) -> str | None:
-        """The id of the task that runs instead of this duplicate."""
-        return None
-
-    @cached_property
-    def history(self) -> tuple[Attempt, ...]:
-        return ()
-
-    @cached_property
-    def events(self) -> tuple[TaskEvent, ...]:
-        return ()
-
-    @cached_property
-    def held_since(self) -> datetime | None:
-        """When the task was put on hold because its replay diverged from its step log. `detail` has the reason."""
-        return None
-
-    @cached_property
-    def wait_id(self) -> str:
-        """Identifies the present wait of a parked task, for `client.resume`."""
-        return ""
-
-    @cached_property
-    def yes_or_no(self) -> bool:
-        """Whether the task is parked with a yes-or-no question."""
-        return False
-
-    @cached_property
-    def key(self) -> str:
-        """The task's fairness key, or else its routing key."""
-        return ""
-
-    @cached_property
-    def signals(self) -> tuple[str, ...]:
-        """The names of the signals that the task waits for."""
-        return ()
-
-    @cached_property
-    def questions(self) -> tuple[Question, ...]:
-        """The open questions of a parked task."""
-        return ()
-
-    @cached_property
-    def has_unnamed_signals(self) -> bool:
-        """Whether the task waits for more signals than `signals` names."""
-        return False
-
-    @cached_property
-    def task_name(self) -> str:
-        """The name under which the task was started."""
-        return ""
-
-    @cached_property
-    def continued_as(self) -> str:
-        """The id of the task's successor, after `ctx.continue_with`."""
-        return ""
-
-    @cached_property
-    def first_task(self) -> str:
-        """For a successor, the id of the first task of its chain."""
-        return ""
-
-    @cached_property
-    def untaken_signals(self) -> dict[str, int]:
-        """For a finished task, how many signals of each name it has neither taken nor passed on."""
-        return {}
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        # A stored pickle may lack the later fields. This is the only one whose default is not an attribute of the class.
+        vars(self).update({"untaken_signals": {}, **state})
 
 
 @dataclass(frozen=True)
@@ -181,17 +124,35 @@ def info_of(task: Any) -> TaskInfo:
         with suppress(InvalidPayload):
             result = decode(result, task.result.content_type)
     history = [Attempt(past.number, past.worker, _time(past.started), _time(past.ended), error_of(past)) for past in task.history]
-    copied = ("id", "subscription", "state", "detail", "worker", "attempts", "status", "root", "parent")
-    info = TaskInfo(**{name: getattr(task, name) for name in copied})
-    vars(info).update(error=stored_error or error_of(task), result=result, history=tuple(history))
-    vars(info).update(events=tuple(map(_event, task.events)), yes_or_no=task.yes_or_no, held_since=_time(task.held_since))
-    vars(info).update(retried_as=task.retried_as, retry_of=task.retry_of, duplicate_of=task.duplicate_of or None)
-    has_unnamed_signals = task.has_unnamed_signals or (task.awaits == "signal" and not task.signals)
-    vars(info).update(key=task.key, signals=tuple(task.signals), has_unnamed_signals=has_unnamed_signals)
-    vars(info).update(task_name=task.task_name, continued_as=task.continued_as, first_task=task.first_task)
-    vars(info).update(questions=tuple(Question(question.signal, question.text) for question in task.questions))
-    vars(info).update(untaken_signals=dict(task.untaken_signals), wait_id=task.wait_id)
-    return info
+    return TaskInfo(
+        id=task.id,
+        subscription=task.subscription,
+        state=task.state,
+        detail=task.detail,
+        worker=task.worker,
+        attempts=task.attempts,
+        status=task.status,
+        root=task.root,
+        parent=task.parent,
+        error=stored_error or error_of(task),
+        result=result,
+        retried_as=task.retried_as,
+        retry_of=task.retry_of,
+        duplicate_of=task.duplicate_of or None,
+        history=tuple(history),
+        events=tuple(map(_event, task.events)),
+        held_since=_time(task.held_since),
+        wait_id=task.wait_id,
+        yes_or_no=task.yes_or_no,
+        key=task.key,
+        signals=tuple(task.signals),
+        questions=tuple(Question(question.signal, question.text) for question in task.questions),
+        has_unnamed_signals=task.has_unnamed_signals or (task.awaits == "signal" and not task.signals),
+        task_name=task.task_name,
+        continued_as=task.continued_as,
+        first_task=task.first_task,
+        untaken_signals=dict(task.untaken_signals),
+    )
 
 
 def result_of(task: Any, kind: Any, is_required: bool = False) -> Any:
@@ -239,10 +200,7 @@ def _stored_error(result: Any) -> TaskError | None:
 def error_of(holder: Any) -> TaskError | None:
     if not holder.HasField("error"):
         return None
-    error = TaskError(holder.error.type, holder.error.message, holder.error.traceback)
-    if holder.error.step:
-        vars(error)["step"] = holder.error.step
-    return error
+    return TaskError(holder.error.type, holder.error.message, holder.error.traceback, holder.error.step)
 
 
 def _event(event: Any) -> TaskEvent:

@@ -23,6 +23,7 @@ from uuid import UUID
 
 from google.protobuf.message import Message as ProtobufMessage
 
+from .._task import TaskError, TaskInfo
 from .._values.conversion import simplify
 
 _DIGITS = 16
@@ -41,6 +42,11 @@ _JSON_SCALARS = (str, int, float, type(None))
 # Values of exactly these types are most of an argument, and are copied without a call.
 _PLAIN = (*_JSON_SCALARS, bool)
 _OTHER_SCALARS = (date, time, timedelta, UUID, Decimal, PurePath, Enum)
+# The fields by which stored step logs identify these arguments. Hashing a further one would change a recorded call's fingerprint.
+_HASHED_FIELDS: dict[type, tuple[str, ...]] = {
+    TaskInfo: ("id", "subscription", "state", "detail", "worker", "attempts", "status", "root", "parent"),
+    TaskError: ("type", "message", "traceback"),
+}
 
 
 def fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any] | None = None, target: str = "") -> str:
@@ -245,7 +251,8 @@ def simplified(value: Any) -> Any:
     if "_state" in attributes and hasattr(kind, "pk"):
         return value.pk
     if dataclasses.is_dataclass(kind):
-        return {field.name: attributes.get(field.name) for field in dataclasses.fields(kind)}
+        names = _HASHED_FIELDS.get(kind) or [field.name for field in dataclasses.fields(kind)]
+        return {name: attributes.get(name) for name in names}
     if hasattr(kind, "__pydantic_fields_set__"):
         return {**{name: attributes.get(name) for name in kind.model_fields}, **(value.model_extra or {})}
     return None
