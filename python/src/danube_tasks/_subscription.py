@@ -6,21 +6,21 @@ import time
 from collections.abc import Mapping, Sequence
 from datetime import date
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypedDict
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self, TypedDict
 
 from ._consumer import unique_name
 from ._consuming.delivery import Delivery, State
 from ._consuming.fields import MessageFields
 from ._consuming.inbox import Inbox
 from ._consuming.membership import Membership
-from ._consuming.options import consumer_fields
+from ._consuming.options import SubscriptionType, consumer_fields
 from ._errors import DanubeError
 from ._message import whole
 from ._messaging.reading import ReaderSchemas
 from ._transport.io import Promise, log, on_io
 from ._values.codec import decode_labelled
 from ._values.duration import Duration, millis, seconds
-from ._values.schema import Schema
 from ._values.versions import ReaderVersion, checked_reader_version
 from ._workers.outcome import encodable, of_exception
 
@@ -33,7 +33,7 @@ _RAISED_BY = "_danube_raised_by"
 
 
 class SubscribeOptions(TypedDict, total=False):
-    type: Literal["shared", "exclusive", "failover", "key_shared", "keep"]
+    type: SubscriptionType
     """The subscription changes to this type, by default to shared. With "keep", only a new one becomes shared."""
     start: str | int | date
     """Where a new subscription starts: "earliest", "latest", an offset or a time."""
@@ -51,20 +51,12 @@ class _Closed(DanubeError):
     """Ends the iteration over a subscription."""
 
 
-class _Lease(NamedTuple):
-    """A delivery, and the subscription that settles it."""
-
-    subscription: "Subscription"
-    delivery: Delivery
-
-
 class Message(MessageFields):
     """A delivered message. It is delivered again unless it is acknowledged within the subscription's ack timeout."""
 
-    def __init__(self, client: "Client", lease: _Lease, data_type: Any, schema: Schema | None) -> None:
-        self._client, self._data_type, self._schema = client, data_type, schema
-        self._subscription = lease.subscription
-        self._delivery = delivery = lease.delivery
+    def __init__(self, subscription: "Subscription", delivery: Delivery) -> None:
+        self._subscription = subscription
+        self._delivery = delivery
         self._message = message = delivery.message
         self.topic, self.offset = delivery.queue.topic, delivery.offset
         self.id = f"{self.topic}@{self.offset}"
@@ -76,7 +68,7 @@ class Message(MessageFields):
     @cached_property
     def data(self) -> Any:
         """The decoded payload. Raises `InvalidPayload`."""
-        return decode_labelled(self.payload, self.attributes, self._data_type, self._schema)
+        return decode_labelled(self.payload, self.attributes, self._subscription._data_type, self._delivery.schema)
 
     async def ack(self) -> bool:
         """Finishes the message durably. Returns False if the delivery had ended, so that the message may come again."""
@@ -87,7 +79,9 @@ class Message(MessageFields):
         return await self._settle({"reason": encodable(reason)[:1024], "delay_ms": millis(delay)})
 
     async def _settle(self, nack: dict[str, Any] | None) -> bool:
-        client, subscription, promise = self._client, self._subscription, Promise()
+        subscription = self._subscription
+        client = subscription._client
+        promise = Promise()
         self._delivery.is_answered = True
         settled = promise.wait(client._timeout_s, partial(subscription._inbox.reporter.settle, self._delivery, nack, promise))
         is_accepted: bool = await client._within(f"the settlement of {self.id}", settled, backend=subscription._backend)
@@ -126,8 +120,8 @@ class Subscription:
         await self._client._within(f"the subscription to {self._topic}", on_io(self._open(), self._client._timeout_s))
         return self
 
-    async def __aexit__(self, *exc_info: object) -> None:
-        error, failure = exc_info[1] if len(exc_info) > 1 else None, None
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        failure = None
         if isinstance(error, Exception) and not self._is_from_receive(error):
             failure = of_exception(error).reason
         await on_io(self._close(failure))
@@ -161,19 +155,16 @@ class Subscription:
     async def _receive(self, deadline: float | None) -> Message:
         if not self._acks_automatically:
             self._last = delivery = await self._next(deadline)
-            return self._message_of(delivery)
+            return Message(self, delivery)
         if self._receiving.locked():
             raise DanubeError("with auto_ack, a subscription has one reader; give each its own, or call `ack`")
         with self._receiving:
             if self._last and not isinstance(self._inbox.error, _Closed):
                 self._inbox.ack_automatically(self._last)
             self._last = None
-            message = self._message_of(await self._next(deadline))
+            message = Message(self, await self._next(deadline))
             self._last = message._delivery
             return message
-
-    def _message_of(self, delivery: Delivery) -> Message:
-        return Message(self._client, _Lease(self, delivery), self._data_type, delivery.schema)
 
     async def _next(self, deadline: float | None) -> Delivery:
         inbox = self._inbox

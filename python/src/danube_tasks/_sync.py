@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
+from types import TracebackType
 from typing import Any, Self, Unpack
 
 from ._client import Client
@@ -43,8 +44,8 @@ class SyncSubscription:
         block(self._inner.__aenter__())
         return self
 
-    def __exit__(self, *exc_info: object) -> None:
-        block(self._inner.__aexit__(*exc_info))
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        block(self._inner.__aexit__(kind, error, trace))
 
     def __iter__(self) -> Self:
         return self
