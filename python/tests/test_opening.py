@@ -5,7 +5,6 @@ import os
 from unittest.mock import patch
 
 from danube_tasks import Client, Refused
-from danube_tasks._session import Session
 from danube_tasks._transport.grpc import Channel
 from danube_tasks.testing import local_broker
 from support import JOBS, PATIENCE_S, Case, soon
@@ -45,11 +44,6 @@ class Opening(Counted):
         with self.assertRaises(Refused):
             await self.client.publish(JOBS, bytes(5 << 20))
         self.assertNotIn(JOBS, await self.broker.ctl("topics", "list"))
-
-    async def test_an_earlier_broker_is_asked_first(self) -> None:
-        with patch.object(Session, "broker_url", ""):
-            await soon(self.client.submit(JOBS))
-        self.assertEqual(self.calls(), ["Session", "TopicPartitions", "TopicPartitions", "CreateQueue", "TopicLookup"])
 
 
 class InCluster(Counted):

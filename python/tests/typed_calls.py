@@ -148,7 +148,7 @@ def blocking(client: SyncClient) -> None:
     client.schedule(send, "daily", 1, every=1)  # type: ignore[arg-type]
 
 
-async def as_in_earlier_releases(client: Client, handler: Callable[[Any], Any]) -> None:
+async def without_declared_types(client: Client, handler: Callable[[Any], Any]) -> None:
     task = await client.submit("emails", {"any": "thing"})
     assert_type(task, str)
     assert_type(await client.result(task, result_type=Receipt), Any)
