@@ -6,6 +6,7 @@ pub mod compare;
 mod debian;
 pub mod dist;
 mod docs;
+mod extras;
 mod fmt;
 mod fuzz;
 mod interop;
@@ -239,6 +240,8 @@ pub const SOAK: Suite = Suite {
             .needs(BINARY),
         Step::new(Test, "versions", "the lowest dependencies and the newest Python", versions::run)
             .setup(typescript::setup)
+            .needs(BINARY),
+        Step::new(Test, "extras", "each Python extra with its newest dependencies", extras::run)
             .needs(BINARY),
         Step::new(Test, "typescript", "the TypeScript package over TLS", typescript::run_over_tls)
             .setup(typescript::setup)
