@@ -8,7 +8,7 @@ use danube_core::fault::Fault;
 use danube_core::intent::{Persistence, WalSyncMode};
 use danube_core::lazy_box::SharedDefault;
 use danube_core::name::TopicName;
-use danube_core::task::{QUEUE_SETTINGS, QueuePolicy};
+use danube_core::task::{QUEUE_SETTINGS, QueuePolicy, RETIRED_QUEUE_SETTING};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -143,7 +143,10 @@ impl TopicOverrides {
                 self.schedules.remove(schedule);
                 self.schedule_creators.remove(schedule);
             }
-            Some(("queue", setting)) if QUEUE_SETTINGS.iter().any(|entry| entry.0 == setting) => {
+            Some(("queue", setting))
+                if setting == RETIRED_QUEUE_SETTING
+                    || QUEUE_SETTINGS.iter().any(|entry| entry.0 == setting) =>
+            {
                 drop(self.queue.remove(setting))
             }
             _ => return self.clear_single(name, authority),

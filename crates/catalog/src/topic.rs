@@ -205,7 +205,6 @@ impl Topic {
     /// Returns whether the record needs format level 22.
     pub(crate) fn needs_order_level(&self) -> bool {
         self.overrides.ordered.is_some()
-            || self.overrides.queue.contains_key(danube_core::task::BLAME)
             || self.names_released
             || self.had_names
             || !self.deleted_subscriptions.is_empty()

@@ -115,7 +115,7 @@ impl Catalog {
 
     fn admit_overrides(&self, set: &TopicOverrides) -> Result<(), Fault> {
         check_duration("retention_time_ms", set.retention_time_ms.unwrap_or(0))?;
-        let queue = QueuePolicy::parse(&set.queue)?;
+        let queue = QueuePolicy::parse_new(&set.queue)?;
         for (name, ms) in [
             ("keep_finished", queue.keep_finished_ms.unwrap_or(0)),
             ("keep_output", queue.keep_output_ms),

@@ -160,7 +160,7 @@ use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::intent::Persistence;
 use danube_core::name::{SubscriptionName, TopicName};
-use danube_core::task::{BLAME, EXPIRE_AFTER, KEEP_OUTPUT, READ_AHEAD};
+use danube_core::task::{EXPIRE_AFTER, KEEP_OUTPUT, READ_AHEAD};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -348,18 +348,11 @@ impl Change {
         if self.introduces_extended_name() { self.own_level().max(6) } else { self.own_level() }
     }
 
-    /// Returns whether a change of an earlier level carries `ordered`, `blame` or a filter.
+    /// Returns whether a change of an earlier level carries `ordered` or a filter.
     fn needs_order_level(&self) -> bool {
         match self {
-            Change::ConfigureTopic(change) => {
-                change.set.ordered.is_some()
-                    || change.clears_order()
-                    || change.affects_queue_setting(BLAME)
-            }
-            Change::SetTemplate(change) => {
-                let overrides = &change.template.overrides;
-                overrides.ordered.is_some() || overrides.queue.contains_key(BLAME)
-            }
+            Change::ConfigureTopic(change) => change.set.ordered.is_some() || change.clears_order(),
+            Change::SetTemplate(change) => change.template.overrides.ordered.is_some(),
             Change::SetWebhook(SetWebhook { create: Some(create), .. }) => !create.set.is_empty(),
             Change::RestoreTopics(RestoreTopics::Finish { content, .. }) => {
                 content.topics.values().any(crate::Topic::needs_order_level)

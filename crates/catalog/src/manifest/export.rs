@@ -8,6 +8,7 @@ use crate::{Catalog, Fields, ObjectKey, SYSTEM_NAMESPACE};
 use danube_core::intent::Intent;
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
+use danube_core::task::RETIRED_QUEUE_SETTING;
 use danube_core::text::escape_document;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -182,7 +183,7 @@ fn settings(text: &mut String, found: &Fields) {
     nested(text, 2, "schema", found, &[]);
     nested(text, 2, "policies", found, &[]);
     nested(text, 2, "labels", found, &[]);
-    nested(text, 2, "queue", found, &[]);
+    nested(text, 2, "queue", found, &[RETIRED_QUEUE_SETTING]);
     nested(text, 2, "schedules", found, &[]);
 }
 

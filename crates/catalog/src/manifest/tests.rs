@@ -1,6 +1,7 @@
 //! Tests of manifest planning and applying against a catalog, without a broker.
 
 mod bounds;
+mod retired_setting;
 mod security;
 mod write_buffer;
 

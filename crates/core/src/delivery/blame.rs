@@ -9,8 +9,7 @@
 //! a silent one gets the suspect's last attempt as a lead.
 //!
 //! Invariant: unless the policy allows no retry, the loss of a consumer uses up a message's last
-//! attempt only if the message was reported or was a lead. With the setting `blame=reported`,
-//! neither the loss nor a timeout uses that of a lead.
+//! attempt only if the message was reported or was a lead.
 
 use super::event::{AttemptId, EventOutcome};
 use super::slot::{SlotId, SlotState, StreamId};
@@ -208,20 +207,16 @@ impl DeliveryEngine {
             Buffer::None => return true,
             Buffer::Reporting => self.blame.started.contains(&slot.offset),
             Buffer::Silent { lead, .. } => {
-                let is_presumed =
-                    lead == Some(slot.offset) && !self.config.queue.blames_only_reported;
-                is_presumed || !self.is_last_retry(slot.offset, slot.attempts)
+                lead == Some(slot.offset) || !self.is_last_retry(slot.offset, slot.attempts)
             }
         };
         has_evidence || self.lease(slot.offset).is_some()
     }
 
-    /// Returns whether the attempt of the message `id` counts when its ack timeout ends. A library
-    /// that reports nothing extends the leases in its buffer, so there a timeout is presumed to be
-    /// the application's.
+    /// Returns whether the attempt of the message `id` counts when its ack timeout ends. A silent
+    /// consumer must extend the leases in its buffer, so its timeouts are the application's.
     pub(super) fn counts_timeout(&self, id: SlotId, buffer: Buffer) -> bool {
-        let is_presumed = buffer != Buffer::Reporting && !self.config.queue.blames_only_reported;
-        is_presumed || self.is_blamable(id, buffer)
+        buffer != Buffer::Reporting || self.is_blamable(id, buffer)
     }
 
     /// Returns the message that a lost reporting consumer had most likely just passed on: the

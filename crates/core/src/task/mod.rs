@@ -18,8 +18,8 @@ mod tests;
 pub use discard::DiscardReason;
 pub use name::{NamedTask, TASK_NAME_LEN_MAX, TaskName, TaskRef};
 pub use policy::{
-    BLAME, EXPIRE_AFTER, KEEP_OUTPUT, KeyLimits, KeyRate, PriorityMode, QUEUE_SETTINGS,
-    QueuePolicy, READ_AHEAD,
+    EXPIRE_AFTER, KEEP_OUTPUT, KeyLimits, KeyRate, PriorityMode, QUEUE_SETTINGS, QueuePolicy,
+    READ_AHEAD, RETIRED_QUEUE_SETTING,
 };
 pub use state::{REFUSED_CHILD, SpanKind, StateFilter, TaskState, UnknownOutcome};
 

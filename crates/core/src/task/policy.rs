@@ -16,11 +16,12 @@ pub const EXPIRE_AFTER: &str = "expire_after";
 pub const KEEP_OUTPUT: &str = "keep_output";
 /// The name of the queue setting behind [`QueuePolicy::always_reads_ahead`].
 pub const READ_AHEAD: &str = "read_ahead";
-/// The name of the queue setting behind [`QueuePolicy::blames_only_reported`].
-pub const BLAME: &str = "blame";
+/// The name of a queue setting that stored catalogs and their changes may have. It has no effect,
+/// and cannot be set anew.
+pub const RETIRED_QUEUE_SETTING: &str = "blame";
 
 /// The name, default value and help text of each queue setting.
-pub const QUEUE_SETTINGS: [(&str, &str, &str); 14] = [
+pub const QUEUE_SETTINGS: [(&str, &str, &str); 13] = [
     (
         "priorities",
         "strict",
@@ -63,12 +64,6 @@ pub const QUEUE_SETTINGS: [(&str, &str, &str); 14] = [
         "with_workers",
         "When duplicates are dropped and dead letters written: with_workers, or always once the \
          queue has had a worker",
-    ),
-    (
-        BLAME,
-        "presumed",
-        "With reported, a crash or timeout uses no last retry if the client, like the libraries \
-         before 0.4.0, does not report what its application has seen",
     ),
 ];
 
@@ -169,8 +164,6 @@ pub struct QueuePolicy {
     pub uses_leases: bool,
     /// Whether a subscription goes on reading its backlog after its last worker has left.
     pub always_reads_ahead: bool,
-    /// Whether an unanswered last retry counts only if the consumer has reported its start.
-    pub blames_only_reported: bool,
 }
 
 impl Default for QueuePolicy {
@@ -189,17 +182,26 @@ impl Default for QueuePolicy {
             lease_total_ms_max: 43_200_000,
             uses_leases: false,
             always_reads_ahead: false,
-            blames_only_reported: false,
         }
     }
 }
 
 impl QueuePolicy {
-    /// Parses queue settings from their names and textual values.
+    /// Parses a topic's stored queue settings, and skips [`RETIRED_QUEUE_SETTING`].
+    ///
+    /// # Errors
+    /// As [`QueuePolicy::parse_new`].
+    pub fn parse(settings: &BTreeMap<String, String>) -> Result<QueuePolicy, Fault> {
+        QueuePolicy::parse_new(settings.iter().filter(|(name, _)| *name != RETIRED_QUEUE_SETTING))
+    }
+
+    /// Parses the queue settings that a user asks for, from their names and textual values.
     ///
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), naming the first invalid setting.
-    pub fn parse(settings: &BTreeMap<String, String>) -> Result<QueuePolicy, Fault> {
+    pub fn parse_new<'a>(
+        settings: impl IntoIterator<Item = (&'a String, &'a String)>,
+    ) -> Result<QueuePolicy, Fault> {
         let mut policy = QueuePolicy::default();
         for (name, value) in settings {
             let with_setting_name = |fault: Fault| {
@@ -238,9 +240,6 @@ impl QueuePolicy {
             (READ_AHEAD, "with_workers") => self.always_reads_ahead = false,
             (READ_AHEAD, "always") => self.always_reads_ahead = true,
             (READ_AHEAD, _) => return Err(invalid_value(value, "with_workers or always")),
-            (BLAME, "presumed") => self.blames_only_reported = false,
-            (BLAME, "reported") => self.blames_only_reported = true,
-            (BLAME, _) => return Err(invalid_value(value, "presumed or reported")),
             ("lease_max", _) => {
                 (self.lease_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true)
             }

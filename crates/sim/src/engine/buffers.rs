@@ -12,7 +12,6 @@ use danube_core::delivery::{EngineConfig, EngineEvent, EventOutcome, ISOLATION_M
 use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, FailurePolicy, Offset, PoisonPolicy, SubscriptionType, TopicName};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
 const KINDS: [SubscriptionType; 4] = [
     SubscriptionType::Exclusive,
@@ -78,8 +77,7 @@ impl History {
             dead_letter_topic: TopicName::parse("/default/t-dlq").ok(),
             ..FailurePolicy::default()
         };
-        let mut config = EngineConfig::new(*rng.pick(&KINDS), policy, 1 + rng.below(20) as u32);
-        Arc::make_mut(&mut config.queue).blames_only_reported = rng.one_in(4);
+        let config = EngineConfig::new(*rng.pick(&KINDS), policy, 1 + rng.below(20) as u32);
         History {
             driver: Driver::new(Mode::Logs, config, seed, None),
             reports_starts: *rng.pick(&[Some(true), Some(false), None]),
@@ -206,16 +204,9 @@ impl History {
         }
     }
 
-    fn blames_only_reported(&self) -> bool {
-        self.driver.engine.config().queue.blames_only_reported
-    }
-
-    /// Lets each application whose library reports nothing work until its buffer is empty. By
-    /// default, the engine must blame a message that it holds alone for a long time.
+    /// Lets each application whose library reports nothing work until its buffer is empty, because
+    /// the engine must blame a message that such an application holds alone for a long time.
     fn finish_silent_work(&mut self) {
-        if self.blames_only_reported() {
-            return;
-        }
         let is_busy = |own: &Application| {
             let is_idle = own.buffer.is_empty() && own.unsent_acks.is_empty();
             !own.reports_starts && !is_idle
@@ -234,7 +225,7 @@ impl History {
 
     /// Lets the buffers time out, if the engine can be expected to blame nothing for that.
     fn stall(&mut self, consumer: ConsumerId) {
-        if self.blames_only_reported() || self.applications.values().all(|own| own.reports_starts) {
+        if self.applications.values().all(|own| own.reports_starts) {
             self.send_acks(consumer);
             self.driver.wait(ACK_TIMEOUT_MS);
             self.receive();
@@ -251,10 +242,6 @@ impl History {
     /// Checks that one application that is restarted after each crash gets through the backlog.
     fn recover(&mut self) {
         (1..=CONSUMERS).map(ConsumerId).for_each(|consumer| self.close(consumer));
-        if self.blames_only_reported() {
-            // Only a library that reports starts gets past a message that crashes its application.
-            self.reports_starts = Some(true);
-        }
         let consumer = ConsumerId(1);
         let tail = self.driver.env.tail();
         for _ in 0..100 * BACKLOG_MAX {

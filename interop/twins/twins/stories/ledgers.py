@@ -24,8 +24,6 @@ class Ledgers(AdministeredStory):
         #: The kinds that each subscription with a filter receives.
         self.filters: dict[str, list[str]] = {}
         self.create(self.topic, ordered=self.chance(0.3))
-        if self.chance(0.3):
-            self.tool("configure_topic", topic=self.topic, queue=["blame=reported"], confirm_destructive=True)
         for kind in self.random.sample(TYPES, 2):
             self.add_subscription(kind)
         # It reads without a consumer only once it has granted a lease.

@@ -98,22 +98,16 @@ pub(super) fn samples() -> Vec<Change> {
     ]
 }
 
-fn blame_reported() -> Change {
-    let queue = [("blame".into(), "reported".into())].into();
-    let set = TopicOverrides { queue, ..TopicOverrides::default() };
-    ConfigureTopic { topic: topic(T), set, clear: vec![] }.into()
-}
-
 #[test]
-fn order_blame_and_filters_need_their_level() {
-    for change in samples().into_iter().chain([blame_reported()]) {
+fn order_and_filters_need_their_level() {
+    for change in samples() {
         assert_eq!(change.level(), ORDER_LEVEL, "{change:?}");
     }
 }
 
 #[test]
 fn a_restored_topic_needs_the_level_of_its_settings() {
-    for change in [order_topic(), blame_reported(), update(None, Some(PAID)).into()] {
+    for change in [order_topic(), update(None, Some(PAID)).into()] {
         let record = after(vec![create(T).into(), change]).topic(&topic(T)).cloned();
         let topics = [(topic(T), record.expect("it exists"))].into();
         let content = Box::new(RestoredContent { topics, ..RestoredContent::default() });

@@ -7,6 +7,7 @@ use crate::{Catalog, Fields, SchemaConfig, Template};
 use danube_core::fault::Fault;
 use danube_core::intent::{Delivery, Intent};
 use danube_core::pattern::TopicPattern;
+use danube_core::task::RETIRED_QUEUE_SETTING;
 use serde_json::Value;
 
 pub(super) fn plan(
@@ -22,6 +23,7 @@ pub(super) fn plan(
     }
     // A template is replaced as a whole, so merge the changes into its current fields.
     let mut fields = difference.live.clone().unwrap_or_default();
+    fields.remove(&format!("queue.{RETIRED_QUEUE_SETTING}"));
     for change in &difference.changes {
         match &change.new {
             Some(value) => drop(fields.insert(change.field.clone(), value.clone())),

@@ -528,7 +528,6 @@ pub(super) fn config(setup: &str) -> EngineConfig {
     let mut queue = QueuePolicy::default();
     queue.lease_ms_max = option(&words, "lease=").map_or(queue.lease_ms_max, num);
     queue.lease_total_ms_max = option(&words, "total=").map_or(queue.lease_total_ms_max, num);
-    queue.blames_only_reported = words.contains(&"blame=reported");
     EngineConfig {
         lookahead_max: limit("lookahead="),
         delayed_max: option(&words, "delayed=").map_or(DELAYED_MAX, |n| num(n) as u32),

@@ -132,9 +132,6 @@ impl ReliableSubscription {
             }
             ConsumerProtocol::Native { concurrency: None, reports_starts, .. } => {
                 queue.reports_starts = reports_starts;
-                if !reports_starts {
-                    self.last_retries.doubt.on_silent_consumer();
-                }
                 events.push(EngineEvent::Buffers { consumer, reports_starts });
             }
         }

@@ -1,6 +1,5 @@
 //! Performs the effects that a subscription's engine returns.
 
-use super::last_retries::remedy_for_doubt;
 use super::{EFFECTS, ReliableSubscription, Turn, tasks};
 use crate::step_retry::inherited_log;
 use crate::topic::reliable::Completion;
@@ -223,14 +222,6 @@ impl ReliableSubscription {
     fn note(&mut self, turn: &Turn<'_>, note: DeliveryNotice) {
         let topic = &turn.topic.name;
         let subscription = &self.name;
-        if let Some(offset) = self.last_retries.doubt.on_notice(note)
-            && let Some(remedy) = remedy_for_doubt(self.engine.config())
-        {
-            tracing::warn!(%topic, %subscription, %offset, "a message has used its last attempt \
-                without an answer, but may only have waited in a consumer's buffer: a client of \
-                this subscription does not report which messages reach its application. The \
-                libraries do so from version 0.4.0. {remedy}");
-        }
         match note {
             DeliveryNotice::Unmatched(_) => {
                 tracing::debug!(
