@@ -1,8 +1,8 @@
 //! Histories of applications behind client buffers. Some messages crash every application that sees
 //! them, and the engine must dead-letter those and no others.
 //!
-//! An application takes one message at a time. Its library may report starts, and may send acks and
-//! reports late, so that a crash loses them.
+//! An application handles one message at a time, or several at once. Its library may report starts,
+//! and may send acks and reports late, so that a crash loses them.
 
 use super::driver::Mode;
 use super::{Driver, Receipt, Record, Report};
@@ -36,9 +36,20 @@ pub enum BufferBug {
 struct Application {
     reports_starts: bool,
     acks_late: bool,
-    /// The deliveries that the application has not seen, each with `awaits_start`.
+    /// How many deliveries at the front of `buffer` the application handles at once.
+    concurrency: usize,
+    /// The deliveries that the application has not finished, each with `awaits_start`.
     buffer: VecDeque<(Receipt, bool)>,
     unsent_acks: Vec<Receipt>,
+}
+
+impl Application {
+    /// Removes the delivery whose handler ends next. One with `awaits_start` is handled alone.
+    fn take_next(&mut self, rng: &mut Rng) -> Option<(Receipt, bool)> {
+        let front = self.buffer.iter().take(self.concurrency);
+        let running = front.take_while(|(_, awaits_start)| !awaits_start).count();
+        self.buffer.remove(rng.below(running.max(1) as u64) as usize)
+    }
 }
 
 struct History {
@@ -156,7 +167,9 @@ impl History {
         }
         let reports_starts = self.reports_starts.unwrap_or_else(|| self.rng.one_in(2));
         let acks_late = self.rng.one_in(2);
-        let application = Application { reports_starts, acks_late, ..Application::default() };
+        let concurrency = *self.rng.pick(&[1, 1, 2, 4]);
+        let application =
+            Application { reports_starts, acks_late, concurrency, ..Application::default() };
         self.applications.insert(consumer, application);
         let buffers = EngineEvent::Buffers { consumer, reports_starts };
         let buffers = (self.bug != Some(BufferBug::CountsWhenSent)).then_some(buffers);
@@ -165,7 +178,7 @@ impl History {
 
     fn process_next(&mut self, consumer: ConsumerId) {
         let Some(own) = self.applications.get_mut(&consumer) else { return };
-        let Some((receipt, awaits_start)) = own.buffer.pop_front() else { return };
+        let Some((receipt, awaits_start)) = own.take_next(&mut self.rng) else { return };
         let acks_late = own.acks_late && !awaits_start;
         let Receipt { offset, attempt } = receipt;
         if awaits_start && self.bug != Some(BufferBug::SkipsConfirmation) {
