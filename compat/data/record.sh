@@ -4,8 +4,9 @@
 #   compat/data/record.sh PATH/TO/danube COMMIT SCENARIO...
 #
 # The scenarios are standalone, secured, tasks, histories, sqs, webhooks, edge, cluster, replicated, subscriptions,
-# schemas, deltas, steps, backup, sessions and outbox. They need curl, jq, mosquitto_pub and python3. For the last four,
-# python3 must import the release's `danube_tasks`. `outbox` also needs psycopg, and PostgreSQL's programs in POSTGRES_BIN.
+# schemas, deltas, events, steps, backup, sessions, workflows, replicated_events and outbox. They need curl, jq,
+# mosquitto_pub and python3. For the last six, python3 must import the release's `danube_tasks`. `outbox` also needs
+# psycopg, and PostgreSQL's programs in POSTGRES_BIN. `split_queue` and `split_steps` need a debug build of 0.4.0.
 #
 # Each scenario becomes compat/data/COMMIT/SCENARIO.tar.gz. The archive has the directories as the release
 # left them, and `observed/`: `danube ctl` commands (N.args) with what the release printed for them (N.json).
@@ -169,13 +170,14 @@ tasks() {
   stop KILL
 }
 
-# Leases the next task of /default/jobs, and settles it with a request in which RECEIPT stands for its receipt.
-work() {
+# Leases the next message of a subscription, and settles it with a request in which RECEIPT stands for its receipt.
+settle_next() { # topic, subscription, request
   local receipt
-  receipt=$(post /v1/topics/default/jobs:pull '{"subscription":"workers","worker":"ada","wait_ms":30000}' |
+  receipt=$(post "/v1/topics/default/$1:pull" '{"subscription":"'"$2"'","worker":"ada","wait_ms":30000}' |
     jq --exit-status '.messages[0].receipt')
-  post /v1/settle "${1//RECEIPT/$receipt}" | jq --exit-status '.stale == []' >/dev/null
+  post /v1/settle "${3//RECEIPT/$receipt}" | jq --exit-status '.stale == []' >/dev/null
 }
+work() { settle_next jobs workers "$1"; }
 
 # Creates /default/jobs with tasks that have succeeded, succeeded at the second attempt, and failed.
 finish_tasks() {
@@ -438,10 +440,14 @@ backup() {
   steps_and_backups
 }
 
-# Takes the archive's only backup, and kills its broker.
-back_up_and_stop() {
+# Takes the archive's only backup.
+back_up() {
   mkdir backups
   ctl cluster backup --to file:///proc/self/cwd/backups
+}
+
+back_up_and_stop() {
+  back_up
   sleep 2
   stop KILL
 }
@@ -602,6 +608,215 @@ deltas() {
   sleep 12
   stop KILL
   rm -r data topics.yml
+}
+
+# Acknowledges or fails the next messages of a subscription, one for each outcome.
+settle_each() { # topic, subscription, outcomes
+  local -A requests=([ack]='{"ack":[RECEIPT]}' [fail]='{"nack":[{"receipt":RECEIPT,"reason":"no paper"}]}')
+  for outcome in "${@:3}"; do settle_next "$1" "$2" "${requests[$outcome]}"; done
+}
+
+# Erases purged, deleted and expired messages, and a cancellation's reason. Each of them has the text `erased-`.
+erase_data() {
+  ctl cluster wal --erase-after 10s
+  for name in chats deleted; do ctl topics create "/default/$name" --intent audit_log; done
+  ctl topics create /default/readings --intent event_stream
+  ctl topics configure /default/readings --retention-time 1s
+  ctl topics create /default/cancelled --intent task_queue
+  ctl topics configure /default/cancelled --queue keep_finished=1s
+  ctl topics create-subscription /default/cancelled -s workers
+  for message in erased-0 erased-1 purged-2 kept-3; do ctl topics publish /default/chats -m $message; done
+  for name in deleted readings cancelled; do ctl topics publish "/default/$name" -m "erased-$name"; done
+  ctl tasks cancel /default/cancelled@0 --reason erased-reason
+  ctl topics purge /default/chats --up-to offset:2 --yes
+  ctl topics delete /default/deleted
+  while grep --recursive --quiet erased- data*; do sleep 2; done
+  # What follows stays in the Raft logs.
+  ctl cluster wal --erase-after 1h
+}
+
+# Each of these topics is newer than its pattern's subscription, except /default/depots/old.
+record_patterns() {
+  create_with_message() {
+    ctl topics create "/default/$1" --intent event_stream
+    ctl topics configure "/default/$1" --retention-time forever
+    ctl topics publish "/default/$1" -m "$1"
+  }
+  create_with_message depots/old
+  for name in depots shops; do consume -t "/default/$name/*" -m stock --timeout 3; done
+  for name in depots shops; do create_with_message $name/new; done
+}
+
+record_blame() {
+  ctl topics create /default/jobs --intent task_queue
+  ctl topics configure /default/jobs --queue blame=reported --queue keep_finished=36500d
+  ctl topics publish /default/jobs -m job
+  echo 'templates: [{pattern: /default/agents/**, intent: task_queue, queue: {blame: reported, keep_finished: 36500d}}]' >agents.yml
+  ctl apply -f agents.yml
+  produce -t /default/agents/planner -m plan
+  observe metadata get /topics/default/jobs/policy
+  observe metadata get '/templates/%2Fdefault%2Fagents%2F**'
+}
+
+# Records erasure, patterns, `blame`, ordered and filtered subscriptions, and replayed dead letters.
+record_events() {
+  order() { ctl topics publish /default/orders -m "order $1" -a "type=$2"; }
+  erase_data
+  record_patterns
+  record_blame
+  ctl topics create /default/blobs --intent audit_log
+
+  # The second entry blocks one subscription, and awaits its retry in the other.
+  ctl topics create /default/ledger --intent audit_log --ordered
+  for name in blocked retrying; do ctl topics create-subscription /default/ledger -s $name; done
+  ctl topics set-failure-policy /default/ledger -s blocked --max-redelivery-count 0 --poison-policy block
+  ctl topics set-failure-policy /default/ledger -s retrying --base-redelivery-delay-ms 1
+  for n in 0 1 2 3; do ctl topics publish /default/ledger -m "entry $n"; done
+  settle_each ledger blocked ack fail
+
+  ctl topics create /default/orders --intent event_stream
+  ctl topics configure /default/orders --retention-time forever
+  ctl topics create-subscription /default/orders -s billing --ordered --filter type=placed,paid
+  ctl topics create-subscription /default/orders -s shipping --filter type=paid
+  ctl topics create-subscription /default/orders -s mail
+  ctl topics set-failure-policy /default/orders -s billing --base-redelivery-delay-ms 1
+  for name in shipping mail; do
+    ctl topics set-failure-policy /default/orders -s $name --max-redelivery-count 0 --poison-policy dead_letter
+  done
+  ctl topics configure /default/orders-dlq --retention-time forever
+  for n in 0 1 2; do order $n paid; done
+  settle_each orders billing ack ack fail
+  settle_each orders mail fail ack fail
+  settle_each orders shipping ack fail ack
+  until_json 'length == 3' topics peek /default/orders-dlq
+  # Every subscription gets `order 0` again. The dead letter of `order 2` is not replayed.
+  ctl topics replay-dlq /default/orders -s mail --limit 1 --yes
+  order 3 viewed
+  fill_journal /default/blobs 12
+
+  # These stay in the journal.
+  settle_each ledger retrying ack fail
+  order 4 placed
+  ctl topics replay-dlq /default/orders -s shipping --only-failed-subscription --yes
+  order 5 paid
+  ctl topics purge /default/chats --up-to offset:3 --yes
+  for topic in chats readings orders orders-dlq; do observe topics peek "/default/$topic" --from earliest -n 100; done
+  for name in blocked retrying; do observe topics peek /default/ledger -s $name; done
+  for name in billing shipping mail; do observe metadata get "/topics/default/orders/subscriptions/$name"; done
+  observe metadata get /topics/default/ledger/policy
+  observe metadata get /cluster/config/wal
+  date +%s >recorded-at
+}
+
+events() {
+  launch 1 data && await 1
+  record_events
+  back_up
+  # A backup begins with an erasure, so only this message is purged and still in the files.
+  ctl topics create /default/drafts --intent audit_log
+  ctl topics publish /default/drafts -m purged-draft
+  ctl topics purge /default/drafts --yes
+  sleep 2
+  stop KILL
+}
+
+# Records the strict steps, withdrawals, patches and questions of workflows_app.py.
+record_workflows() {
+  for name in purchases refunds claims transfers; do
+    ctl topics create "/default/$name" --intent task_queue
+    ctl topics configure "/default/$name" --queue keep_finished=36500d
+  done
+  cp "$scripts/workflows_app.py" .
+  python3 workflows_app.py "http://$net.1:21650"
+  until_json '.tasks[0].state != "running"' tasks get /default/transfers@0
+  for task in purchases@{0,1} claims@{0..2}; do observe tasks get "/default/$task"; done
+}
+
+workflows() {
+  launch 1 data && await 1
+  record_workflows
+  back_up_and_stop
+}
+
+# Records a replicated cluster with what `events` and `workflows` have.
+replicated_events() {
+  net=127.251.45
+  for n in 1 2 3; do launch_seed $n; done
+  for n in 1 2 3; do await $n; done
+  until_healthy
+  record_events
+  record_workflows
+  until_healthy
+  back_up_and_stop
+}
+
+# Starts the `cluster` of 0.2.0, without its topics and its store. Release 0.4.0 leaves its catalog at level 20, at which
+# a queue moves without its other topics.
+start_at_level_20() {
+  tar --extract --gzip --file "$scripts/e7afb8c6/cluster.tar.gz" --exclude ./observed
+  for n in 1 2 3; do FAULT_POINTS_FILE=$PWD/fault-points launch_seed $n; done
+  for n in 1 2 3; do await $n; done
+  until_healthy
+  for name in a b c; do ctl topics delete "/default/$name"; done
+  ctl cluster storage local --force
+  until_healthy
+  rm -r store
+  for name in jobs children; do ctl topics create "/default/$name" --intent task_queue --persistence wal; done
+  ctl topics configure /default/jobs --queue keep_finished=36500d
+  ctl topics create-subscription /default/jobs -s workers
+}
+
+set_fault_points() { printf '%s\n' "$@" >fault-points.draft; mv fault-points.draft fault-points; }
+owner_of() { output=/dev/stdout ctl topics list --output json | jq --raw-output ".[] | select(.topic == \"$1\") | .broker_id"; }
+
+# Submits a task that spawns a child and waits for it, and waits until its step log has that many entries.
+park_parent() { # its offset, entries
+  ctl tasks submit /default/jobs -m parent
+  work '{"record":[{"receipt":RECEIPT,"index":0,"name":"ask","spawn":{"topic":"/default/children","messages":[{"text":"child"}]}}],
+    "park":[{"receipt":RECEIPT,"reason":"waiting for a child","timeout_ms":3000000000000,"seen":0,"outcomes":1}]}'
+  until curl --silent --noproxy '*' "http://$net.1:21080/v1/tasks/default/jobs@$1:steps" | jq --exit-status ".len == $2" >/dev/null; do
+    sleep 0.5
+  done
+}
+
+# Kills the brokers once /default/jobs has left the broker whose id is in the file `former-owner`.
+stop_when_split() {
+  while [[ $(owner_of /default/jobs) == "$(cat former-owner)" ]]; do sleep 0.5; done
+  until_json '.level == 20' cluster upgrade-status
+  date +%s >recorded-at
+  sleep 2
+  stop KILL
+  rm fault-points
+}
+
+# Records a queue that an unfinished unload has separated from its results, its steps and its dead letters.
+split_queue() {
+  start_at_level_20
+  ctl tasks submit /default/jobs -m task
+  work '{"ack":[{"receipt":RECEIPT,"result":{"text":"42"}}]}'
+  park_parent 1 2
+  observe tasks result /default/jobs@0
+  owner_of /default/jobs >former-owner
+  # The unload runs out of time during its first move, which is that of the queue.
+  set_fault_points move.before_commit=pause
+  until grep -q 'reached fault point `move.before_commit`' broker.log; do
+    ctl brokers unload --broker-id "$(cat former-owner)" --max-parallel 1 --timeout-seconds 1 || true
+  done
+  set_fault_points move.after_copy=pause
+  stop_when_split
+}
+
+# Records a queue without replicas that has left its steps behind. Its first task has an open child, and its second a
+# pending spawn.
+split_steps() {
+  start_at_level_20
+  ctl cluster replication --disable --force
+  park_parent 0 2
+  set_fault_points spawn.before_publish=pause move.before_companion=pause
+  park_parent 1 1
+  owner_of /default/jobs >former-owner
+  ctl topics unload /default/jobs || true
+  stop_when_split
 }
 
 outbox() {
