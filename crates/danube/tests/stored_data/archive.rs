@@ -25,6 +25,10 @@ const CORRECTED: [(&str, &str, &str); 1] = [
     ("namespaces policies shop .policies [6] .value", "10485760", "4128768"),
 ];
 
+/// Fields of a peeked message that earlier releases printed, as (former name, present name).
+/// Release 7d52b48 printed only the former names.
+const RENAMED_IN_PEEK: [(&str, &str); 2] = [("key", "routing_key"), ("producer", "producer_name")];
+
 /// A shell script that runs a command in the directory `$0`.
 const IN_DIRECTORY: &str = r#"cd "$0" && exec "$@""#;
 
@@ -117,9 +121,24 @@ impl Archive {
         for path in commands {
             let command = fs::read_to_string(&path).expect("a command");
             let recorded = fs::read(path.with_extension("json")).expect("its output");
-            let recorded: Value = serde_json::from_slice(&recorded).expect("JSON");
+            let mut recorded: Value = serde_json::from_slice(&recorded).expect("JSON");
+            if command.starts_with("topics peek ") {
+                rename_message_fields(&mut recorded);
+            }
             let printed = json(&once_available(node, access, &format!("{command} -o json")));
             assert_contains(&printed, &recorded, command.trim());
+        }
+    }
+}
+
+/// Gives the fields of recorded messages their present names, so that their values are compared.
+fn rename_message_fields(messages: &mut Value) {
+    for message in messages.as_array_mut().expect("a list") {
+        let fields = message.as_object_mut().expect("a message");
+        for (former, present) in RENAMED_IN_PEEK {
+            if let Some(value) = fields.remove(former) {
+                fields.entry(present).or_insert(value);
+            }
         }
     }
 }
@@ -167,6 +186,16 @@ pub fn until(node: &Node, command: &str, condition: impl Fn(&Value) -> bool) {
             return;
         }
         assert!(begun.elapsed() < TIMEOUT, "timed out at `{command}`: {run:?}");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+#[track_caller]
+#[expect(clippy::disallowed_methods, reason = "the tests block on child processes anyway")]
+pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !condition() {
+        assert!(begun.elapsed() < TIMEOUT, "timed out waiting until {what}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -14,7 +14,8 @@ pub struct Network {
 }
 
 const OF_5F07A24: Network = Network { net: "127.251.41", client_port: 6650, raft_port: 7650 };
-const SINCE_829D86EC: Network = Network { net: "127.251.41", client_port: 21650, raft_port: 21750 };
+pub const SINCE_829D86EC: Network =
+    Network { net: "127.251.41", client_port: 21650, raft_port: 21750 };
 
 impl Network {
     /// Starts the brokers with these numbers at once. The caller has reserved the addresses.
@@ -41,7 +42,7 @@ pub fn until_healthy(node: &Node) {
 /// Kills a broker that owns at least one of the topics `a`, `b` and `c`, and deletes its disk.
 #[track_caller]
 pub fn lose_owner(node: &mut Node) {
-    let id = succeeds(node, "cluster status")["consensus"]["self_node_id"].to_string();
+    let id = broker_id(node);
     let topics = succeeds(node, "topics list");
     let owns = |name: &str| {
         let mut entries = topics.as_array().expect("a list").iter();
@@ -50,6 +51,29 @@ pub fn lose_owner(node: &mut Node) {
     assert!(["/default/a", "/default/b", "/default/c"].into_iter().any(owns), "{id}: {topics}");
     node.kill();
     std::fs::remove_dir_all(node.data_dir()).expect("removed");
+}
+
+#[track_caller]
+pub fn broker_id(node: &Node) -> String {
+    succeeds(node, "cluster status")["consensus"]["self_node_id"].to_string()
+}
+
+/// Returns the id of the broker that owns `topic`.
+#[track_caller]
+pub fn owner_id(node: &Node, topic: &str) -> String {
+    let topics = succeeds(node, "topics list");
+    let entry = topics.as_array().expect("a list").iter().find(|entry| entry["topic"] == topic);
+    entry.and_then(|entry| entry["broker_id"].as_str()).expect("it has an owner").to_owned()
+}
+
+/// Waits until every topic has failed over to one of `survivors`.
+#[track_caller]
+pub fn until_owned_by(survivors: &[Node]) {
+    let ids: Vec<String> = survivors.iter().map(broker_id).collect();
+    until(&survivors[0], "topics list", |topics| {
+        let mut topics = topics.as_array().expect("a list").iter();
+        topics.all(|topic| ids.iter().any(|id| topic["broker_id"] == id.as_str()))
+    });
 }
 
 #[track_caller]
@@ -135,6 +159,11 @@ fn a_new_broker_restores_the_store_of_e5eacec0() {
     restores("e5eacec0", &SINCE_829D86EC);
 }
 
+#[test]
+fn a_new_broker_restores_the_store_of_aa9f8e8f() {
+    restores("aa9f8e8f", &SINCE_829D86EC);
+}
+
 fn restores(commit: &str, network: &Network) {
     let _reserved = reserve(network.net);
     let archive = Archive::unpack(commit, "cluster");
@@ -147,7 +176,16 @@ fn restores(commit: &str, network: &Network) {
 
 #[test]
 fn a_new_broker_restores_the_catalog_deltas_of_e5eacec0() {
-    let archive = Archive::unpack("e5eacec0", "deltas");
+    restores_deltas("e5eacec0");
+}
+
+#[test]
+fn a_new_broker_restores_the_catalog_deltas_of_aa9f8e8f() {
+    restores_deltas("aa9f8e8f");
+}
+
+fn restores_deltas(commit: &str) {
+    let archive = Archive::unpack(commit, "deltas");
     let node = archive.start("new", &["--restore-from", "file:///proc/self/cwd/store"]);
     archive.assert_unchanged(&node, &[]);
     assert_eq!(ctl(&node, &[], "topics describe /default/t1").code, 1, "a delta deletes it");

@@ -11,6 +11,7 @@ mod archive;
 mod backup;
 mod cluster;
 mod edge;
+mod events;
 #[path = "../support/harness.rs"]
 mod harness;
 mod histories;
@@ -19,11 +20,13 @@ mod replicated;
 mod schemas;
 mod secured;
 mod sessions;
+mod split_queues;
 mod sqs;
 mod standalone;
 mod steps;
 mod subscriptions;
 mod tasks;
 mod webhooks;
+mod workflows;
 
 use test_limit as _;

@@ -4,8 +4,8 @@
 //! owns one of the topics `a`, `b` and `c`, whose messages are in blobs and in Raft entries.
 #![cfg(target_os = "linux")]
 
-use crate::archive::{Archive, consume, payloads, reserve, succeeds, until};
-use crate::cluster::{Network, lose_owner, until_healthy};
+use crate::archive::{Archive, consume, payloads, reserve, succeeds};
+use crate::cluster::{Network, lose_owner, until_healthy, until_owned_by};
 use crate::harness::Node;
 
 const NETWORK: Network = Network { net: "127.251.42", client_port: 21650, raft_port: 21750 };
@@ -91,13 +91,9 @@ fn the_topics_of_a_lost_broker_fail_over_from_the_replicas_of_e5eacec0() {
 fn fails_over(commit: &str) {
     let _reserved = reserve(NETWORK.net);
     let archive = Archive::unpack(commit, "replicated");
-    let [first, second] = NETWORK.start(&archive, [1, 2]);
-    let survivors = [&first, &second]
-        .map(|node| succeeds(node, "cluster status")["consensus"]["self_node_id"].to_string());
-    until(&first, "topics list", |topics| {
-        let mut topics = topics.as_array().expect("a list").iter();
-        topics.all(|topic| survivors.iter().any(|id| topic["broker_id"] == id.as_str()))
-    });
+    let survivors = NETWORK.start(&archive, [1, 2]);
+    until_owned_by(&survivors);
+    let [first, second] = survivors;
     archive.assert_unchanged(&first, &[]);
     publish_to_all(&first, "new");
     assert_whole(&second, &["new"], 5);

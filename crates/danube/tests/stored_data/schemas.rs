@@ -6,7 +6,16 @@ use crate::harness::{Node, danube};
 
 #[test]
 fn the_data_of_e5eacec0_opens() {
-    let archive = Archive::unpack("e5eacec0", "schemas");
+    opens("e5eacec0");
+}
+
+#[test]
+fn the_data_of_aa9f8e8f_opens() {
+    opens("aa9f8e8f");
+}
+
+fn opens(commit: &str) {
+    let archive = Archive::unpack(commit, "schemas");
     let node = archive.start("data", &[]);
     archive.assert_unchanged(&node, &[]);
     assert_schemas_apply(&node);

@@ -12,7 +12,16 @@ use serde_json::{Value, json};
 
 #[test]
 fn the_data_of_e5eacec0_opens() {
-    let archive = Archive::unpack("e5eacec0", "sessions");
+    opens("e5eacec0");
+}
+
+#[test]
+fn the_data_of_aa9f8e8f_opens() {
+    opens("aa9f8e8f");
+}
+
+fn opens(commit: &str) {
+    let archive = Archive::unpack(commit, "sessions");
     let mut node = archive.start("data", &[]);
     archive.assert_unchanged(&node, &[]);
     node.kill();
@@ -163,7 +172,7 @@ fn assert_held_until_accepted(node: &Node, recorded: &Value) {
 
 /// Finishes the next task of `queue`, which `parent` must have deferred, and returns its payload.
 #[track_caller]
-fn assert_deferred(node: &Node, queue: &str, parent: &str, end: &str) -> Value {
+pub fn assert_deferred(node: &Node, queue: &str, parent: &str, end: &str) -> Value {
     let mut task = pull(node, queue);
     let attributes = json!({"x-danube-deferred-by": parent, "x-danube-parent-end": end});
     assert_contains(&task["attributes"], &attributes, queue);
@@ -173,7 +182,7 @@ fn assert_deferred(node: &Node, queue: &str, parent: &str, end: &str) -> Value {
 
 /// Acknowledges a leased task, with these last entries of its step log.
 #[track_caller]
-fn finish(node: &Node, task: &Value, entries: &[Value]) {
+pub fn finish(node: &Node, task: &Value, entries: &[Value]) {
     let mut entries = entries.to_vec();
     for entry in &mut entries {
         entry["receipt"] = task["receipt"].clone();

@@ -37,6 +37,11 @@ fn the_data_of_e5eacec0_opens() {
     opens("e5eacec0");
 }
 
+#[test]
+fn the_data_of_aa9f8e8f_opens() {
+    opens("aa9f8e8f");
+}
+
 fn opens(commit: &str) {
     let archive = Archive::unpack(commit, "sqs");
     let node = archive.start("data", &[]);

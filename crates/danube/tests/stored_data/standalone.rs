@@ -31,6 +31,11 @@ fn the_data_of_e5eacec0_opens() {
     opens("e5eacec0");
 }
 
+#[test]
+fn the_data_of_aa9f8e8f_opens() {
+    opens("aa9f8e8f");
+}
+
 fn opens(commit: &str) {
     let archive = Archive::unpack(commit, "standalone");
     let mut node = archive.start("data", &[]);

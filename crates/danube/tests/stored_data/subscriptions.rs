@@ -15,7 +15,16 @@ const END: &str = "end";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_data_of_e5eacec0_opens() {
-    let archive = Archive::unpack("e5eacec0", "subscriptions");
+    opens("e5eacec0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_data_of_aa9f8e8f_opens() {
+    opens("aa9f8e8f").await;
+}
+
+async fn opens(commit: &str) {
+    let archive = Archive::unpack(commit, "subscriptions");
     let mut node = archive.start("data", &[]);
     archive.assert_unchanged(&node, &[]);
     node.kill();

@@ -55,6 +55,11 @@ async fn the_data_of_e5eacec0_opens() {
     opens_with_recorded_id("e5eacec0").await;
 }
 
+#[tokio::test]
+async fn the_data_of_aa9f8e8f_opens() {
+    opens_with_recorded_id("aa9f8e8f").await;
+}
+
 async fn opens_with_recorded_id(commit: &str) {
     let archive = Archive::unpack(commit, "webhooks");
     let id = std::fs::read_to_string(archive.path("webhook-id")).expect("the archive has the file");

@@ -20,7 +20,6 @@ mod lab;
 mod late_commits;
 mod links;
 mod lossy;
-mod lost_steps;
 mod member_changes;
 mod membership;
 mod mounts;
