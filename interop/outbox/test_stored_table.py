@@ -29,7 +29,13 @@ class StoredTable(RelayCase):
         self.relay_each_row(self.restore("e7afb8c6"))
 
     def test_each_row_of_e5eacec0_is_stored_once(self) -> None:
-        self.relay_each_row(self.restore("e5eacec0"))
+        self.relay_each_row_and_a_named_task("e5eacec0")
+
+    def test_each_row_of_aa9f8e8f_is_stored_once(self) -> None:
+        self.relay_each_row_and_a_named_task("aa9f8e8f")
+
+    def relay_each_row_and_a_named_task(self, release: str) -> None:
+        self.relay_each_row(self.restore(release))
         (named,) = self.broker.messages("/default/orders")
         self.assertEqual(named.attributes["x-original-task-name"], "order-42")
 

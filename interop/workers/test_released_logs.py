@@ -58,6 +58,9 @@ class ReleasedLogs(unittest.IsolatedAsyncioTestCase):
     async def test_the_logs_of_e5eacec0_replay_whole_and_cut_short(self):
         await self.replay("e5eacec0")
 
+    async def test_the_logs_of_aa9f8e8f_replay_whole_and_cut_short(self):
+        await self.replay("aa9f8e8f")
+
     async def replay(self, release):
         # Generated code causes warnings, such as of signals that it has not taken.
         logging.disable()
@@ -110,9 +113,16 @@ class ReleasedApprovals(unittest.TestCase):
     def test_typescript_continues_the_tasks_of_e5eacec0(self):
         self.approve("e5eacec0", "typescript", APPROVED.keys() - {"agent"})
 
+    def test_python_continues_the_tasks_of_aa9f8e8f(self):
+        self.approve("aa9f8e8f", "python", APPROVED.keys())
+
+    def test_typescript_continues_the_tasks_of_aa9f8e8f(self):
+        self.approve("aa9f8e8f", "typescript", APPROVED.keys() - {"agent"})
+
     def approve(self, release, name, cases):
         exports = json.loads(gzip.decompress((RELEASED / f"{release}-approvals.json.gz").read_bytes()))
-        exports = {f"{export['package']}, {export['case']}": export for export in exports if export["case"] in cases}
+        exports = [export for export in exports if export["case"] in cases]
+        exports = {f"{number}, {export['package']}, {export['case']}": export for number, export in enumerate(exports)}
         self.assertEqual({export["case"] for export in exports.values()}, cases)
         package = Package(name, Path(self.enterContext(tempfile.TemporaryDirectory())))
         for file, export in exports.items():

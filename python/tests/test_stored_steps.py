@@ -30,8 +30,47 @@ class StoredSteps(Case):
     async def test_the_tasks_of_e5eacec0_continue_behind_their_steps(self):
         await self.continue_tasks("e5eacec0", is_workflow=False)
 
+    async def test_the_tasks_of_aa9f8e8f_continue_behind_their_steps(self):
+        await self.continue_tasks("aa9f8e8f", is_workflow=False)
+
     async def test_the_sessions_and_workflows_of_e5eacec0_continue(self):
-        app = await self.restore("e5eacec0", "sessions")
+        await self.continue_sessions("e5eacec0")
+
+    async def test_the_sessions_and_workflows_of_aa9f8e8f_continue(self):
+        await self.continue_sessions("aa9f8e8f")
+
+    async def test_the_held_workflows_of_e5eacec0_continue_after_an_acceptance_or_a_rollback(self):
+        await self.continue_held_workflows("e5eacec0")
+
+    async def test_the_held_workflows_of_aa9f8e8f_continue_after_an_acceptance_or_a_rollback(self):
+        await self.continue_held_workflows("aa9f8e8f")
+
+    async def test_the_strict_steps_of_aa9f8e8f_do_not_run_again(self):
+        app = await self.restore("aa9f8e8f", "workflows")
+        await soon(self.enterAsyncContext(self.client.working(app["purchase"], app["transfer"])))
+        paid, shipped = "/default/purchases@0", "/default/purchases@1"
+        await self.client.signal(paid, "shipped")
+        for task, item in ((paid, "paid"), (shipped, "shipped")):
+            await self.client.signal(task, "delivered")
+            self.assertEqual(
+                await self.client.result(task, timeout=PATIENCE_S), [f"released charge for {item}", "current thanks"]
+            )
+        self.assertEqual(await self.client.result("/default/transfers@0", timeout=PATIENCE_S), "StepInterrupted")
+
+    async def test_the_questions_of_aa9f8e8f_are_answered_on_either_side_of_a_patch(self):
+        app = await self.restore("aa9f8e8f", "workflows")
+        await soon(self.enterAsyncContext(self.client.working(app["claim"])))
+        for offset, amount in enumerate(["released 12 euros", "released 12 euros", "released 1200 cents"]):
+            task = f"/default/claims@{offset}"
+            (question,) = (await self.client.get(task)).questions
+            await self.client.signal(task, question.signal, True)
+            self.assertEqual(await self.client.result(task, timeout=PATIENCE_S), [amount, "current payment"])
+        rejected = await self.client.result("/default/claims@3", timeout=PATIENCE_S)
+        self.assertEqual(rejected, ["released 1200 cents", "current rejection"])
+        self.assertEqual(app["NOTIFIED"], [], "no question is asked again")
+
+    async def continue_sessions(self, release):
+        app = await self.restore(release, "sessions")
         await soon(self.enterAsyncContext(self.client.working(app["chat"], app["order"], app["invoice"])))
         histories = {
             "waiting": ["released one", "current next"],
@@ -47,8 +86,8 @@ class StoredSteps(Case):
         await self.client.signal("/default/orders@0", "shipped", "parcel")
         self.assertEqual(await self.client.result("/default/orders@0", timeout=PATIENCE_S), ["released charge", "parcel"])
 
-    async def test_the_held_workflows_of_e5eacec0_continue_after_an_acceptance_or_a_rollback(self):
-        app = await self.restore("e5eacec0", "sessions")
+    async def continue_held_workflows(self, release):
+        app = await self.restore(release, "sessions")
         accepted, rolled_back = "/default/payments@0", "/default/payments@1"
         await self.broker.ctl("tasks", "accept", accepted)
         async with self.client.working(app["renamed_payment"]):

@@ -22,9 +22,10 @@ from lab import PATIENCE_S, Lab, Package
 from .programs import Block, Generator, Json, Scope, unroll
 
 TASKS = 20
-# Each log is replayed in every kind of handler. They differ in the order of a set, and in whether a failure ends a gather.
+# Each log is replayed in every kind of handler. They differ in the order of a set, in whether a failure ends a gather,
+# and in whether the loser of a native race goes on.
 KINDS = {"recorded_set": "loop"}
-MODES = {"fails_once": "", "fails_always": "fails_permanently"}
+MODES = {"fails_once": "", "fails_always": "fails_permanently", "native": ""}
 
 
 def as_portable(block: Block) -> Block:

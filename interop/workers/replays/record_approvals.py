@@ -18,17 +18,17 @@ from lab import PATIENCE_S, POLL_S, Lab, Package
 from .programs import Json
 
 
-async def export(lab: Lab, task: str, case: str) -> Json:
-    """Returns the export of a task once it waits, with the name of the signal that an approver would have been given."""
-    (signal,) = (await lab.reaches(task, "parked")).signals
+async def export(lab: Lab, task: str, case: str) -> list[Json]:
+    """Returns the export of a task once it waits, once for each signal that an approver may have been given."""
+    signals = (await lab.reaches(task, "parked")).signals
     exported = json.loads(await lab.broker.ctl("tasks", "export", task, "--output", "json"))
-    return {**exported, "package": lab.package.name, "case": case, "signal": signal}
+    return [{**exported, "package": lab.package.name, "case": case, "signal": signal} for signal in signals]
 
 
 async def record_refunds(lab: Lab) -> list[Json]:
     worker = await lab.worker("approvals:unpatched", VERSION="released")
     old = await lab.client.submit("refunds", 12)
-    exports = [await export(lab, old, "before the patch")]
+    exports = await export(lab, old, "before the patch")
     await worker.kill()
 
     await lab.worker("approvals:patched", VERSION="released")
@@ -36,8 +36,8 @@ async def record_refunds(lab: Lab) -> list[Json]:
     async with asyncio.timeout(PATIENCE_S):
         while not any(entry.tag == "patch" for entry in await lab.client.steps(old)):
             await asyncio.sleep(POLL_S)
-    exports.append(await export(lab, old, "patch is false"))
-    return [*exports, await export(lab, await lab.client.submit("refunds", 12), "patch is true")]
+    exports += await export(lab, old, "patch is false")
+    return exports + await export(lab, await lab.client.submit("refunds", 12), "patch is true")
 
 
 async def record(name: str, home: Path) -> list[Json]:
@@ -47,7 +47,7 @@ async def record(name: str, home: Path) -> list[Json]:
             exports = await record_refunds(lab)
             if lab.package.is_python:
                 await lab.worker("approvals:clerk", VERSION="released")
-                exports.append(await export(lab, await client.submit("agents", 12), "agent"))
+                exports += await export(lab, await client.submit("agents", 12), "agent")
     return exports
 
 
