@@ -43,7 +43,6 @@ impl SplitCluster {
         let former_id = archive.read_json("former-owner").to_string();
         let index = others.iter().position(|node| broker_id(node) == former_id).expect("a broker");
         let former = others.remove(index);
-        until(&others[0], "cluster finalize-upgrade --yes", |_| true);
         assert_ne!(owner_id(&others[0], JOBS), former_id);
         wait_until("the split is reported", || {
             ctl(&others[0], &[], "cluster status").stdout.contains("apart from their results")
