@@ -17,7 +17,7 @@ pub const SEED_VARIABLES: [&str; 3] =
     ["DANUBE_TEST_SEED", "PROPTEST_RNG_SEED", "SHUTTLE_RANDOM_SEED"];
 
 /// The environment variable with the seconds after which a hanging test fails. 0 is no limit.
-pub const LIMIT_VARIABLE: &str = "DANUBE_TEST_LIMIT_S";
+const LIMIT_VARIABLE: &str = "DANUBE_TEST_LIMIT_S";
 
 /// The environment variable that tells a child process which suite and step it runs.
 const STEP_VARIABLE: &str = "DANUBE_XTASK_STEP";

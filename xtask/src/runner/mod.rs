@@ -6,7 +6,7 @@ mod prerequisite;
 mod suite;
 
 pub use filter::TestFilter;
-pub use job::{JobOptions, LIMIT_VARIABLE, SEED_VARIABLES, is_current_step, run_job, seed};
+pub use job::{JobOptions, SEED_VARIABLES, is_current_step, run_job, seed};
 pub use prerequisite::Prerequisite;
 pub use suite::{Phase, Resource, Step, Suite, skip};
 
