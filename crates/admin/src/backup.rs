@@ -4,7 +4,7 @@ use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_node::storage::{log_location, storage_at};
 use danube_broker_telemetry::Clock;
-use danube_catalog::change::{Command, UpdateBackups};
+use danube_catalog::change::UpdateBackups;
 use danube_catalog::{BackupSchedule, BackupState, BackupTarget, Catalog, GoodBackup, Storage};
 use danube_core::{Fault, NodeId};
 use danube_tier::{BackupError, StorageLocation};
@@ -30,7 +30,7 @@ pub(super) async fn call(
         }
         None if disable && !has_settings => {
             deps.catalog.catch_up().await;
-            // Without backups there is nothing to stop, and no reason to raise the format level.
+            // Without backups there is nothing to stop.
             if deps.catalog.view().backups().owner_id.is_some() {
                 deps.access.commit_and_wait_as(UpdateBackups::Disable {}, &caller).await?;
             }
@@ -56,7 +56,6 @@ async fn back_up(
     }
     deps.catalog.catch_up().await;
     let view = deps.catalog.view();
-    view.check_level(&Command::new(UpdateBackups::Disable {}.into(), Clock::wall()))?;
     let location = url_of(&target.storage);
     if view.storage().is_some_and(|shared| url_of(shared) == location) {
         return Err(Fault::precondition(BackupError::SharedStorage(location).to_string()));

@@ -259,11 +259,8 @@ pub(super) async fn finalize_upgrade(
     _: control::FinalizeUpgradeRequest,
 ) -> Result<control::FinalizeUpgradeResponse, Fault> {
     require_cluster_mode(deps)?;
-    let was_replicating = deps.catalog.view().replicates();
     deps.catalog.commit_and_wait(FinalizeUpgrade {}).await?;
-    let view = deps.catalog.view();
-    let started_replication = view.replicates() && !was_replicating;
-    Ok(control::FinalizeUpgradeResponse { level: view.level(), started_replication })
+    Ok(control::FinalizeUpgradeResponse { level: deps.catalog.view().level() })
 }
 
 /// Marks a broker active, so that topics can be assigned to it.

@@ -65,7 +65,7 @@ pub(super) async fn erasure(
         Fault::invalid("`erase_after_ms` is missing; give a time, or 0 to turn erasure off")
     })?;
     let after_ms = Some(given).filter(|ms| *ms > 0);
-    // Turning off what is off must not need the setting's format level, or raise a broker to it.
+    // Turning off what is off needs no catalog change.
     if after_ms != deps.catalog.current_view().await?.wal().erase_after_ms {
         deps.access.commit_and_wait_as(ConfigureErasure { after_ms }, &caller).await?;
     }

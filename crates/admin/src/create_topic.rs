@@ -3,9 +3,8 @@
 use super::topic_replication;
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_telemetry::Clock;
 use danube_catalog::TopicOverrides;
-use danube_catalog::change::{Change, Command, ConfigureTopic, CreateTopic, Outcome};
+use danube_catalog::change::{Change, ConfigureTopic, CreateTopic, Outcome};
 use danube_core::intent::Persistence;
 use danube_core::{Delivery, Fault, Intent, TopicName};
 use danube_wire::convert;
@@ -121,7 +120,6 @@ pub(super) async fn with_intent(
             ));
         }
         configure.check_order()?;
-        deps.catalog.view().check_level(&Command::new(configure.clone().into(), Clock::wall()))?;
     }
     let topics = create(deps, &caller, change).await?;
     if !configure.set.is_empty() {

@@ -55,7 +55,6 @@ impl Deletion {
 
     /// Commits `command`, and waits until this broker has applied it.
     pub(crate) async fn commit(self, deps: &AdminDeps, command: Command) -> Result<Outcome, Fault> {
-        let command = deps.catalog.view().with_subscription_ends(command);
         let outcome = deps.catalog.commit_holding(command, Hold::new(self.renewals)).await?;
         deps.catalog.wait_for_reconciler().await;
         Ok(outcome)

@@ -56,7 +56,6 @@ mod write_buffer;
 
 use danube_broker_api::{Dispatcher, adapter, scatter_gather, typed, unary, unary_with_caller};
 use danube_broker_registry as schema;
-use danube_catalog::SPREAD_LEVEL;
 use danube_core::{Delivery, Fault, NamespaceName, Offset, Position, TopicName};
 use danube_wire::proto::control::control_server::Control;
 use danube_wire::proto::danube_admin::broker_admin_server::BrokerAdmin;
@@ -766,7 +765,7 @@ async fn start_offsets(
     for partition in deps.catalog.partitions(topic)? {
         let entry = view.topic(&partition).filter(|entry| entry.delivery == Delivery::Reliable);
         let Some(entry) = entry else { continue };
-        if partition == *topic || view.level() < SPREAD_LEVEL {
+        if partition == *topic {
             starts.insert(partition.clone(), deps.inspector.offset(&partition, position).await?);
             continue;
         }

@@ -5,8 +5,8 @@
 
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
+use danube_catalog::Pause;
 use danube_catalog::change::SetPaused;
-use danube_catalog::{PAUSE_LEVEL, Pause};
 use danube_core::{Fault, SubscriptionName, TopicName};
 use danube_wire::proto::control::{self, SetPausedRequest, SetPausedResponse};
 use std::sync::Arc;
@@ -18,12 +18,6 @@ pub(super) async fn set(
 ) -> Result<SetPausedResponse, Fault> {
     let topic = TopicName::parse(&request.topic)?;
     let subscription = request.subscription.as_deref().map(SubscriptionName::parse).transpose()?;
-    if !deps.catalog.view().accepts_level(PAUSE_LEVEL) {
-        return Err(Fault::precondition(
-            "delivery can be paused once the cluster's upgrade is complete: danube ctl cluster \
-             finalize-upgrade",
-        ));
-    }
     let is_paused = request.is_paused;
     let change = SetPaused { topic: topic.clone(), subscription, is_paused };
     deps.access.commit_and_wait_as(change, &caller).await?;

@@ -23,7 +23,6 @@ use bytes::Bytes;
 use candidate::ReplayCandidate;
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::scan;
-use danube_catalog::ORDER_LEVEL;
 use danube_catalog::access::Permission;
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::{
@@ -232,15 +231,6 @@ impl ReplayPlan {
             take_name: request.take_name,
         };
         retry.check()?;
-        if retry.names_steps() {
-            deps.catalog.check_workflows()?;
-        }
-        if request.only_failed_subscription && !view.accepts_level(ORDER_LEVEL) {
-            return Err(Fault::precondition(
-                "a replay to one subscription works only once the cluster's upgrade is complete: \
-                 danube ctl cluster finalize-upgrade",
-            ));
-        }
         let payload = request.payload.map(Bytes::from);
         let quota = deps
             .access
@@ -304,7 +294,7 @@ impl ReplayPlan {
             }
             Some(only) => self.read_single(&deps, only.offset).await?,
             None => {
-                let (done, end) = self.begin(&deps).await?;
+                let (done, end) = self.begin().await?;
                 self.scan_batch(&deps, &done, end).await?
             }
         };
@@ -336,7 +326,7 @@ impl ReplayPlan {
 
     /// Returns the progress of earlier replays and this replay's end offset. With `again`, progress
     /// is reset on the first call only, so an interrupted replay can still resume.
-    async fn begin(&self, deps: &AdminDeps) -> Result<(Progress, ReplayEnd), Fault> {
+    async fn begin(&self) -> Result<(Progress, ReplayEnd), Fault> {
         let next = self.log.bounds().next;
         let progress_of = |id| self.log.subscription(id, Offset(0));
         if let Some(end) = self.end {
@@ -352,9 +342,7 @@ impl ReplayPlan {
             let mut steps = vec![(REPLAY_END, ProgressStep::Moved { cursor: next })];
             if self.again {
                 steps.push((REPLAY, ProgressStep::Moved { cursor: Offset(0) }));
-                if deps.catalog.check_workflows().is_ok() {
-                    steps.push((REPLAY, repeats::mark_cleared(next)));
-                }
+                steps.push((REPLAY, repeats::mark_cleared(next)));
             }
             self.record(steps).await?;
         }

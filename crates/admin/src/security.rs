@@ -19,8 +19,6 @@ use std::time::Duration;
 
 /// Default token lifetime, in seconds.
 const DEFAULT_TOKEN_TTL_S: u64 = 24 * 60 * 60;
-/// The catalog level from which every broker of a cluster can verify a compact token.
-const COMPACT_TOKEN_LEVEL: u32 = 20;
 /// Milliseconds per second. Token timestamps are rounded down to whole seconds.
 const SECOND_MS: u64 = 1_000;
 /// The longest that a repeated revocation waits for tokens that are dated in the future: one
@@ -153,15 +151,10 @@ pub(super) async fn issue_token(
     let view = deps.catalog.view();
     let from = issue_time(&view, &principal.name, now);
     let ttl_ms = ttl_s.saturating_mul(SECOND_MS);
-    let issued = if !caller.wants_compact_token {
-        key.issue(principal, from, ttl_ms, true)
-    } else if view.accepts_level(COMPACT_TOKEN_LEVEL) {
+    let issued = if caller.wants_compact_token {
         key.issue_compact(principal, from, ttl_ms)
     } else {
-        return Err(Fault::precondition(
-            "compact tokens can be issued once the cluster's upgrade is complete: danube ctl \
-             cluster finalize-upgrade",
-        ));
+        key.issue(principal, from, ttl_ms, true)
     };
     if let Err(why) = key.verify(&issued.token, now) {
         return Err(Fault::retry(format!(

@@ -3,8 +3,8 @@
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::push::parse_secret;
+use danube_catalog::Webhook;
 use danube_catalog::change::{NewSubscription, SetFailurePolicy, SetWebhook, WebhookUpdate};
-use danube_catalog::{WEBHOOK_STATE_LEVEL, Webhook};
 use danube_core::secret::REDACTED;
 use danube_core::{Fault, Position, Secret, SubscriptionName, SubscriptionType, TopicName};
 use danube_wire::proto::control::{SetWebhookRequest, SetWebhookResponse};
@@ -96,6 +96,6 @@ fn update(
         url: url.map(String::from).map(Secret::from),
         secret: request.secret.clone().map(Secret::from),
         creator: None,
-        seed: deps.catalog.view().accepts_level(WEBHOOK_STATE_LEVEL).then_some(seed),
+        seed: Some(seed),
     }))
 }

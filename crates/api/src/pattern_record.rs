@@ -4,7 +4,7 @@
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::RecordPattern;
-use danube_catalog::{Catalog, FollowedPattern, ORDER_LEVEL, PATTERN_RECORDS_MAX};
+use danube_catalog::{Catalog, FollowedPattern, PATTERN_RECORDS_MAX};
 use danube_core::Position;
 
 /// What a consumer needs before it subscribes to the matches of its pattern.
@@ -42,10 +42,9 @@ impl PendingRecord {
             Some(change) => view.has_full_pattern_records(change.namespace.as_ref()).then(|| {
                 format!("a namespace remembers only its latest {PATTERN_RECORDS_MAX} such patterns")
             }),
-            None if view.accepts_level(ORDER_LEVEL) => {
+            None => {
                 Some("the client may not consume such topics in any existing namespace".to_owned())
             }
-            None => Some("the cluster's upgrade is not finalized".to_owned()),
         };
         (change.is_some() || risk.is_some()).then_some(PendingRecord { change, risk, obstacle })
     }

@@ -23,7 +23,6 @@ pub fn cluster(view: &Catalog, reports: &ReplicationReports) -> ClusterReplicati
     ClusterReplication {
         enabled: !view.is_replication_disabled(),
         why_inactive: view.why_replication_inactive().map(str::to_owned),
-        starts_with_upgrade: view.replicates_after_upgrade(),
         logs: brokers()
             .map(|owner| {
                 log(view, owner, reports.get(owner), reports.redundancy(view, owner), true)

@@ -1,7 +1,6 @@
 //! The retry policy that a worker or a pull asks for.
 
 use danube_broker_node::CatalogClient;
-use danube_catalog::RESULTS_LEVEL;
 use danube_catalog::change::{RetryDecision, RetryPolicy, UpdateQueue};
 use danube_catalog::time_limits::check_duration;
 use danube_core::{Fault, SubscriptionName, TopicId, TopicName};
@@ -26,21 +25,17 @@ pub(crate) async fn apply(
     retry: RetryPolicy,
 ) -> Result<Option<String>, Fault> {
     let view = catalog.view();
-    let why = match view.decide_retry(name, subscription, retry) {
-        RetryDecision::Unchanged => return Ok(None),
-        RetryDecision::Set(_) if view.accepts_level(RESULTS_LEVEL) => {
+    match view.decide_retry(name, subscription, retry) {
+        RetryDecision::Unchanged => Ok(None),
+        RetryDecision::Set(_) => {
             let subscription = subscription.clone();
             catalog.commit_and_wait(UpdateQueue::Retry { topic, subscription, retry }).await?;
-            return Ok(None);
+            Ok(None)
         }
-        RetryDecision::Set(_) => "the cluster's upgrade has not been finalized".to_owned(),
-        RetryDecision::Overridden(policy) => format!(
-            "an operator has set {} retries and a backoff of {} ms",
+        RetryDecision::Overridden(policy) => Ok(Some(format!(
+            "the worker's retry settings do not apply to subscription `{subscription}` of \
+             `{name}`: an operator has set {} retries and a backoff of {} ms",
             policy.max_redelivery_count, policy.base_redelivery_delay_ms
-        ),
-    };
-    Ok(Some(format!(
-        "the worker's retry settings do not apply to subscription `{subscription}` of `{name}`: \
-         {why}"
-    )))
+        ))),
+    }
 }

@@ -1,9 +1,10 @@
 //! Starts and stops a broker.
 //!
 //! Startup binds the listeners first, so that a port conflict is reported before any file changes.
-//! It then opens the catalog, checks the log against it and against remote storage, recovers the
-//! log and begins to serve. Shutdown disconnects MQTT clients and lets webhook requests finish,
-//! stops the topics, drains connections, syncs the log and closes the catalog.
+//! It then opens the catalog and raises it to the minimum format level, checks the log against it
+//! and against remote storage, recovers the log and begins to serve. Shutdown disconnects MQTT
+//! clients and lets webhook requests finish, stops the topics, drains connections, syncs the log
+//! and closes the catalog.
 //!
 //! Invariant: every write acknowledged before a shutdown survives it, and shutdown ends within five
 //! seconds after MQTT clients and webhook requests have been drained.
@@ -28,10 +29,7 @@ use danube_broker_node::data_dir;
 use danube_broker_node::fault_points;
 use danube_broker_node::watchdog::{self, WatchdogThread};
 use danube_broker_telemetry::Clock;
-use danube_catalog::OUTCOMES_LEVEL;
-use danube_catalog::change::{
-    Change, CreateNamespace, OpenLog, RecordQueueEnds, UNACKED_MESSAGES_MAX,
-};
+use danube_catalog::change::{Change, CreateNamespace, OpenLog, UNACKED_MESSAGES_MAX};
 use danube_core::{FaultKind, NamespaceName};
 use danube_meta::{Meta, MetaError, MetaOptions};
 use danube_store::OpenError;
@@ -109,7 +107,7 @@ impl Broker {
                     cluster::join(&options, cluster, listener, &public, &mut progress).await?;
                 (meta, Some(membership))
             }
-            _ => (Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?, None),
+            _ => (open_standalone_catalog(&options).await?, None),
         };
         let addresses = listeners.addresses;
         let broker_url = broker_url(&options, addresses.broker);
@@ -154,12 +152,6 @@ impl Broker {
         commit(&meta, OpenLog { incarnation }).await?;
         if membership.is_some() {
             log_identity::record(&log_dir, meta.node());
-        }
-        // A standalone broker writes journal entries that an earlier release would take for damage.
-        // This empty catalog change only raises the format level, so that such a release refuses
-        // the directory instead.
-        if options.cluster.is_none() && meta.view().level() < OUTCOMES_LEVEL {
-            meta.propose(RecordQueueEnds { ends: Vec::new() }, Clock::wall()).await?;
         }
         let opened = Opened {
             meta,
@@ -357,6 +349,12 @@ impl Broker {
         self.parts.catalog.meta().close().await;
         closed.map_err(|error| StopError::Panic(error.to_string()))?.map_err(StopError::Log)
     }
+}
+
+async fn open_standalone_catalog(options: &BrokerOptions) -> Result<Meta, StartError> {
+    let meta = Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?;
+    meta.raise_to_min_level(Clock::wall, drop).await?;
+    Ok(meta)
 }
 
 fn validate_options(options: &BrokerOptions) -> Result<(), StartError> {

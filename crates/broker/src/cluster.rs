@@ -63,6 +63,7 @@ pub(crate) async fn join(
     };
     let meta = join_request.open(progress).await.map_err(|error| match error {
         JoinError::Catalog(error) => StartError::Catalog(error),
+        JoinError::Raise(fault) => StartError::Refused(fault),
         JoinError::Listener(error) => StartError::Options(error.to_string()),
     })?;
     data_dir::create_private(&dir)

@@ -5,6 +5,9 @@ use danube_core::fault::{Fault, FaultKind};
 
 /// The highest catalog format level that this version of the broker supports.
 pub const LEVEL: u32 = 22;
+/// The format level to which a broker raises an older catalog before it serves. Only the code that
+/// applies stored commands sees a lower one.
+pub const MIN_LEVEL: u32 = 22;
 /// The format level of ordered and filtered subscriptions, and of replays to one subscription.
 pub const ORDER_LEVEL: u32 = 22;
 

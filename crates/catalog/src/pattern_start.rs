@@ -1,47 +1,13 @@
 //! Decides whether a pattern may join a topic, and where it starts on one that is new to it.
 
-use crate::change::{Change, Command};
 use crate::topic::DeletedSubscription;
-use crate::{Catalog, ORDER_LEVEL, Topic};
+use crate::{Catalog, Topic};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName};
 
 /// Maximum number of deleted subscriptions that a topic remembers; the oldest is forgotten first.
 const DELETED_SUBSCRIPTIONS_MAX: usize = 8;
 
 impl Catalog {
-    /// Raises the format level of a command that deletes one of a topic's several subscriptions, so
-    /// that the topic remembers its end offset. This never raises the level of a cluster.
-    #[must_use]
-    pub fn with_subscription_ends(&self, mut command: Command) -> Command {
-        if self.level < ORDER_LEVEL
-            && self.accepts_level(ORDER_LEVEL)
-            && self.leaves_other_subscriptions(&command.change)
-        {
-            command.level = command.level.max(ORDER_LEVEL);
-        }
-        command
-    }
-
-    /// Returns whether `change` deletes a subscription of a topic that has had messages and has
-    /// another subscription.
-    fn leaves_other_subscriptions(&self, change: &Change) -> bool {
-        match change {
-            Change::DeleteSubscription(delete) => delete.ends.iter().any(|(name, end)| {
-                let Some(topic) = self.topic(name).filter(|_| *end > Offset(0)) else {
-                    return false;
-                };
-                let mut names = topic.subscriptions.keys();
-                !topic.is_for_export(&delete.subscription)
-                    && names.any(|name| *name != delete.subscription && !topic.is_for_export(name))
-            }),
-            Change::ApplySteps(apply) => {
-                let mut changes = apply.steps.iter().flat_map(|step| &step.changes);
-                changes.any(|change| self.leaves_other_subscriptions(change))
-            }
-            _ => false,
-        }
-    }
-
     /// Fails if a pattern would add `subscription` as the second one of a queue that has or had
     /// named or continued tasks. The queue would then refuse all further ones.
     pub fn check_pattern_may_join(

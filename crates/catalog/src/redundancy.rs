@@ -1,7 +1,7 @@
 //! Decides which failures a replicated log survives now, and why a topic is not replicated.
 
 use crate::diagnosis::spare_voters;
-use crate::{COPIES, Catalog, REPLICATION_LEVEL, RaftMemberStatus, Topic};
+use crate::{COPIES, Catalog, RaftMemberStatus, Topic};
 use danube_core::ids::NodeId;
 use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
@@ -118,13 +118,6 @@ impl Catalog {
             Some(_) => Some("the logs are uploaded to remote storage instead"),
             None => self.why_not_replicating(),
         }
-    }
-
-    /// Returns whether finalizing the upgrade that is under way will start replication.
-    pub fn replicates_after_upgrade(&self) -> bool {
-        self.level < REPLICATION_LEVEL
-            && self.brokers().any(|(_, broker)| broker.level >= REPLICATION_LEVEL)
-            && Catalog { level: REPLICATION_LEVEL, ..self.clone() }.replicates()
     }
 
     /// Returns whether the topic relies on copies on other brokers.

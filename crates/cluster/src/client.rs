@@ -191,7 +191,7 @@ impl Peers {
     ) -> Result<Response<Bytes>, Status> {
         // The tunnel does not carry the headers of a successful response.
         let wants_receipt = request.metadata().contains_key(receipt::HEADER);
-        if !wants_receipt && tunnel::is_tunnelled(path, self.catalog.view().level()) {
+        if !wants_receipt && tunnel::is_tunnelled(path) {
             return Tunnel::get_or_open(self, url).await?.forward(path, request).await;
         }
         let channel = self.channel(url).await.map_err(|why| owner_unreachable(&why))?;

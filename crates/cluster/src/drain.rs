@@ -16,13 +16,10 @@ use danube_core::{Fault, NodeId, TopicName};
 use danube_meta::Meta;
 use danube_protocol::drain::{self, PacedMoves, unmoved};
 use danube_store::Store;
-use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Number of catalog changes that are proposed concurrently if each moves one topic.
-const CONCURRENT_CHANGES: usize = 256;
 /// Number of consecutive plans that move nothing after which a drain gives up, and the delay after
 /// each.
 const FRUITLESS_PLANS: u32 = 3;
@@ -144,13 +141,11 @@ pub(crate) async fn request(catalog: &CatalogClient, moves: &[AssignTopic]) {
 pub(crate) async fn commit_all(catalog: &CatalogClient, changes: Vec<Change>) {
     // Propose batched moves one at a time. Concurrent proposals share a Raft entry, which would
     // defeat the limit on a batch's size.
-    let concurrency = if catalog.view().moves_groups() { 1 } else { CONCURRENT_CHANGES };
-    let commit = |change: Change| async move {
+    for change in changes {
         if let Err(fault) = catalog.commit(change).await {
             tracing::debug!(%fault, "cannot commit a change that moves topics");
         }
-    };
-    futures::stream::iter(changes).for_each_concurrent(concurrency, commit).await;
+    }
 }
 
 /// Moves this broker's topics away before shutdown. The broker accepts no topics until its next

@@ -43,13 +43,16 @@ pub struct ClusterJoin<'a> {
 pub enum JoinError {
     #[error(transparent)]
     Catalog(#[from] MetaError),
+    /// The catalog's format level could not be raised.
+    #[error(transparent)]
+    Raise(#[from] Fault),
     #[error(transparent)]
     Listener(#[from] std::io::Error),
 }
 
 impl ClusterJoin<'_> {
-    /// Opens the catalog, waiting for the other brokers if necessary. Calls `progress` with a
-    /// description of each thing it waits for.
+    /// Opens the catalog and raises it to the minimum format level, waiting for the other brokers
+    /// if necessary. Calls `progress` with a description of each thing it waits for.
     pub async fn open(self, progress: &mut (impl FnMut(String) + Send)) -> Result<Meta, JoinError> {
         let ClusterJoin {
             cluster,
@@ -68,6 +71,7 @@ impl ClusterJoin<'_> {
             tokio::task::spawn_blocking(move || MemberFile::replace_damaged_catalog(&dir));
         replaced.await.map_err(std::io::Error::other)??;
         let (status_tx, mut status_rx) = watch::channel(None::<StartupWait>);
+        let raise_status = status_tx.clone();
         let serve = raft_transport::serve(
             listener,
             security.tls.clone(),
@@ -86,8 +90,14 @@ impl ClusterJoin<'_> {
             serve,
             on_wait: Box::new(move |waiting| drop(status_tx.send_replace(Some(waiting)))),
         };
-        let meta = MetaOptions::new(catalog_dir);
-        let opening = Meta::open_in_cluster(meta, joining);
+        let opening = async move {
+            let meta = Meta::open_in_cluster(MetaOptions::new(catalog_dir), joining).await?;
+            let node = meta.node();
+            let on_wait =
+                |reason| drop(raise_status.send_replace(Some(StartupWait { node, reason })));
+            meta.raise_to_min_level(Clock::wall, on_wait).await?;
+            Ok(meta)
+        };
         tokio::pin!(opening);
         let endpoint = startup_endpoint::serve(
             client_listeners,
@@ -99,7 +109,7 @@ impl ClusterJoin<'_> {
         tokio::pin!(endpoint);
         loop {
             tokio::select! {
-                opened = &mut opening => return Ok(opened?),
+                opened = &mut opening => return opened,
                 never = &mut endpoint => match never? {},
                 Ok(()) = status_rx.changed() => {
                     let waiting = status_rx.borrow_and_update().clone();

@@ -8,8 +8,6 @@
 use danube_broker_node::{CatalogClient, fault_points};
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::cluster_hooks::BrokerLease;
-use danube_catalog::change::TASKS_LEVEL;
-use danube_core::liveness::lease_ms;
 use danube_core::{Tick, WallMs};
 use danube_meta::Meta;
 use std::sync::Arc;
@@ -76,10 +74,6 @@ pub(crate) async fn is_unlimited() -> bool {
 }
 
 async fn request_lease(meta: &Meta) -> Option<u64> {
-    // Until an upgrade is finalized, the leader may run a version that grants no leases.
-    if meta.view().level() < TASKS_LEVEL {
-        return Some(lease_ms(0));
-    }
     let granted = tokio::time::timeout(RENEW_TIMEOUT, meta.lease()).await.ok()?.ok()?;
     meta.view().broker(meta.node())?.unreachable_since.is_none().then_some(granted)
 }

@@ -7,7 +7,7 @@
 
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::{RemoteStorage, wait_until_uploaded};
-use danube_catalog::change::{LOG_END_LEVEL, RecordLogEnd, UPLOADED_END_LEVEL};
+use danube_catalog::change::RecordLogEnd;
 use danube_core::{Fault, FaultKind, Incarnation};
 use danube_protocol::admission::{Displacement, UploadPhase};
 use danube_store::Store;
@@ -92,13 +92,13 @@ impl LogEndRecorder {
             phase if phase.is_healthy() && view.replicates() => end.min(uploaded),
             _ => end,
         };
-        let is_news = uploaded > view.uploaded_end_of(node) && view.level() >= UPLOADED_END_LEVEL;
+        let is_news = uploaded > view.uploaded_end_of(node);
         let uploaded = is_news.then_some(uploaded);
         // Every copy of the disk that has this incarnation's start marker reaches `end_at_open`.
         let has_grown = is_news || end > view.log_end_of(node).max(self.store.end_at_open());
         let is_current =
             view.broker(node).is_some() && view.log_opened_by(node) == self.incarnation;
-        if !(has_grown && is_current && view.level() >= LOG_END_LEVEL) {
+        if !(has_grown && is_current) {
             return Ok(());
         }
         let change = RecordLogEnd { incarnation: self.incarnation, end, uploaded };

@@ -83,8 +83,8 @@ fn call_failed(address: &str, status: &Status) -> PeerTransportError {
         _ if status.code() == Code::Unimplemented => PeerTransportError {
             is_refused: false,
             why: format!(
-                "{address} is not a Raft address, or its broker is too old for a rolling upgrade; \
-                 to upgrade from a release before 829d86ec, stop all brokers first"
+                "{address} is not a Raft address, or its broker runs a version before 0.4.0; to \
+                 upgrade from such a version, stop all brokers first"
             ),
         },
         Cause::Untrusted(why) => untrusted_peer(address, &why),

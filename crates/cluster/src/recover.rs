@@ -15,7 +15,7 @@ mod sessions;
 mod unconfirmed;
 
 use crate::background::RETRY_DELAY;
-use crate::transfer::{Transfers, Verification};
+use crate::transfer::Transfers;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::RemoteStorage;
 use danube_broker_topics::Topics;
@@ -168,50 +168,19 @@ impl SuffixRecovery {
         let verifications: Vec<_> = batch
             .iter_mut()
             .map(|(id, progress)| async move {
-                let left_by = self.verify_new_copy(**id, progress).await;
-                left_by.map(|owner| (owner, (*id, &mut **progress)))
+                self.verify_new_copy(**id, progress).await.map(|()| (*id, &mut **progress))
             })
             .collect();
         let mut outcomes = futures::stream::iter(verifications).buffer_unordered(TOPICS_MAX);
         let mut verified = Vec::new();
-        let mut left_to_verify: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
         let mut result = Ok(());
         while let Some(outcome) = outcomes.next().await {
             match outcome {
-                Ok((None, topic)) => verified.push(topic),
-                Ok((Some(owner), topic)) => left_to_verify.entry(owner).or_default().push(topic),
+                Ok(topic) => verified.push(topic),
                 Err(fault) => result = result.and(Err(fault)),
             }
         }
-        for (owner, mut topics) in left_to_verify {
-            result = result.and(self.retain_intact(owner, &mut topics).await);
-            verified.append(&mut topics);
-        }
         result.and(self.recover_batch(&mut verified, confirmed_end).await)
-    }
-
-    /// Verifies the segments of `topics` in place of their `owner`, and leaves only the intact
-    /// topics in the list. Fails if it has removed any.
-    async fn retain_intact(
-        &self,
-        owner: NodeId,
-        topics: &mut Vec<(&TopicId, &mut Progress)>,
-    ) -> Result<(), Fault> {
-        let mut unverified = std::mem::take(topics);
-        let ids: Vec<TopicId> = unverified.iter().map(|(id, _)| **id).collect();
-        let damaged = self.transfers.verify_for(owner, &ids).await?;
-        // A topic that has moved on meanwhile may be missing from the checkpoint that was read.
-        let view = self.catalog.current_view().await?;
-        let has_moved = |id| view.topic_by_id(id).is_some_and(|(_, topic)| topic.owner != owner);
-        unverified.retain(|(id, _)| !damaged.contains_key(*id) && !has_moved(**id));
-        *topics = unverified;
-        match damaged.first_key_value() {
-            Some((id, damage)) => Err(Fault::retry(format!(
-                "topic number {id} is corrupt at broker {owner}: {damage}; upgrade that broker \
-                 next, so that it repairs the topic from this broker's copy"
-            ))),
-            None => Ok(()),
-        }
     }
 
     async fn recover_batch(
@@ -245,28 +214,19 @@ impl SuffixRecovery {
             && view.topic_by_id(id).is_some_and(|(_, topic)| has_segments(topic))
     }
 
-    /// Has the topic's current owner verify its adopted segments. Returns that owner if its version
-    /// cannot do so.
-    async fn verify_new_copy(
-        &self,
-        id: TopicId,
-        progress: &mut Progress,
-    ) -> Result<Option<NodeId>, Fault> {
+    /// Has the topic's current owner verify its adopted segments.
+    async fn verify_new_copy(&self, id: TopicId, progress: &mut Progress) -> Result<(), Fault> {
         let view = self.catalog.view();
-        let Some((_, topic)) = view.topic_by_id(id) else { return Ok(None) };
+        let Some((_, topic)) = view.topic_by_id(id) else { return Ok(()) };
         self.topics.assign(id, topic.owner).await;
         let resumed = progress.verified.filter(|(epoch, _)| *epoch == topic.epoch);
         let mut from = resumed.map_or(Offset(0), |(_, offset)| offset);
-        loop {
-            match self.transfers.request_verification(topic, from).await? {
-                Verification::ContinueAt(next) => from = next,
-                Verification::Finished => break,
-                Verification::Unsupported => return Ok(Some(topic.owner)),
-            }
+        while let Some(next) = self.transfers.request_verification(topic, from).await? {
+            from = next;
             progress.verified = Some((topic.epoch, from));
         }
         // The copy may be intact because a repair has removed messages, which the catalog records.
-        self.catalog.current_view().await.map(|_| None)
+        self.catalog.current_view().await.map(drop)
     }
 
     /// Republishes or sets aside the messages that the topic's new owner lacks.

@@ -5,11 +5,10 @@
 //! must read its replicated log before it serves its client port.
 
 use crate::client::PeerConnections;
-use crate::client::replica_streams::REPLICA_STREAM_LEVEL;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
+use danube_catalog::Catalog;
 use danube_catalog::change::UpdateReplication;
-use danube_catalog::{Catalog, REPLICATION_LEVEL};
 use danube_core::{Fault, NodeId, WallMs};
 use danube_meta::Meta;
 use danube_replica::{Cluster, ReplicaOptions, Replicas, Traffic};
@@ -129,7 +128,6 @@ impl BrokerCluster {
         let request = ReplicaRequest { cluster: self.name.clone(), ..request };
         let traffic = Traffic::of(&request);
         if traffic == Traffic::Log
-            && self.meta.view().level() >= REPLICA_STREAM_LEVEL
             && let Some(streams) = self.log_links.replica_streams(&address)
         {
             return streams.call(request).await;
@@ -184,9 +182,8 @@ impl Cluster for BrokerCluster {
     }
 }
 
-/// Records this broker's zone in the catalog, as soon as the cluster's format level allows that.
+/// Records this broker's zone in the catalog.
 pub async fn record_zone(catalog: CatalogClient, zone: Option<String>) {
-    catalog.until(|view| view.level() >= REPLICATION_LEVEL).await;
     while catalog.view().zone(catalog.node()) != zone.as_deref() {
         commit_or_wait(&catalog, UpdateReplication::Zone { zone: zone.clone() }).await;
     }

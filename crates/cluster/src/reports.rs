@@ -4,7 +4,7 @@ use danube_catalog::balance::{BrokerLoadReport, TopicTraffic};
 use danube_core::TopicId;
 use danube_wire::peer::{self as proto, LoadReport, ReportRequest};
 
-pub(crate) const REQUEST: ReportRequest = ReportRequest { is_typed: true };
+pub(crate) const REQUEST: ReportRequest = ReportRequest {};
 
 pub(crate) fn encode_load(report: &BrokerLoadReport) -> LoadReport {
     let topics =

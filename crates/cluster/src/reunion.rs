@@ -1,5 +1,5 @@
 //! Moves this broker's internal companion topics and dead-letter topics to the brokers of their
-//! queues. Below format level 21 they change owner separately, so an interrupted move can have left
+//! queues. Before version 0.3.0 they changed owner separately, so an interrupted move can have left
 //! them behind.
 
 use crate::background::RETRY_DELAY;

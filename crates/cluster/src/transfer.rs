@@ -12,7 +12,6 @@ mod stop;
 mod verification;
 
 pub(crate) use frames::{read_frames, read_state};
-pub(crate) use verification::Verification;
 
 use crate::client::Peers;
 use crate::log_end::LogEndRecorder;
@@ -24,15 +23,14 @@ use danube_broker_topics::Topics;
 use danube_broker_topics::cluster_hooks::TopicMover;
 use danube_broker_topics::topic::FeatureMark;
 use danube_core::delivery::Progress;
-use danube_core::{Fault, Incarnation, NodeId, Offset, Tick, TopicId};
+use danube_core::{Fault, Incarnation, Offset, Tick, TopicId};
 use danube_protocol::incoming::IncomingTopics;
 use danube_protocol::outgoing::{Job, MoveQueue, MovingTopic};
 use danube_store::{Store, TopicLog};
-use danube_tier::AdoptedSegmentVerifier;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,8 +60,6 @@ pub struct Transfers {
     incoming: Arc<Mutex<IncomingTopics<TopicLog>>>,
     import_permits: Arc<Semaphore>,
     verifier: Arc<tokio::sync::Mutex<verification::Verifier>>,
-    /// What this broker has read for each successor that cannot verify its own segments.
-    verifiers_for_others: tokio::sync::Mutex<BTreeMap<NodeId, AdoptedSegmentVerifier>>,
 }
 
 impl TopicMover for Transfers {
@@ -106,7 +102,6 @@ impl Transfers {
             has_scheduled: Notify::new(),
             import_permits: Arc::new(Semaphore::new(receive::IMPORT_PERMITS)),
             verifier: Arc::default(),
-            verifiers_for_others: tokio::sync::Mutex::default(),
         }
     }
 

@@ -74,7 +74,7 @@ mod tests {
 
     fn node_info(node: u64, cluster: Option<&str>, seeds: &[&str]) -> Option<NodeInfo> {
         let seeds = seeds.iter().map(ToString::to_string).collect();
-        Some(NodeInfo { node, cluster: cluster.map(Into::into), seeds })
+        Some(NodeInfo { node, cluster: cluster.map(Into::into), seeds, level: 0 })
     }
 
     #[test]

@@ -28,6 +28,7 @@ use crate::published::PublishedState;
 use crate::raft_snapshot::SnapshotReceiver;
 use crate::state_machine::Raft;
 use crate::types::{CommandBatch, MetricsReceiver};
+use danube_catalog::change::LEVEL;
 use danube_core::liveness::lease_ms;
 use danube_core::{Fault, NodeId};
 use danube_wire::peer::{ConsensusRequest, ConsensusResponse};
@@ -312,7 +313,7 @@ impl RaftCluster {
 
     pub(crate) fn node_info(&self) -> NodeInfo {
         let cluster = self.identity().cluster.clone();
-        NodeInfo { node: self.node, cluster, seeds: self.seeds.clone() }
+        NodeInfo { node: self.node, cluster, seeds: self.seeds.clone(), level: LEVEL }
     }
 
     /// Checks that an RPC is addressed to this broker and its cluster. A broker without a cluster

@@ -110,7 +110,7 @@ impl Meta {
     }
 
     /// Proposes a prebuilt command after checking it against the catalog's [admission
-    /// rules](Catalog::admit). All proposals go through this method.
+    /// rules](Catalog::admit).
     ///
     /// # Errors
     /// As [`Meta::propose`].
@@ -118,8 +118,14 @@ impl Meta {
         Box::pin(async move {
             self.view().check_level(&command)?;
             self.view().admit(&command.change)?;
-            let command =
-                self.view().with_queue_ends(command.from_node(self.node())).encode().into();
+            self.submit(command).await
+        })
+    }
+
+    /// Proposes a command without any check.
+    pub(crate) fn submit(&self, command: Command) -> BoxFuture<'_, Result<Outcome, Fault>> {
+        Box::pin(async move {
+            let command = command.from_node(self.node()).encode().into();
             let (reply, reply_rx) = oneshot::channel();
             let proposal = async {
                 let request = NodeRequest::Propose { command, reply };
@@ -231,7 +237,7 @@ impl Meta {
     }
 
     /// Runs `work` as a separate task on the Raft thread, so that it does not block proposals.
-    async fn with_cluster<T: Send + 'static, F: Future<Output = T> + Send>(
+    pub(crate) async fn with_cluster<T: Send + 'static, F: Future<Output = T> + Send>(
         &self,
         work: impl FnOnce(Arc<RaftCluster>) -> F + Send + 'static,
     ) -> Result<T, Fault> {

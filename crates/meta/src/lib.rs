@@ -31,6 +31,7 @@ mod handle;
 mod lockstep;
 mod log;
 mod member_file;
+mod min_level;
 mod network;
 mod node;
 mod options;

@@ -2,11 +2,10 @@
 //! link or disk delays it without making openraft send it again.
 
 use crate::cluster::{RaftCluster, into_fault};
-use crate::peers::{FromReply, PeerRpc, PeerTransportError, RpcRejection, RpcResult};
+use crate::peers::{FromReply, PeerRpc, PeerTransportError, RpcResult};
 use crate::raft_proto::{decode_append_result, encode_append};
 use crate::raft_snapshot::SnapshotSender;
 use crate::types::{Snapshot, Types, Vote};
-use danube_core::FaultKind;
 use openraft::BasicNode;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -152,15 +151,7 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let vote = request.vote;
-        match self.exchange(PeerRpc::PreVote(request)).await.map_err(unreachable)? {
-            // A broker of release 829d86ec does not know the pre-vote RPC. Count its pre-vote as
-            // granted, so that the real election decides.
-            Err(RpcRejection::Fault(fault)) if fault.kind == FaultKind::Invalid => {
-                Ok(VoteResponse::new(vote, None, true))
-            }
-            response => response.map_err(|rejection| unreachable(into_fault(rejection))),
-        }
+        self.call(PeerRpc::PreVote(request)).await.map_err(unreachable)
     }
 
     async fn transfer_leader(

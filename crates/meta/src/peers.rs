@@ -98,7 +98,7 @@ impl PeerRpc {
     }
 }
 
-/// A broker's node id, cluster and seed list, returned by the `Identify` RPC.
+/// A broker's node id, cluster, seed list and format level, returned by the `Identify` RPC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeInfo {
     pub node: u64,
@@ -106,6 +106,8 @@ pub(crate) struct NodeInfo {
     pub cluster: Option<String>,
     /// The seed addresses that the broker was started with.
     pub seeds: Vec<String>,
+    /// The highest catalog format level that the broker supports, or 0 before version 0.5.0.
+    pub level: u32,
 }
 
 /// The leader's response after committing and applying a batch of commands.

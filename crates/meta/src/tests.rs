@@ -5,6 +5,7 @@ mod cluster;
 mod compaction;
 mod damage;
 mod erasure;
+mod min_level;
 mod restarts;
 mod storage;
 

@@ -5,12 +5,10 @@ use crate::change_turns::ChangeTurns;
 use crate::proposal::{self, Hold};
 use crate::shared_read::SharedRead;
 use danube_broker_telemetry::Clock;
-use danube_catalog::change::{
-    Change, Command, FENCE_LEVEL, Fence, Outcome, RecordQueueEnds, TASKS_LEVEL,
-};
+use danube_catalog::change::{Change, Command, Fence, Outcome};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
-use danube_catalog::{Catalog, STEPS_LEVEL, TASK_EVENTS_LEVEL, Topic, WORKFLOWS_LEVEL};
-use danube_core::{Fault, FaultKind, NodeId, TopicName};
+use danube_catalog::{Catalog, Topic};
+use danube_core::{Fault, NodeId, TopicName};
 use danube_meta::Meta;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -159,7 +157,7 @@ impl CatalogClient {
                 // Without a quorum, the deletion fails here, before it is proposed, so clients'
                 // writes do not stay blocked.
                 let view = self.current_view().await?;
-                if self.in_cluster() && view.level() >= FENCE_LEVEL {
+                if self.in_cluster() {
                     let fence =
                         Fence { incarnation: view.incarnation(), unused: hold.unused.take() };
                     command = command.with_fence(fence);
@@ -224,95 +222,6 @@ impl CatalogClient {
     /// Records that this broker's topics reflect the catalog up to `revision`.
     pub fn set_reconciled(&self, revision: u64) {
         self.0.reconciled.send_replace(revision);
-    }
-
-    /// Checks that the cluster's format level allows task records in the log, so that every broker
-    /// can read them.
-    ///
-    /// # Errors
-    /// `Precondition` if the cluster is still at an earlier format level.
-    pub fn check_tasks(&self) -> Result<(), Fault> {
-        if !self.in_cluster() || self.view().level() >= TASKS_LEVEL {
-            return Ok(());
-        }
-        Err(Fault::precondition(format!(
-            "tasks need format level {TASKS_LEVEL}; once all brokers run this version, raise the \
-             level: danube ctl cluster finalize-upgrade"
-        )))
-    }
-
-    /// Checks that every broker supports parking a task with a yes-or-no question. An older broker
-    /// would accept any value as the answer.
-    ///
-    /// # Errors
-    /// `Precondition` if the cluster is still at an earlier format level.
-    pub fn check_yes_or_no(&self) -> Result<(), Fault> {
-        if self.view().accepts_level(TASK_EVENTS_LEVEL) {
-            return Ok(());
-        }
-        Err(Fault::precondition(
-            "yes-or-no questions work only once the cluster's upgrade is complete: danube ctl \
-             cluster finalize-upgrade",
-        ))
-    }
-
-    /// Checks that every broker supports durable steps, signals and task output.
-    ///
-    /// # Errors
-    /// `Unsupported` if the cluster is still at an earlier format level.
-    pub fn check_steps(&self) -> Result<(), Fault> {
-        if self.view().accepts_level(STEPS_LEVEL) {
-            return Ok(());
-        }
-        Err(Fault::new(
-            FaultKind::Unsupported,
-            "steps, signals and task output work only once the cluster's upgrade is complete: \
-             danube ctl cluster finalize-upgrade",
-        ))
-    }
-
-    /// Checks that every broker supports workflows, deferred tasks, and putting a task on hold
-    /// after a code change.
-    ///
-    /// # Errors
-    /// `Unsupported` if the cluster is still at an earlier format level.
-    pub fn check_workflows(&self) -> Result<(), Fault> {
-        if self.view().accepts_level(WORKFLOWS_LEVEL) {
-            return Ok(());
-        }
-        Err(Fault::new(
-            FaultKind::Unsupported,
-            "workflows and deferred tasks work only once the cluster's upgrade is complete: \
-             danube ctl cluster finalize-upgrade",
-        ))
-    }
-
-    /// Checks that workflows may withdraw deferred tasks.
-    ///
-    /// # Errors
-    /// `Unsupported` until the cluster's upgrade is finalized.
-    pub fn check_withdrawals(&self) -> Result<(), Fault> {
-        if self.view().accepts_level(danube_catalog::WITHDRAWAL_LEVEL) {
-            return Ok(());
-        }
-        Err(Fault::new(
-            FaultKind::Unsupported,
-            "deferred tasks can be withdrawn only once the cluster's upgrade is complete: danube \
-             ctl cluster finalize-upgrade",
-        ))
-    }
-
-    /// Raises the format level of a standalone broker to `level`, so that earlier releases refuse
-    /// its directory. A cluster stays at the level that its operator has chosen.
-    ///
-    /// # Errors
-    /// As [`Meta::propose`].
-    pub async fn raise_standalone_level(&self, level: u32) -> Result<(), Fault> {
-        if self.in_cluster() || self.view().level() >= level {
-            return Ok(());
-        }
-        let empty = Command::new(RecordQueueEnds { ends: Vec::new() }.into(), Clock::wall());
-        self.commit_command(Command { level: level.max(empty.level), ..empty }).await.map(drop)
     }
 
     /// Catches up with the catalog leader if the topic is not in the local replica, since another

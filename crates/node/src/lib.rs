@@ -12,7 +12,6 @@ pub mod data_dir;
 mod expired_reasons;
 pub mod fault_points;
 mod options;
-mod progress_files;
 mod proposal;
 mod rejoin;
 pub mod set_aside;

@@ -6,7 +6,6 @@
 use crate::CatalogClient;
 use crate::expired_reasons;
 use crate::options::StorageOptions;
-use crate::progress_files;
 use crate::storage::RemoteStorage;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Wal;
@@ -46,11 +45,8 @@ pub fn start(
     // Apply the settings immediately; otherwise offloaded segments would start to be downloaded
     // again.
     let mut settings = state.apply_settings(tuner);
+    tuner.store.allow_progress_files();
     let tuner = Arc::downgrade(tuner);
-    let running = tuner.clone();
-    progress_files::allow_at_level(move || {
-        running.upgrade().map(|tuner| (tuner.catalog.clone(), Arc::clone(&tuner.store)))
-    });
     let running = tuner.clone();
     expired_reasons::start(move || running.upgrade().map(|tuner| tuner.catalog.clone()));
     tokio::spawn(async move {

@@ -22,7 +22,6 @@ mod describe_cluster;
 pub mod edge;
 mod error;
 pub mod flags;
-mod format_level;
 mod holds;
 pub mod lakehouse;
 mod list;

@@ -10,10 +10,6 @@ use danube_wire::proto::control;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// The cost of replication, for the commands that start it.
-pub(crate) const DISK_SPACE_NOTE: &str =
-    "each broker needs disk space for three replicas in addition to its own log";
-
 /// The state of replication between brokers.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct ClusterReplication {

@@ -13,8 +13,6 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// Maximum number of topics that move at once at a [fixed](Pace::Fixed) pace.
 const FIXED_MOVES_MAX: usize = 64;
-/// Maximum number of topics that move at once if their moves cannot share catalog changes.
-const SINGLE_MOVES_MAX: usize = 1_024;
 
 /// How many topics move at the same time. Topics that must move together are never split up to keep
 /// within that number.
@@ -95,9 +93,6 @@ pub fn refuse_arrivals(
 
 /// Returns the catalog changes that request `moves`, each for a bounded number of topics.
 pub fn changes(view: &Catalog, moves: &[AssignTopic]) -> Vec<Change> {
-    if !view.moves_groups() {
-        return moves.iter().copied().map(Change::from).collect();
-    }
     let mut changes = Vec::new();
     let mut batch = Vec::new();
     let mut topics = 0;
@@ -167,8 +162,6 @@ impl PacedMoves {
             return Vec::new();
         }
         self.running.retain(|running| running.is_pending(view));
-        let window =
-            if view.moves_groups() { self.window } else { self.window.min(SINGLE_MOVES_MAX) };
         let mut moving: usize = self.running.iter().map(|running| running.topics).sum();
         let mut requests = Vec::new();
         while let Some(&request) = self.waiting.front() {
@@ -177,7 +170,7 @@ impl PacedMoves {
                 continue;
             }
             let unit = view.move_unit(request.topic);
-            if moving > 0 && moving + unit.len() > window {
+            if moving > 0 && moving + unit.len() > self.window {
                 break;
             }
             let is_member =

@@ -68,10 +68,8 @@ impl<L: Clone> IncomingTopics<L> {
         self.check_expected(id, view, |topic| {
             topic.moving_to == Some(node) && next_epoch(topic) == attempt.epoch
         })?;
-        // Earlier versions do not number their attempts.
         if let Some(earlier) = self.copies.get_mut(&id)
             && earlier.attempt.epoch == attempt.epoch
-            && attempt.number > 0
         {
             if earlier.is_writing || attempt.number <= earlier.attempt.number {
                 return Err(Fault::retry(format!(

@@ -13,6 +13,6 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
-pub use attempt::{Effect, Event, OutgoingMove, Release, TopicResult};
+pub use attempt::{Effect, Event, OutgoingMove, TopicResult};
 pub use group::{MovingGroup, MovingTopic, RETRY_BACKOFF_MIN};
 pub use queue::{Adoption, Job, MoveQueue};

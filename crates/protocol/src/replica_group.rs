@@ -59,12 +59,11 @@ pub struct Report {
     /// entries that it has applied.
     pub missing_bytes: u64,
     /// Whether the replica has the content of every object that exists after its last Raft entry,
-    /// applied or not. `None` from release 0.2.0, which does not report it.
-    pub has_all_content: Option<bool>,
+    /// applied or not.
+    pub has_all_content: bool,
     pub disk_bytes: u64,
-    /// Whether the replica gets responses from a majority of the voters. `None` from releases
-    /// before 0.2.0, which do not report it.
-    pub reaches_majority: Option<bool>,
+    /// Whether the replica gets responses from a majority of the voters.
+    pub reaches_majority: bool,
 }
 
 impl Report {
@@ -76,8 +75,7 @@ impl Report {
     /// all content that this log refers to. The entries need not be applied, which after a restart
     /// takes a leader.
     fn has_complete_copy(&self) -> bool {
-        self.nodes.contains_key(&self.replica)
-            && self.has_all_content.unwrap_or(self.applied >= self.last && self.missing_bytes == 0)
+        self.nodes.contains_key(&self.replica) && self.has_all_content
     }
 
     fn has_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
@@ -242,7 +240,7 @@ impl<'a> Poll<'a> {
     /// majority of the group.
     fn is_impaired(&self, broker: NodeId) -> bool {
         self.view.is_declared_dead(broker)
-            || self.report(broker).is_some_and(|report| report.reaches_majority == Some(false))
+            || self.report(broker).is_some_and(|report| !report.reaches_majority)
     }
 
     /// Returns whether `broker` is sidelined: it is dead or cut off, and the group must not have it
@@ -406,7 +404,7 @@ impl<'a> Poll<'a> {
     fn transfer_to_owner(&self) -> Option<Action> {
         let owner = self.report(self.owner).filter(|_| self.node != self.owner)?;
         let is_ready = !self.view.is_declared_dead(self.owner)
-            && owner.reaches_majority == Some(true)
+            && owner.reaches_majority
             && self.own.voters.iter().all(|voters| voters.contains(&owner.replica))
             && self.committed().is_some_and(|committed| owner.last >= Some(committed));
         is_ready.then_some(Action::TransferLeadership(owner.replica))

@@ -13,7 +13,7 @@
 
 use crate::adoption::adoption_threshold;
 use crate::batch::{LogSize, Weight, take_batch};
-use danube_catalog::change::{CopiedTopic, TakeOver, UPLOADED_END_LEVEL, VERIFIED_COPY_LEVEL};
+use danube_catalog::change::{CopiedTopic, TakeOver};
 use danube_catalog::{Catalog, Failover, LostOffsets, Topic};
 use danube_core::intent::Persistence;
 use danube_core::{Fault, FaultKind, Incarnation, NodeId, Offset, TopicId, TopicName};
@@ -24,8 +24,6 @@ const COPIES_MAX: usize = 8;
 /// The restored journal is sealed for adoption if the successor needs at least 1/3 of it, because
 /// uploading takes about a third of the time of copying.
 const SEAL_THRESHOLD_DIVISOR: u64 = 3;
-/// The first cluster format level at which every broker can read adopted segments.
-const ADOPTION_LEVEL: u32 = 14;
 
 /// A topic to take over, with its catalog entry from before the old log was fenced.
 #[derive(Debug, Clone)]
@@ -125,11 +123,10 @@ pub struct Takeover<'a> {
     assignment: &'a Assignment,
     incarnation: Incarnation,
     journal_file_bytes: u64,
-    /// Where the dead broker's restored log ends, and which offsets it has lost. Left unset if the
-    /// catalog's format level is too old to record them.
+    /// Where the dead broker's restored log ends, and which offsets it has lost.
     log_end: Option<u64>,
     lost: BTreeMap<TopicId, LostOffsets>,
-    /// The placement groups that are read in full. Left empty if the format level is too old.
+    /// The placement groups that are read in full.
     verified: BTreeSet<usize>,
     sizes: Vec<LogSize>,
     to_copy: VecDeque<(usize, Weight)>,
@@ -182,7 +179,7 @@ impl<'a> Takeover<'a> {
     pub fn on(&mut self, event: Event, view: &Catalog) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
-            Event::Restored(Ok(log)) if self.should_seal(&log, view) => effects.push(Effect::Seal),
+            Event::Restored(Ok(log)) if self.should_seal(&log) => effects.push(Effect::Seal),
             Event::Restored(Ok(log)) | Event::Sealed(Ok(log)) => {
                 effects.extend(self.plan(&log, view))
             }
@@ -229,15 +226,10 @@ impl<'a> Takeover<'a> {
         self.failure.map_or(Ok(()), Err)
     }
 
-    fn adopt_threshold(&self, view: &Catalog) -> Option<u64> {
-        (view.level() >= ADOPTION_LEVEL).then_some(adoption_threshold(self.journal_file_bytes))
-    }
-
-    fn should_seal(&self, log: &RestoredLog, view: &Catalog) -> bool {
-        self.adopt_threshold(view).is_some_and(|threshold| {
-            let unsealed: u64 = log.sizes.iter().map(|size| size.unsealed).sum();
-            unsealed >= threshold.max(log.journal_bytes / SEAL_THRESHOLD_DIVISOR)
-        })
+    fn should_seal(&self, log: &RestoredLog) -> bool {
+        let threshold = adoption_threshold(self.journal_file_bytes);
+        let unsealed: u64 = log.sizes.iter().map(|size| size.unsealed).sum();
+        unsealed >= threshold.max(log.journal_bytes / SEAL_THRESHOLD_DIVISOR)
     }
 
     /// Queues the groups to copy, and returns the adoption of the others.
@@ -245,11 +237,9 @@ impl<'a> Takeover<'a> {
         self.sizes.clone_from(&log.sizes);
         self.sizes.resize(self.assignment.groups.len(), LogSize::default());
         let adoptable: u64 = log.sizes.iter().map(|size| size.adoptable).sum();
-        let adopts = self.adopt_threshold(view).is_some_and(|threshold| adoptable >= threshold);
-        if view.accepts_level(UPLOADED_END_LEVEL) {
-            self.log_end = Some(log.end);
-            self.lost.clone_from(&log.lost);
-        }
+        let adopts = adoptable >= adoption_threshold(self.journal_file_bytes);
+        self.log_end = Some(log.end);
+        self.lost.clone_from(&log.lost);
         let damage = log.damage.clone().or_else(|| went_back(self.assignment.owner, log, view));
         let mut to_copy = Vec::new();
         let mut to_adopt = Vec::new();
@@ -265,9 +255,7 @@ impl<'a> Takeover<'a> {
                 to_copy.push(index);
             }
         }
-        if view.accepts_level(VERIFIED_COPY_LEVEL) {
-            self.verified.extend(&to_copy);
-        }
+        self.verified.extend(&to_copy);
         self.queue_copies(to_copy, false);
         (!to_adopt.is_empty()).then_some(Effect::Adopt(to_adopt))
     }

@@ -1,7 +1,7 @@
 //! The state that the replicas of one broker share, and the delivery of requests to them.
 
 use crate::environment::ReplicaOptions;
-use crate::network::{GroupLink, UNKNOWN_RPC};
+use crate::network::GroupLink;
 use crate::replica::{Replica, retry};
 use crate::space::Space;
 use crate::storage::ReplicaDir;
@@ -100,7 +100,7 @@ impl Groups {
         {
             return Err(Fault::retry("its replica is being replaced"));
         }
-        match request.rpc.ok_or_else(|| Fault::invalid(UNKNOWN_RPC))? {
+        match request.rpc.ok_or_else(|| Fault::invalid("unknown request to a replica"))? {
             Rpc::StoreBlob(StoreBlob {
                 blob: Some(blob),
                 source: Some(source),

@@ -34,10 +34,6 @@ const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
 /// with entries follows and replaces it.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(50);
 
-/// The error text with which a replica rejects an RPC that it does not know. It must not change,
-/// because other brokers compare it to detect an older release.
-pub(crate) const UNKNOWN_RPC: &str = "unknown request to a replica";
-
 /// The traffic class of a request. Each class uses its own connection, so that on a slow link small
 /// requests do not queue behind large ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -240,14 +236,8 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        match self.call(Rpc::PreVote(raft_proto::encode_request_vote(&request))).await {
-            // The peer runs a release without the pre-vote RPC (829d86ec). Count the pre-vote as
-            // granted, and let the real election decide.
-            Err(fault) if fault.message == UNKNOWN_RPC => {
-                Ok(VoteResponse::new(request.vote, None, true))
-            }
-            reply => decode_vote_reply(reply.map_err(unreachable)?),
-        }
+        let reply = self.call(Rpc::PreVote(raft_proto::encode_request_vote(&request))).await;
+        decode_vote_reply(reply.map_err(unreachable)?)
     }
 
     async fn transfer_leader(

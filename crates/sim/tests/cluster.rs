@@ -31,7 +31,6 @@ fn fixed_seeds_keep_every_invariant_and_reach_every_path() {
         "evacuation step",
         "failed over",
         "failover refused",
-        "finalized in transit",
         "healthy",
         "log replaced",
         "loss accepted",

@@ -285,7 +285,6 @@ pub(crate) struct LogCounters {
     pub segment_bytes: AtomicU64,
     /// Number of topics that are stopped by damage, and not deleted.
     pub topics_damaged: AtomicU64,
-    pub largest_progress: AtomicU64,
     pub flushes: FlushCounters,
 }
 

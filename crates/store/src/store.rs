@@ -311,16 +311,9 @@ impl Store {
     }
 
     /// Lets the log keep large subscription progress in separate files, and export it in blocks.
-    /// Version 0.2.0 can read neither. Until this is called, only progress that is already stored
-    /// that way uses these formats.
+    /// Until this is called, only progress that is already stored that way uses these formats.
     pub fn allow_progress_files(&self) {
         self.shared.tuned.allows_progress_files.store(true, Relaxed);
-    }
-
-    /// Returns the approximate size in bytes of the largest subscription progress at the last
-    /// checkpoint.
-    pub fn largest_progress(&self) -> u64 {
-        self.shared.counters.largest_progress.load(Relaxed)
     }
 
     /// Begins no more compactions until the log is opened again, unless space is short. For a

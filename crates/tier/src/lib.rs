@@ -9,7 +9,6 @@
 //! lets two writers create the same object is rejected.
 
 mod adopt;
-mod adopted_verifier;
 mod backup;
 mod buffer;
 mod catalog_update;
@@ -51,7 +50,6 @@ mod uploader;
 pub use adopt::{
     ObjectCopier, OfferedCheckpoint, RemoteCheckpoints, SegmentAdoption, copier_within,
 };
-pub use adopted_verifier::AdoptedSegmentVerifier;
 pub use backup::{
     BackupError, BackupGarbage, BackupManifest, BackupStore, BackupWriter, DirectoryId, UploadedLog,
 };

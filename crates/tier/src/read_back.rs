@@ -3,7 +3,7 @@
 //!
 //! One read finds damage from the disk, the upload and the store alike, and needs no local file.
 
-pub(crate) mod object;
+mod object;
 mod own;
 #[cfg(test)]
 mod tests;
@@ -15,7 +15,7 @@ use danube_store::SegmentContents;
 use std::io;
 use std::sync::Arc;
 
-pub(crate) fn contents_of(checkpoint: &RemoteCheckpoint) -> io::Result<Arc<SegmentContents>> {
+fn contents_of(checkpoint: &RemoteCheckpoint) -> io::Result<Arc<SegmentContents>> {
     let contents = SegmentContents::of_checkpoint(&checkpoint.checkpoint);
     contents.map(Arc::new).ok_or_else(|| io::Error::other("the remote checkpoint is damaged"))
 }

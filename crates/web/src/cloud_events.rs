@@ -1,9 +1,7 @@
 //! Converts between CloudEvents attributes and the values of their `ce-` headers, as the HTTP
 //! binding of CloudEvents specifies.
 
-use crate::backend::CatalogReader;
 use axum::http::HeaderMap;
-use danube_catalog::{Catalog, WEBHOOK_STATE_LEVEL};
 use danube_core::Fault;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use std::borrow::Cow;
@@ -16,13 +14,6 @@ const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 /// Returns whether a header or a message attribute holds a CloudEvents attribute.
 pub(crate) fn is_attribute(name: &str) -> bool {
     name.starts_with("ce-")
-}
-
-/// Returns whether publishes store CloudEvents attributes percent-decoded. Until a cluster's
-/// upgrade is finalized they do not, because the webhooks of older brokers would not encode them
-/// again.
-pub(crate) fn stores_decoded(view: &Catalog) -> bool {
-    view.accepts_level(WEBHOOK_STATE_LEVEL)
 }
 
 /// Returns the header value of an attribute.
@@ -40,13 +31,9 @@ pub(crate) fn decode(value: &str) -> Option<String> {
 
 /// Decodes the attributes that were copied from the `ce-` headers of a request.
 pub(crate) fn decode_copied(
-    catalog: &CatalogReader,
     headers: &HeaderMap,
     attributes: &mut BTreeMap<String, String>,
 ) -> Result<(), Fault> {
-    if !attributes.keys().any(|name| is_attribute(name)) || !stores_decoded(&catalog.view()) {
-        return Ok(());
-    }
     for (name, value) in attributes {
         if is_attribute(name) && headers.contains_key(name.as_str()) {
             *value = decode(value).ok_or_else(|| {

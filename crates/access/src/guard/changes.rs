@@ -8,7 +8,7 @@ use super::{AuthResource, Caller};
 use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::change::Outcome;
-use danube_catalog::change::{ATTRIBUTION_LEVEL, Change, Command};
+use danube_catalog::change::{Change, Command};
 use danube_catalog::security::{Creator, OwnedTarget, Requirement};
 use danube_core::{Fault, FaultKind};
 use danube_keys::TokenClaims;
@@ -60,8 +60,7 @@ impl Caller {
         mut change: Change,
     ) -> Result<Command, Fault> {
         self.authorize_change(control, view, &change)?;
-        // Until an upgrade is finalized, older brokers could not read these records.
-        let Some(claims) = self.token().filter(|_| view.accepts_level(ATTRIBUTION_LEVEL)) else {
+        let Some(claims) = self.token() else {
             return Ok(Command::new(change, Clock::wall()));
         };
         let authority = if control.is_super_admin(claims) {

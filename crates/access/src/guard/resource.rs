@@ -6,7 +6,7 @@ use crate::rights;
 use danube_catalog::access::Access;
 use danube_catalog::access::Permission::{self, ManageTopic, Produce};
 use danube_catalog::security::Target;
-use danube_catalog::{Catalog, WORKFLOWS_LEVEL, is_audit_topic};
+use danube_catalog::{Catalog, is_audit_topic};
 use danube_core::delivery::LeaseReceipt;
 use danube_core::name::{PrincipalName, RoleName};
 use danube_core::task::{NamedTask, TaskId, TaskName, TaskRef};
@@ -258,10 +258,9 @@ impl AuthorizableRequest for PullSource {
 }
 
 /// Routes a cancellation that names the whole `queue` to the partition of the task `root`, because
-/// only that partition's owner knows the tasks that continue `root`. Returns `None` during an
-/// upgrade, because brokers of earlier releases expect the call at the first partition.
+/// only that partition's owner knows the tasks that continue `root`.
 fn partition_of_root(view: &Catalog, queue: &str, root: &str) -> Option<TopicName> {
-    let task: TaskId = root.parse().ok().filter(|_| view.accepts_level(WORKFLOWS_LEVEL))?;
+    let task: TaskId = root.parse().ok()?;
     view.partitions(&TopicName::parse(queue).ok()?).contains(&task.topic).then_some(task.topic)
 }
 

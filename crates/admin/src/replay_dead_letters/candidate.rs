@@ -215,12 +215,6 @@ impl ReplayCandidate {
     pub(super) async fn plan_steps(&mut self, plan: &ReplayPlan, deps: &AdminDeps) {
         let Some((to, replayed)) = &mut self.publish else { return };
         let attributes = &mut replayed.message.attributes;
-        if deps.catalog.check_workflows().is_err() {
-            if plan.retry.from_start {
-                retry::forget_steps(attributes);
-            }
-            return;
-        }
         let may_be_refused = retry::may_be_refused(attributes) || plan.retry.names_steps();
         // Skip `plan_retry` where possible, because it reads the task's step log. Searching dead
         // letters is implemented as a dry run, and would otherwise read every step log.
@@ -310,8 +304,7 @@ impl ReplayCandidate {
         deps.topics.publish_copies(copies).await
     }
 
-    /// Adds the replayed message's new id to the report. Brokers of earlier releases do not return
-    /// that id.
+    /// Adds the replayed message's new id to the report.
     pub(super) fn report_stored(&mut self, stored: &CopiesStored) {
         let Some((to, _)) = &self.publish else { return };
         let id = |offset| TaskId { topic: to.clone(), offset: Offset(offset) }.to_string();

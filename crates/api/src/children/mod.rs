@@ -86,10 +86,7 @@ struct Supervisors {
 
 impl Supervisors {
     async fn on_change(&mut self, AffectedTopics { view, ids }: AffectedTopics) {
-        let has_steps = |id| {
-            view.accepts_level(danube_catalog::STEPS_LEVEL)
-                && view.companion(id, Companion::Steps).is_some()
-        };
+        let has_steps = |id| view.companion(id, Companion::Steps).is_some();
         for id in ids {
             tokio::task::consume_budget().await;
             if let Some(running) = self.running.get(&id) {

@@ -37,22 +37,6 @@ impl Entry {
         }
     }
 
-    fn needs_workflows(&self) -> bool {
-        match self {
-            Entry::Step(step) => needs_workflows(step),
-            Entry::Output(output) => output.is_workflow,
-        }
-    }
-
-    /// Refuses an entry that some broker of the cluster could handle wrongly.
-    fn check_level(&self, catalog: &CatalogClient) -> Result<(), Fault> {
-        match self {
-            Entry::Step(step) if !step.withdraws.is_empty() => catalog.check_withdrawals(),
-            _ if self.needs_workflows() => catalog.check_workflows(),
-            _ => Ok(()),
-        }
-    }
-
     /// Returns whether this entry alone exceeds the worker's memory limit, `share`.
     fn is_too_large_for(&self, share: u64) -> bool {
         self.encoded_len() as u64 > share
@@ -79,13 +63,6 @@ impl Entry {
             Entry::Output(output) => output.encoded_len(),
         }
     }
-}
-
-/// Returns whether the step uses a workflow feature that an older broker would handle wrongly.
-pub(crate) fn needs_workflows(step: &Step) -> bool {
-    step.is_workflow
-        || step.allow_large
-        || step.spawn.as_ref().is_some_and(|spawn| !spawn.on.is_empty() || spawn.is_successor)
 }
 
 /// What is needed to check a worker's step and output entries: the worker's authorization, and
@@ -124,10 +101,6 @@ impl EntryAdmission<'_> {
         for entry in entries {
             if let Some(refused) = entry.refusal_beyond(share) {
                 dispositions.push(refused);
-                continue;
-            }
-            if let Err(fault) = entry.check_level(self.catalog) {
-                dispositions.push(refusal(fault));
                 continue;
             }
             dispositions.push(match entry {

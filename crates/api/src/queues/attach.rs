@@ -20,27 +20,19 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The number of subscriptions that a listing creates concurrently.
 const CREATED_AT_ONCE: usize = 64;
 
-/// Validates the options. Call it before forwarding them to a broker that may ignore them.
-pub(super) fn check_options(deps: &QueueDeps, request: &Attach) -> Result<(), Fault> {
+/// Validates the options.
+pub(super) fn check_options(request: &Attach) -> Result<(), Fault> {
     if !request.key_filters.is_empty() {
         if request.kind != SubscriptionType::KeyShared || request.keeps_type {
             return Err(Fault::invalid("`key_filters` needs the type `key_shared`"));
         }
         danube_broker_topics::key_filters(request.key_filters.clone())?;
-        deps.check_consumer_option("`key_filters`")?;
     }
-    if request.keeps_type {
-        deps.check_consumer_option("the type `keep`")?;
-    }
-    if request.worker.is_some() {
-        if request.reports_starts {
-            return Err(Fault::invalid("give `concurrency` or `reports_starts`, not both"));
-        }
-        deps.check_consumer_option("`concurrency`")?;
+    if request.worker.is_some() && request.reports_starts {
+        return Err(Fault::invalid("give `concurrency` or `reports_starts`, not both"));
     }
     if let Some(retry) = request.retry {
         crate::retry_policy::check(retry)?;
-        deps.check_consumer_option("the retry policy of an attached consumer")?;
     }
     Ok(())
 }

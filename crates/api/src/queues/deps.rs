@@ -28,10 +28,6 @@ const WAIT_MS_MAX: u64 = 60_000;
 /// unused entries.
 const COUNTERS_MAX: usize = 65_536;
 
-/// The format level from which all brokers know subscription types and start positions in pulls,
-/// and key filters, workers and kept types in attachments.
-const CONSUMER_OPTIONS_LEVEL: u32 = 22;
-
 /// The handles that the handlers of the queue service share.
 pub struct QueueDeps {
     pub catalog: CatalogClient,
@@ -98,17 +94,6 @@ pub(super) fn deadline(wait_ms: u64) -> Result<Instant, Fault> {
 }
 
 impl QueueDeps {
-    /// Refuses a consumer's `option` while a topic's owner may be too old to obey it.
-    pub(super) fn check_consumer_option(&self, option: &str) -> Result<(), Fault> {
-        if self.catalog.in_cluster() && !self.catalog.view().accepts_level(CONSUMER_OPTIONS_LEVEL) {
-            return Err(Fault::precondition(format!(
-                "{option} can be used once the cluster's upgrade is complete: danube ctl cluster \
-                 finalize-upgrade"
-            )));
-        }
-        Ok(())
-    }
-
     /// Creates a topic as a producer with this delivery mode would, or else a task queue.
     pub(super) async fn create_topic(
         &self,

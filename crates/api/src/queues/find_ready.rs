@@ -42,7 +42,7 @@ pub(super) async fn call(
         )));
     }
     let options = wire::parse_options(request.r#type, request.start, request.runs_workflows)?;
-    options.check(deps)?;
+    options.check()?;
     let notices = &Notices::default();
     let search =
         Search { deps, caller: &caller, request: &request, subscription, options, notices };

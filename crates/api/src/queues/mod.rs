@@ -35,7 +35,6 @@ pub use deps::{PullPositions, QueueDeps, RoundRobin};
 pub use internal::InternalCalls;
 pub use malformed::Malformed;
 pub(crate) use publish::Source;
-pub use pull::PULL_OPTIONS_LEVEL;
 pub use types::{
     Ack, Action, Attach, Attached, AttachedWorker, Count, Extend, Lease, Message, MessageId,
     MissingTopic, Nack, Page, Park, ProducerSequence, Publish, Published, Pull, PullCreates,
@@ -142,7 +141,7 @@ impl QueueService {
         let method = Operation::Attach.method();
         let handler = |caller, request| attach::at_owner(&self.deps, context, caller, request);
         Box::pin(async move {
-            if let Err(fault) = attach::check_options(&self.deps, &request) {
+            if let Err(fault) = attach::check_options(&request) {
                 return Err(self.dispatcher.refuse(method, context, &request, &fault).await.into());
             }
             self.dispatcher.routed(method, context, request, wire::decode_attached, handler).await

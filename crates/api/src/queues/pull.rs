@@ -13,7 +13,6 @@ use danube_broker_access::token_ref::TokenRef;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_topics::IfMissing;
 use danube_broker_topics::topic::{PullOrigin, PulledMessage};
-use danube_catalog::RESULTS_LEVEL;
 use danube_catalog::access::Permission;
 use danube_catalog::time_limits::check_duration;
 use danube_core::delivery::{PULLED_LEASES_MAX, PullDemand, REQUESTED_LEASES_MAX};
@@ -26,13 +25,10 @@ use tokio::time::{Instant, timeout};
 const PULLED_MAX: u32 = 1_000;
 /// The size at which a pull takes no further message.
 const PULLED_BYTES_MAX: u32 = 2 << 20;
-/// The format level from which all brokers know `peek` and `interrupt`.
-pub const PULL_OPTIONS_LEVEL: u32 = 20;
 
-/// Validates a pull's newer options. Call it before forwarding the pull, because an older broker
-/// would ignore them and lease messages.
-pub(super) fn check_options(deps: &QueueDeps, request: &Pull) -> Result<(), Fault> {
-    request.options.check(deps)?;
+/// Validates a pull's options.
+pub(super) fn check_options(request: &Pull) -> Result<(), Fault> {
+    request.options.check()?;
     if !request.peek && !request.interrupt {
         return Ok(());
     }
@@ -41,12 +37,6 @@ pub(super) fn check_options(deps: &QueueDeps, request: &Pull) -> Result<(), Faul
     }
     if request.interrupt && request.worker.is_none() {
         return Err(Fault::invalid("`interrupt` needs `worker`"));
-    }
-    if !deps.catalog.view().accepts_level(PULL_OPTIONS_LEVEL) {
-        return Err(Fault::precondition(
-            "`peek` and `interrupt` can be used once the cluster's upgrade is complete: danube ctl \
-             cluster finalize-upgrade",
-        ));
     }
     Ok(())
 }
@@ -86,19 +76,13 @@ pub(super) struct PullLimits {
 }
 
 impl PullLimits {
-    /// Checks the numbers in `request`, and that the cluster allows pulls.
-    pub(super) fn of(deps: &QueueDeps, request: &Pull) -> Result<PullLimits, Fault> {
+    /// Checks the numbers in `request`.
+    pub(super) fn of(request: &Pull) -> Result<PullLimits, Fault> {
         let lease_ms = request.lease_ms.unwrap_or(0);
         let leases_max = request.leases_max.unwrap_or(0);
         check_max(request.max)?;
         check_leases_max(&request.subscription, leases_max)?;
         check_duration("lease_ms", lease_ms)?;
-        if !deps.catalog.view().accepts_level(RESULTS_LEVEL) {
-            return Err(Fault::precondition(
-                "messages can be pulled once the cluster's upgrade is complete: danube ctl cluster \
-                 finalize-upgrade",
-            ));
-        }
         let deadline = deadline(request.wait_ms)?;
         request.retry.map_or(Ok(()), retry_policy::check)?;
         let bytes = request.bytes_max.filter(|bytes| (1..PULLED_BYTES_MAX).contains(bytes));
@@ -132,7 +116,7 @@ pub(super) async fn at_owner(
     caller: Caller,
     request: Pull,
 ) -> Result<Pulled, Fault> {
-    let PullLimits { demand, deadline } = PullLimits::of(deps, &request)?;
+    let PullLimits { demand, deadline } = PullLimits::of(&request)?;
     if request.interrupt {
         interrupt::here(deps, context, &caller, &request);
         return Ok(Pulled::default());

@@ -52,7 +52,7 @@ pub(super) async fn call(
     context: &CallContext,
     request: Pull,
 ) -> Result<Pulled, CallError> {
-    if let Err(fault) = pull::check_options(&this.deps, &request) {
+    if let Err(fault) = pull::check_options(&request) {
         let method = Operation::Pull.method();
         return Err(this.dispatcher.refuse(method, context, &request, &fault).await.into());
     }
@@ -95,7 +95,7 @@ async fn run(
     request: Pull,
 ) -> Result<Pulled, Fault> {
     let deps = &this.deps;
-    let limits = PullLimits::of(deps, &request)?;
+    let limits = PullLimits::of(&request)?;
     let selection = Selection::parse(&request.source.to_string())?;
     // Keep a separate round-robin position for each principal, and for peeks. Requests that shared
     // a position would make each other skip topics.

@@ -10,17 +10,14 @@ use danube_core::name::ConsumerName;
 use danube_core::{Fault, Position, SubscriptionName, SubscriptionType, TopicId, TopicName};
 
 impl SubscriptionOptions {
-    /// Validates the options. Call it before forwarding them to a broker that may ignore them.
-    pub(super) fn check(self, deps: &QueueDeps) -> Result<(), Fault> {
+    /// Validates the options.
+    pub(super) fn check(self) -> Result<(), Fault> {
         if let Some(kind @ (SubscriptionType::Exclusive | SubscriptionType::Failover)) = self.kind {
             return Err(Fault::invalid(format!(
                 "a pull cannot have the type {}, because all pulls count as one consumer; attach a \
                  consumer instead",
                 kind.as_str()
             )));
-        }
-        if self.kind.is_some() || self.start.is_some() {
-            deps.check_consumer_option("the type and the start position of a pull")?;
         }
         Ok(())
     }

@@ -5,27 +5,25 @@
 
 use super::deps::QueueDeps;
 use super::{
-    Ack, Action, Extend, Operation, Park, PullSource, QueueService, Settle, Settled, Settlement,
+    Ack, Action, Extend, Operation, PullSource, QueueService, Settle, Settled, Settlement,
     presence, wire,
 };
 use crate::CallError;
 use crate::dispatch::CallFuture;
-use crate::entries::{AdmittedEntries, Entry, EntryAdmission, needs_workflows};
+use crate::entries::{AdmittedEntries, Entry, EntryAdmission};
 use danube_broker_access::guard::{CallContext, Caller, is_authenticated, may_forward};
 use danube_broker_topics::LeaseIssuer;
 use danube_broker_topics::topic::{ClientDisposition, SETTLED_LEN_MAX, park, shared_reason};
 use danube_catalog::access::Permission;
 use danube_catalog::time_limits::check_duration;
-use danube_core::delivery::task_log::RefusalKind;
 use danube_core::delivery::{LeaseReceipt, TaskHeartbeat};
 use danube_core::task::{CHECKPOINT_LEN_MAX, answer};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, TopicId};
 use danube_wire::limit::truncate_reason;
-use danube_wire::proto::stream::AppendRefusal;
 use danube_wire::task_event::{check_result, shorten};
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, stream};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Maximum number of subscriptions that one call settles concurrently at one broker.
 const CONCURRENT_MAX: usize = 256;
@@ -37,82 +35,7 @@ type Groups = BTreeMap<(TopicId, SubscriptionId), Vec<usize>>;
 pub(super) async fn call(
     this: &QueueService,
     context: &CallContext,
-    Settle(settlements): Settle,
-) -> Result<Vec<Settled>, CallError> {
-    // Refuse actions on task logs during an upgrade. A topic owner of an earlier release would
-    // refuse the whole request, or ignore what a parked task waits for.
-    if settlements.iter().any(|settlement| uses_log(&settlement.action))
-        && let Err(fault) = this.deps.catalog.check_steps()
-    {
-        return Box::pin(refusing(this, context, settlements, uses_log, fault.message)).await;
-    }
-    if settlements.iter().any(|settlement| uses_workflows(&settlement.action))
-        && let Err(fault) = this.deps.catalog.check_workflows()
-    {
-        return Box::pin(refusing(this, context, settlements, uses_workflows, fault.message)).await;
-    }
-    if settlements.iter().any(|settlement| withdraws(&settlement.action))
-        && let Err(fault) = this.deps.catalog.check_withdrawals()
-    {
-        return Box::pin(refusing(this, context, settlements, withdraws, fault.message)).await;
-    }
-    at_owners(this, context, settlements).await
-}
-
-fn uses_log(action: &Action) -> bool {
-    matches!(action, Action::Record(_) | Action::Emit(_) | Action::Park(Park { wait: Some(_), .. }))
-}
-
-fn withdraws(action: &Action) -> bool {
-    matches!(action, Action::Record(step) if !step.withdraws.is_empty())
-}
-
-fn uses_workflows(action: &Action) -> bool {
-    match action {
-        Action::Record(step) => needs_workflows(step) || withdraws(action),
-        Action::Emit(output) => output.is_workflow,
-        Action::Ack(Ack { result: Some(result), .. }) => result.allow_large,
-        Action::Park(park) => park.is_hold,
-        _ => false,
-    }
-}
-
-/// Applies `settlements`, except for the tasks with an action that matches `is_unsupported`. All
-/// settlements of such a task are refused.
-async fn refusing(
-    this: &QueueService,
-    context: &CallContext,
-    settlements: Vec<Settlement>,
-    is_unsupported: fn(&Action) -> bool,
-    why: String,
-) -> Result<Vec<Settled>, CallError> {
-    let task_of = |receipt: &LeaseReceipt| (receipt.topic, receipt.subscription, receipt.offset);
-    let unsupported = settlements.iter().filter(|settlement| is_unsupported(&settlement.action));
-    let refused: BTreeSet<_> = unsupported.map(|settlement| task_of(&settlement.receipt)).collect();
-    let mut refusals = Vec::with_capacity(settlements.len());
-    let mut others = Vec::new();
-    for settlement in settlements {
-        let is_refused = refused.contains(&task_of(&settlement.receipt));
-        refusals.push(is_refused.then(|| AppendRefusal {
-            offset: settlement.receipt.offset.0,
-            r#type: RefusalKind::Unsupported.as_str().to_owned(),
-            message: why.clone(),
-        }));
-        others.extend((!is_refused).then_some(settlement));
-    }
-    // Even without settlements, this authenticates the caller.
-    let mut outcomes = at_owners(this, context, others).await?.into_iter();
-    let outcome = |refusal: Option<AppendRefusal>| match refusal {
-        Some(refusal) => Settled { refusal: Some(Box::new(refusal)), ..Settled::default() },
-        None => outcomes.next().unwrap_or(STALE),
-    };
-    Ok(refusals.into_iter().map(outcome).collect())
-}
-
-async fn at_owners(
-    this: &QueueService,
-    context: &CallContext,
-    mut settlements: Vec<Settlement>,
+    Settle(mut settlements): Settle,
 ) -> Result<Vec<Settled>, CallError> {
     let deps = &this.deps;
     // The handler reports a malformed request, after it has authenticated the caller.
@@ -124,13 +47,6 @@ async fn at_owners(
         && is_authenticated(&deps.access, context)
     {
         deps.catalog.meta().catch_up().await?;
-    }
-    // Check that the cluster supports parking a task on a yes-or-no question, because an older
-    // topic owner would ignore the flag.
-    if settlements.iter().any(|entry| matches!(&entry.action, Action::Park(park) if park.yes_or_no))
-        && is_authenticated(&deps.access, context)
-    {
-        deps.catalog.check_yes_or_no()?;
     }
     if groups.len() <= 1 {
         return route(this, context, settlements).await;

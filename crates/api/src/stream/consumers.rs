@@ -134,7 +134,6 @@ pub(super) struct JoinedTopic {
     pub(super) warning: Option<String>,
     /// The partition's seed for the idempotency keys of tasks. Set only for a worker.
     pub(super) key_seed: Option<KeySeed>,
-    pub(super) knows_workflows: bool,
 }
 
 /// Attaches a consumer to a topic. A new subscription begins with the topic's own messages if it
@@ -154,9 +153,6 @@ pub(super) async fn join(
         options.as_ref().map_err(Fault::clone)?;
     let name = TopicName::parse(topic)?;
     auth.allow(&deps.access, Permission::Consume, &name)?;
-    if let ConsumerProtocol::Native { concurrency: Some(_), .. } = wire {
-        deps.catalog.check_tasks()?;
-    }
     let view = deps.catalog.view();
     if *runs_workflows {
         view.check_runs_workflows(&name, &subscribe.subscription)?;
@@ -211,7 +207,6 @@ pub(super) async fn join(
         cursor,
         warning,
         key_seed,
-        knows_workflows: deps.catalog.check_workflows().is_ok(),
     })
 }
 

@@ -11,7 +11,6 @@ use danube_broker_topics::Few;
 use danube_broker_topics::topic::{
     ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason,
 };
-use danube_catalog::RESULTS_LEVEL;
 use danube_core::delivery::{AttemptId, TaskHeartbeat};
 use danube_core::{ConsumerId, Fault, Offset};
 use danube_wire::limit::truncate_reason;
@@ -29,14 +28,6 @@ pub(super) async fn settle(
     outbox: &Arc<Outbox>,
     mut request: proto::Settle,
 ) {
-    let has_history = !(request.results.is_empty() && request.errors.is_empty());
-    if has_history && !deps.catalog.view().accepts_level(RESULTS_LEVEL) {
-        // Until an upgrade is finalized, behave like the older brokers.
-        (request.results, request.errors) = Default::default();
-    }
-    for result in request.results.values_mut().filter(|result| result.allow_large) {
-        result.allow_large = deps.catalog.check_workflows().is_ok();
-    }
     let queue = request.queue;
     let id = request.id;
     let (entry_ranges, entries) = take_entries(&mut request);

@@ -13,7 +13,7 @@ use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::CancelTree;
-use danube_catalog::{OUTCOMES_LEVEL, TASK_EVENTS_LEVEL, Tombstone, Topic};
+use danube_catalog::{Tombstone, Topic};
 use danube_core::task::{NamedTask, TaskId, TaskName};
 use danube_core::{Fault, NamespaceName, Position, TopicName, WallMs};
 use danube_wire::proto::task as proto;
@@ -27,7 +27,7 @@ const TOMBSTONE_TTL_MS_MIN: u64 = 3_600_000;
 /// Points a request that cancels by task name at the partition that holds the name.
 ///
 /// # Errors
-/// `Invalid` for a malformed one, and `Unsupported` if the cluster has no names yet.
+/// `Invalid` for a malformed one.
 pub(super) async fn route(
     deps: &TaskDeps,
     request: &mut proto::CancelTasksRequest,
@@ -42,7 +42,7 @@ pub(super) async fn route(
     let named = NamedTask { queue, name: TaskName::parse(&request.task_name)? };
     deps.catalog.catch_up_if_missing(&named.queue).await;
     request.topic = names::partition_of(&deps.catalog.view(), &named).to_string();
-    deps.catalog.check_workflows()
+    Ok(())
 }
 
 pub(crate) async fn call(
@@ -64,10 +64,9 @@ pub(crate) async fn call(
     }
     let partitions = deps.catalog.partitions(&topic)?;
     reason.truncate(reason.floor_char_boundary(REASON_LEN_MAX));
-    let is_attributed = deps.catalog.view().accepts_level(TASK_EVENTS_LEVEL);
-    let by = if is_attributed { caller.principal() } else { String::new() };
-    let covers_namespace = deps.catalog.view().accepts_level(OUTCOMES_LEVEL)
-        && caller.may_consume_namespace(&deps.access, &deps.catalog.view(), topic.namespace());
+    let by = caller.principal();
+    let covers_namespace =
+        caller.may_consume_namespace(&deps.access, &deps.catalog.view(), topic.namespace());
     let covered = covers_namespace.then(|| topic.namespace());
     let cancellation = Cancellation { reason, by, covered };
     let task = root.parse::<TaskId>().ok().filter(|id| partitions.contains(&id.topic));

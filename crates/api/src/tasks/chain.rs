@@ -34,7 +34,6 @@ pub(super) async fn resolve(deps: &TaskDeps, caller: &Caller, task: &str) -> Res
         TaskRef::Id(id) => return Ok(id),
         TaskRef::Name(named) => named,
     };
-    deps.catalog.check_workflows()?;
     let holder = Box::pin(names::holder(deps, caller, &named.queue, &named.name)).await?;
     let offset = holder.ok_or_else(|| names::unknown(&named))?.task;
     Ok(TaskId { topic: named.queue, offset })
@@ -78,9 +77,7 @@ pub(super) async fn known_first(
     task: &TaskId,
 ) -> Result<Option<Offset>, Fault> {
     let delivery = deps.catalog.view().topic(&task.topic).map(|topic| topic.delivery);
-    // Skip the lookup until the cluster's upgrade is complete. Before that, no task has a
-    // predecessor, and a cancellation may call this on a broker that does not own the task.
-    if delivery != Some(Delivery::Reliable) || deps.catalog.check_workflows().is_err() {
+    if delivery != Some(Delivery::Reliable) {
         return Ok(Some(task.offset));
     }
     let log = log_of(deps, &task.topic)?;

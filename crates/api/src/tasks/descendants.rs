@@ -13,7 +13,6 @@ use super::cancel::Cancellation;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_cluster::DescendantScope;
-use danube_catalog::OUTCOMES_LEVEL;
 use danube_core::task::TaskId;
 use danube_core::{Fault, FaultKind, NamespaceName, TopicName};
 use danube_wire::peer::Descendant;
@@ -101,10 +100,6 @@ pub(super) async fn cancel(
     cancellation: &Cancellation,
     response: &mut CancelTasksResponse,
 ) -> Result<(), Fault> {
-    if !deps.catalog.view().accepts_level(OUTCOMES_LEVEL) {
-        response.is_incomplete = true;
-        return Ok(());
-    }
     let mut search =
         Search { deps, caller, task, cancellation, response, plan: Plan::default(), count: 0 };
     search.follow(&DescendantScope::Namespace).await?;

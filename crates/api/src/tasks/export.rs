@@ -94,7 +94,6 @@ async fn remaining(
             |id: &TaskId| pattern.matches(&id.topic) || pattern.matches(&id.topic.base());
         cursor = Some(request.after.parse().ok().filter(is_within).ok_or_else(invalid_cursor)?);
     }
-    deps.catalog.check_workflows()?;
     let mut names = match pattern.as_literal() {
         Some(queue) => deps.catalog.partitions(&queue)?,
         None => matching(deps, &caller, &pattern)?,

@@ -106,11 +106,6 @@ impl TaskService {
         request: AcceptChangeRequest,
     ) -> Result<AcceptChangeResponse, CallError> {
         let handler = |caller, request| accept(&self.deps, caller, request);
-        // During an upgrade, refuse the call locally, because the partition's owner may not know
-        // this RPC.
-        if self.deps.catalog.check_workflows().is_err() {
-            return Ok(self.dispatcher.local(&METHOD, context, request, handler).await?);
-        }
         self.dispatcher.routed(&METHOD, context, request, decode_message, handler).await
     }
 }
@@ -151,7 +146,6 @@ async fn accept(
     caller: Caller,
     request: AcceptChangeRequest,
 ) -> Result<AcceptChangeResponse, Fault> {
-    deps.catalog.check_workflows()?;
     let (name, task) = target(deps, &caller, &request).await?;
     let only = parse_subscription(&request.subscription)?;
     if let Some(task) = &task {

@@ -225,12 +225,3 @@ impl<'a> KeySearch<'a> {
         }
     }
 }
-
-/// Replaces the response with a warning if it comes from an older broker that cannot search by key.
-pub(super) fn checked(response: ListTasksResponse) -> ListTasksResponse {
-    if response.is_by_key {
-        return response;
-    }
-    let note = "a broker of an earlier release cannot search by key, so its topics are omitted";
-    ListTasksResponse { gaps: vec![note.to_owned()], ..ListTasksResponse::default() }
-}

@@ -41,9 +41,6 @@ pub(super) async fn call(
     request: ListTasksRequest,
 ) -> Result<ListTasksResponse, Fault> {
     let query = TaskQuery::parse(&request, &deps.catalog.view())?;
-    if query.name.is_some() {
-        deps.catalog.check_workflows()?;
-    }
     let mut response = ListTasksResponse { knows_paging: true, ..ListTasksResponse::default() };
     let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
     response.gaps.extend(unresponsive.map(|broker| format!("broker {broker} {UNRESPONSIVE}")));
@@ -150,7 +147,6 @@ async fn requested_task(
     }
     let Some(named) = chain::named(task)? else { return task.parse().map(Some) };
     caller.check(&deps.access, ReadPayload, &named.queue)?;
-    deps.catalog.check_workflows()?;
     let view = deps.catalog.view();
     let partition = names::partition_of(&view, &named);
     if view.topic(&partition).is_none_or(|topic| topic.owner != deps.catalog.node()) {

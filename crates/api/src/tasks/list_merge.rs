@@ -1,9 +1,9 @@
 //! Orders and limits a listing without a cursor, and merges the brokers' responses.
 
-use super::list::{UNRESPONSIVE, filter, limit, wants_latest};
+use super::list::{UNRESPONSIVE, limit, wants_latest};
 use super::paging::needs_answer;
-use super::{held, key_search, paging, row};
-use danube_core::task::{TaskId, TaskState};
+use super::{held, paging};
+use danube_core::task::TaskId;
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse, Task};
 use std::cmp::Reverse;
 
@@ -14,30 +14,6 @@ pub(super) fn truncate_gaps(gaps: &mut Vec<String>) {
     if gaps.len() > GAPS_MAX {
         gaps.truncate(GAPS_MAX - 1);
         gaps.push("there are further gaps; name a queue to see them".to_owned());
-    }
-}
-
-/// Fills in the fields that a broker of an earlier release omits. If that broker has ignored a
-/// filter, its response is replaced by a warning.
-fn from_earlier_release(
-    request: &ListTasksRequest,
-    response: ListTasksResponse,
-) -> ListTasksResponse {
-    if paging::is_by_input(request) && !response.topics.is_empty() {
-        let note = "a broker of an earlier release cannot filter by signal or input, so its topics \
-                    are omitted";
-        return ListTasksResponse { gaps: vec![note.to_owned()], ..ListTasksResponse::default() };
-    }
-    let is_wanted = |state: &str| filter(request).selects(TaskState::from_name(state));
-    let wanted = response.states.iter().filter(|(state, _)| is_wanted(state));
-    let examined: u64 = wanted.map(|(_, count)| count).sum();
-    ListTasksResponse {
-        // An older broker reports both a reached limit and a failure in `gaps`, so treat any entry
-        // there as truncation.
-        is_truncated: !response.gaps.is_empty()
-            || examined.max(response.total.unwrap_or(0)) > limit(request) as u64,
-        tasks: response.tasks.into_iter().map(row::with_signals).collect(),
-        ..response
     }
 }
 
@@ -77,9 +53,8 @@ pub(super) fn merge(
     let total = responses.iter().map(|response| response.total).sum();
     let mut all = ListTasksResponse { is_by_key, total, ..ListTasksResponse::default() };
     for response in responses {
-        let response = if is_by_key { key_search::checked(response) } else { response };
         let ListTasksResponse { tasks, states, topics, gaps, hold_reasons, is_truncated, .. } =
-            if response.knows_paging { response } else { from_earlier_release(request, response) };
+            response;
         all.is_truncated |= is_truncated;
         states
             .into_iter()
@@ -108,33 +83,13 @@ mod tests {
     use super::*;
     use danube_wire::proto::task::Question;
 
-    fn response(id: &str, is_by_key: bool, total: Option<u64>) -> ListTasksResponse {
+    fn response(id: &str, total: Option<u64>) -> ListTasksResponse {
         ListTasksResponse {
             tasks: vec![Task { id: id.into(), state: "waiting".into(), ..Task::default() }],
             states: [("waiting".to_owned(), 1)].into(),
-            is_by_key,
             total,
             ..ListTasksResponse::default()
         }
-    }
-
-    #[test]
-    fn the_tasks_of_a_broker_that_ignores_the_key_are_left_out() {
-        let request = ListTasksRequest { key: "acme".into(), ..ListTasksRequest::default() };
-        let responses = vec![response("/a/new@0", true, None), response("/a/old@0", false, None)];
-        let merged = merge(&request, responses);
-        assert_eq!(Vec::from_iter(merged.tasks.iter().map(|task| &task.id)), ["/a/new@0"]);
-        assert_eq!(merged.states["waiting"], 1);
-        assert!(merged.is_by_key && merged.gaps[0].contains("earlier release"), "{merged:?}");
-    }
-
-    #[test]
-    fn the_tasks_of_a_broker_that_ignores_the_signal_are_left_out() {
-        let request = ListTasksRequest { signal: "go".into(), ..ListTasksRequest::default() };
-        let topics = vec!["/a/old".to_owned()];
-        let earlier = ListTasksResponse { topics, ..response("/a/old@0", false, None) };
-        let merged = merge(&request, vec![earlier]);
-        assert!(merged.tasks.is_empty() && merged.gaps[0].contains("earlier release"));
     }
 
     #[test]
@@ -148,8 +103,7 @@ mod tests {
         };
         let asking = Task { questions: vec![Question::default()], ..parked("/a/c@0", 3, "signal") };
         let responses = [parked("/a/a@0", 1, "signal"), parked("/a/b@0", 2, ""), asking]
-            .map(|task| ListTasksResponse { tasks: vec![task], ..ListTasksResponse::default() })
-            .map(|response| ListTasksResponse { knows_paging: true, ..response });
+            .map(|task| ListTasksResponse { tasks: vec![task], ..ListTasksResponse::default() });
         let request = ListTasksRequest { limit: 2, ..ListTasksRequest::default() };
         let merged = merge(&request, responses.into());
         assert_eq!(Vec::from_iter(merged.tasks.iter().map(|task| &task.id)), ["/a/b@0", "/a/c@0"]);
@@ -158,7 +112,7 @@ mod tests {
     #[test]
     fn a_total_needs_the_count_of_every_broker() {
         let total = |other| {
-            let responses = [Some(200), other].map(|total| response("/a/b@0", false, total));
+            let responses = [Some(200), other].map(|total| response("/a/b@0", total));
             merge(&ListTasksRequest::default(), responses.into()).total
         };
         assert_eq!([total(Some(5)), total(None)], [Some(205), None]);

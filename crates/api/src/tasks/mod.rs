@@ -34,14 +34,11 @@ mod token;
 mod unsubscribed;
 
 use crate::dispatch::{CallFuture, Dispatcher, Method, decode_message};
-use crate::{CallError, adapter, typed};
+use crate::{adapter, typed};
 use danube_broker_access::guard::{CallContext, Caller};
-use danube_broker_cluster::gateway::RoutedRequest;
-use danube_catalog::ORDER_LEVEL;
 use danube_core::Fault;
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
-use danube_wire::unary::Message;
 pub use deps::TaskDeps;
 use output::Origin;
 use results::Awaited;
@@ -86,10 +83,9 @@ impl TaskService {
             let listed = dispatcher
                 .gathered(&METHOD, context, request, |_| {}, list_merge::merge, handler)
                 .await;
-            let knows_retry_options = self.deps.catalog.check_workflows().is_ok();
             if let Some(request) = for_page {
                 let page = paging::join::page(&request, listed?)?;
-                return Ok(proto::ListTasksResponse { knows_retry_options, ..page });
+                return Ok(proto::ListTasksResponse { knows_retry_options: true, ..page });
             }
             if let Some(named) = for_name.filter(|_| !context.is_forwarded())
                 && let Ok(listed) = &listed
@@ -107,9 +103,9 @@ impl TaskService {
                 return Ok(root);
             }
             Ok(proto::ListTasksResponse {
-                knows_retry_options,
+                knows_retry_options: true,
                 knows_paging: true,
-                knows_only_failed_subscription: self.deps.catalog.view().accepts_level(ORDER_LEVEL),
+                knows_only_failed_subscription: true,
                 ..listed?
             })
         })
@@ -137,10 +133,8 @@ impl TaskService {
         const METHOD: Method = Method::of("Tasks", "signal_task");
         let handler = |caller, request| signal::call(&self.deps, caller, request);
         Box::pin(async move {
-            let catalog = &self.deps.catalog;
-            let is_name = names::route(&self.deps, &mut request.task).await;
-            let level = if is_name { catalog.check_workflows() } else { catalog.check_steps() };
-            self.at_owner_if(level, &METHOD, context, request, handler).await
+            names::route(&self.deps, &mut request.task).await;
+            self.dispatcher.routed(&METHOD, context, request, decode_message, handler).await
         })
     }
 
@@ -153,8 +147,7 @@ impl TaskService {
         const METHOD: Method = Method::of("Tasks", "start_task");
         let handler = |caller, request| start::call(&self.deps, caller, request);
         let call = move |request| {
-            let level = self.deps.catalog.check_workflows();
-            self.at_owner_if(level, &METHOD, context, request, handler)
+            self.dispatcher.routed(&METHOD, context, request, decode_message, handler)
         };
         Box::pin(async move {
             if context.is_forwarded() {
@@ -184,8 +177,7 @@ impl TaskService {
         let handler = |caller, request| names::resolve(&self.deps, caller, request);
         Box::pin(async move {
             names::route(&self.deps, &mut request.task).await;
-            let level = self.deps.catalog.check_workflows();
-            self.at_owner_if(level, &METHOD, context, request, handler).await
+            self.dispatcher.routed(&METHOD, context, request, decode_message, handler).await
         })
     }
 
@@ -199,8 +191,8 @@ impl TaskService {
         let handler =
             |caller, request| steps::read(&self.deps, caller, request, context.is_forwarded());
         Box::pin(async move {
-            let level = self.route(&mut request.task).await.and(self.deps.catalog.check_steps());
-            self.at_owner_if(level, &METHOD, context, request, handler).await
+            names::route(&self.deps, &mut request.task).await;
+            self.dispatcher.routed(&METHOD, context, request, decode_message, handler).await
         })
     }
 
@@ -232,8 +224,8 @@ impl TaskService {
         let handler =
             move |caller, request| output::read(&self.deps, context, caller, request, origin);
         Box::pin(async move {
-            let level = self.route(&mut request.task).await.and(self.deps.catalog.check_steps());
-            self.at_owner_if(level, &output::METHOD, context, request, handler).await
+            names::route(&self.deps, &mut request.task).await;
+            self.dispatcher.routed(&output::METHOD, context, request, decode_message, handler).await
         })
     }
 
@@ -246,8 +238,8 @@ impl TaskService {
         const METHOD: Method = Method::of("Tasks", "issue_task_token");
         let handler = |caller, request| token::issue(&self.deps, caller, request);
         Box::pin(async move {
-            let level = self.route(&mut request.task).await.and(self.deps.catalog.check_steps());
-            self.at_owner_if(level, &METHOD, context, request, handler).await
+            names::route(&self.deps, &mut request.task).await;
+            self.dispatcher.routed(&METHOD, context, request, decode_message, handler).await
         })
     }
 
@@ -260,8 +252,8 @@ impl TaskService {
         const METHOD: Method = Method::of("Tasks", "park_task");
         let handler = |caller, request| park::park(&self.deps, caller, request);
         Box::pin(async move {
-            let level = self.route(&mut request.task).await;
-            self.at_owner_if(level, &METHOD, context, request, handler).await
+            names::route(&self.deps, &mut request.task).await;
+            self.dispatcher.routed(&METHOD, context, request, decode_message, handler).await
         })
     }
 
@@ -274,8 +266,8 @@ impl TaskService {
         const METHOD: Method = Method::of("Tasks", "resume_task");
         let handler = |caller, request| park::resume(&self.deps, caller, request);
         Box::pin(async move {
-            let level = self.route(&mut request.task).await;
-            self.at_owner_if(level, &METHOD, context, request, handler).await
+            names::route(&self.deps, &mut request.task).await;
+            self.dispatcher.routed(&METHOD, context, request, decode_message, handler).await
         })
     }
 
@@ -288,8 +280,8 @@ impl TaskService {
         const METHOD: Method = Method::of("Tasks", "unblock_task");
         let handler = |caller, request| park::unblock(&self.deps, caller, request);
         Box::pin(async move {
-            let level = self.route(&mut request.task).await;
-            self.at_owner_if(level, &METHOD, context, request, handler).await
+            names::route(&self.deps, &mut request.task).await;
+            self.dispatcher.routed(&METHOD, context, request, decode_message, handler).await
         })
     }
 
@@ -301,40 +293,12 @@ impl TaskService {
     ) -> CallFuture<'a, proto::CancelTasksResponse> {
         let handler = |caller, request| cancel::call(&self.deps, caller, request);
         Box::pin(async move {
-            let level = cancel::route(&self.deps, &mut request).await;
-            self.at_owner_if(level, &cancel::METHOD, context, request, handler).await
+            if let Err(fault) = cancel::route(&self.deps, &mut request).await {
+                let refusal = self.dispatcher.refuse(&cancel::METHOD, context, &request, &fault);
+                return Err(refusal.await.into());
+            }
+            self.dispatcher.routed(&cancel::METHOD, context, request, decode_message, handler).await
         })
-    }
-
-    /// Rewrites a task name so that its request is routed to its partition. Fails if the cluster
-    /// does not support task names yet.
-    async fn route(&self, task: &mut String) -> Result<(), Fault> {
-        if names::route(&self.deps, task).await {
-            self.deps.catalog.check_workflows()?;
-        }
-        Ok(())
-    }
-
-    /// Routes a call to the topic's owner if the cluster has the format `level` for it. During an
-    /// upgrade the call is authorized and refused here, because the owner may not know it.
-    async fn at_owner_if<R, T, F>(
-        &self,
-        level: Result<(), Fault>,
-        method: &'static Method,
-        context: &CallContext,
-        request: R,
-        handler: impl Fn(Caller, R) -> F + Send,
-    ) -> Result<T, CallError>
-    where
-        R: RoutedRequest + Clone + Send,
-        T: Message + Default,
-        F: Future<Output = Result<T, Fault>> + Send,
-    {
-        if let Err(fault) = level {
-            let refuse = move |_, _| std::future::ready(Err(fault.clone()));
-            return Ok(self.dispatcher.local(method, context, request, refuse).await?);
-        }
-        self.dispatcher.routed(method, context, request, decode_message, handler).await
     }
 
     /// Handles `GetResults` of the service `Tasks`.

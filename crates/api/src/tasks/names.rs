@@ -31,13 +31,12 @@ pub(super) fn partition_of(view: &Catalog, named: &NamedTask) -> TopicName {
 }
 
 /// If `task` is a task name, replaces the queue in it by the name's partition, so that the request
-/// is routed there. Returns whether it is a task name.
-pub(super) async fn route(deps: &TaskDeps, task: &mut String) -> bool {
-    let Ok(TaskRef::Name(mut named)) = task.parse() else { return false };
+/// is routed there.
+pub(super) async fn route(deps: &TaskDeps, task: &mut String) {
+    let Ok(TaskRef::Name(mut named)) = task.parse() else { return };
     deps.catalog.catch_up_if_missing(&named.queue).await;
     named.queue = partition_of(&deps.catalog.view(), &named);
     *task = named.to_string();
-    true
 }
 
 /// The result of looking up a task name in a partition's name table and queue.

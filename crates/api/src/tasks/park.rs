@@ -56,9 +56,6 @@ pub(super) async fn unblock(
     let proto::UnblockTaskRequest { task, subscription, from_start, from_step, new_keys } = request;
     let options = RetryOptions { from_start, from_step, new_keys, ..RetryOptions::default() };
     options.check()?;
-    if options.names_steps() {
-        deps.catalog.check_workflows()?;
-    }
     let id = chain::resolve(deps, &caller, &task).await?;
     let only = parse_subscription(&subscription)?;
     check_exists(deps, &id).await?;

@@ -4,7 +4,6 @@ use super::retries;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::{self, Caller};
 use danube_broker_topics::topic::{InspectedTask, TaskSelector};
-use danube_catalog::EXPIRY_LEVEL;
 use danube_core::delivery::TaskPhase;
 use danube_core::task::TaskId;
 use danube_core::{Fault, Offset, TopicName};
@@ -22,12 +21,11 @@ pub(super) async fn call(
         return Ok(proto::ProbeTaskResponse { is_lost: true, ..Default::default() });
     }
     let routed = guard::topic_of(&request, &deps.catalog.view()).unwrap_or(named);
-    let enforces_expires = deps.catalog.view().accepts_level(EXPIRY_LEVEL);
     let Some(first) = deps.catalog.view().partitions(&routed).into_iter().next() else {
         return Ok(proto::ProbeTaskResponse {
             has_consumers: false,
             is_lost: true,
-            enforces_expires,
+            enforces_expires: true,
         });
     };
     // Count dormant consumers first, because they reattach when the topic is loaded.
@@ -48,7 +46,7 @@ pub(super) async fn call(
     Ok(proto::ProbeTaskResponse {
         has_consumers: dormant + inspected.consumers > 0 || has_puller(),
         is_lost,
-        enforces_expires,
+        enforces_expires: true,
     })
 }
 

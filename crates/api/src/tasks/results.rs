@@ -11,7 +11,7 @@ use danube_broker_topics::scan;
 use danube_broker_topics::task_events::withhold_answers;
 use danube_broker_topics::topic::{FeatureMark, InspectedTask, TaskInspection, TaskSelector};
 use danube_catalog::access::Permission;
-use danube_catalog::{Catalog, RESULTS_LEVEL, Topic};
+use danube_catalog::{Catalog, Topic};
 use danube_core::delivery::TaskPhase;
 use danube_core::delivery::records::EndReason;
 use danube_core::intent::PoisonPolicy;
@@ -54,12 +54,6 @@ pub(super) async fn look_up(
             "the request names {} tasks; give 1 to {OFFSETS_MAX}",
             request.offsets.len()
         )));
-    }
-    if !deps.catalog.view().accepts_level(RESULTS_LEVEL) {
-        return Err(Fault::precondition(
-            "results are stored only once the cluster's upgrade is complete: danube ctl cluster \
-             finalize-upgrade",
-        ));
     }
     let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms));
     let waits = request.wait_ms > 0;

@@ -189,7 +189,7 @@ pub(super) fn with_state(
 }
 
 /// Fills in the signals that a task waits for and its questions, from its `detail`.
-pub(super) fn with_signals(task: proto::Task) -> proto::Task {
+fn with_signals(task: proto::Task) -> proto::Task {
     if task.awaits != Awaited::Signal.as_str() {
         return task;
     }

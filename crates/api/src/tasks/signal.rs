@@ -36,9 +36,6 @@ pub(super) async fn call(
     caller: Caller,
     request: SignalTaskRequest,
 ) -> Result<SignalTaskResponse, Fault> {
-    if request.allow_large {
-        deps.catalog.check_workflows()?;
-    }
     let task: TaskRef = request.task.parse()?;
     let only = steps::parse_subscription(&request.subscription)?;
     let wait = WaitId::parse(&request.wait_id)?;

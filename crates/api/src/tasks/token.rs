@@ -52,10 +52,7 @@ pub(super) fn scope_of(caller: &Caller) -> Option<&TaskScope> {
 /// Returns false if the caller has a task token that is for neither `task` nor a predecessor.
 pub(super) async fn covers(deps: &TaskDeps, caller: &Caller, task: &TaskId) -> Result<bool, Fault> {
     let Some(scope) = scope_of(caller).filter(|scope| scope.task != *task) else { return Ok(true) };
-    if task.topic != scope.task.topic
-        || task.offset < scope.task.offset
-        || deps.catalog.check_workflows().is_err()
-    {
+    if task.topic != scope.task.topic || task.offset < scope.task.offset {
         return Ok(false);
     }
     let last = deps.topics.get(&task.topic).await?.last_link(scope.first);

@@ -9,7 +9,7 @@ use super::swap::{self, RESTORING_DIR, remove_dir};
 use crate::error::StartError;
 use crate::start_commit::commit;
 use danube_broker_node::storage;
-use danube_catalog::change::{LOST_OFFSETS_LEVEL, RecordLostOffsets};
+use danube_catalog::change::RecordLostOffsets;
 use danube_catalog::{Catalog, LostOffsets};
 use danube_core::{Incarnation, Offset};
 use danube_meta::Meta;
@@ -79,14 +79,6 @@ struct Rebuilt {
 async fn record_lost(meta: &Meta, lost: &[LostRange]) -> Result<(), ReplaceError> {
     let view = meta.view();
     for range in lost.iter().filter(|range| view.former_owners(range.topic).next().is_some()) {
-        if !view.accepts_level(LOST_OFFSETS_LEVEL) {
-            tracing::warn!(
-                topic_id = %range.topic,
-                "the topic's former owner may have the messages that the repair has removed; copy \
-                 its data directory before you start it, because it will delete them"
-            );
-            continue;
-        }
         let lost = LostOffsets { first: Offset(range.first), end: Offset(range.end) };
         commit(meta, RecordLostOffsets { topic: range.topic, lost }).await.map_err(interrupted)?;
     }

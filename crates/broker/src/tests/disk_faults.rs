@@ -148,6 +148,7 @@ impl Fixture {
     async fn open() -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let meta = Meta::open(MetaOptions::new(dir.path().join("raft"))).await.expect("opens");
+        meta.raise_to_min_level(danube_broker_telemetry::Clock::wall, drop).await.expect("raised");
         let disk = FaultyDisk::default();
         let options = StoreOptions::new(dir.path().join("wal"), Incarnation(1));
         let store = Store::open_on(Arc::new(disk.clone()), options, &mut |_| {}).expect("opens");

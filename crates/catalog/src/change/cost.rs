@@ -42,6 +42,7 @@ impl Change {
             Change::RegisterBroker(_)
             | Change::RemoveBroker(_)
             | Change::FinalizeUpgrade(_)
+            | Change::UseTasks(_)
             | Change::AcceptLog(_)
             | Change::ConfigureStorage(_)
             | Change::ConfigureWriteBuffer(_)

@@ -899,8 +899,8 @@ impl Catalog {
         Ok(outcome)
     }
 
-    /// Checks that the cluster's format level allows `command`. The level is only raised by
-    /// [`FinalizeUpgrade`], so brokers can be downgraded until then.
+    /// Checks that the cluster's format level allows `command`. Only [`FinalizeUpgrade`] raises
+    /// the level beyond [`MIN_LEVEL`](crate::MIN_LEVEL), so brokers can be downgraded until then.
     ///
     /// # Errors
     /// `Precondition` if the level is too low.

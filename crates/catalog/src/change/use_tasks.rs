@@ -1,4 +1,4 @@
-//! Raises the format level so that the log may contain task records.
+//! Raises the format level, and does nothing else.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -11,10 +11,9 @@ pub(super) const OUTCOMES: &[&str] = &["raised"];
 /// First format level that supports tasks.
 pub const TASKS_LEVEL: u32 = 13;
 
-/// Raises the catalog's format level to [`TASKS_LEVEL`] and changes nothing else. Older versions
-/// then refuse to open the data, instead of reporting task records in the message log as
-/// corruption. Standalone brokers of earlier releases proposed it at startup; a cluster uses
-/// [`FinalizeUpgrade`](super::FinalizeUpgrade).
+/// Raises the catalog's format level to that of its command, which is at least [`TASKS_LEVEL`]. A
+/// starting broker proposes it at [`MIN_LEVEL`](crate::MIN_LEVEL). Unlike
+/// [`FinalizeUpgrade`](super::FinalizeUpgrade), it ignores the levels that brokers have registered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UseTasks {}

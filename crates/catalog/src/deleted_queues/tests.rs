@@ -21,7 +21,7 @@ fn namespace(text: &str) -> NamespaceName {
 }
 
 fn apply(catalog: &mut Catalog, change: impl Into<Change>) {
-    let command = catalog.with_queue_ends(Command::new(change.into(), WallMs(1)));
+    let command = Command { level: QUEUE_ENDS_LEVEL, ..Command::new(change.into(), WallMs(1)) };
     catalog.apply(&command).expect("the change is accepted");
 }
 
@@ -117,7 +117,7 @@ fn streams_and_unused_queues_are_not_remembered() {
     let mut catalog = Catalog::default();
     create(&mut catalog, topic(JOBS, Intent::EventStream));
     delete(&mut catalog, JOBS, 7);
-    assert!(catalog.level() < QUEUE_ENDS_LEVEL);
+    assert!(catalog.deleted_queues.is_empty());
     assert_eq!(create(&mut catalog, queue(JOBS)), 0);
     delete_and_report(&mut catalog, JOBS, 0);
     assert!(catalog.deleted_queues.is_empty());

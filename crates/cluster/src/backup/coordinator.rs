@@ -8,9 +8,7 @@ use danube_broker_node::storage::log_location;
 use danube_broker_node::{CatalogClient, erase_expired_reasons};
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::UpdateBackups;
-use danube_catalog::{
-    BACKUP_WARNINGS_LEVEL, BACKUPS_KEPT_BY_DEFAULT, BackupSize, Catalog, GoodBackup,
-};
+use danube_catalog::{BACKUPS_KEPT_BY_DEFAULT, BackupSize, Catalog, GoodBackup};
 use danube_core::{Fault, FaultKind, NodeId, TopicName, WallMs, text};
 use danube_protocol::backup::{Obstacle, brokers_to_snapshot, check_snapshots, moved_since};
 use danube_tier::{BackupError, BackupGarbage, BackupManifest, BackupStore, BackupWriter};
@@ -195,7 +193,7 @@ impl Coordinator<'_> {
         for warning in warnings {
             tracing::warn!(number, location, warning, "the backups need attention");
         }
-        if !warnings.is_empty() && self.catalog.view().accepts_level(BACKUP_WARNINGS_LEVEL) {
+        if !warnings.is_empty() {
             let change = UpdateBackups::Warn { number: *number, warnings: warnings.clone() };
             // An error can be ignored, because the next backup finds the same warnings.
             let _ = self.record(change).await;

@@ -108,7 +108,6 @@ impl TopicRestorer {
         check_restore_clock(Clock::wall())?;
         let turn = Arc::clone(&self.turn).lock_owned().await;
         let view = current_catalog(&self.catalog).await?;
-        view.check_level(&self.command(RestoreTopics::Abandon { number: 0 }))?;
         let backups = open(&request.location)?;
         let manifest = check_location(&request.location, backups.manifest(request.backup)).await?;
         let snapshot = manifest.catalog_snapshot.clone();

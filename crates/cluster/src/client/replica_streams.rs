@@ -11,9 +11,6 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-/// The first cluster format level at which every broker accepts replica requests on long-lived
-/// streams.
-pub(crate) const REPLICA_STREAM_LEVEL: u32 = 20;
 /// The number of idle streams that are kept open to one broker.
 const IDLE_STREAMS_KEPT: usize = 4;
 

@@ -25,14 +25,12 @@ use tonic::{Code, Request, Response, Status};
 
 pub(crate) const SEND: &str = "/danube.ProducerService/SendMessage";
 pub(crate) const ACK: &str = "/danube.ConsumerService/Ack";
-/// The first cluster format level at which every broker accepts tunnels.
-const TUNNEL_LEVEL: u32 = 14;
 /// Maximum number of calls queued for sending on one tunnel.
 const QUEUED_MAX: usize = 64;
 
-/// Returns whether calls to the gRPC method `path` use the tunnel at this cluster format level.
-pub(super) fn is_tunnelled(path: &str, level: u32) -> bool {
-    level >= TUNNEL_LEVEL && [SEND, ACK].contains(&path)
+/// Returns whether calls to the gRPC method `path` use the tunnel.
+pub(super) fn is_tunnelled(path: &str) -> bool {
+    [SEND, ACK].contains(&path)
 }
 
 /// A bidirectional stream that carries many forwarded calls to one broker.

@@ -47,8 +47,6 @@ pub fn gather<'a>(
             let response = gateway.peers.forward_unpaused(&url, path, request, || budget);
             let why = match timeout(GATHER_TIMEOUT, response).await {
                 Ok(Ok(response)) => return (broker, Some(response.into_inner())),
-                // A broker of an earlier version gives no message for a method that it lacks.
-                Ok(Err(status)) if status.message().is_empty() => status.code().to_string(),
                 Ok(Err(status)) => status.message().to_owned(),
                 Err(_) => "timed out".to_owned(),
             };

@@ -3,7 +3,7 @@
 use super::{Gateway, TopicRoute, hold, is_retryable, owner_changed, wait_for_retry};
 use danube_broker_access::shares::Holder;
 use danube_broker_telemetry::Clock;
-use danube_catalog::{Catalog, SPREAD_LEVEL};
+use danube_catalog::Catalog;
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_wire::peer::{Empty, PartitionCall, PartitionResult, not_here};
 use danube_wire::status::{from_status, to_status};
@@ -28,7 +28,7 @@ pub(crate) async fn call<'a>(
     call: &PartitionCall,
     local: impl Fn() -> BoxFuture<'a, Result<PartitionResult, Fault>>,
 ) -> Result<PartitionResult, Fault> {
-    if !gateway.catalog.in_cluster() || gateway.catalog.view().level() < SPREAD_LEVEL {
+    if !gateway.catalog.in_cluster() {
         return local().await;
     }
     let arrived = Instant::now();
@@ -122,7 +122,7 @@ fn affected_brokers(before: &Catalog, after: &Catalog, topic: &TopicName) -> BTr
 /// Waits until the other brokers that act on a change to `topic` have applied the catalog changes
 /// that followed `before`. One that does not respond applies them when it catches up.
 pub(super) async fn wait_until_applied(gateway: &Gateway, before: &Catalog, topic: &TopicName) {
-    if before.level() < SPREAD_LEVEL || before.topic(topic).is_some() {
+    if before.topic(topic).is_some() {
         return;
     }
     let mut brokers = affected_brokers(before, &gateway.catalog.view(), topic);

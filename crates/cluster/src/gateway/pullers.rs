@@ -17,8 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The format level from which brokers accept reports of each other's pulling workers.
-const REPORT_LEVEL: u32 = 20;
 /// The interval at which a changed set of workers is reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which an unchanged set of workers is reported again, and the timeout of a
@@ -46,9 +44,6 @@ pub async fn keep_reporting(gateway: Arc<Gateway>) {
 /// Returns the live workers of this broker whose topics other brokers may own.
 fn shared_pullers(gateway: &Gateway) -> HashSet<Arc<PullConsumer>> {
     let view = gateway.catalog.view();
-    if !view.accepts_level(REPORT_LEVEL) {
-        return HashSet::new();
-    }
     let is_local = |source: &PullSource| match source {
         PullSource::Topic(name) => {
             view.topic(name).is_some_and(|topic| topic.owner == gateway.catalog.node())

@@ -58,7 +58,7 @@ fn has(report: &StorageReport, kind: ProblemKind) -> bool {
     report.problems.contains_key(kind.code())
 }
 
-/// Finds the reason among the problems of a report, which brokers of every version send.
+/// Finds the reason among the problems of a report.
 fn cannot_serve(report: &StorageReport, in_cluster: bool) -> Option<CannotServe> {
     let catalog = in_cluster.then_some(ProblemKind::CatalogFailing);
     let mut kinds = [ProblemKind::LogFailing, ProblemKind::NotServing].into_iter().chain(catalog);
@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(merged(0, blocked(), timed_out()), (blocked(), Some(true)));
         assert_eq!(merged(0, blocked(), Ok(report_of(None))), (None, Some(true)));
         assert_eq!(merged(0, None, timed_out()), (None, Some(false)));
-        // A leader of version 0.3.0 passes no reason on.
+        // A broker whose Raft thread is blocked cannot give its reason there.
         assert_eq!(merged(9_000, None, Ok(report_of(stopped()))), (stopped(), Some(true)));
         assert_eq!(merged(9_000, None, Ok(report_of(None))), (None, None));
         assert_eq!(merged(9_000, None, timed_out()), (None, None));

@@ -35,13 +35,8 @@ pub(super) fn of_cluster(view: &Catalog, reports: &[(NodeId, StorageReport)]) ->
 }
 
 /// Returns a problem if a queue and one of its internal companion topics are on different brokers.
-/// At older format levels, a companion follows its queue only on demand, so it is reported only
-/// while it is moving, which can delay tasks.
 fn split_queue(view: &Catalog) -> Option<Problem> {
-    let mut awaited = view
-        .separated_topics()
-        .filter(|(_, topic)| view.moves_groups() || topic.moving_to.is_some());
-    let example = awaited.find_map(|(name, companion)| {
+    let example = view.separated_topics().find_map(|(name, companion)| {
         let (_, id) = Companion::of(name)?;
         let (queue_name, queue) = view.topic_by_id(id)?;
         Some(format!(

@@ -2,7 +2,7 @@
 
 use super::{CONCURRENT_PARTITIONS_MAX, Partitions};
 use danube_broker_topics::owner_down;
-use danube_catalog::{Companion, WORKFLOWS_LEVEL};
+use danube_catalog::Companion;
 use danube_core::{Fault, SubscriptionName, TopicName};
 use danube_wire::peer::partition_call::Operation;
 use danube_wire::peer::{KeepOutcomes, PublishChildren, PublishedChildren, WatchChildren};
@@ -97,9 +97,6 @@ impl Partitions {
         subscription: Option<&'a SubscriptionName>,
     ) -> BoxFuture<'a, Result<u64, Fault>> {
         Box::pin(async move {
-            if !self.catalog.view().accepts_level(WORKFLOWS_LEVEL) {
-                return Ok(0);
-            }
             let count = |partition: TopicName| async move {
                 let name = subscription.map(ToString::to_string).unwrap_or_default();
                 self.call::<u64>(&partition, Operation::CountDeferring(name)).await

@@ -6,14 +6,12 @@ use super::StorageChecks;
 use crate::background::blocking;
 use danube_broker_node::storage::protected_topics;
 use danube_core::{Fault, NodeId};
-use danube_protocol::startup::holds_messages;
 use danube_wire::peer::{Empty, LogVerification};
 use danube_wire::status::STILL_VERIFYING;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Response};
 
 /// How long a request waits for the read of the log, which goes on afterwards.
 const WAIT: Duration = Duration::from_secs(10);
@@ -87,22 +85,9 @@ impl StorageChecks {
         if node == self.catalog.node() {
             return require_intact(node, self.verify_log().await?);
         }
-        let response = self.peers.call(node, |mut peer| async move {
-            match peer.verify_log(Empty {}).await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                result => result.map(|response| response.map(Some)),
-            }
-        });
-        match response.await? {
-            Some(verification) => require_intact(node, verification),
-            None if holds_messages(&self.catalog.view(), node) => {
-                Err(Fault::precondition(format!(
-                    "broker {node} has an earlier version, which cannot verify its log before the \
-                 replicas are deleted; upgrade it first"
-                )))
-            }
-            None => Ok(()),
-        }
+        let response =
+            self.peers.call(node, |mut peer| async move { peer.verify_log(Empty {}).await });
+        require_intact(node, response.await?)
     }
 
     /// Reads the replicated topics in this broker's log, or reports that this is still going on.

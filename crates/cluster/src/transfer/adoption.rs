@@ -18,9 +18,7 @@ use danube_protocol::adoption::is_worth_adopting;
 use danube_protocol::outgoing::{Adoption, MovingGroup};
 use danube_protocol::takeover::not_uploading;
 use danube_store::{SealedTopics, TopicLog};
-use danube_tier::{
-    ObjectCopier, OfferedCheckpoint, RemoteBackend, RemoteCheckpoints, SegmentAdoption,
-};
+use danube_tier::{ObjectCopier, OfferedCheckpoint, RemoteCheckpoints, SegmentAdoption};
 use danube_wire::peer::{SegmentOffer, SegmentsAdopted};
 use futures::FutureExt;
 use std::io;
@@ -77,11 +75,7 @@ impl Transfers {
             // Send an empty request first, to avoid storing a remote checkpoint if the target would
             // refuse.
             let probe = SegmentOffer::default();
-            let target =
-                self.peers.call(adoption.to, |mut peer| async move { peer.adopt(probe).await });
-            if !target.await?.verifies_buckets && self.uses_bucket()? {
-                return Err(Fault::retry("its version does not verify segments in a bucket"));
-            }
+            self.peers.call(adoption.to, |mut peer| async move { peer.adopt(probe).await }).await?;
             // Pause the garbage collection of remote storage, which would delete the segments that
             // compaction replaces meanwhile.
             let kept = checkpoints.begin_adoption().await;
@@ -109,13 +103,6 @@ impl Transfers {
                 peer.adopt(offer).await
             });
         Ok(response.await?.is_adopted)
-    }
-
-    fn uses_bucket(&self) -> Result<bool, Fault> {
-        let view = self.catalog.view();
-        let Some(shared) = view.storage() else { return Ok(false) };
-        let location = storage::log_location(shared, self.catalog.node()).map_err(retry)?;
-        Ok(location.backend() != RemoteBackend::Filesystem)
     }
 
     async fn running_upload(&self) -> Result<RemoteCheckpoints, Fault> {

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use danube_broker_node::fault_points;
 use danube_broker_node::storage::wait_until_uploaded;
 use danube_catalog::change::Change;
+use danube_catalog::change::ReleaseTopics;
 use danube_catalog::{Catalog, is_companion_topic};
 use danube_core::{Fault, Offset, TopicId, WalSyncMode};
 use danube_protocol::outgoing::{
-    Effect, Event, MovingTopic, OutgoingMove, RETRY_BACKOFF_MIN, Release, TopicResult,
+    Effect, Event, MovingTopic, OutgoingMove, RETRY_BACKOFF_MIN, TopicResult,
 };
 use danube_store::TopicLog;
 use danube_wire::peer::{LogPart, LogParts, PartTaken};
@@ -133,7 +134,7 @@ impl Sender<'_> {
         Ok(Event::StateSent(self.send_frames(states, true).await?))
     }
 
-    async fn release(&self, release: Release, retried: Option<Fault>) -> Event {
+    async fn release(&self, release: ReleaseTopics, retried: Option<Fault>) -> Event {
         let catalog = &self.transfers.catalog;
         if let Some(fault) = retried {
             tracing::warn!(
@@ -239,16 +240,13 @@ impl Sender<'_> {
     }
 
     async fn request(&self, parts: Vec<LogPart>) -> Result<Vec<PartTaken>, Fault> {
-        let is_batched = self.attempt.is_batched();
         let bytes = parts.iter().map(|part| part.frames.len()).sum();
-        let Some(first) = parts.first().cloned() else { return Ok(Vec::new()) };
+        if parts.is_empty() {
+            return Ok(Vec::new());
+        }
         let peers = &self.transfers.peers;
         let response = peers.call_with_messages(self.attempt.to, bytes, |mut peer| async move {
-            if is_batched {
-                Ok(peer.take_many(LogParts { parts }).await?.map(|taken| taken.parts))
-            } else {
-                Ok(peer.take(first).await?.map(|taken| vec![taken]))
-            }
+            Ok(peer.take_many(LogParts { parts }).await?.map(|taken| taken.parts))
         });
         response.await
     }

@@ -1,8 +1,7 @@
 //! Verifies the segments that a failover has adopted, once the former owner is back with its copy.
 //!
 //! A failover does not wait for that read. The former owner asks the topic's current owner for it,
-//! part by part, and the current owner repairs what is corrupt from the former owner's log. An
-//! owner of version 0.3.0 can do neither, so the former owner reads its segments for it.
+//! part by part, and the current owner repairs what is corrupt from the former owner's log.
 //!
 //! Invariant: a verification ends only once every repair is in the current owner's remote log,
 //! because the former owner then deletes its copy.
@@ -11,17 +10,14 @@ use super::Transfers;
 use super::frames::read_frames;
 use crate::background::blocking;
 use danube_broker_node::fault_points;
-use danube_broker_node::storage::Destination;
 use danube_catalog::Topic;
 use danube_core::{Epoch, Fault, NodeId, Offset, TopicId};
 use danube_protocol::takeover::not_uploading;
 use danube_store::{ExportedFrames, TopicLog, UnreadableMessages};
 use danube_wire::peer::{AdoptedPart, FormerCopyPart, FormerCopyRequest, VerifiedPart};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use tokio::runtime::Handle;
-use tonic::{Code, Response};
 
 /// How much one request verifies.
 const VERIFIED_PART_BYTES: usize = 8 << 20;
@@ -36,61 +32,24 @@ pub(super) struct Verifier {
     are_repairs_uploaded: bool,
 }
 
-/// The response of a topic's owner to a request for a verification.
-pub(crate) enum Verification {
-    ContinueAt(Offset),
-    /// The former owner's copy is no longer needed for a repair.
-    Finished,
-    /// The owner has an earlier version.
-    Unsupported,
-}
-
 /// Verification on the broker that the topic has failed over from.
 impl Transfers {
-    /// Asks the owner of `topic` to verify a part of its adopted segments.
+    /// Asks the owner of `topic` to verify a part of its adopted segments. Returns where to continue, or
+    /// `None` once the copy on this broker is no longer needed for a repair.
     pub(crate) async fn request_verification(
         &self,
         topic: &Topic,
         from: Offset,
-    ) -> Result<Verification, Fault> {
+    ) -> Result<Option<Offset>, Fault> {
         let part = AdoptedPart {
             former_owner: self.catalog.node().0,
             topic: topic.id.0,
             epoch: topic.epoch.0,
             from: from.0,
         };
-        let owner = topic.owner;
-        let verified = self.peers.call(owner, |mut peer| async move {
-            match peer.verify_adopted(part).await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                result => result.map(|response| response.map(Some)),
-            }
-        });
-        Ok(match verified.await? {
-            Some(VerifiedPart { next: Some(next) }) => Verification::ContinueAt(Offset(next)),
-            Some(VerifiedPart { next: None }) => Verification::Finished,
-            None => Verification::Unsupported,
-        })
-    }
-
-    /// Reads the segments that the broker `owner` has adopted for `topics` from its remote log, and
-    /// describes the damage of each topic that has any.
-    pub(crate) async fn verify_for(
-        &self,
-        owner: NodeId,
-        topics: &[TopicId],
-    ) -> Result<BTreeMap<TopicId, String>, Fault> {
-        let view = self.catalog.view();
-        let source = Destination::of(&view, owner).ok_or_else(not_uploading)?;
-        let retry = |error: String| Fault::retry(source.redact(&error));
-        let log = source.open(owner, self.storage.replicas());
-        let log = log.map_err(|error| retry(error.to_string()))?;
-        let mut verifiers = self.verifiers_for_others.lock().await;
-        verifiers.retain(|node, _| view.broker(*node).is_some());
-        let found = verifiers.entry(owner).or_default().find_damage(&log, topics).await;
-        found.map_err(|error| {
-            retry(format!("cannot verify the segments of broker {owner}: {error}"))
-        })
+        let verified =
+            self.peers.call(topic.owner, |mut peer| async move { peer.verify_adopted(part).await });
+        Ok(verified.await?.next.map(Offset))
     }
 
     /// Reads messages of a topic that has failed over from this broker.

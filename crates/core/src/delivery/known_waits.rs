@@ -55,12 +55,6 @@ impl Progress {
 }
 
 impl DeliveryEngine {
-    /// Sets how many tasks must be waiting for a restart to skip reading their messages. See
-    /// [`EngineConfig::many_waits`](super::EngineConfig::many_waits).
-    pub fn set_many_waits(&mut self, many_waits: Option<u32>) {
-        self.config.many_waits = many_waits;
-    }
-
     /// Journals when a delayed task is due, so that a restart need not read its message. It does so
     /// only if many tasks are already delayed or parked.
     pub(super) fn record_delivery_time(

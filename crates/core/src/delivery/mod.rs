@@ -196,8 +196,7 @@ pub struct EngineConfig {
     /// memory limit.
     pub state_limit: StateLimit,
     /// With at least this many delayed or parked tasks, a restarted engine does not read their
-    /// messages until their waits end. This needs extra journal records, so it is `None` while the
-    /// topic could move to a broker of an earlier release.
+    /// messages until their waits end. This needs extra journal records.
     pub many_waits: Option<u32>,
     /// Whether this is the subscription of an SQS queue. It uses SQS's redelivery order once a pull
     /// request has [asked for batches](PullDemand::batches_keys), as every SQS receive does.

@@ -16,8 +16,7 @@ use std::collections::VecDeque;
 /// reasons of individual messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OutcomeRecords {
-    /// Journal no bulk discards, such as purges, because a broker of an earlier release may have to
-    /// read the journal.
+    /// Journal no bulk discards, as in the journals of releases before 0.2.0.
     None,
     /// Journal only rare bulk discards, such as seeks and purges. This adds no writes to a
     /// streaming topic whose consumers keep up.

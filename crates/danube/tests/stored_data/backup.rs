@@ -5,7 +5,7 @@
 #![cfg(target_os = "linux")]
 
 use crate::archive::{Archive, payloads, reserve, succeeds};
-use crate::cluster::{Network, until_healthy};
+use crate::cluster::{Network, assert_level_is_raised, until_healthy};
 use crate::harness::{Node, danube_ok};
 use crate::steps::assert_tasks_continue;
 
@@ -90,7 +90,7 @@ fn continues(commit: &str) {
     until_healthy(&nodes[0]);
     archive.assert_unchanged(&nodes[0], &[]);
     succeeds(&nodes[0], &format!("cluster backup --to {LOCATION}"));
-    succeeds(&nodes[0], "cluster finalize-upgrade --yes");
+    assert_level_is_raised(&nodes[0]);
     // The release's backups expire, but not the files that this one shares with them.
     succeeds(&nodes[0], &format!("cluster backup --to {LOCATION} --keep 1"));
     assert_tasks_continue(&nodes[0]);

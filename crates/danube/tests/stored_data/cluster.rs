@@ -39,6 +39,12 @@ pub fn until_healthy(node: &Node) {
     until(node, "cluster status", |status| status["health"] == "healthy");
 }
 
+/// Asserts that the start alone has raised the cluster's format level.
+#[track_caller]
+pub fn assert_level_is_raised(node: &Node) {
+    assert_eq!(succeeds(node, "cluster upgrade-status")["level"], 22);
+}
+
 /// Kills a broker that owns at least one of the topics `a`, `b` and `c`, and deletes its disk.
 #[track_caller]
 pub fn lose_owner(node: &mut Node) {
@@ -105,10 +111,21 @@ fn the_brokers_of_e5eacec0_form_their_cluster_again() {
     forms_again("e5eacec0", &SINCE_829D86EC);
 }
 
+#[test]
+fn two_brokers_of_e7afb8c6_raise_the_level_without_the_third() {
+    let _reserved = reserve(SINCE_829D86EC.net);
+    let archive = Archive::unpack("e7afb8c6", "cluster");
+    let nodes = SINCE_829D86EC.start(&archive, [2, 3]);
+    nodes.iter().for_each(assert_level_is_raised);
+    archive.assert_unchanged(&nodes[0], &[]);
+    assert_consumers_continue(&nodes[0]);
+}
+
 fn forms_again(commit: &str, network: &Network) {
     let _reserved = reserve(network.net);
     let archive = Archive::unpack(commit, "cluster");
     let mut nodes = network.start(&archive, [1, 2, 3]);
+    nodes.iter().for_each(assert_level_is_raised);
     archive.assert_unchanged(&nodes[1], &[]);
 
     lose_owner(&mut nodes[0]);
@@ -117,15 +134,12 @@ fn forms_again(commit: &str, network: &Network) {
 }
 
 #[test]
-fn the_cluster_of_5f07a24_replicates_its_history_once_the_upgrade_is_finalized() {
+fn the_cluster_of_5f07a24_replicates_its_history_without_its_remote_storage() {
     let _reserved = reserve(OF_5F07A24.net);
     let archive = Archive::unpack("5f07a24", "cluster");
     let mut nodes = OF_5F07A24.start(&archive, [1, 2, 3]);
     until_healthy(&nodes[1]);
-    let refused = ctl(&nodes[1], &[], "cluster replication --enable");
-    assert!(refused.stderr.contains("finalize-upgrade"), "{refused:?}");
-    assert_eq!(succeeds(&nodes[1], "cluster upgrade-status")["level"], 15);
-    succeeds(&nodes[1], "cluster finalize-upgrade --yes");
+    assert_level_is_raised(&nodes[1]);
 
     succeeds(&nodes[1], "cluster storage local --force");
     std::fs::remove_dir_all(archive.path("store")).expect("removed");
@@ -170,6 +184,7 @@ fn restores(commit: &str, network: &Network) {
     let restore = ["--mode", "cluster", "--raft-addr", "127.0.0.1:0"];
     let flags = [&restore[..], &["--restore-from", "file:///proc/self/cwd/store"]].concat();
     let node = archive.start("new", &flags);
+    assert_level_is_raised(&node);
     archive.assert_unchanged(&node, &[]);
     assert_consumers_continue(&node);
 }

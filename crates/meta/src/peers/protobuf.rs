@@ -83,8 +83,8 @@ pub(crate) fn encode_response(response: RpcResult<PeerReply>) -> proto::Consensu
         Err(RpcRejection::WrongPeer(why)) => Reply::WrongPeer(why),
         Err(RpcRejection::NotLeader) => Reply::NotLeader(Empty {}),
         Err(RpcRejection::Fault(fault)) => Reply::Fault(encode_fault(fault)),
-        Ok(PeerReply::Info(NodeInfo { node, cluster, seeds })) => {
-            Reply::Info(proto::NodeInfo { node, cluster, seeds })
+        Ok(PeerReply::Info(NodeInfo { node, cluster, seeds, level })) => {
+            Reply::Info(proto::NodeInfo { node, cluster, seeds, level })
         }
         Ok(PeerReply::Vote(response)) => Reply::Vote(raft::encode_vote_result(&response)),
         Ok(PeerReply::Append(response)) => Reply::Append(response),
@@ -110,8 +110,8 @@ pub(crate) fn decode_response(response: proto::ConsensusResponse) -> Decoded<Rpc
         Reply::WrongPeer(why) => return Ok(Err(RpcRejection::WrongPeer(why))),
         Reply::NotLeader(_) => return Ok(Err(RpcRejection::NotLeader)),
         Reply::Fault(fault) => return Ok(Err(RpcRejection::Fault(decode_fault(fault)))),
-        Reply::Info(proto::NodeInfo { node, cluster, seeds }) => {
-            PeerReply::Info(NodeInfo { node, cluster, seeds })
+        Reply::Info(proto::NodeInfo { node, cluster, seeds, level }) => {
+            PeerReply::Info(NodeInfo { node, cluster, seeds, level })
         }
         Reply::Vote(result) => PeerReply::Vote(raft::decode_vote_result(result)?),
         Reply::Append(result) => PeerReply::Append(result),

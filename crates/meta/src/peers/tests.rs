@@ -91,6 +91,7 @@ fn responses_survive_the_encoding() {
             node: 5,
             cluster: Some("c".into()),
             seeds: vec!["a".into()],
+            level: 22,
         }),
         Reply::Vote(proto::VoteResult { vote: VOTE, is_granted: true, last_log_id: ID }),
         Reply::Append(proto::AppendResult::default()),

@@ -43,6 +43,8 @@ struct NetworkState {
     only_entries_to: Option<String>,
     /// The addresses that have answered an append with entries.
     have_entries: BTreeSet<String>,
+    /// The addresses that report no format level, like a broker before version 0.5.0.
+    hidden_levels: BTreeSet<String>,
 }
 
 /// One node's transport on the test network, with that node's address.
@@ -94,6 +96,10 @@ impl TestNetwork {
         self.0.lock().unwrap().have_entries.contains(address)
     }
 
+    pub(super) fn hide_level_of(&self, address: &str) {
+        self.0.lock().unwrap().hidden_levels.insert(address.to_owned());
+    }
+
     /// Makes `address` refuse connections.
     pub(super) fn disconnect(&self, address: &str) {
         self.0.lock().unwrap().handlers.remove(address);
@@ -132,7 +138,12 @@ impl PeerTransport for TestTransport {
             let net = self.0.clone();
             let to = to.to_owned();
             return Box::pin(async move {
-                let response = handler?.handle(request).await;
+                let mut response = handler?.handle(request).await;
+                if let Some(Reply::Info(info)) = &mut response.reply
+                    && net.0.lock().unwrap().hidden_levels.contains(&to)
+                {
+                    info.level = 0;
+                }
                 if is_heartbeat && let Some(delay) = delay {
                     net.0.lock().unwrap().late_responders.insert(to);
                     tokio::time::sleep(delay).await;

@@ -4,7 +4,6 @@ use crate::admin_client::AdminClient;
 use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::replication_status::DISK_SPACE_NOTE;
 use danube_catalog::access::{self, Effect};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -24,8 +23,6 @@ pub struct Upgrade {
     newest_level: u32,
     /// The brokers that do not support the highest format level yet.
     older_brokers: Vec<u64>,
-    /// Whether finalizing the upgrade will make the brokers replicate their logs.
-    starts_replication: bool,
 }
 
 impl Operation for UpgradeStatus {
@@ -43,15 +40,14 @@ impl Operation for UpgradeStatus {
             cluster.members.iter().map(|member| member.level).fold(cluster.level, u32::max);
         let older = cluster.members.iter().filter(|member| member.level < newest_level);
         let older_brokers = older.map(|member| member.broker_id).collect();
-        let starts_replication = cluster.replication.is_some_and(|state| state.starts_with_upgrade);
-        Ok(Upgrade { level: cluster.level, newest_level, older_brokers, starts_replication })
+        Ok(Upgrade { level: cluster.level, newest_level, older_brokers })
     }
 }
 
 impl Output for Upgrade {
     fn text(&self) -> String {
-        let Upgrade { level, newest_level, older_brokers, starts_replication } = self;
-        let mut next = match older_brokers.as_slice() {
+        let Upgrade { level, newest_level, older_brokers } = self;
+        let next = match older_brokers.as_slice() {
             _ if level == newest_level => "no upgrade is under way".to_owned(),
             [] => format!(
                 "all brokers support level {newest_level}, and can be downgraded until you \
@@ -62,9 +58,6 @@ impl Output for Upgrade {
                  one at a time: {older:?}"
             ),
         };
-        if *starts_replication {
-            next += &format!("\nfinalizing will start replication: {DISK_SPACE_NOTE}");
-        }
         format!("the cluster is at format level {level}; {next}")
     }
 }

@@ -4,7 +4,6 @@ use super::{TaskArg, find_one_with_gaps};
 use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
-use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::retry_steps::{RetriedSteps, RetryStepsArgs};
 use crate::topics::other_subscriptions_note;
@@ -70,9 +69,6 @@ impl Operation for Retry {
     async fn run(self, admin: &AdminClient) -> Result<Retried, OpError> {
         // The first call with the ID reads the task.
         let id = self.task.id(admin, access::of("/danube.task.v1.Tasks/ListTasks")).await?;
-        if self.only_failed_subscription {
-            require_order_level(admin, "--only-failed-subscription").await?;
-        }
         let found = find_one_with_gaps(admin, &id).await?;
         let request = RetryTaskRequest {
             task: id.to_string(),

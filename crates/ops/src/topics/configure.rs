@@ -6,7 +6,6 @@ use crate::args::{KeyValueArg, TopicArg, limits, pairs, queue_settings, setting_
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
-use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use danube_catalog::access::{self, Effect};
 use danube_catalog::manifest::{duration_ms, size};
@@ -111,9 +110,6 @@ impl Operation for Configure {
             partitions: change.partitions,
             ordered: change.ordered,
         };
-        if change.ordered {
-            require_order_level(admin, "--ordered").await?;
-        }
         let mut control = admin.control().await?;
         let response = call(control.configure_topic(admin.request(request))).await;
         let response = response.map_err(|status| {

@@ -6,7 +6,6 @@ use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::flags;
-use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use danube_catalog::access::{self, Effect};
 use danube_core::{Delivery, Intent};
@@ -102,9 +101,6 @@ impl Operation for Create {
             persistence: self.persistence,
             ordered: self.ordered,
         };
-        if self.ordered {
-            require_order_level(admin, "--ordered").await?;
-        }
         let mut control = admin.control().await?;
         let response = call(control.create_topic(admin.request(request))).await;
         let context = format!("topic `{topic}` cannot be created");

@@ -8,7 +8,6 @@ use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
 use crate::flags;
-use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use danube_catalog::access::{self, Effect};
 use danube_core::text::message;
@@ -117,9 +116,6 @@ impl Operation for CreateSubscription {
         let kind = r#type.as_deref().map(SubscriptionType::parse).transpose()?;
         let wants_order = self.update.ordered || kind == Some(SubscriptionType::KeyShared);
         let set = self.update.parse()?;
-        if set.is_some() {
-            require_order_level(admin, "a subscription's order or filter").await?;
-        }
         let update_existing = set.is_some() && !self.if_not_exists && self.push.is_empty();
         let mut control = admin.control().await?;
         let response = if self.push.is_empty() {

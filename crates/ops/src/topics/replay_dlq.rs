@@ -10,7 +10,6 @@ use crate::args::{KeyValueArg, TopicArg, pairs, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
-use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::retry_steps::RetryStepsArgs;
 use crate::view::{Table, one_line};
@@ -177,9 +176,6 @@ impl Operation for ReplayDlq {
             dry_run: self.dry_run,
             ..ReplayReport::default()
         };
-        if self.only_failed_subscription {
-            require_order_level(admin, "--only-failed-subscription").await?;
-        }
         let started = Instant::now();
         loop {
             let done = replay.replayed;

@@ -4,9 +4,7 @@ use super::group::{MovingGroup, MovingTopic};
 use super::queue::JobKind;
 use crate::admission::UploadPhase;
 use danube_catalog::Catalog;
-use danube_catalog::change::{
-    AssignTopics, Change, MOVE_ID_LEVEL, MoveId, ReleaseTopic, ReleaseTopics, ReleasedTopic,
-};
+use danube_catalog::change::{AssignTopics, Change, ReleaseTopics, ReleasedTopic};
 use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,29 +38,11 @@ pub enum Effect {
     /// Commit the release, the catalog change that gives the topics to the target. If `retried`
     /// holds the last error, wait [`RETRY_BACKOFF_MIN`](super::RETRY_BACKOFF_MIN) or for a catalog
     /// change first.
-    Release { release: Release, retried: Option<Fault> },
+    Release { release: ReleaseTopics, retried: Option<Fault> },
     /// Commit this change, which cancels the moves.
     Cancel(Box<Change>),
     /// End the attempt. A group without a failure has moved, or its move was superseded.
     Finish,
-}
-
-/// The catalog change that completes a move.
-#[derive(Debug, Clone)]
-pub enum Release {
-    /// Releases a single topic. Used while the catalog's format level is too old to move whole
-    /// placement groups.
-    Topic(ReleaseTopic),
-    Groups(ReleaseTopics),
-}
-
-impl From<Release> for Change {
-    fn from(release: Release) -> Change {
-        match release {
-            Release::Topic(change) => change.into(),
-            Release::Groups(change) => change.into(),
-        }
-    }
 }
 
 /// A topic with the offset at which its copy continues, or with the reason why it cannot.
@@ -148,12 +128,6 @@ impl OutgoingMove {
             let fault = group.failure.as_ref()?;
             group.is_pending(view).then_some((group.id(), fault))
         })
-    }
-
-    /// Returns whether every broker supports the RPCs and catalog changes that move many topics at
-    /// once.
-    pub fn is_batched(&self) -> bool {
-        self.groups[0].is_unit
     }
 
     /// Returns whether this broker's log must be uploaded before the topics' state is sent to the
@@ -258,10 +232,7 @@ impl OutgoingMove {
     }
 
     fn leave_out_superseded(&mut self, view: &Catalog) {
-        self.leave_out(
-            |group| !group.is_pending(view) || group.is_unit != view.moves_groups(),
-            "the move was cancelled or changed",
-        );
+        self.leave_out(|group| !group.is_pending(view), "the move was cancelled or changed");
     }
 
     /// Drops from this attempt each large placement group whose sealed segments the target broker
@@ -345,22 +316,17 @@ impl OutgoingMove {
     /// move `view` shows as complete or superseded.
     fn release(&self, retried: Option<Fault>, view: &Catalog) -> Effect {
         let pending: Vec<_> = self.moving().filter(|group| group.is_pending(view)).collect();
-        let Some(first) = pending.first() else { return Effect::Finish };
+        if pending.is_empty() {
+            return Effect::Finish;
+        }
         let OutgoingMove { to, incarnation, .. } = *self;
-        let release = if self.is_batched() {
-            let released = |member: &MovingTopic| ReleasedTopic {
-                topic: member.id,
-                epoch: member.epoch,
-                assigned_at: member.assigned_at,
-            };
-            let groups = pending.iter().map(|group| group.members.iter().map(released).collect());
-            Release::Groups(ReleaseTopics { to, incarnation, groups: groups.collect() })
-        } else {
-            let MovingTopic { id, epoch, assigned_at, .. } = first.members[0];
-            let move_id = MoveId { assigned_at, incarnation };
-            let move_id = (view.level() >= MOVE_ID_LEVEL).then_some(move_id);
-            Release::Topic(ReleaseTopic { topic: id, epoch, to: Some(to), move_id })
+        let released = |member: &MovingTopic| ReleasedTopic {
+            topic: member.id,
+            epoch: member.epoch,
+            assigned_at: member.assigned_at,
         };
+        let groups = pending.iter().map(|group| group.members.iter().map(released).collect());
+        let release = ReleaseTopics { to, incarnation, groups: groups.collect() };
         Effect::Release { release, retried }
     }
 }

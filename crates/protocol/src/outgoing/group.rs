@@ -51,8 +51,7 @@ impl MovingTopic {
     }
 }
 
-/// The topics that are copied, stopped and released together. Until the catalog
-/// [moves groups](Catalog::moves_groups), that is a single topic.
+/// The topics that are copied, stopped and released together.
 #[derive(Debug, Clone)]
 pub struct MovingGroup {
     /// The topics of the placement group, with the task queue first. Never empty.
@@ -62,9 +61,6 @@ pub struct MovingGroup {
     /// The error that has excluded this placement group from the current move attempt.
     pub failure: Option<Fault>,
     owner: NodeId,
-    /// Whether the catalog's format level supported batched moves of whole placement groups when
-    /// this group was formed.
-    pub(super) is_unit: bool,
     /// Whether the durability of any member depends on remote storage.
     pub(super) is_remote: bool,
     /// Whether the target broker may adopt sealed segments in remote storage instead of copying
@@ -89,9 +85,8 @@ impl MovingGroup {
             size: LogSize::default(),
             failure: None,
             owner: node,
-            is_unit: view.moves_groups(),
             is_remote: unit.iter().any(|(_, member)| member.persistence().needs_object_store()),
-            may_adopt: view.moves_groups() && unit.first()?.1.persistence().needs_object_store(),
+            may_adopt: unit.first()?.1.persistence().needs_object_store(),
             is_adopted: false,
             is_slow: false,
             backoff: Backoff::default(),
@@ -133,7 +128,7 @@ impl MovingGroup {
     /// are not uploaded are lost.
     ///
     /// If this broker cannot upload, its topics must still be able to move away. A move then waits
-    /// for an upload only if it leaves some of its queue's internal or dead-letter topics behind.
+    /// for an upload only if it leaves some of its dead-letter topics behind.
     pub(super) fn needs_upload(&self, uploads: UploadPhase, view: &Catalog) -> bool {
         if uploads == UploadPhase::Local {
             return false;
@@ -143,9 +138,7 @@ impl MovingGroup {
         };
         let stays = |other: &&Topic| self.members.iter().all(|member| member.id != other.id);
         self.logs().filter_map(|member| view.topic_by_id(member.id)).any(|(name, topic)| {
-            let companions = || view.companions(topic.id).map(|(_, companion)| companion);
             (may_lag(topic) && uploads.is_healthy())
-                || (!self.is_unit && companions().any(may_lag))
                 || view.dead_letter_targets(name, topic).filter(stays).any(may_lag)
         })
     }

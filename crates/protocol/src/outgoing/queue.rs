@@ -43,7 +43,7 @@ impl JobKind {
     fn of_move(group: &MovingGroup) -> JobKind {
         if group.size.to_copy(group.is_adopted) > FINAL_PART_BYTES as u64 {
             JobKind::Large
-        } else if group.is_unit && !group.is_slow {
+        } else if !group.is_slow {
             JobKind::Batch { is_remote: group.is_remote }
         } else {
             JobKind::Single

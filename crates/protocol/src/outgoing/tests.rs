@@ -7,9 +7,7 @@ use danube_catalog::change::{
     AssignTopic, Change, Command, ConfigureStorage, ConfigureTopic, CreateTopic, LEVEL,
     RegisterBroker, UpdateQueue,
 };
-use danube_catalog::{
-    BrokerAddresses, Catalog, GROUP_MOVE_LEVEL, Storage, StorageMode, TopicOverrides,
-};
+use danube_catalog::{BrokerAddresses, Catalog, Storage, StorageMode, TopicOverrides};
 use danube_core::intent::Persistence;
 use danube_core::{
     Delivery, Fault, Incarnation, Intent, NodeId, Offset, Tick, TopicId, TopicName, WallMs,
@@ -28,13 +26,13 @@ struct Scene {
 
 impl Scene {
     fn new(queues: usize) -> Scene {
-        Scene::at_level(LEVEL, queues, Persistence::Tier)
+        Scene::with_persistence(queues, Persistence::Tier)
     }
 
-    fn at_level(level: u32, queues: usize, persistence: Persistence) -> Scene {
+    fn with_persistence(queues: usize, persistence: Persistence) -> Scene {
         let moves = MoveQueue::new(OWNER, Incarnation(0), 64 << 20);
         let mut scene = Scene { view: Catalog::default(), moves, queues: Vec::new(), now: Tick(0) };
-        scene.register(OWNER, level);
+        scene.register(OWNER);
         let storage = Storage {
             mode: StorageMode::SharedFs,
             backend: "filesystem".into(),
@@ -57,17 +55,17 @@ impl Scene {
             let set = TopicOverrides { persistence: Some(persistence), ..Default::default() };
             scene.apply(ConfigureTopic { topic: name, set, clear: Vec::new() });
         }
-        scene.register(TARGET, level);
+        scene.register(TARGET);
         for (_, topic) in scene.view.clone().topics() {
             scene.assign(topic.id, TARGET);
         }
         scene
     }
 
-    fn register(&mut self, node: NodeId, level: u32) {
+    fn register(&mut self, node: NodeId) {
         let [broker, admin, http, raft] = Default::default();
         let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
-        let register = RegisterBroker { at, level, drained: false };
+        let register = RegisterBroker { at, level: LEVEL, drained: false };
         self.view.apply(&Command::new(register.into(), WallMs(1)).from_node(node)).unwrap();
     }
 
@@ -135,16 +133,6 @@ fn thousands_of_topics_share_a_release() {
     assert_eq!(scene.remaining(), 0);
     assert!(scene.attempts().is_empty());
     assert_eq!(scene.moves.next_due(scene.now), None);
-}
-
-#[test]
-fn topics_move_one_by_one_until_the_upgrade_is_finalized() {
-    let mut scene = Scene::at_level(GROUP_MOVE_LEVEL - 1, 3, Persistence::Tier);
-    let changes = scene.run(|_, effect| {
-        assert!(!matches!(effect, Effect::Release { release: Release::Groups(_), .. }));
-        None
-    });
-    assert_eq!([changes, scene.remaining()], [6, 0]);
 }
 
 #[test]
@@ -255,15 +243,10 @@ fn a_move_to_a_broker_that_is_gone_is_cancelled() {
 
 #[test]
 fn without_uploads_a_wal_shipped_queue_waits_only_for_topics_that_do_not_move_with_it() {
-    let waiting = |level, persistence| {
-        let mut scene = Scene::at_level(level, 1, persistence);
-        scene.apply(UpdateQueue::KeepHistory { topic: scene.queues[0] });
-        let attempts = scene.attempts();
-        attempts.iter().filter(|one| one.needs_upload(UploadPhase::Ended, &scene.view)).count()
-    };
-    assert_eq!(waiting(GROUP_MOVE_LEVEL - 1, Persistence::WalShipped), 1);
-    assert_eq!(waiting(GROUP_MOVE_LEVEL - 1, Persistence::Tier), 0);
-    assert_eq!(waiting(LEVEL, Persistence::WalShipped), 0);
+    let mut scene = Scene::with_persistence(1, Persistence::WalShipped);
+    scene.apply(UpdateQueue::KeepHistory { topic: scene.queues[0] });
+    let attempts = scene.attempts();
+    assert!(!attempts.iter().any(|one| one.needs_upload(UploadPhase::Ended, &scene.view)));
 }
 
 #[test]

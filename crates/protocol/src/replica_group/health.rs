@@ -130,7 +130,7 @@ impl HealthTracker {
         let mut health =
             GroupHealth { copies, wanted: poll.wanted.len(), ..GroupHealth::default() };
         let has_majority = poll.committed() > self.committed
-            || (poll.own.is_leader && poll.own.reaches_majority == Some(true))
+            || (poll.own.is_leader && poll.own.reaches_majority)
             || poll.best().1.has_quorum(|replica| poll.responds(replica));
         self.committed = self.committed.max(poll.committed());
         self.failed_polls = if has_majority { 0 } else { self.failed_polls.saturating_add(1) };
@@ -161,7 +161,7 @@ impl HealthTracker {
         }
         let is_voter = poll.best().1.voters.iter().all(|voters| voters.contains(&report.replica));
         let counts = is_voter && !report.may_be_outdated && self.committed.is_some();
-        let knows_blobs = report.applied >= self.committed || report.has_all_content != Some(false);
+        let knows_blobs = report.applied >= self.committed || report.has_all_content;
         let is_up_to_date =
             counts && report.last >= self.committed && knows_blobs && report.missing_bytes == 0;
         let end = |position: Option<Position>| position.map_or(0, |position| position.index + 1);

@@ -67,8 +67,7 @@ impl Poll<'_> {
         // Check `has_all_content` too: until a restarted learner has applied its log, its
         // `missing_bytes` omits some missing blobs.
         let is_learner = !self.own.has_voter(report.replica);
-        let lacks_content =
-            is_learner && self.own.has_complete_copy() && report.has_all_content == Some(false);
+        let lacks_content = is_learner && self.own.has_complete_copy() && !report.has_all_content;
         report.applied >= self.own.membership_at
             && report.missing_bytes <= self.own.missing_bytes
             && !lacks_content

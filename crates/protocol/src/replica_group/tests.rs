@@ -30,7 +30,8 @@ impl Scene {
                 voters: vec![[102, 103, 104].into()],
                 nodes: (2..5).map(|node| (100 + node, NodeId(node))).collect(),
                 membership_at: at(3),
-                reaches_majority: Some(true),
+                has_all_content: true,
+                reaches_majority: true,
                 ..Report::default()
             };
             scene.reports.insert(node, report);
@@ -130,9 +131,9 @@ fn a_rebuilt_replica_votes_only_after_it_has_copied_the_log_and_the_blobs() {
     scene.report(4).missing_bytes = 1;
     assert_eq!(scene.actions(), []);
     scene.report(4).missing_bytes = 0;
-    scene.report(4).has_all_content = Some(false);
+    scene.report(4).has_all_content = false;
     assert_eq!(scene.actions(), []);
-    scene.report(4).has_all_content = Some(true);
+    scene.report(4).has_all_content = true;
     assert_eq!(scene.actions(), [(2, Action::SetVoters([102, 103, 204].into()))]);
 }
 
@@ -185,7 +186,7 @@ fn a_leader_that_is_declared_dead_is_replaced_even_if_it_responds() {
 #[test]
 fn a_leader_that_cannot_call_the_others_is_replaced_unless_one_may_have_forgotten_its_entries() {
     let mut scene = Scene::new();
-    scene.report(2).reaches_majority = Some(false);
+    scene.report(2).reaches_majority = false;
     scene.report(2).last = at(10);
     assert_eq!(scene.actions(), [(4, Action::Campaign)]);
     scene.report(3).may_be_outdated = true;
@@ -283,12 +284,7 @@ fn a_learner_with_a_later_log_founds_the_group_only_if_its_copy_is_complete() {
         let mut scene = Scene::new();
         scene.register(5, 5);
         scene.record(|set| _ = set.members.insert(NodeId(5)));
-        let mut learner = Report {
-            replica: 105,
-            last: at(20),
-            has_all_content: Some(true),
-            ..scene.reports[&3].clone()
-        };
+        let mut learner = Report { replica: 105, last: at(20), ..scene.reports[&3].clone() };
         learner.nodes.insert(105, NodeId(5));
         change(&mut learner);
         scene.reports.insert(5, learner);
@@ -302,8 +298,7 @@ fn a_learner_with_a_later_log_founds_the_group_only_if_its_copy_is_complete() {
     assert_eq!(founder(|_| ()), 5);
     assert_eq!(founder(|learner| learner.last = at(9)), 3);
     assert_eq!(founder(|learner| learner.applied = None), 5);
-    assert_eq!(founder(|learner| learner.has_all_content = Some(false)), 3);
-    assert_eq!(founder(|learner| learner.has_all_content = None), 3, "entries are unapplied");
+    assert_eq!(founder(|learner| learner.has_all_content = false), 3);
     assert_eq!(founder(|learner| _ = learner.nodes.remove(&105)), 3);
 }
 

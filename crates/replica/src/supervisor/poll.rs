@@ -71,9 +71,9 @@ fn report(status: ReplicaStatus) -> Report {
         membership_at: status.membership_log_id.map(position),
         may_be_outdated: status.may_be_outdated,
         missing_bytes: status.missing_bytes,
-        has_all_content: status.has_all_content,
+        has_all_content: status.has_all_content.unwrap_or_default(),
         disk_bytes: status.disk_bytes,
-        reaches_majority: status.reaches_majority,
+        reaches_majority: status.reaches_majority.unwrap_or_default(),
     }
 }
 

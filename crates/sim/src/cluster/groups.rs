@@ -1,17 +1,12 @@
-//! Placement groups: the creation of companions, the upgrade to the format level that moves groups,
-//! and the checks that their members stay together.
+//! Placement groups: the creation of companions, groups that an earlier version has split, and the
+//! checks that their members stay together.
 
-use super::consensus::current_catalog;
+use super::consensus::{commit, current_catalog};
 use super::machines::administer;
 use super::world::World;
-use danube_catalog::change::{AssignTopic, Change, FinalizeUpgrade, UpdateQueue};
+use danube_catalog::change::{AssignTopic, Change, ReleaseTopic, UpdateQueue};
 use danube_catalog::{Catalog, Companion, Topic, is_companion_topic};
 use danube_core::{TopicId, TopicName};
-use std::rc::Rc;
-
-/// How long the simulated operator waits for a topic to be changing its owner, in order to finalize
-/// the upgrade at that moment.
-const TRANSIT_TIMEOUT_MS: u64 = 15_000;
 
 fn is_in_transit(topic: &Topic) -> bool {
     topic.moving_to.is_some() || topic.failover.is_some()
@@ -34,30 +29,23 @@ pub(super) fn create_companion(world: &World) {
     }
 }
 
-/// Moves one topic of a placement group. At the catalog format level before group moves, that
-/// splits the group.
-fn move_one_member(world: &World) {
+/// Gives a queue a companion on another broker, as a move of an earlier version could leave it.
+/// Call it while all topics are empty, because no log is copied.
+pub(super) fn split_a_group(world: &World) {
     let catalog = current_catalog(world);
-    let grouped = catalog.topics().filter(|(name, _)| members(&catalog, name).len() > 1);
-    let Some((_, topic)) = world.pick(&Vec::from_iter(grouped)) else { return };
-    let others = catalog.brokers().filter(|(node, _)| *node != topic.owner);
-    if let Some((to, _)) = world.pick(&Vec::from_iter(others)) {
-        administer(world, AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false });
-    }
-}
+    let Some((_, queue)) = world.pick(&Vec::from_iter(catalog.topics())) else { return };
+    let others = catalog.brokers().filter(|(node, _)| *node != queue.owner);
+    let Some((to, _)) = world.pick(&Vec::from_iter(others)) else { return };
+    administer(world, new_companion(world, queue.id));
+    let with_companion = current_catalog(world);
+    let Some((_, companion)) = with_companion.companions(queue.id).next() else { return };
 
-/// Splits a group, and finalizes the upgrade after `delay_ms`, if possible while a topic is
-/// changing its owner.
-pub(super) async fn finalize_upgrade(world: Rc<World>, delay_ms: u64) {
-    move_one_member(&world);
-    world.sleep(delay_ms).await;
-    let has_transit = || current_catalog(&world).topics().any(|(_, topic)| is_in_transit(topic));
-    world.wait_for(TRANSIT_TIMEOUT_MS, || has_transit().then_some(())).await;
-    world.sleep(world.below(500)).await;
-    administer(&world, FinalizeUpgrade {});
-    if current_catalog(&world).moves_groups() && has_transit() {
-        world.note("finalized in transit", format_args!(""));
-    }
+    let assign = |to| AssignTopic { topic: queue.id, epoch: queue.epoch, to, is_free: false };
+    administer(world, assign(to));
+    let release =
+        ReleaseTopic { topic: companion.id, epoch: companion.epoch, to: Some(to), move_id: None };
+    let _ = commit(world, world.current.get(), queue.owner, release.into());
+    administer(world, assign(queue.owner));
 }
 
 /// Returns the topics in the placement group of `name`, by a scan that does not rely on the
@@ -70,10 +58,7 @@ fn members<'a>(catalog: &'a Catalog, name: &TopicName) -> Vec<&'a Topic> {
 
 /// Checks that `change` has not separated two members of a group.
 pub(super) fn check_change(world: &World, change: &Change, before: &Catalog, after: &Catalog) {
-    // A move that began before the upgrade was finalized still transfers its topic without the rest
-    // of the placement group.
-    let is_earlier_move = world.begins_at_old_level && matches!(change, Change::ReleaseTopic(_));
-    if !before.moves_groups() || is_earlier_move {
+    if world.begins_split && matches!(change, Change::ReleaseTopic(_)) {
         return;
     }
     let former_owner = |topic: &Topic| before.topic_by_id(topic.id).map(|(_, was)| was.owner);
@@ -105,10 +90,8 @@ fn note_new_companion(world: &World, name: &TopicName, queue: &Topic) {
 pub(super) fn is_reunion_due(catalog: &Catalog) -> bool {
     let has_active_owner =
         |topic: &&Topic| catalog.broker(topic.owner).is_some_and(|owner| owner.accepts_topics());
-    catalog.moves_groups()
-        && catalog.topics().any(|(name, topic)| {
-            let group = members(catalog, name);
-            group.iter().all(has_active_owner)
-                && group.iter().any(|member| member.owner != topic.owner)
-        })
+    catalog.topics().any(|(name, topic)| {
+        let group = members(catalog, name);
+        group.iter().all(has_active_owner) && group.iter().any(|member| member.owner != topic.owner)
+    })
 }

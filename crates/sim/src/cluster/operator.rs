@@ -110,18 +110,15 @@ struct Operator {
 /// Plays one history and ends it.
 pub(super) async fn run(world: Rc<World>) {
     start_cluster(&world, "a").await;
+    if world.begins_split {
+        groups::split_a_group(&world);
+    }
     let end = world.now() + FAULT_PHASE_MS;
     world.spawn(workload::produce(world.clone(), end));
     world.ambushes_until.set(if world.one_in(3) { end - 8_000 } else { 0 });
     world.spawn(health::watch(world.clone()));
-    if world.begins_at_old_level && !world.one_in(4) {
-        world.spawn(groups::finalize_upgrade(world.clone(), world.below(FAULT_PHASE_MS * 2 / 3)));
-    }
     let actions = choose_actions(&world);
-    // Roll back remote logs during failovers only if the run begins at the new catalog format
-    // level. At the old level, the catalog cannot reject a failover target whose view of the log's
-    // end is stale.
-    let may_outrun_successor = !world.begins_at_old_level && world.one_in(2);
+    let may_outrun_successor = world.one_in(2);
     if actions.contains(&Action::PutRemoteLogBack) && may_outrun_successor {
         world.rollbacks_until.set(end);
     }
@@ -250,8 +247,7 @@ impl Operator {
         let Some((name, _)) = self.world.pick(&topics) else { return };
         if catalog.broker(to).is_some_and(|broker| broker.accepts_topics()) {
             let group = topics.iter().filter(|(other, _)| catalog.moves_with(name, other));
-            // Sometimes move only one topic, like an interrupted command. At the old format level,
-            // that splits the placement group.
+            // Sometimes request the move of only one topic, like an interrupted command.
             let count = if self.world.one_in(3) { 1 } else { topics.len() };
             for (_, topic) in group.take(count) {
                 let assign =

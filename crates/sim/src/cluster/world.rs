@@ -76,8 +76,8 @@ pub(super) struct World {
     /// Whether the simulated object store models replicas, which receive a WAL chunk while its
     /// owner is still syncing it.
     pub has_replicas: bool,
-    /// Whether a cluster begins at the last format level that moves topics one by one.
-    pub begins_at_old_level: bool,
+    /// Whether a cluster begins with a placement group that an earlier version has split.
+    pub begins_split: bool,
     pub machines: RefCell<Vec<Rc<Machine>>>,
     pub clusters: RefCell<Vec<Cluster>>,
     pub stores: RefCell<Vec<Store>>,
@@ -108,7 +108,7 @@ impl World {
         Rc::new(World {
             scheduler: Scheduler::new(),
             has_replicas: seed.is_multiple_of(3),
-            begins_at_old_level: seed % 5 == 4,
+            begins_split: seed % 5 == 4,
             machines: RefCell::default(),
             clusters: RefCell::default(),
             stores: RefCell::new(vec![Store::default()]),

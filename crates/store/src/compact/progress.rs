@@ -85,7 +85,7 @@ impl Compactor {
         &mut self,
         topics: &'a [Arc<Topic>],
     ) -> (ChainRules, Vec<&'a Arc<Topic>>) {
-        let SharedLog { options, tuned, space, counters, .. } = &*self.shared;
+        let SharedLog { options, tuned, space, .. } = &*self.shared;
         let mut rules = ChainRules {
             inline_bytes_max: options.progress_inline_bytes_max,
             may_begin_chains: tuned.allows_progress_files.load(Relaxed),
@@ -96,7 +96,6 @@ impl Compactor {
             merged: BTreeSet::new(),
         };
         let mut live = BTreeMap::new();
-        let mut largest = 0;
         let mut large = Vec::new();
         self.progress.chained_bytes = 0;
         for topic in topics {
@@ -104,7 +103,6 @@ impl Compactor {
             let mut is_large = false;
             for (id, tracked) in state.progress.iter() {
                 let bytes = tracked.progress.stored_bytes() as u64;
-                largest = largest.max(bytes);
                 if tracked.chain.is_some() || rules.action(*id, tracked).is_some() {
                     is_large = true;
                     self.progress.chained_bytes += bytes;
@@ -118,7 +116,6 @@ impl Compactor {
                 large.push(topic);
             }
         }
-        counters.largest_progress.store(largest, Relaxed);
         if !self.progress.lacked_space {
             rules.merged = files_to_merge(&live, &self.sealed);
         }

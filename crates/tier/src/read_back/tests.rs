@@ -1,7 +1,6 @@
 //! Corrupt segments, on the disk and in the object store, before another copy is deleted.
 
 use super::SegmentVerifier;
-use crate::AdoptedSegmentVerifier;
 use crate::objects::{log_object_path, segment_path};
 use crate::remote_checkpoint::{
     CheckpointName, GcRules, SparedSegments, run_gc, upload_checkpoint,
@@ -9,7 +8,7 @@ use crate::remote_checkpoint::{
 use crate::remote_store::RemoteStore;
 use crate::{ProtectedTopics, find_damage_in_log};
 use danube_core::{Epoch, Incarnation, TopicId, WalSyncMode};
-use danube_store::{LogSnapshotter, SealedTopics, SnapshotSegment, Store, StoreOptions};
+use danube_store::{LogSnapshotter, SnapshotSegment, Store, StoreOptions};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -169,37 +168,6 @@ async fn a_verified_segment_is_not_read_again_even_after_a_restart() {
     log.upload().await;
     assert!(log.collect(&log.verifier()).await);
     assert!(log.object(&at).await == corrupt);
-}
-
-#[tokio::test]
-async fn a_former_owner_finds_the_topics_whose_adopted_segments_are_corrupt() {
-    let former = Log::new().await;
-    let source = former.seal(2).await;
-    let checkpoint = former.snapshotter.take().unwrap().checkpoint.clone();
-    let sealed = SealedTopics::in_checkpoint(&checkpoint, [TOPIC]).unwrap();
-    let mut successor = Log::new().await;
-    let topic = successor.local.topic(TOPIC, Epoch(2));
-    let adopted = successor
-        .local
-        .adopt_sealed(sealed, &[topic], |files| fs::copy(&source.path, &files[0].path).map(drop));
-    adopted.unwrap();
-    successor.upload().await;
-    let files = successor.snapshotter.take().unwrap().files.clone();
-    let at = segment_path(files.iter().find(|file| file.is_adopted()).unwrap());
-    let topics = [TOPIC, TopicId(2)];
-
-    let mut verifier = AdoptedSegmentVerifier::default();
-    assert_eq!(verifier.find_damage(&successor.store, &topics).await.unwrap(), [].into());
-    successor.corrupt_object(&at, IN_MESSAGE).await;
-    let mut verifier = AdoptedSegmentVerifier::default();
-    for _ in 0..2 {
-        let damaged = verifier.find_damage(&successor.store, &topics).await.unwrap();
-        assert_eq!(Vec::from_iter(damaged.keys()), [&TOPIC]);
-        assert!(damaged[&TOPIC].contains(at.as_ref()), "{damaged:?}");
-    }
-    successor.store.delete(&at).await.unwrap();
-    let mut verifier = AdoptedSegmentVerifier::default();
-    assert!(verifier.find_damage(&successor.store, &topics).await.is_err());
 }
 
 #[tokio::test]

@@ -19,7 +19,6 @@ use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
 use danube_broker_telemetry::traces::Traces;
 use danube_catalog::Companion;
-use danube_catalog::SPREAD_LEVEL;
 use danube_core::Incarnation;
 use danube_core::delivery::task_log::{LogHead, Predecessor};
 use danube_core::{Epoch, Fault, FaultKind, Offset, TopicId, TopicName};
@@ -139,7 +138,7 @@ impl TopicDeps {
 
     /// Returns whether dead letters are written with [receipts](danube_core::receipts).
     pub(super) fn uses_receipts(&self) -> bool {
-        self.catalog.in_cluster() && self.catalog.view().level() >= SPREAD_LEVEL
+        self.catalog.in_cluster()
     }
 
     /// Returns the router through which other topics are reached.

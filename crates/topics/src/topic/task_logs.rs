@@ -281,9 +281,7 @@ impl TopicHandle {
         self.renew_deferred(task, &mut entries).await?;
         let target = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
         let mut rewrite = Box::new(LogRewrite::new(task, expected));
-        if self.0.deps.catalog.check_workflows().is_ok() {
-            rewrite.track_signals();
-        }
+        rewrite.track_signals();
         target.write_steps(&mut rewrite, entries).await?;
         self.commit_steps(subscription, rewrite).await
     }

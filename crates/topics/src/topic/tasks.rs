@@ -8,7 +8,6 @@ use super::settlement::ClientSettlement;
 use super::{FeatureMark, TopicHandle};
 use crate::wall_time;
 use danube_broker_telemetry::Clock;
-use danube_catalog::EXPIRY_LEVEL;
 use danube_catalog::time_limits::check_task;
 use danube_core::delivery::task_log::WaitId;
 use danube_core::delivery::{ScannedTasks, TaskDeliveryStatus, TaskScan};
@@ -162,14 +161,12 @@ impl TopicHandle {
             self.0.signals.mark(FeatureMark::Expiry);
         }
         if task.reorders && !self.0.signals.has(FeatureMark::Reorders) {
-            self.0.deps.catalog.check_tasks().map_err(|fault| refuse(fault.message))?;
             self.0.signals.mark(FeatureMark::Reorders);
         }
         // A cancellation looks for descendants only on topics that have `FeatureMark::Trees`.
         let may_descend_from_root = task.root.as_deref().is_some_and(|root| root.contains('@'));
         if (task.ancestors.is_some() || may_descend_from_root)
             && !self.0.signals.has(FeatureMark::Trees)
-            && self.0.deps.catalog.check_tasks().is_ok()
         {
             self.0.signals.mark(FeatureMark::Trees);
         }
@@ -193,12 +190,6 @@ impl TopicHandle {
                 "topic `{name}` does not store messages, so no task can be discarded by `{}`; use \
                  a task_queue",
                 attribute::EXPIRES_AT
-            )));
-        }
-        if !self.0.deps.catalog.view().accepts_level(EXPIRY_LEVEL) {
-            return Err(Fault::precondition(format!(
-                "topic `{name}`: tasks can expire once the cluster's upgrade is complete: danube \
-                 ctl cluster finalize-upgrade"
             )));
         }
         Ok(())

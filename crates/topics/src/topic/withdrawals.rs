@@ -4,7 +4,6 @@
 use super::TopicHandle;
 use super::log_entries::of_step;
 use super::settlement::{ClientDisposition, ClientSettlement};
-use danube_catalog::WITHDRAWAL_LEVEL;
 use danube_core::delivery::task_log::{LogRefusal, RefusalKind};
 use danube_core::task::KeyHash;
 use danube_core::{Fault, Offset, SubscriptionName};
@@ -83,10 +82,6 @@ impl TopicHandle {
                         settlement.disposition = ClientDisposition::Refuse(Box::new(refusal));
                     }
                 }
-            }
-            // An earlier release would arm the withdrawn tasks again when it copies the step log.
-            if any_withdraws(settlements) {
-                self.0.deps.catalog.raise_standalone_level(WITHDRAWAL_LEVEL).await?;
             }
             Ok(())
         })

@@ -8,7 +8,6 @@
 use super::Topics;
 use crate::topic::{Subscribe, TopicHandle, ephemeral};
 use danube_catalog::change::{AttachConsumer, Change};
-use danube_catalog::security::HOLDER_TOKENS_LEVEL;
 use danube_catalog::{Catalog, IssuedToken, Topic};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionType, TopicName};
 use std::sync::Arc;
@@ -102,8 +101,7 @@ impl Topics {
         }
         let end = handle.admit(request.clone()).await?;
         let view = self.deps.catalog.view();
-        let token = request.token.as_ref().filter(|_| view.accepts_level(HOLDER_TOKENS_LEVEL));
-        let token = token.map(|token| &token.0);
+        let token = request.token.as_ref().map(|token| &token.0);
         if !view.topic(topic).is_some_and(|topic| is_recorded(&view, topic, &request, token)) {
             handle.check_second_runner(&request.subscription).await?;
             let change = Change::AttachConsumer(AttachConsumer {

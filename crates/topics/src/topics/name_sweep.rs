@@ -11,7 +11,6 @@ use crate::topic::sessions::{self, EntryChange};
 use crate::wall_time;
 use danube_broker_node::Hold;
 use danube_broker_telemetry::Clock;
-use danube_catalog::RELEASE_NAMES_LEVEL;
 use danube_catalog::change::{Command, UpdateQueue};
 use danube_core::session::NameEntry;
 use danube_core::task::KeyHash;
@@ -102,10 +101,7 @@ impl Topics {
         }
         // A release that takes effect leaves nothing to do for the next sweep.
         next.repeat();
-        if catalog.view().accepts_level(RELEASE_NAMES_LEVEL) {
-            self.release_mark(due).await?;
-        }
-        Ok(())
+        self.release_mark(due).await
     }
 
     /// Releases the partition's mark, unless a named or continued task is on its way.

@@ -6,7 +6,7 @@ use super::{CopyKind, Topics};
 use crate::topic::{ClientDisposition, ClientSettlement, TopicHandle};
 use bytes::Bytes;
 use danube_broker_access::shares::Holder;
-use danube_catalog::{Companion, RESULTS_LEVEL};
+use danube_catalog::Companion;
 use danube_core::task::TaskId;
 use danube_core::{Fault, Offset, TopicId};
 use danube_wire::record::Record;
@@ -84,7 +84,7 @@ impl Topics {
                 let own = failed.filter(|task| task.id.topic == *name && task.id.offset < offset);
                 retries.extend(own.map(|task| (task, offset, copy)));
             }
-            if retries.is_empty() || !view.accepts_level(RESULTS_LEVEL) {
+            if retries.is_empty() {
                 return has_expired_steps;
             }
             let has_history = view.runs_tasks(name);

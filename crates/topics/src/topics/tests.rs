@@ -18,6 +18,7 @@ pub(crate) async fn standalone(dir: &Path) -> Arc<Topics> {
 
 pub(crate) async fn standalone_catalog(dir: &Path) -> CatalogClient {
     let meta = Meta::open(MetaOptions::new(dir.join("raft"))).await.expect("opens");
+    meta.raise_to_min_level(danube_broker_telemetry::Clock::wall, drop).await.expect("raised");
     let defaults = BrokerDefaults {
         limits: std::iter::empty::<(danube_catalog::settings::Limit, u32)>().collect(),
         max_unacked_messages: 64,

@@ -8,10 +8,10 @@ use axum::http::HeaderMap;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use danube_broker_api::queues::{
-    self, Lease, Operation, Pull, PullCreates, PullSource, SubscriptionOptions,
+    Lease, Operation, Pull, PullCreates, PullSource, SubscriptionOptions,
 };
+use danube_catalog::Catalog;
 use danube_catalog::change::RetryPolicy;
-use danube_catalog::{Catalog, STEPS_LEVEL, WORKFLOWS_LEVEL};
 use danube_core::name::ConsumerName;
 use danube_core::{Delivery, Fault, FaultKind, Position, Reason, SubscriptionName, TopicName};
 
@@ -57,16 +57,10 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
     let ready = is_peek.then_some(pulled.is_ready);
     let body = PullResponse { messages, warning: pulled.warning, ready, left_out: pulled.left_out };
     let mut response = json_response(&body);
-    let view = call.backend.catalog.view();
-    if view.accepts_level(queues::PULL_OPTIONS_LEVEL) {
-        response.headers_mut().insert(PULL_OPTIONS, HeaderValue::from_static("peek, interrupt"));
-    }
-    if view.accepts_level(STEPS_LEVEL) {
-        response.headers_mut().insert(KNOWS_STEPS, HeaderValue::from_static("true"));
-    }
-    if view.accepts_level(WORKFLOWS_LEVEL) {
-        response.headers_mut().insert(KNOWS_WORKFLOWS, HeaderValue::from_static("true"));
-    }
+    let headers = response.headers_mut();
+    headers.insert(PULL_OPTIONS, HeaderValue::from_static("peek, interrupt"));
+    headers.insert(KNOWS_STEPS, HeaderValue::from_static("true"));
+    headers.insert(KNOWS_WORKFLOWS, HeaderValue::from_static("true"));
     Ok(response)
 }
 

@@ -15,7 +15,6 @@ use danube_broker_api::queues::{
     Message, MessageId, MissingTopic, Operation, ProducerSequence, Publish, Published,
 };
 use danube_broker_telemetry::Clock;
-use danube_catalog::EXPIRY_LEVEL;
 use danube_catalog::time_limits::DURATION_MS_MAX;
 use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT, EXPIRES_AT};
 use danube_core::{Fault, TopicName, WallMs};
@@ -28,7 +27,7 @@ const EXPIRES_HEADER: &str = "danube-expires-ms";
 pub(super) async fn one(call: Call) -> Result<Response, Fault> {
     let mut draft = from_headers(&call.headers, call.body.bytes.clone(), Clock::wall())?;
     for message in &mut draft.messages {
-        cloud_events::decode_copied(&call.backend.catalog, &call.headers, &mut message.attributes)?;
+        cloud_events::decode_copied(&call.headers, &mut message.attributes)?;
     }
     let published = send(&call, &call.name, draft).await?.pop();
     let id = published.ok_or_else(|| Fault::internal("a publish has no result"))??;
@@ -73,28 +72,10 @@ impl Draft {
 }
 
 pub(super) async fn send(call: &Call, topic: &str, draft: Draft) -> Result<Published, Fault> {
-    let request = check_expiry_header(call).and_then(|()| draft.into_request(topic));
+    let request = draft.into_request(topic);
     let request =
         call.backend.well_formed(Operation::Publish, topic, &call.credentials, request).await?;
     Ok(call.backend.queues.publish(&call.credentials, request).await?)
-}
-
-/// Refuses `Danube-Expires-Ms` during a cluster's upgrade. The check cannot be left to the topic's
-/// owner, which may be an older broker that would ignore the expiry.
-fn check_expiry_header(call: &Call) -> Result<(), Fault> {
-    if call.headers.contains_key(EXPIRES_HEADER)
-        && !call.backend.catalog.view().accepts_level(EXPIRY_LEVEL)
-    {
-        return Err(expiry_needs_upgrade());
-    }
-    Ok(())
-}
-
-pub(super) fn expiry_needs_upgrade() -> Fault {
-    Fault::precondition(
-        "tasks can expire once the cluster's upgrade is complete: danube ctl cluster \
-         finalize-upgrade",
-    )
 }
 
 fn id_text(id: &MessageId) -> String {

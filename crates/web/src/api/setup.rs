@@ -82,12 +82,8 @@ pub(super) async fn probe(call: Call) -> Result<Response, Fault> {
     if required.is_some_and(|feature| feature != "expires") {
         return Err(Fault::invalid("`require` can only be `expires`"));
     }
-    let requires_expires = required.is_some();
     let request = ProbeTaskRequest { topic: call.name, offset };
     let probe = call.backend.tasks.probe_task(&call.credentials, request).await?;
-    if requires_expires && !probe.enforces_expires {
-        return Err(super::publish::expiry_needs_upgrade());
-    }
     let is_lost = offset.map(|_| probe.is_lost);
     Ok(json_response(&ProbeResponse { has_consumers: probe.has_consumers, is_lost }))
 }

@@ -5,7 +5,7 @@ use super::params::TextMap;
 use super::queue::SUBSCRIPTION;
 use super::queue_attributes::{DEDUP_SCOPE, RETENTION};
 use danube_catalog::settings::UnsubscribedOutcome;
-use danube_catalog::{Catalog, EXPIRY_LEVEL, Topic};
+use danube_catalog::{Catalog, Topic};
 use danube_core::task::EXPIRE_AFTER;
 use danube_core::{Intent, TopicName, WalSyncMode};
 
@@ -52,9 +52,9 @@ pub(super) fn sync_mode(view: &Catalog, topic: &TopicName) -> Option<String> {
 }
 
 /// Converts the `MessageRetentionPeriod` in a request's attributes, `stored`, to an expiry setting
-/// for the SQS subscription only. Returns no setting until the cluster's upgrade is finalized.
+/// for the SQS subscription only.
 pub(super) fn retention_setting(view: &Catalog, topic: &TopicName, stored: &TextMap) -> TextMap {
-    let Some(seconds) = stored.get(RETENTION).filter(|_| view.accepts_level(EXPIRY_LEVEL)) else {
+    let Some(seconds) = stored.get(RETENTION) else {
         return TextMap::new();
     };
     let own = format!("{}=", *SUBSCRIPTION);

@@ -37,11 +37,9 @@ pub fn run(
 ) -> BoxFuture<'static, ()> {
     let mut changes = TopicChanges::new(catalog.clone());
     let deps = Arc::new(WebhookDeps::new(catalog, queues, access, policy));
-    deps.note_level();
     let mut tasks = Tasks { deps, running: HashMap::new(), endpoints: HashMap::new() };
     Box::pin(async move {
         while let Some(AffectedTopics { view, ids }) = changes.next_change().await {
-            tasks.deps.note_level();
             for id in ids {
                 tokio::task::consume_budget().await;
                 tasks.update(&view, id);

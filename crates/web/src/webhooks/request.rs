@@ -12,11 +12,11 @@ use super::source::{Destination, Source};
 use danube_broker_access::push::GatePass;
 use danube_broker_api::queues::{Ack, Action, Lease, Nack, Settlement};
 use danube_broker_telemetry::Clock;
+use danube_catalog::Catalog;
 use danube_catalog::change::PauseWebhook;
 use danube_catalog::time_limits::DURATION_MS_MAX;
-use danube_catalog::{Catalog, WEBHOOK_STATE_LEVEL};
+use danube_core::WallMs;
 use danube_core::task::TaskId;
-use danube_core::{Fault, WallMs};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -114,14 +114,9 @@ fn jittered_backoff_ms(destination: &Destination, attempt: u32, jitter: Jitter) 
 async fn record_pause(source: Arc<Source>, set_at: Option<WallMs>) {
     let catalog = &source.deps.catalog;
     let name = &source.endpoint.name;
-    let result = if catalog.view().accepts_level(WEBHOOK_STATE_LEVEL) {
-        let topic = name.topic.clone();
-        let subscription = name.subscription.clone();
-        catalog.commit(PauseWebhook { topic, subscription, set_at }).await.map(drop)
-    } else {
-        Err(Fault::precondition("the cluster's upgrade is not finalized"))
-    };
-    if let Err(fault) = result {
+    let topic = name.topic.clone();
+    let subscription = name.subscription.clone();
+    if let Err(fault) = catalog.commit(PauseWebhook { topic, subscription, set_at }).await {
         tracing::warn!(
             topic = %name.topic,
             subscription = %name.subscription,

@@ -3,7 +3,6 @@
 
 use super::client::WebhookClient;
 use super::endpoint::Endpoint;
-use crate::cloud_events;
 use danube_broker_access::guard::AccessControl;
 use danube_broker_access::push::{PushEndpoint, PushPolicy, RequestGate};
 use danube_broker_access::shares::{Pool, Resource};
@@ -16,7 +15,7 @@ use danube_core::{
     FailurePolicy, Fault, SubscriptionId, SubscriptionName, SubscriptionType, TopicId, TopicName,
     WallMs,
 };
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// The handles that all webhooks of a broker share.
 pub(super) struct WebhookDeps {
@@ -25,8 +24,7 @@ pub(super) struct WebhookDeps {
     pub policy: Arc<PushPolicy>,
     pub requests: Pool,
     pub client: WebhookClient,
-    /// When this process first saw that publishes decode CloudEvents headers.
-    decoding_seen_at: OnceLock<WallMs>,
+    started_at: WallMs,
 }
 
 impl WebhookDeps {
@@ -42,16 +40,7 @@ impl WebhookDeps {
             policy,
             requests: access.shares().pool(Resource::WebhookRequests).clone(),
             client: WebhookClient::default(),
-            decoding_seen_at: OnceLock::new(),
-        }
-    }
-
-    /// Notes the time from which published CloudEvents headers are known to be stored
-    /// percent-decoded. That begins when the cluster's upgrade is finalized, so call it after each
-    /// catalog change.
-    pub(super) fn note_level(&self) {
-        if cloud_events::stores_decoded(&self.catalog.view()) {
-            self.decoding_seen_at.get_or_init(Clock::wall);
+            started_at: Clock::wall(),
         }
     }
 
@@ -59,8 +48,7 @@ impl WebhookDeps {
     /// percent-decoded. Earlier releases stored the header values unchanged.
     pub(super) fn is_decoded(&self, webhook: &Webhook, published_at: WallMs) -> bool {
         let created_at = webhook.origin.map(|origin| origin.at);
-        let seen_at = self.decoding_seen_at.get().copied();
-        created_at.into_iter().chain(seen_at).any(|since| since <= published_at)
+        self.started_at <= published_at || created_at.is_some_and(|at| at <= published_at)
     }
 }
 

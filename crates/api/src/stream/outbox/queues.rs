@@ -229,7 +229,7 @@ impl OutboxState {
         member: Permit,
         outbox: Weak<Outbox>,
     ) {
-        let JoinedTopic { attachment, reader, cursor, warning, key_seed, knows_workflows } = joined;
+        let JoinedTopic { attachment, reader, cursor, warning, key_seed } = joined;
         let queue = self.last_queue + 1;
         if self.end.is_some() || !self.scheduler.add_queue(consumer, queue) {
             // The consumer has closed meanwhile.
@@ -248,7 +248,7 @@ impl OutboxState {
             knows_yes_or_no: true,
             knows_withdraw: true,
             knows_steps: true,
-            knows_workflows,
+            knows_workflows: true,
             knows_starts: true,
             knows_withdrawn_deferrals: true,
             key_seed: key_seed.map(|seed| seed.to_vec()).unwrap_or_default(),

@@ -81,7 +81,7 @@ fn digest(request: &ListTasksRequest) -> String {
     let ListTasksRequest { topic, root, state, key, signal, needs_input, task_name, .. } = request;
     let mut filters =
         format!("{topic}\0{root}\0{state}\0{key}\0{signal}\0{needs_input}\0{task_name}");
-    // Without this filter, the hash must equal that of an earlier release, which may share a page.
+    // Without this filter, the hash must equal that of version 0.4.0, which may share a page.
     if request.needs_answer {
         filters.push_str("\0needs_answer");
     }

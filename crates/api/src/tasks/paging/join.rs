@@ -1,7 +1,7 @@
 //! Joins the brokers' parts of a page.
 //!
 //! Invariant: a page ends before the first position that no broker has scanned. A partition that is
-//! moving, or whose owner is down or ignores cursors, thus stops a listing and is never skipped.
+//! moving, or whose owner is down, thus stops a listing and is never skipped.
 
 use super::cursor::Position;
 use super::query::includes_finished;
@@ -14,13 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Merges the brokers' `parts` of a page. The result continues at the lowest of their cursors.
 pub(in crate::tasks) fn merge(
     request: &ListTasksRequest,
-    mut parts: Vec<ListTasksResponse>,
+    parts: Vec<ListTasksResponse>,
 ) -> ListTasksResponse {
-    let knows_paging = parts.iter().all(|part| part.knows_paging);
-    parts.retain(|part| part.knows_paging);
     let ends = parts.iter().filter_map(|part| Position::decode(&part.next_cursor, request));
     let next_cursor = ends.min().map(|end| end.encode(request)).unwrap_or_default();
-    let mut all = ListTasksResponse { knows_paging, next_cursor, ..ListTasksResponse::default() };
+    let mut all =
+        ListTasksResponse { knows_paging: true, next_cursor, ..ListTasksResponse::default() };
     for part in parts {
         all.tasks.extend(part.tasks);
         all.gaps.extend(part.gaps);
@@ -34,8 +33,7 @@ pub(in crate::tasks) fn merge(
 /// Turns the merged parts into the client's page.
 ///
 /// # Errors
-/// `Retry`, or `Precondition` during an upgrade, if no task comes before a partition that no broker
-/// has scanned.
+/// `Retry` if no task comes before a partition that no broker has scanned.
 pub(in crate::tasks) fn page(
     request: &ListTasksRequest,
     mut all: ListTasksResponse,
@@ -82,12 +80,8 @@ fn unavailable(partition: &TopicName, all: &ListTasksResponse) -> Fault {
     let event = format!("the listing cannot continue with `{partition}`");
     match all.failures.get(partition.as_str()) {
         Some(why) => Fault::retry(format!("{event}: {why}")),
-        None if all.knows_paging => Fault::retry(format!(
+        None => Fault::retry(format!(
             "{event}: it is moving, or its broker did not respond; try again with the same cursor"
-        )),
-        None => Fault::precondition(format!(
-            "{event}: a broker of an earlier release cannot list tasks in pages; upgrade it, or \
-             list without a cursor"
         )),
     }
 }
@@ -140,14 +134,5 @@ mod tests {
         let stopped = ListTasksResponse { next_cursor: cursor("/n/b", 70), ..part(&["/n/b"]) };
         let page = joined(vec![part(&["/n/a", "/n/c"]), stopped]).unwrap();
         assert_eq!((page.tasks.len(), page.next_cursor), (4, cursor("/n/b", 70)));
-    }
-
-    #[test]
-    fn a_broker_that_ignores_the_cursor_fails_only_its_own_partitions() {
-        let earlier = ListTasksResponse { tasks: part(&["/n/a"]).tasks, ..Default::default() };
-        let refused = joined(vec![part(&["/n/b", "/n/c"]), earlier]).unwrap_err();
-        assert_eq!(refused.kind, FaultKind::Precondition);
-        let parts = vec![part(&["/n/a", "/n/b", "/n/c"]), ListTasksResponse::default()];
-        assert_eq!(joined(parts).unwrap().tasks.len(), 6);
     }
 }

@@ -1,7 +1,7 @@
 //! The filters of a listing, as they apply to the row of a task.
 
 use crate::tasks::row::Row;
-use danube_catalog::{Catalog, NEEDS_ANSWER_LEVEL};
+use danube_catalog::Catalog;
 use danube_core::Fault;
 use danube_core::delivery::task_log::Awaited;
 use danube_core::delivery::{InputFilter, TaskFilter};
@@ -62,13 +62,6 @@ impl TaskQuery {
         }
         if request.needs_answer && !request.signal.is_empty() {
             return Err(Fault::invalid("`needs_answer` excludes `signal`"));
-        }
-        // A broker of an earlier release would ignore the filter.
-        if request.needs_answer && !catalog.accepts_level(NEEDS_ANSWER_LEVEL) {
-            return Err(Fault::precondition(
-                "`needs_answer` works only once the cluster's upgrade is complete: danube ctl \
-                 cluster finalize-upgrade",
-            ));
         }
         let name = Some(&request.task_name).filter(|name| !name.is_empty());
         if name.is_some() && !request.task.is_empty() {

@@ -31,6 +31,7 @@ impl Fixture {
     pub(super) async fn open() -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let meta = Meta::open(MetaOptions::new(dir.path().join("raft"))).await.expect("opens");
+        meta.raise_to_min_level(danube_broker_telemetry::Clock::wall, drop).await.expect("raised");
         let options = StoreOptions::new(dir.path().join("wal"), Incarnation(1));
         let store = Store::open(options, &mut |_| {}).expect("opens");
         let options = BrokerOptions::default();

@@ -174,7 +174,7 @@ fn subscribe_and_delete(catalog: &mut Catalog, node: danube_core::NodeId, name: 
     let delete = DeleteSubscription { topic: topic(T), subscription: subscription(name), ends };
     for change in [create.into(), delete.into()] {
         let command = Command::new(change, WallMs(1)).from_node(node);
-        catalog.apply(&catalog.with_subscription_ends(command)).expect("accepted");
+        catalog.apply(&command).expect("accepted");
     }
 }
 
@@ -185,9 +185,8 @@ fn start_of_pattern(catalog: &Catalog, name: &str) -> u64 {
 #[test]
 fn a_pattern_starts_where_its_subscription_was_deleted() {
     let node = danube_core::NodeId::STANDALONE;
-    let mut catalog = after(vec![create(T).into()]);
+    let mut catalog = Catalog { level: ORDER_LEVEL, ..after(vec![create(T).into()]) };
     subscribe_and_delete(&mut catalog, node, "only", 1);
-    assert!(catalog.level() < ORDER_LEVEL, "the last subscription needs no record");
     let other = CreateSubscription {
         topic: topic(T),
         subscription: subscription("other"),

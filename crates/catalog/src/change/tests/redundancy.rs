@@ -2,7 +2,7 @@
 
 use super::brokers::{apply_from, lose, register};
 use super::*;
-use crate::{ObservedLog, REPLICATION_LEVEL, RaftMemberStatus, Redundancy, ReplicaSet};
+use crate::{ObservedLog, RaftMemberStatus, Redundancy, ReplicaSet};
 use danube_core::intent::Persistence;
 
 fn join(catalog: &mut Catalog, node: u64, level: u32) {
@@ -85,18 +85,6 @@ fn a_topic_with_too_few_copies_has_a_warning_with_the_reason() {
     let live = CreateTopic { delivery: Delivery::NonReliable, ..create("/default/live") };
     apply_from(&mut catalog, 10, live);
     assert_eq!(warning(&catalog, "/default/live"), "");
-}
-
-#[test]
-fn an_upgrade_announces_replication_only_if_it_will_start() {
-    for size in [2, 3] {
-        let mut catalog = cluster(size, REPLICATION_LEVEL - 1);
-        assert!(!catalog.replicates_after_upgrade());
-        (10..10 + size).for_each(|node| join(&mut catalog, node, LEVEL));
-        assert_eq!(catalog.replicates_after_upgrade(), size == 3);
-        apply_from(&mut catalog, 10, FinalizeUpgrade {});
-        assert_eq!((catalog.replicates(), catalog.replicates_after_upgrade()), (size == 3, false));
-    }
 }
 
 /// Returns five members from 10 on, of which the first `voters` vote and the first `alive` respond.

@@ -299,8 +299,7 @@ impl LogDraft {
         self.keeps_output
     }
 
-    /// Has the task's unconsumed signals passed on or reported when it ends. Brokers before format
-    /// level 21 cannot read the journal record of that handover.
+    /// Has the task's unconsumed signals passed on or reported when it ends.
     pub fn track_signals(&mut self) {
         self.tracks_signals = true;
     }

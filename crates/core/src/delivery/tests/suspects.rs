@@ -307,17 +307,6 @@ fn a_client_that_does_not_isolate_suspects_gets_no_standby() {
 }
 
 #[test]
-fn nothing_new_is_journaled_until_an_upgrade_is_finalized() {
-    let mut queue = Queue::new(1, "dlq");
-    queue.engine.set_outcome_records(OutcomeRecords::None);
-    queue.join();
-    queue.set_standby(queue.attempt(), true);
-    queue.replace_worker();
-    assert_eq!(queue.delivery(), (2, LAST));
-    assert!(queue.engine.progress().tasks().suspicions.is_empty());
-}
-
-#[test]
 fn an_exact_delay_exceeds_the_cap_and_keeps_its_end_through_a_restart() {
     let mut queue = Queue::new(1, "dlq");
     queue.join();

@@ -12,7 +12,6 @@ use crate::admin_client::AdminClient;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
-use crate::format_level::require_order_level;
 use crate::operation::{Operation, Output, Spec};
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
@@ -112,9 +111,6 @@ impl GetOutput {
     /// Reads the stored output, and waits up to `wait` if there is none.
     async fn read(&self, admin: &AdminClient, wait: Duration) -> Result<TaskOutput, OpError> {
         let task = self.task.parse()?.to_string();
-        if self.include_previous && self.after.is_none() {
-            require_order_level(admin, "--include-previous").await?;
-        }
         let mut collector = Collector::new(task.clone(), self.after.clone().unwrap_or_default());
         let mut client = admin.tasks().await?;
         let catch_up = if wait.is_zero() { CATCH_UP } else { Duration::ZERO };

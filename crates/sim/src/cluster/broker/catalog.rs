@@ -3,7 +3,7 @@
 use super::{Broker, CALL_TIMEOUT_MS, serving};
 use crate::cluster::consensus::commit;
 use danube_catalog::change::{Change, LEVEL, Outcome, RegisterBroker};
-use danube_catalog::{BrokerAddresses, Catalog, GROUP_MOVE_LEVEL};
+use danube_catalog::{BrokerAddresses, Catalog};
 use danube_core::{Fault, NodeId};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -104,14 +104,6 @@ impl Broker {
         let url = || format!("http://host{}", self.machine.address.get());
         let at =
             BrokerAddresses { broker: url(), admin: url(), http: url(), raft: url(), proxy: None };
-        let committed = self.world.clusters.borrow()[self.cluster].catalog();
-        if self.world.begins_at_old_level && committed.brokers().next().is_none() {
-            // Register with an older format level first, because the first registration sets the
-            // catalog's level.
-            let level = GROUP_MOVE_LEVEL - 1;
-            let earlier = RegisterBroker { at: at.clone(), level, drained: false };
-            commit(&self.world, self.cluster, self.node, earlier.into())?;
-        }
         self.commit(RegisterBroker { at, level: LEVEL, drained: false }).await.map(drop)
     }
 

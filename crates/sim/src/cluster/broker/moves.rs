@@ -5,14 +5,13 @@ use super::failover::JOURNAL_FILE_BYTES;
 use super::{Broker, CALL_TIMEOUT_MS};
 use crate::cluster::Bug;
 use crate::cluster::disk::{MessageId, end_of};
-use danube_catalog::change::ReleaseTopic;
+use danube_catalog::change::{Change, ReleaseTopic, ReleaseTopics};
 use danube_core::{Fault, Offset, Tick, TopicId};
 use danube_protocol::batch::LogSize;
 use danube_protocol::drain;
 use danube_protocol::incoming::Attempt;
 use danube_protocol::outgoing::{
-    Effect, Event, Job, MoveQueue, MovingTopic, OutgoingMove, RETRY_BACKOFF_MIN, Release,
-    TopicResult,
+    Effect, Event, Job, MoveQueue, MovingTopic, OutgoingMove, RETRY_BACKOFF_MIN, TopicResult,
 };
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -186,18 +185,19 @@ impl Broker {
     async fn release(
         self: &Rc<Self>,
         attempt: &OutgoingMove,
-        mut release: Release,
+        release: ReleaseTopics,
     ) -> Result<(), Fault> {
         let view = self.view();
         let group = attempt.moving().find(|group| group.is_pending(&view));
         let Some(group) = group else { return Ok(()) };
+        let mut release = Change::from(release);
         let is_alone = group.members.len() == 1;
         if self.world.has(if is_alone { Bug::ReleasesAnyMove } else { Bug::ReleasesOnlyQueue }) {
             let MovingTopic { id, epoch, .. } = group.members[0];
             let to = Some(attempt.to);
-            release = Release::Topic(ReleaseTopic { topic: id, epoch, to, move_id: None });
+            release = ReleaseTopic { topic: id, epoch, to, move_id: None }.into();
         }
-        if self.ambush_release(group, release.clone().into()) {
+        if self.ambush_release(group, release.clone()) {
             return Err(Fault::retry("the request timed out"));
         }
         self.commit(release).await?;

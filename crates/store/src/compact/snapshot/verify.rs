@@ -9,7 +9,6 @@ use crate::format::lineage::TopicAncestry;
 use crate::segment::ExtentReader;
 use crate::segment::scan::{FrameScanner, ScanResult};
 use danube_core::TopicId;
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -51,12 +50,6 @@ impl SegmentContents {
     /// Returns whether the segment with this file number was adopted from another broker's log.
     pub fn is_adopted(number: u64) -> bool {
         is_adopted(number)
-    }
-
-    /// Returns the numbers of the adopted segments that have messages of `topic`.
-    pub fn adopted_segments(&self, topic: TopicId) -> BTreeSet<u64> {
-        let extents = self.0.get(&topic).into_iter().flat_map(|topic| &topic.extents);
-        extents.map(|extent| extent.file).filter(|number| is_adopted(*number)).collect()
     }
 
     /// Describes damage that the log had already found in a topic that `is_selected` accepts.

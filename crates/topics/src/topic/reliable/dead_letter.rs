@@ -172,14 +172,9 @@ impl PendingDeadLetter {
         };
         let step = ProgressStep::Finished { first: self.offset, end: self.offset.next() };
         // Without the reason, a crash right after this write would leave the task looking done.
-        let reason = deps
-            .catalog
-            .check_tasks()
-            .ok()
-            .map(|()| TaskStep::Ended(self.offset, EndReason::DeadLettered).into());
-        let end = reason
+        let reason = TaskStep::Ended(self.offset, EndReason::DeadLettered).into();
+        let end = [reason, step]
             .into_iter()
-            .chain([step])
             .map(|step| ProgressRecord { subscription: self.subscription, step })
             .collect();
         // Wait at least for the write: the callback wakes the dead-letter topic, which must find
@@ -212,7 +207,7 @@ impl PendingDeadLetter {
                 Some(copy) => copy.is_workflow,
                 // Only the step log says whether the task is a workflow. It could not be copied, so
                 // assume that the task may be one.
-                None => log.is_some() && deps.catalog.check_workflows().is_ok(),
+                None => log.is_some(),
             };
             if may_be_workflow {
                 message.attributes.insert(header::NEEDS_STEPS.to_owned(), "1".to_owned());

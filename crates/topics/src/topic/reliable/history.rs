@@ -12,7 +12,7 @@ use crate::topic::settlement::SettleCallback;
 use crate::topic::{ClientDisposition, ClientSettlement, TopicDeps, TopicHandle, TopicIdentity};
 use bytes::Bytes;
 use danube_broker_telemetry::Clock;
-use danube_catalog::{Companion, RESULTS_LEVEL, history_topic};
+use danube_catalog::{Companion, history_topic};
 use danube_core::delivery::ProgressRecord;
 use danube_core::{Fault, Offset, SubscriptionName, WalSyncMode};
 use danube_store::{TopicLog, WritePurpose};
@@ -458,11 +458,6 @@ impl HistoryWriter {
             state.finish(queued, false);
         }
         if state.queued.is_empty() {
-            return Ok(None);
-        }
-        if !link.deps.catalog.view().accepts_level(RESULTS_LEVEL) {
-            let queued = std::mem::take(&mut state.queued);
-            state.finish(queued, false);
             return Ok(None);
         }
         let target = match link.target(state) {

@@ -213,15 +213,10 @@ impl ReliableTopic {
         self.interrupted.truncate(tasks::INTERRUPTED_MAX);
     }
 
-    /// Enables in each subscription the kinds of journal record that the cluster's current format
-    /// level supports.
+    /// Tells each subscription which outcomes to journal under the topic's current settings.
     fn sync_outcome_records(&mut self, now: Tick) {
         let records = outcome_records(&self.deps, &self.topic);
-        let many_waits = saved_limit::many_waits(&self.deps);
-        self.with_each(now, |sub, _| {
-            sub.engine.set_outcome_records(records);
-            sub.engine.set_many_waits(many_waits);
-        });
+        self.with_each(now, |sub, _| sub.engine.set_outcome_records(records));
     }
 
     /// Adds a new subscription and registers it with the log.

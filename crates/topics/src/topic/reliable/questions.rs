@@ -3,7 +3,6 @@
 
 use super::ReliableTopic;
 use crate::topic::{ClientDisposition, ClientSettlement};
-use danube_catalog::TASK_EVENTS_LEVEL;
 use danube_core::delivery::task_log::WaitId;
 use danube_core::task::answer;
 use danube_core::{Fault, Offset, SubscriptionName};
@@ -43,7 +42,6 @@ impl ReliableTopic {
             ClientDisposition::Park { options, .. }
                 if sub.engine.asks_yes_or_no(offset, settlement.attempt, options) =>
             {
-                self.deps.catalog.check_yes_or_no()?;
                 ("default answer", answer::parse_default(&options.default))
             }
             ClientDisposition::Resume { answer: given, .. }
@@ -85,8 +83,7 @@ impl ReliableTopic {
         subscription: &SubscriptionName,
         settlements: &[ClientSettlement],
     ) -> Option<usize> {
-        let is_noted = settlements.iter().any(|settlement| settlement.principal().is_some())
-            && self.deps.catalog.view().accepts_level(TASK_EVENTS_LEVEL);
+        let is_noted = settlements.iter().any(|settlement| settlement.principal().is_some());
         is_noted.then(|| {
             let others = self.subscriptions.all().iter().filter(|sub| sub.name != *subscription);
             others.map(|sub| sub.engine.progress().tasks().notes.bytes()).sum()

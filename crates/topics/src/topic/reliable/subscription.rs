@@ -169,9 +169,9 @@ impl ReliableSubscription {
         let order = order::OrderSettings::new(topic, record);
         let config = EngineConfig {
             queue: Arc::clone(&topic.settings.load().queue),
-            records_end_reasons: deps.catalog.check_tasks().is_ok(),
+            records_end_reasons: true,
             outcome_records: outcome_records(deps, topic),
-            many_waits: super::saved_limit::many_waits(deps),
+            many_waits: Some(danube_core::delivery::MANY_WAITS),
             is_sqs: name.as_str() == SubscriptionName::SQS,
             is_ordered: order.is_ordered(topic),
             ..EngineConfig::new(record.kind, policy, window_max)

@@ -364,7 +364,6 @@ impl ReliableTopic {
                 ClientDisposition::Resume { answer, .. } => (Some(&**answer), None),
                 _ => continue,
             };
-            self.deps.catalog.check_tasks()?;
             self.check_answer(subscription, settlement)?;
             let len = bytes.map_or(0, <[u8]>::len);
             if len > CHECKPOINT_LEN_MAX {
@@ -443,7 +442,7 @@ impl ReliableTopic {
         let saved_bytes = subscriptions.map(|sub| sub.engine.progress().tasks().limited_bytes());
         let unclaimed_bytes = self.logs.as_ref().map_or(0, |staging| staging.unclaimed_bytes());
         let used_bytes = saved_bytes.sum::<usize>() + unclaimed_bytes + admitted_bytes;
-        check_saved_bytes(&self.deps, &self.topic.name, used_bytes + added_bytes)?;
+        check_saved_bytes(&self.topic.name, used_bytes + added_bytes)?;
         self.deps.reserve_state(&self.topic, added_bytes)
     }
 }

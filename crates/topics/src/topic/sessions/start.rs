@@ -167,7 +167,7 @@ impl TopicHandle {
         if has_log {
             let mut bytes = FirstLog::SMALLEST_BYTES;
             log.visit_subscriptions(|_, progress| bytes += progress.tasks().limited_bytes());
-            check_saved_bytes(&self.0.deps, &topic.name, bytes)?;
+            check_saved_bytes(&topic.name, bytes)?;
             added_bytes += FirstLog::SMALLEST_BYTES;
         }
         // Fail if the topic is stopping: memory that is reserved after its deletion would never be

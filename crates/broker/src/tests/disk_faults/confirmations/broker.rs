@@ -82,6 +82,7 @@ impl SimulatedBroker {
     pub(super) async fn start() -> SimulatedBroker {
         let dir = tempfile::tempdir().expect("a directory");
         let meta = Meta::open(MetaOptions::new(dir.path().join("raft"))).await.expect("opens");
+        meta.raise_to_min_level(danube_broker_telemetry::Clock::wall, drop).await.expect("raised");
         let disk = FaultyDisk::default();
         let process = Process::start(dir.path(), &disk, meta, Incarnation(1)).await;
         let checkpoint =

@@ -11,12 +11,11 @@ use crate::topic::task_logs::{OutsideEntries, SignalGuard};
 use crate::topic::{ClientDisposition, ClientSettlement};
 use bytes::Bytes;
 use danube_broker_telemetry::Clock;
-use danube_catalog::STEPS_LEVEL;
 use danube_core::delivery::NoDraft;
 use danube_core::delivery::task_log::{
     LogDraft, LogKind, LogRefusal, LogVersion, RefusalKind, SpawnId, TASK_LOG_BYTES_MAX,
 };
-use danube_core::{Fault, FaultKind, Offset, SubscriptionId, SubscriptionName, Tick, TopicName};
+use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, Tick, TopicName};
 use danube_wire::proto::stream::{Output, TaskError};
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{LogRecord, StoredStep, kind};
@@ -26,9 +25,6 @@ use std::collections::btree_map::Entry;
 
 /// Maximum size of the copies of one signal in all subscriptions, in bytes.
 const SIGNAL_COPIES_BYTES_MAX: usize = 16 << 20;
-
-const NOT_FINALIZED: &str = "the cluster cannot store steps or output yet; once all brokers run \
-                             this version, run: danube ctl cluster finalize-upgrade";
 
 /// The new, uncommitted log entries of one task in one subscription.
 pub(super) struct Draft {
@@ -190,10 +186,6 @@ impl ReliableTopic {
         }
     }
 
-    fn stores_logs(&self) -> bool {
-        self.deps.catalog.view().accepts_level(STEPS_LEVEL)
-    }
-
     fn plan_settlements(
         &mut self,
         request: &mut SettleRequest,
@@ -201,7 +193,6 @@ impl ReliableTopic {
     ) -> StagedEntries {
         let mut staged = StagedEntries::default();
         let mut drafts = BTreeMap::new();
-        let stores_logs = self.stores_logs();
         let mut entries =
             Vec::from_iter(request.settlements.iter_mut().filter(|one| one.uses_logs()));
         // Sort by task and attempt, the order in which the entries are committed, because spawns
@@ -212,11 +203,7 @@ impl ReliableTopic {
             if staged.excluded.contains_key(&delivery) {
                 continue;
             }
-            let drafted = if stores_logs {
-                self.draft_entry(&request.subscription, settlement, &mut drafts)
-            } else {
-                Err(LogRefusal::new(RefusalKind::Unsupported, NOT_FINALIZED).into())
-            };
+            let drafted = self.draft_entry(&request.subscription, settlement, &mut drafts);
             if let Err(exclusion) = drafted {
                 drafts.remove(&delivery);
                 staged.excluded.insert(delivery, exclusion);
@@ -252,12 +239,7 @@ impl ReliableTopic {
         let delivery = Delivery::of(settlement);
         match &mut settlement.disposition {
             ClientDisposition::Refuse(refusal) => Err((**refusal).clone().into()),
-            ClientDisposition::Park { options, .. } if options.is_hold => {
-                let known = self.deps.catalog.check_workflows();
-                known.map_err(|fault| {
-                    LogRefusal::new(RefusalKind::Unsupported, fault.message).into()
-                })
-            }
+            ClientDisposition::Park { options, .. } if options.is_hold => Ok(()),
             ClientDisposition::Emit(output) => {
                 Ok(self.draft_of(subscription, delivery, drafts)?.add_output(output)?)
             }
@@ -318,9 +300,6 @@ impl ReliableTopic {
         entries: OutsideEntries,
         batch: &Batch,
     ) -> Result<Vec<Draft>, Fault> {
-        if !self.stores_logs() {
-            return Err(Fault::new(FaultKind::Unsupported, NOT_FINALIZED));
-        }
         match entries {
             OutsideEntries::Signal { subscription, task, mut signal, guard } => {
                 // The task may have been published since the actor last read the end of the log.
@@ -381,11 +360,8 @@ impl ReliableTopic {
                 SIGNAL_COPIES_BYTES_MAX >> 20
             )));
         }
-        let is_tracked = self.deps.catalog.check_workflows().is_ok();
         for draft in &mut drafts {
-            if is_tracked {
-                draft.log.track_signals();
-            }
+            draft.log.track_signals();
             let added = draft.log.add_signal(&signal.entry.name, &signal.entry.principal, bytes);
             added.map_err(|refusal| Fault::precondition(format!("`{id}`: {}", refusal.message)))?;
             draft.push(LogKind::Steps, encoded.clone());

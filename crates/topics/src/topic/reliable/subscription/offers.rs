@@ -5,7 +5,6 @@
 use super::{ReliableSubscription, Turn};
 use crate::topic::posted_offer::{OfferState, PostedOffer};
 use crate::topic::pull::PullCall;
-use danube_catalog::security::HOLDER_TOKENS_LEVEL;
 use danube_core::delivery::{EngineEvent, LeaseOffer, LeaseToken, TakenOffer, WaitingPull};
 use danube_core::{ConsumerId, Offset, WalSyncMode};
 use std::sync::Arc;
@@ -27,9 +26,8 @@ impl Drop for PendingOffer {
 
 /// Returns the reference to the caller's access token that is journaled with the leases of a pull
 /// request.
-fn journaled_token(turn: &Turn<'_>, call: &PullCall) -> Option<LeaseToken> {
-    let token = call.token.as_ref()?;
-    turn.catalog.view().accepts_level(HOLDER_TOKENS_LEVEL).then(|| token.to_lease_token())
+fn journaled_token(call: &PullCall) -> Option<LeaseToken> {
+    call.token.as_ref().map(|token| token.to_lease_token())
 }
 
 impl ReliableSubscription {
@@ -37,10 +35,10 @@ impl ReliableSubscription {
         self.pulls.as_ref()?.oldest_waiting()
     }
 
-    fn lease_offer(&self, turn: &Turn<'_>) -> Option<LeaseOffer> {
+    fn lease_offer(&self) -> Option<LeaseOffer> {
         self.engine.lease_offer(|| {
             let call = self.waiting_pull()?;
-            Some(WaitingPull { demand: call.demand, token: journaled_token(turn, call) })
+            Some(WaitingPull { demand: call.demand, token: journaled_token(call) })
         })
     }
 
@@ -51,7 +49,7 @@ impl ReliableSubscription {
         if self.offer.is_some() || self.filter.is_some() {
             return;
         }
-        let Some(offer) = self.lease_offer(turn).filter(|offer| offer.offset == tail) else {
+        let Some(offer) = self.lease_offer().filter(|offer| offer.offset == tail) else {
             return;
         };
         // In `async` mode, do not let a publish journal the lease with its message: a publish
@@ -81,7 +79,7 @@ impl ReliableSubscription {
         let Some(pending) = self.offer.as_deref() else { return false };
         let posted = &pending.posted;
         let offer = posted.offer;
-        let is_current = is_allowed && self.lease_offer(turn) == Some(offer);
+        let is_current = is_allowed && self.lease_offer() == Some(offer);
         let stays_open = is_current && pending.held_fetch.is_none() && !posted.is_abandoned();
         let state = if stays_open { posted.state() } else { posted.close_if_open() };
         let event = match state {
@@ -115,7 +113,7 @@ impl ReliableSubscription {
     pub(super) fn end_offer_of_other_token(&mut self, turn: &mut Turn<'_>, call: &PullCall) {
         if let Some(&LeaseOffer { offset, token, .. }) = self.engine.written_offer()
             && call.demand.messages > 0
-            && token != journaled_token(turn, call)
+            && token != journaled_token(call)
         {
             self.step(turn, EngineEvent::OfferEnded { offset });
         }

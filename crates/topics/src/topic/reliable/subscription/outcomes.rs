@@ -3,21 +3,16 @@
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::{TopicDeps, TopicIdentity};
-use danube_catalog::OUTCOMES_LEVEL;
 use danube_core::Offset;
 use danube_core::delivery::{EngineEvent, OutcomeRecords, ProgressRecord, ProgressStep};
 use std::ops::Range;
 
-/// Returns which message outcomes the subscriptions of `topic` may now journal: all, only the rare
-/// ones, or none.
+/// Returns which message outcomes the subscriptions of `topic` journal: all, or only the rare ones.
 pub(in crate::topic::reliable) fn outcome_records(
     deps: &TopicDeps,
     topic: &TopicIdentity,
 ) -> OutcomeRecords {
     let view = deps.catalog.view();
-    if !view.accepts_level(OUTCOMES_LEVEL) {
-        return OutcomeRecords::None;
-    }
     match view.topic(&topic.name) {
         Some(queue) if queue.has_task_intent() || !queue.overrides.queue.is_empty() => {
             OutcomeRecords::All

@@ -157,7 +157,7 @@ impl ReliableSubscription {
                 }
             }
         }
-        if has_trees && self.engine.config().records_end_reasons {
+        if has_trees {
             turn.signals.mark(FeatureMark::Trees);
         }
         if reorders && !self.reorders {

@@ -13,7 +13,6 @@ use super::{ReliableSubscription, Turn};
 use danube_broker_access::shares::Account;
 use danube_broker_access::token_ref::TokenRef;
 use danube_catalog::Catalog;
-use danube_catalog::security::HOLDER_TOKENS_LEVEL;
 use danube_core::delivery::{EngineEvent, LeaseToken};
 use danube_core::{ConsumerId, Offset, SubscriptionType, WallMs};
 use std::collections::{HashMap, HashSet};
@@ -118,7 +117,7 @@ impl ReliableSubscription {
             .filter(|offset| engine.must_record_token(*offset, token) && is_pulled(engine, *offset))
             .map(|offset| EngineEvent::Held { offset, token })
             .collect();
-        if !events.is_empty() && turn.catalog.view().accepts_level(HOLDER_TOKENS_LEVEL) {
+        if !events.is_empty() {
             self.step_all(turn, events);
         }
     }
@@ -131,9 +130,7 @@ impl ReliableSubscription {
         consumer: ConsumerId,
         token: &TokenRef,
     ) {
-        if turn.catalog.view().accepts_level(HOLDER_TOKENS_LEVEL) {
-            self.step(turn, EngineEvent::Authenticated { consumer, token: token.to_lease_token() });
-        }
+        self.step(turn, EngineEvent::Authenticated { consumer, token: token.to_lease_token() });
     }
 
     /// Returns the leases whose journaled tokens `view` has revoked. An open stream releases its

@@ -5,7 +5,7 @@ use super::{ReliableSubscription, Turn};
 use crate::topic::{ClientDisposition, ClientSettlement, FeatureMark, TopicIdentity};
 use danube_catalog::{Catalog, Tombstones};
 use danube_core::delivery::records::SavedTaskState;
-use danube_core::delivery::{EngineEffect, EngineEvent, OutcomeRecords};
+use danube_core::delivery::{EngineEffect, EngineEvent};
 use danube_core::task::{TaskId, TaskOptions};
 use danube_core::{ConsumerId, Offset, Tick};
 use danube_wire::limit::MESSAGE_LEN_MAX;
@@ -110,11 +110,6 @@ impl ReliableSubscription {
         if task.lineage().next().is_some() {
             let view = view.get_or_insert_with(|| turn.catalog.view());
             task.is_cancelled = view.cancellation(&turn.topic.name, task.lineage()).is_some();
-        }
-        if self.engine.config().outcome_records == OutcomeRecords::None {
-            // Ignore the task's expiry time during an upgrade. The task was accepted by an older
-            // release, which could not read the journal record of an expiry.
-            task.expires_at = None;
         }
         if task.dedup_key.is_some() && record.attribute(SQS_FIFO).is_some() {
             task.dedups_by_time = true;

@@ -78,16 +78,3 @@ async fn a_withdrawal_whose_journal_write_fails_is_journaled_by_the_next_entry()
     assert!(broker.armed(&task).is_empty());
     broker.topics.stop_all().await;
 }
-
-#[tokio::test]
-async fn the_first_withdrawal_raises_the_level_of_a_standalone_broker() {
-    let broker = Broker::with_tasks(1).await;
-    let level = || broker.topics.deps.catalog.view().level();
-    let task = broker.pull().await;
-    broker.settle(&task, vec![defer(0, "refund")]).await;
-    assert_eq!(broker.settle(&task, vec![withdraw(1, "w", "refnud")]).await, ["Invalid"]);
-    assert!(level() < danube_catalog::WITHDRAWAL_LEVEL);
-    assert_eq!(broker.settle(&task, vec![withdraw(1, "w", "refund")]).await, ["ok"]);
-    assert_eq!(level(), danube_catalog::WITHDRAWAL_LEVEL);
-    broker.topics.stop_all().await;
-}
