@@ -34,8 +34,8 @@ pub(super) struct Verifier {
 
 /// Verification on the broker that the topic has failed over from.
 impl Transfers {
-    /// Asks the owner of `topic` to verify a part of its adopted segments. Returns where to continue, or
-    /// `None` once the copy on this broker is no longer needed for a repair.
+    /// Asks the owner of `topic` to verify a part of its adopted segments. Returns where to
+    /// continue, or `None` once the copy on this broker is no longer needed for a repair.
     pub(crate) async fn request_verification(
         &self,
         topic: &Topic,
