@@ -6,7 +6,7 @@
 use danube_sim::cluster::{Bug, Report, run};
 use test_limit as _;
 
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 400;
 /// On average, each path must be reached once in this many histories.
 const HISTORIES_PER_PATH: u64 = 50;
 /// Each planted bug must be detected within this many histories.
@@ -67,7 +67,8 @@ fn likely_seed(bug: Bug) -> u64 {
         Bug::SkipsFence => 35,
         Bug::ClaimsAnyAttempt => 109,
         Bug::ClaimsBeforeUpload => 62,
-        Bug::ReleasesAnyMove => 314,
+        Bug::IgnoresDamage => 236,
+        Bug::ReleasesAnyMove => 1522,
         Bug::StopsOnlyQueue => 46,
         Bug::IgnoresLastWriter => 80,
         Bug::DropsTierSuffix => 40,
