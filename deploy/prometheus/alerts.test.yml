@@ -113,33 +113,28 @@ tests:
               summary: "Broker b cannot write to its message log"
               action: "Check whether the disk is full or failing. Publishing resumes automatically once space is available."
 
-  - name: an estimated depth, a hung consumer and a broker without depth
+  - name: an estimated depth and a hung consumer
     interval: 1m
     input_series:
-      - {series: 'danube_depth_oldest_ready_seconds{instance="new",topic="/a/cold"}', values: "960x40"}
-      - {series: 'danube_depth_unattended_messages{instance="new",topic="/a/cold"}', values: "9x40"}
-      - {series: 'danube_depth_incomplete{instance="new",topic="/a/cold"}', values: "1x40"}
-      - {series: 'danube_subscription_oldest_unacked_age_seconds{instance="new",topic="/a/hung"}', values: "960x40"}
-      - {series: 'danube_subscription_in_flight_messages{instance="new",topic="/a/hung"}', values: "3x40"}
-      - {series: 'danube_subscription_lag_messages{instance="new",topic="/a/hung"}', values: "3x40"}
-      - {series: 'danube_subscription_oldest_unacked_age_seconds{instance="old",topic="/a/t"}', values: "960x40"}
+      - {series: 'danube_depth_oldest_ready_seconds{instance="b",topic="/a/cold"}', values: "960x40"}
+      - {series: 'danube_depth_unattended_messages{instance="b",topic="/a/cold"}', values: "9x40"}
+      - {series: 'danube_depth_incomplete{instance="b",topic="/a/cold"}', values: "1x40"}
+      - {series: 'danube_subscription_oldest_unacked_age_seconds{instance="b",topic="/a/hung"}', values: "960x40"}
+      - {series: 'danube_subscription_in_flight_messages{instance="b",topic="/a/hung"}', values: "3x40"}
+      - {series: 'danube_subscription_lag_messages{instance="b",topic="/a/hung"}', values: "3x40"}
     alert_rule_test:
       - {eval_time: 20m, alertname: DanubeNobodyConsumes, exp_alerts: []}
       - eval_time: 20m
         alertname: DanubeOldMessages
         exp_alerts:
-          - exp_labels: {severity: ticket, instance: new, topic: /a/hung}
+          - exp_labels: {severity: ticket, instance: b, topic: /a/hung}
             exp_annotations:
               summary: "A message of /a/hung has waited for 16m 0s"
-              action: "Run `danube ctl topics why TOPIC -s SUBSCRIPTION` to see why delivery is not progressing."
-          - exp_labels: {severity: ticket, instance: old, topic: /a/t}
-            exp_annotations:
-              summary: "A message of /a/t has waited for 16m 0s"
               action: "Run `danube ctl topics why TOPIC -s SUBSCRIPTION` to see why delivery is not progressing."
       - eval_time: 31m
         alertname: DanubeDepthIncomplete
         exp_alerts:
-          - exp_labels: {severity: ticket, instance: new, topic: /a/cold}
+          - exp_labels: {severity: ticket, instance: b, topic: /a/cold}
             exp_annotations:
               summary: "The backlog of /a/cold cannot be counted completely"
               action: "Run `danube ctl topics why TOPIC -s SUBSCRIPTION`, and check the use of limits.delivery_bytes. The alerts on old and unconsumed messages do not cover this queue meanwhile."

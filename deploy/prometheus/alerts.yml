@@ -123,12 +123,11 @@ groups:
           action: "Run `danube ctl cluster status`, which names the broker, the cause and the remedy."
 
       # Delayed, parked and paused messages are not ready. A queue without a subscription has no such label.
-      # The second case is a consumer that holds its whole backlog. The third is an older broker, which reports no depth.
+      # The second case is a consumer that holds its whole backlog.
       - alert: DanubeOldMessages
         expr: >-
           (danube_depth_oldest_ready_seconds > 900 unless danube_depth_incomplete == 1)
           or (danube_subscription_oldest_unacked_age_seconds > 900 and danube_subscription_in_flight_messages >= danube_subscription_lag_messages)
-          or (danube_subscription_oldest_unacked_age_seconds > 900 unless on (job, instance) danube_depth_oldest_ready_seconds)
         for: 5m
         labels: {severity: ticket}
         annotations:
