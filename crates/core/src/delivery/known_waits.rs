@@ -14,7 +14,7 @@ use super::{DeliveryEngine, EngineEffect, Progress};
 use crate::ids::{Offset, WallMs};
 use crate::task::TaskOptions;
 
-/// The number of waiting tasks from which a restart skips their messages: the broker's value of
+/// The number of waiting tasks from which a restart skips their messages: the default of
 /// [`EngineConfig::many_waits`](super::EngineConfig::many_waits).
 pub const MANY_WAITS: u32 = 4_096;
 /// A delivery time that is nearer than this is not worth a journal record, in milliseconds.

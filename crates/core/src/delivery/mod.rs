@@ -197,7 +197,7 @@ pub struct EngineConfig {
     pub state_limit: StateLimit,
     /// With at least this many delayed or parked tasks, a restarted engine does not read their
     /// messages until their waits end. This needs extra journal records.
-    pub many_waits: Option<u32>,
+    pub many_waits: u32,
     /// Whether this is the subscription of an SQS queue. It uses SQS's redelivery order once a pull
     /// request has [asked for batches](PullDemand::batches_keys), as every SQS receive does.
     pub is_sqs: bool,
@@ -220,7 +220,7 @@ impl EngineConfig {
             outcome_records: OutcomeRecords::None,
             is_paused: false,
             state_limit: StateLimit::None,
-            many_waits: None,
+            many_waits: MANY_WAITS,
             is_sqs: false,
             is_ordered: false,
         };
@@ -237,7 +237,7 @@ impl EngineConfig {
     }
 
     fn are_many_waits(&self, count: usize) -> bool {
-        self.many_waits.is_some_and(|many| count >= many as usize)
+        count >= self.many_waits as usize
     }
 
     /// Sets the limit on unacknowledged messages, and raises the read-ahead limit if it is too

@@ -81,7 +81,7 @@ impl Driver {
         mutant: Option<Mutant>,
     ) -> Driver {
         if matches!(mode, Mode::Tasks | Mode::Logs) && seed % 2 == 1 {
-            config.many_waits = Some(1);
+            config.many_waits = 1;
         }
         let ledger = Ledger::new(config.clone(), mode == Mode::Tasks);
         if mutant == Some(Mutant::DelaysFillTheWindow) {

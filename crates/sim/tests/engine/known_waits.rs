@@ -2,7 +2,8 @@
 
 use danube_core::delivery::task_log::StepWait;
 use danube_core::delivery::{
-    Depth, EngineConfig, EngineEvent, InputFilter, ParkOptions, Survey, TaskFilter, TaskScan,
+    Depth, EngineConfig, EngineEvent, InputFilter, MANY_WAITS, ParkOptions, Survey, TaskFilter,
+    TaskScan,
 };
 use danube_core::task::StateFilter;
 use danube_core::{Offset, SubscriptionType, WallMs};
@@ -11,7 +12,7 @@ use danube_sim::engine::{Driver, Receipt, task_config};
 const TASKS: usize = 3_000;
 const HOUR_MS: u64 = 3_600_000;
 
-fn queue(many_waits: Option<u32>) -> Driver {
+fn queue(many_waits: u32) -> Driver {
     let config = EngineConfig { many_waits, ..task_config(SubscriptionType::Shared, "") };
     let mut queue = Driver::scripted(config);
     queue.join(1, 1);
@@ -48,7 +49,7 @@ fn finish_ready(queue: &mut Driver) -> usize {
 
 #[test]
 fn a_new_task_runs_without_a_read_of_the_waiting_ones_and_those_wake_on_time() {
-    let mut queue = queue(Some(1));
+    let mut queue = queue(1);
     queue.publish("k", &format!("in={HOUR_MS}"), TASKS);
     add_waiting(&mut queue, StepWait::default(), Some(HOUR_MS));
     add_waiting(&mut queue, StepWait::default(), None);
@@ -68,7 +69,7 @@ fn a_new_task_runs_without_a_read_of_the_waiting_ones_and_those_wake_on_time() {
 
 #[test]
 fn tasks_whose_waits_have_ended_are_not_passed_over() {
-    let mut queue = queue(Some(1));
+    let mut queue = queue(1);
     add_waiting(&mut queue, StepWait::default(), None);
     queue.publish("k", "in=20000", 1);
     queue.publish("k", &format!("in={HOUR_MS}"), TASKS);
@@ -80,7 +81,7 @@ fn tasks_whose_waits_have_ended_are_not_passed_over() {
 
 #[test]
 fn unread_tasks_that_wait_do_not_count_as_ready() {
-    let mut queue = queue(Some(1));
+    let mut queue = queue(1);
     queue.publish("k", &format!("in={HOUR_MS}"), TASKS);
     add_waiting(&mut queue, StepWait { outcomes: 1, ..StepWait::default() }, None);
     add_waiting(&mut queue, StepWait::default(), None);
@@ -106,21 +107,21 @@ fn unread_tasks_that_wait_do_not_count_as_ready() {
 #[test]
 fn only_the_distant_times_of_many_tasks_that_cannot_expire_are_journaled() {
     for (many_waits, attributes, journaled) in [
-        (Some(8), "in=60000", 3),
-        (Some(8), "in=500", 0),
-        (Some(8), "in=60000 expires=90000", 0),
-        (None, "in=60000", 0),
+        (8, "in=60000", 3),
+        (8, "in=500", 0),
+        (8, "in=60000 expires=90000", 0),
+        (MANY_WAITS, "in=60000", 0),
     ] {
         let mut queue = queue(many_waits);
         queue.publish("k", attributes, 10);
         restart(&mut queue);
-        assert_eq!(queue.env.journal_len(), journaled, "{many_waits:?}, {attributes}");
+        assert_eq!(queue.env.journal_len(), journaled, "{many_waits}, {attributes}");
     }
 }
 
 #[test]
 fn one_scan_finds_the_tasks_that_need_an_answer_behind_many_that_wait_for_a_signal() {
-    let mut queue = queue(Some(1));
+    let mut queue = queue(1);
     for _ in 0..3 {
         add_waiting(&mut queue, StepWait::default(), None);
     }

@@ -171,7 +171,6 @@ impl ReliableSubscription {
             queue: Arc::clone(&topic.settings.load().queue),
             records_end_reasons: true,
             outcome_records: outcome_records(deps, topic),
-            many_waits: Some(danube_core::delivery::MANY_WAITS),
             is_sqs: name.as_str() == SubscriptionName::SQS,
             is_ordered: order.is_ordered(topic),
             ..EngineConfig::new(record.kind, policy, window_max)

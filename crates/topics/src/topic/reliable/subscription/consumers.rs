@@ -59,7 +59,6 @@ impl ReliableSubscription {
             records_end_reasons,
             outcome_records,
             state_limit,
-            many_waits,
             is_sqs,
             is_ordered,
             ..
@@ -69,7 +68,6 @@ impl ReliableSubscription {
             records_end_reasons,
             outcome_records,
             state_limit,
-            many_waits,
             is_sqs,
             is_ordered,
             ..EngineConfig::new(kind, policy, self.window_max)
