@@ -185,9 +185,6 @@ pub struct EngineConfig {
     pub body_bytes_max: u64,
     /// The topic's settings for task scheduling, deduplication and leases.
     pub queue: Arc<QueuePolicy>,
-    /// Whether to persist why a message ended without an ack, such as cancellation or
-    /// dead-lettering, so that task status queries can report it.
-    pub records_end_reasons: bool,
     pub outcome_records: OutcomeRecords,
     /// Whether an operator has paused delivery. Only dispatch stops: the log is still read, timers
     /// run, and consumers keep and settle what they have received.
@@ -216,7 +213,6 @@ impl EngineConfig {
             delayed_max: DELAYED_MAX,
             body_bytes_max: BODY_BYTES_MAX,
             queue: Arc::default(),
-            records_end_reasons: false,
             outcome_records: OutcomeRecords::None,
             is_paused: false,
             state_limit: StateLimit::None,

@@ -44,10 +44,8 @@ impl DeliveryEngine {
             return;
         }
         self.end_logs(offset, offset.next(), ParentEnd::Unacked(reason), out);
-        if self.config.records_end_reasons {
-            self.report_ending(offset, Ending::Unacked(reason), out);
-            self.record_end(offset, reason, out);
-        }
+        self.report_ending(offset, Ending::Unacked(reason), out);
+        self.record_end(offset, reason, out);
         if reason == EndReason::Cancelled {
             self.cancel_children(offset, out);
         }

@@ -32,7 +32,6 @@ pub fn task_config(kind: SubscriptionType, settings: &str) -> EngineConfig {
     };
     EngineConfig {
         queue: queue.into(),
-        records_end_reasons: true,
         // Keep the body cache small, so that most messages must be read from the log again.
         body_bytes_max: 2_000,
         ..EngineConfig::new(kind, policy, 1_000)

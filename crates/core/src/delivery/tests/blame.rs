@@ -116,7 +116,7 @@ fn a_silent_consumer_gets_last_attempts_alone() {
             join a silent          | a<-0#2
             claim a 0#2 ack        | done:0 a<-1#2 Applied
             kill a                 | failed:1#2(consumer gone) DLQ:1#2(consumer gone)
-            dead ok 1              | done:1
+            dead ok 1              | ended:1(DeadLettered) done:1
             join a silent          | a<-2#2
         "#]],
     );

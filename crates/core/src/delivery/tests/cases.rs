@@ -113,7 +113,7 @@ fn attempts_survive_a_restart() {
             nack 0                 | failed:0#6 DLQ:0#6
             restart                |
             join a                 | DLQ:0#6
-            dead ok 0              | done:0
+            dead ok 0              | ended:0(DeadLettered) done:0
             why                    | drained: every message is finished
         "#]],
     );
@@ -140,7 +140,7 @@ fn consumer_crashes_count_as_attempts() {
             join a                 | a<-0#3
             kill a                 | failed:0#3(consumer gone) DLQ:0#3(consumer gone)
             join a                 |
-            dead ok 0              | done:0 a<-1#1
+            dead ok 0              | ended:0(DeadLettered) done:0 a<-1#1
         "#]],
     );
 }
@@ -167,8 +167,8 @@ fn exact_number_of_deliveries() {
             nack 0..2              | failed:0#2 failed:1#2
             +100ms                 | 0.150s:a<-0#3 0.150s:a<-1#3
             nack 0..2              | failed:0#3 DLQ:0#3 failed:1#3 DLQ:1#3
-            dead ok 0              | done:0
-            dead ok 1              | done:1
+            dead ok 0              | ended:0(DeadLettered) done:0
+            dead ok 1              | ended:1(DeadLettered) done:1
             restart                |
             join a                 |
             +10s                   |
@@ -182,12 +182,12 @@ fn without_redeliveries_the_first_failure_is_final() {
     check(
         "exclusive 0,500,50,200,dlq\njoin a\npublish q\nnack 0\ndead ok 0\n+10s",
         expect![[r#"
-        join a                 |
-        publish q              | a<-0#1
-        nack 0                 | failed:0#1 DLQ:0#1
-        dead ok 0              | done:0
-        +10s                   |
-    "#]],
+            join a                 |
+            publish q              | a<-0#1
+            nack 0                 | failed:0#1 DLQ:0#1
+            dead ok 0              | ended:0(DeadLettered) done:0
+            +10s                   |
+        "#]],
     );
 }
 
@@ -412,7 +412,7 @@ fn a_block_holds_its_key_only() {
                 publish new            | a<-4#1
                 ack 4                  | done:4
                 why                    | key `k` is blocked by offset 0 for 0.0 s at attempt 3: bad
-                policy 2,5000,1000,4000,drop | dropped:0 done:0 a<-1#1
+                policy 2,5000,1000,4000,drop | dropped:0 ended:0(Dropped) done:0 a<-1#1
                 ack 0                  |
                 ack 1                  | done:1 a<-2#1
                 ack 2                  | done:2
@@ -662,7 +662,7 @@ fn a_window_full_of_dead_letters_is_reported() {
             publish k j            | a<-0#1
             nack 0 bad             | failed:0#1(bad) DLQ:0#1(bad)
             why                    | dead-letter copy of offset 0 is being written
-            dead ok 0              | done:0 a<-1#1
+            dead ok 0              | ended:0(DeadLettered) done:0 a<-1#1
         "#]],
     );
 }

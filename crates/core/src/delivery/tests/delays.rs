@@ -158,9 +158,9 @@ fn a_policy_change_applies_to_evicted_delayed_messages() {
             publish m*3            | a<-0#1
             nack 0..3 delay=5000   | failed:0#1 a<-1#1 failed:1#1 evict:1 a<-2#1 failed:2#1 evict:2
             policy 0,30000,1000,60000,dlq | DLQ:0#1 read:1..3 DLQ:1#1 DLQ:2#1
-            dead ok 0              | done:0
-            dead ok 1              | done:1
-            dead ok 2              | done:2
+            dead ok 0              | ended:0(DeadLettered) done:0
+            dead ok 1              | ended:1(DeadLettered) done:1
+            dead ok 2              | ended:2(DeadLettered) done:2
             why                    | drained: every message is finished
         "#]],
     );

@@ -17,8 +17,7 @@ struct Queue {
 impl Queue {
     /// Returns a queue whose offsets 0 and 4 are acknowledged, and whose offset 1 is cancelled.
     fn new(outcome_records: OutcomeRecords) -> Queue {
-        let config =
-            EngineConfig { records_end_reasons: true, outcome_records, ..config("shared") };
+        let config = EngineConfig { outcome_records, ..config("shared") };
         let engine = DeliveryEngine::new(config, Progress::default(), Offset(10));
         let missing = MissingOffsets::default();
         let mut queue = Queue { engine, journal: Progress::default(), missing };

@@ -228,7 +228,7 @@ fn an_evicted_message_is_read_before_it_is_dead_lettered() {
             lost                   |
             +1s                    | 1.000s:read:0..1
             answer                 | DLQ:0#1(no)
-            dead ok 0              | done:0
+            dead ok 0              | ended:0(DeadLettered) done:0
             why                    | drained: every message is finished
         "#]],
     );

@@ -159,12 +159,12 @@ fn a_policy_change_releases_a_blocked_message() {
             policy 1,30000,1000,60000,block | failed:0#1(x) a<-0#2
             nack 0 y               | blocked:0#2(y)
             policy 1,30000,1000,60000,dlq | failed:0#2(y) DLQ:0#2(y)
-            dead ok 0              | done:0 a<-1#1
+            dead ok 0              | ended:0(DeadLettered) done:0 a<-1#1
             nack 1                 | failed:1#1
             +1s                    | 1.000s:a<-1#2
             nack 1                 | failed:1#2 DLQ:1#2
             policy 1,30000,1000,60000,drop |
-            dead fail 1 too late   | dropped:1 done:1 a<-2#1
+            dead fail 1 too late   | dropped:1 ended:1(Dropped) done:1 a<-2#1
             ack 2                  | done:2
             why                    | drained: every message is finished
         "#]],
@@ -233,7 +233,7 @@ fn the_drop_policy_discards_a_poison_message() {
             publish k*2            | a<-0#1
             nack 0                 | failed:0#1
             +1s                    | 1.000s:a<-0#2
-            nack 0                 | failed:0#2 dropped:0 done:0 a<-1#1
+            nack 0                 | failed:0#2 dropped:0 ended:0(Dropped) done:0 a<-1#1
         "#]],
     );
 }
@@ -259,8 +259,8 @@ fn a_dead_letter_moves_the_cursor_only_once_its_copy_is_durable() {
             nack 0 second          | failed:0#2(second) DLQ:0#2(second)
             progress               | Progress { cursor: Offset(0), finished: {}, finished_len: 0, attempts: {Offset(0): Attempts { count: 2, blocked: false, reason: "second", delay_ms: 0 }} }
             why                    | dead-letter copy of offset 0 is being written
-            dead ok 0              | done:0 a<-1#1
-            progress               | Progress { cursor: Offset(1), finished: {}, finished_len: 0, attempts: {} }
+            dead ok 0              | ended:0(DeadLettered) done:0 a<-1#1
+            progress               | Progress { cursor: Offset(1), finished: {}, finished_len: 0, attempts: {}, tasks: TaskRecords { leases: {}, lease_text_bytes: 0, lease_tokens: {}, saved: SavedTasks { entries: {}, sizes: Sizes { all: 0, with_values: 0 } }, keys: {}, end_reasons: {Offset(0): DeadLettered}, outcomes: Outcomes { scope: None, ranges: {}, originals: {} }, rejected: {}, notes: TaskNotes { by_task: {}, bytes: 0 }, started: {}, suspicions: {}, due_times: {}, logs: LogTable { by_task: {}, log_bytes: 0, spawns: {}, cancellations: {}, handovers: {}, first_logs: {}, deferrals: Deferrals { all: {}, due: {} } } } }
         "#]],
     );
 }
@@ -318,7 +318,7 @@ fn a_failing_dead_letter_is_retried_with_backoff() {
             +29s                   |
             why                    | dead-letter copy of offset 0 failed at try 7, next try in 1.0 s: disk full
             +1s                    | 91.000s:DLQ:0#1
-            dead ok 0              | done:0
+            dead ok 0              | ended:0(DeadLettered) done:0
             why                    | drained: every message is finished
         "#]],
     );
@@ -367,7 +367,7 @@ fn a_lowered_redelivery_limit_poisons_delayed_messages() {
             nack 0 b               | failed:0#2(b)
             policy 1,30000,1000,60000,dlq | DLQ:0#2(b)
             +60s                   | 30.000s:failed:1#1(ack timeout) 31.000s:a<-1#2 61.000s:failed:1#2(ack timeout) 61.000s:DLQ:1#2(ack timeout)
-            dead ok 0              | done:0
+            dead ok 0              | ended:0(DeadLettered) done:0
         "#]],
     );
 }

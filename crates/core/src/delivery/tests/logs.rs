@@ -38,7 +38,6 @@ impl Queue {
 
     fn with_policy(policy: &str) -> Queue {
         let mut config = config(&format!("shared {policy}"));
-        config.records_end_reasons = true;
         config.outcome_records = OutcomeRecords::All;
         Queue {
             engine: DeliveryEngine::new(config, Progress::default(), TASK.next()),

@@ -29,6 +29,7 @@
 //! The trace shows deliveries as `a<-0#1` (consumer, offset, attempt), and also journal records,
 //! dead letters and skipped messages. Effects caused by timers have a timestamp.
 
+use super::super::records::{EndReason, EndedRange, OutcomeScope, TaskStep};
 use super::super::*;
 use crate::intent::PoisonPolicy;
 use crate::lazy_box::SharedDefault;
@@ -434,7 +435,7 @@ impl ScriptRunner {
                         format!("{what}:{offset}#{attempt}{}", reason_suffix(&reason))
                     }
                     ProgressStep::Moved { cursor } => format!("moved:{cursor}"),
-                    ProgressStep::Task(step) => format!("{step:?}"),
+                    ProgressStep::Task(step) => describe_task_step(&step),
                     // These records are implied by the rest of the trace.
                     ProgressStep::Delivered { .. } | ProgressStep::Delayed { .. }
                         if !self.shows_all =>
@@ -512,6 +513,29 @@ fn stats(stats: &DeliveryStats) -> String {
     ];
     let shown = counters.iter().filter(|(_, value)| *value > 0);
     shown.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
+}
+
+fn describe_task_step(step: &TaskStep) -> String {
+    match step {
+        TaskStep::Ended(offset, reason) => format!("ended:{offset}({reason:?})"),
+        TaskStep::EndedRange(EndedRange { first, end, reason: EndReason::Discarded(reason) }) => {
+            format!("discarded:{first}..{end}({reason:?})")
+        }
+        TaskStep::Scoped(scope) => describe_scope(*scope),
+        _ => format!("{step:?}"),
+    }
+}
+
+/// Describes the fields of `scope` that differ from their defaults.
+fn describe_scope(scope: OutcomeScope) -> String {
+    let OutcomeScope { known_from, purged_to, lowest_seek, has_workers } = scope;
+    let fields = [
+        (known_from > Offset(0)).then(|| format!("known={known_from}")),
+        (purged_to > Offset(0)).then(|| format!("purged={purged_to}")),
+        lowest_seek.map(|to| format!("seek={to}")),
+        has_workers.then(|| "workers".to_owned()),
+    ];
+    format!("scope({})", fields.into_iter().flatten().collect::<Vec<_>>().join(","))
 }
 
 pub(super) fn config(setup: &str) -> EngineConfig {

@@ -35,7 +35,7 @@ fn a_message_that_crashes_consumer_and_broker_is_dead_lettered() {
             join a                 | a<-0#3 sent:0#3
             restart                |
             join a                 | DLQ:0#3
-            dead ok 0              | done:0
+            dead ok 0              | ended:0(DeadLettered) done:0
             why                    | drained: every message is finished
         "#]],
     );

@@ -85,7 +85,7 @@ pub(super) const WITH_LEDGER: &[Invariant] = &[
     ("a lease is journaled first", tasks::journaled),
     ("a death on standby costs no attempt", tasks::standby),
     ("only suspects run alone", tasks::suspects),
-    ("plain consumers cause no task state", tasks::absent_from_streams),
+    ("plain consumers cause no task state but end reasons", tasks::absent_from_streams),
     ("statistics are true", diagnostics::statistics),
     ("the depth is true", depth::counts),
     ("the wait reason is true", diagnostics::wait_reason),

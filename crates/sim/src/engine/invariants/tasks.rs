@@ -2,10 +2,11 @@
 
 use super::{Observation, State, Verdict};
 use crate::engine::environment::Receipt;
-use crate::engine::ledger::{Message, Phase};
+use crate::engine::ledger::{Message, Phase, end_reasons};
 use danube_core::ConsumerId;
 use danube_core::delivery::EngineEffect::{DeadLetter, Deliver, LeaseIsDurable, Record, Revoke};
 use danube_core::delivery::ProgressStep;
+use danube_core::delivery::records::TaskStep;
 
 /// A cancelled task is not delivered, and the worker that runs it is notified.
 pub fn cancellation(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
@@ -110,12 +111,30 @@ pub fn suspects(State { ledger, engine, .. }: &State<'_>, observation: Observati
     Ok(())
 }
 
-/// Checks that the engine journals task records and revokes deliveries only in a task queue.
-pub fn absent_from_streams(state: &State<'_>, observation: Observation<'_>) -> Verdict {
-    if let Observation::Effect(effect @ (Revoke { .. } | Record(ProgressStep::Task(_)))) =
-        observation
-    {
-        ensure!(state.ledger.has_tasks, "{effect:?}");
+/// Checks that the engine revokes deliveries and journals task records only in a task queue. Any
+/// other subscription journals only the true reasons why messages ended without an ack.
+pub fn absent_from_streams(
+    State { ledger, .. }: &State<'_>,
+    observation: Observation<'_>,
+) -> Verdict {
+    if ledger.has_tasks {
+        return Ok(());
     }
+    let Observation::Effect(effect) = observation else { return Ok(()) };
+    let expected = &ledger.step;
+    let is_allowed = match effect {
+        Revoke { .. } => false,
+        Record(ProgressStep::Task(step)) => match **step {
+            TaskStep::Ended(..) | TaskStep::EndedRange(_) => {
+                end_reasons(step).iter().all(|end| expected.may_end.contains(end))
+            }
+            TaskStep::Scoped(scope) => {
+                !scope.has_workers && (expected.has_seek || !expected.may_end.is_empty())
+            }
+            _ => false,
+        },
+        _ => true,
+    };
+    ensure!(is_allowed, "{effect:?}");
     Ok(())
 }

@@ -1,9 +1,11 @@
 //! Applies the engine's inputs to the reference model, and derives what the engine must do about
 //! them.
 
-use super::{Client, Expectations, Ledger, Message, Phase, Stage};
+use super::{Client, Expectations, Ledger, Message, Phase, Stage, end_reasons};
 use crate::engine::environment::{Environment, Receipt};
-use danube_core::delivery::{AttemptId, EngineEvent, Progress};
+use danube_core::delivery::records::EndReason;
+use danube_core::delivery::{AttemptId, EngineEvent, Progress, ProgressStep};
+use danube_core::task::DiscardReason;
 use danube_core::{ConsumerId, Offset};
 
 impl Ledger {
@@ -114,6 +116,7 @@ impl Ledger {
             EngineEvent::Cancelled { ref root, .. } => self.cancel(root),
             EngineEvent::DeadLettered { offset } => {
                 self.step.may_finish.insert(offset);
+                self.step.may_end.push((offset, EndReason::DeadLettered));
             }
             EngineEvent::DeadLetterFailed { .. } => self.step.revisits_failures = true,
             EngineEvent::PolicyChanged(ref policy) => {
@@ -131,11 +134,29 @@ impl Ledger {
             }
             EngineEvent::WindowChanged(window_max) => self.config.window_max = window_max,
             EngineEvent::Seek { to } => {
+                self.expect_seek_outcomes(&env.progress, to);
                 self.acked.clear();
                 self.reload(&Progress::at(to));
             }
             EngineEvent::Deadline => self.expire(),
             _ => {}
+        }
+    }
+
+    /// Notes what a seek may journal about the messages below `to`: that the unfinished ones are
+    /// skipped, and the end reasons that the journal already has.
+    fn expect_seek_outcomes(&mut self, journaled: &Progress, to: Offset) {
+        self.step.has_seek = true;
+        let skipped = (journaled.cursor().0..to.0)
+            .map(Offset)
+            .filter(|offset| !journaled.is_finished(*offset))
+            .map(|offset| (offset, DiscardReason::Skipped.into()));
+        self.step.may_end.extend(skipped);
+        for step in journaled.snapshot_steps() {
+            if let ProgressStep::Task(step) = step {
+                let kept = end_reasons(&step).into_iter().filter(|(offset, _)| *offset < to);
+                self.step.may_end.extend(kept);
+            }
         }
     }
 

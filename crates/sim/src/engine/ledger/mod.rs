@@ -140,6 +140,9 @@ pub(super) struct Client {
 pub(super) struct Expectations {
     pub may_finish: BTreeSet<Offset>,
     pub must_finish: Vec<Offset>,
+    /// The end reasons that a subscription with only plain consumers may journal.
+    pub may_end: Vec<(Offset, EndReason)>,
+    pub has_seek: bool,
     pub must_fail: Vec<Offset>,
     /// The tasks that must not fail, because they were only waiting (on standby) when their worker
     /// died.
@@ -159,6 +162,17 @@ pub(super) struct Expectations {
     pull: PullDemand,
     /// The end offset of the log read that has completed in this step.
     fetched_end: Offset,
+}
+
+/// Returns the messages for which `step` journals an end reason, each with that reason.
+pub(super) fn end_reasons(step: &TaskStep) -> Vec<(Offset, EndReason)> {
+    match *step {
+        TaskStep::Ended(offset, reason) => vec![(offset, reason)],
+        TaskStep::EndedRange(range) => {
+            (range.first.0..range.end.0).map(|offset| (Offset(offset), range.reason)).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 impl Ledger {
@@ -216,15 +230,18 @@ impl Ledger {
                     self.step.may_finish.insert(offset);
                 }
             }
-            EngineEffect::Note(
-                DeliveryNotice::Dropped(offset) | DeliveryNotice::Unmatched(offset),
-            ) => {
+            EngineEffect::Note(DeliveryNotice::Dropped(offset)) => {
+                self.step.may_finish.insert(offset);
+                self.step.may_end.push((offset, EndReason::Dropped));
+            }
+            EngineEffect::Note(DeliveryNotice::Unmatched(offset)) => {
                 self.step.may_finish.insert(offset);
             }
             EngineEffect::Note(DeliveryNotice::Gap { first, end }) => {
                 for offset in (first.0..end.min(self.step.fetched_end).0).map(Offset) {
                     if self.message(offset).record.is_none() {
                         self.step.may_finish.insert(offset);
+                        self.step.may_end.push((offset, DiscardReason::Deleted.into()));
                     }
                 }
             }

@@ -169,7 +169,6 @@ impl ReliableSubscription {
         let order = order::OrderSettings::new(topic, record);
         let config = EngineConfig {
             queue: Arc::clone(&topic.settings.load().queue),
-            records_end_reasons: true,
             outcome_records: outcome_records(deps, topic),
             is_sqs: name.as_str() == SubscriptionName::SQS,
             is_ordered: order.is_ordered(topic),

@@ -54,18 +54,10 @@ impl ReliableSubscription {
         self.kind = kind;
         self.bodies.clear();
         let EngineConfig {
-            policy,
-            queue,
-            records_end_reasons,
-            outcome_records,
-            state_limit,
-            is_sqs,
-            is_ordered,
-            ..
+            policy, queue, outcome_records, state_limit, is_sqs, is_ordered, ..
         } = self.engine.config().clone();
         let config = EngineConfig {
             queue,
-            records_end_reasons,
             outcome_records,
             state_limit,
             is_sqs,
