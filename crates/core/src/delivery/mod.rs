@@ -213,7 +213,7 @@ impl EngineConfig {
             delayed_max: DELAYED_MAX,
             body_bytes_max: BODY_BYTES_MAX,
             queue: Arc::default(),
-            outcome_records: OutcomeRecords::None,
+            outcome_records: OutcomeRecords::Rare,
             is_paused: false,
             state_limit: StateLimit::None,
             many_waits: MANY_WAITS,

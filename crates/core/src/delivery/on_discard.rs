@@ -14,10 +14,8 @@ use std::collections::VecDeque;
 
 /// Which bulk discards of messages, such as purges, a subscription journals in addition to the end
 /// reasons of individual messages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutcomeRecords {
-    /// Journal no bulk discards, as in the journals of releases before 0.2.0.
-    None,
     /// Journal only rare bulk discards, such as seeks and purges. This adds no writes to a
     /// streaming topic whose consumers keep up.
     Rare,
@@ -38,9 +36,6 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
         change: impl FnOnce(&mut OutcomeScope),
     ) {
-        if self.config.outcome_records == OutcomeRecords::None {
-            return;
-        }
         let tasks = self.progress.tasks();
         let mut scope = tasks.outcome_scope();
         change(&mut scope);
@@ -71,9 +66,7 @@ impl DeliveryEngine {
         original: Offset,
         out: &mut Vec<EngineEffect>,
     ) {
-        if self.config.outcome_records != OutcomeRecords::None {
-            self.record(TaskStep::Duplicated { offset, original }.into(), out);
-        }
+        self.record(TaskStep::Duplicated { offset, original }.into(), out);
         self.finish_unacked(offset, EndReason::Duplicate, out);
     }
 
@@ -87,11 +80,8 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         self.end_logs(first, end, ParentEnd::Unacked(reason.into()), out);
-        let needed = match reason {
-            DiscardReason::Unmatched => OutcomeRecords::All,
-            _ => OutcomeRecords::Rare,
-        };
-        if self.config.outcome_records < needed {
+        if reason == DiscardReason::Unmatched && self.config.outcome_records == OutcomeRecords::Rare
+        {
             return;
         }
         self.report_noted(first, end, reason.into(), out);

@@ -7,9 +7,7 @@ use super::event::{AttemptId, EventOutcome};
 use super::history::Ending;
 use super::records::TaskStep;
 use super::slot::{SlotId, SlotState};
-use super::{
-    AttemptNotice, DeliveryEngine, DeliveryNotice, EngineEffect, OutcomeRecords, ProgressStep,
-};
+use super::{AttemptNotice, DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
 
@@ -60,7 +58,6 @@ impl DeliveryEngine {
         // Journal when an exact delay ends, because it can be too long to start over after each
         // broker restart.
         if matches!(delay, RetryDelay::Exactly(_))
-            && self.config.outcome_records != OutcomeRecords::None
             && self.progress.attempts(offset).is_some_and(|attempts| attempts.delay_ms > 0)
         {
             self.record(

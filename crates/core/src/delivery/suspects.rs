@@ -16,7 +16,7 @@ use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
 use super::on_extend::saturating_ms;
 use super::records::{Isolation, Suspicion, TaskStep};
 use super::slot::{SlotId, SlotState};
-use super::{DeliveryEngine, EngineEffect, OutcomeRecords};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{ConsumerId, Offset, Tick};
 
 /// Maximum number of times that a task may lose its worker on standby (leased, but waiting) without
@@ -87,16 +87,14 @@ impl DeliveryEngine {
         self.progress.tasks().suspicions.get(&offset).copied().unwrap_or_default()
     }
 
-    /// Journals a task's counts of lost workers and its isolation state if they have changed,
-    /// unless a broker of an earlier release may have to read the journal.
+    /// Journals a task's counts of lost workers and its isolation state if they have changed.
     pub(super) fn set_suspicion(
         &mut self,
         offset: Offset,
         suspicion: Suspicion,
         out: &mut Vec<EngineEffect>,
     ) {
-        let may_record = self.config.outcome_records != OutcomeRecords::None;
-        if may_record && suspicion != self.suspicion(offset) {
+        if suspicion != self.suspicion(offset) {
             self.record(TaskStep::Suspected(offset, suspicion).into(), out);
         }
     }
@@ -130,8 +128,7 @@ impl DeliveryEngine {
     /// [`AwaitsCredit`](super::EngineEvent::AwaitsCredit) would put on standby, where losing the
     /// worker costs no attempt.
     pub fn needs_standby(&self, consumer: ConsumerId) -> bool {
-        self.config.outcome_records != OutcomeRecords::None
-            && self.unsent_leases(consumer).any(|offset| !self.suspicion(offset).is_standby)
+        self.unsent_leases(consumer).any(|offset| !self.suspicion(offset).is_standby)
     }
 
     fn unsent_leases(&self, consumer: ConsumerId) -> impl Iterator<Item = Offset> {

@@ -1,8 +1,6 @@
 //! Leases that are journaled with their tasks.
 
-use danube_core::delivery::{
-    EngineConfig, EngineEvent, EventOutcome, LeaseToken, OutcomeRecords, TakenOffer, WaitingPull,
-};
+use danube_core::delivery::{EngineEvent, EventOutcome, LeaseToken, TakenOffer, WaitingPull};
 use danube_core::task::{TaskOptions, attribute};
 use danube_core::{ConsumerId, Offset, SubscriptionType, WallMs};
 use danube_sim::engine::{Driver, LEASE_MS, Receipt, pull_demand, task_config};
@@ -12,9 +10,7 @@ const TOKEN: LeaseToken = LeaseToken { subject_hash: 7, issued_at: WallMs(8) };
 
 /// Returns a queue whose only worker has finished the first task, and waits for the next.
 fn idle_queue(kind: SubscriptionType, settings: &str) -> Driver {
-    let outcome_records = OutcomeRecords::Rare;
-    let mut queue =
-        Driver::scripted(EngineConfig { outcome_records, ..task_config(kind, settings) });
+    let mut queue = Driver::scripted(task_config(kind, settings));
     queue.join(WORKER.0, 1);
     assert_eq!(queue.engine.lease_offer(|| None), None, "the first lease needs another record");
     queue.publish("", "", 1);

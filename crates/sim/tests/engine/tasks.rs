@@ -1,7 +1,7 @@
 //! Tests of each task queue feature in isolation, at its documented scale.
 
 use danube_core::delivery::{
-    DEDUP_KEYS_MAX, EngineEvent, EventOutcome, OutcomeRecords, ParkOptions, TaskHeartbeat,
+    DEDUP_KEYS_MAX, EngineEvent, EventOutcome, ParkOptions, TaskHeartbeat,
 };
 use danube_core::{ConsumerId, Offset, SubscriptionType};
 use danube_sim::engine::{Driver, LEASE_MS, RETRY_MS, Receipt, task_config};
@@ -239,7 +239,6 @@ fn overdue_messages_keep_their_place_in_an_ordered_subscription() {
 #[test]
 fn overdue_tasks_do_not_pile_up_while_no_worker_is_connected() {
     let mut queue = queue("overdue_per_second=10 read_ahead=always");
-    queue.engine.set_outcome_records(OutcomeRecords::Rare);
     queue.join(1, 200);
     queue.publish("t", "", 1);
     assert_eq!(queue.keys(200), "t");

@@ -135,8 +135,8 @@ impl TaskRecords {
     pub(super) fn add_end_reason(&mut self, offset: Offset, reason: EndReason) {
         self.end_reasons.insert(offset, reason);
         // When the table of reasons is full, move its lowest entry to the offset ranges. Without an
-        // `OutcomeScope`, drop the entry instead: this state may still go to an older broker, which
-        // cannot read ranges.
+        // `OutcomeScope`, drop the entry instead: the journal of an earlier release has none, and
+        // must replay to the state that its writer had.
         if self.end_reasons.len() > END_REASONS_MAX
             && let Some((first, reason)) = self.end_reasons.pop_first()
             && self.outcomes.scope.is_some()

@@ -370,7 +370,7 @@ fn a_block_holds_its_key_only() {
                 publish new            | a<-4#1
                 ack 4                  | done:4
                 why                    | key `k` is blocked by offset 0 for 0.0 s at attempt 3: bad
-                seek 1                 | moved:1 a<-1#1 a<-3#1 a<-4#1
+                seek 1                 | discarded:0..1(Skipped) scope(seek=1) moved:1 scope(seek=1) discarded:0..1(Skipped) a<-1#1 a<-3#1 a<-4#1
                 ack 0                  |
                 ack 1                  | done:1 a<-2#1
                 ack 2                  | done:2
@@ -484,7 +484,7 @@ fn failover_has_one_active_consumer() {
             ack 0..2               | done:0 done:1
             kill b                 | failed:2#1(consumer gone) failed:3#1(consumer gone) a<-2#2 a<-3#2
             join b                 |
-            seek 0                 | recall moved:0 a<-0#1 a<-1#1 a<-2#1 a<-3#1
+            seek 0                 | recall scope(seek=0) moved:0 scope(seek=0) a<-0#1 a<-1#1 a<-2#1 a<-3#1
             kill a                 | failed:0#1(consumer gone) failed:1#1(consumer gone) failed:2#1(consumer gone) failed:3#1(consumer gone) b<-0#2 b<-1#2 b<-2#2 b<-3#2
             kill b                 | failed:0#2(consumer gone) failed:1#2(consumer gone) failed:2#2(consumer gone) failed:3#2(consumer gone)
             join a                 | a<-0#3 a<-1#3 a<-2#3 a<-3#3
@@ -515,7 +515,7 @@ fn a_seek_cancels_all_deliveries() {
             join a room=4          |
             publish m*9            | a<-0#1 a<-1#1 a<-2#1 a<-3#1
             drain a 2              | a<-4#1 a<-5#1
-            seek 7                 | void:a<-2 void:a<-3 void:a<-4 void:a<-5 recall moved:7
+            seek 7                 | void:a<-2 void:a<-3 void:a<-4 void:a<-5 recall discarded:0..7(Skipped) scope(seek=7) moved:7 scope(seek=7) discarded:0..7(Skipped)
             ack 0                  |
             nack 1                 |
             ack 3                  |
@@ -550,7 +550,7 @@ fn a_purge_finishes_only_earlier_messages() {
             publish m*9            | a<-0#1 a<-1#1 a<-2#1
             drain a 2              | a<-3#1 a<-4#1
             nack 0                 | blocked:0#1
-            purge 4                | void:a<-2 void:a<-3 done:0..4
+            purge 4                | scope(purged=4) void:a<-2 void:a<-3 discarded:0..4(Purged) done:0..4
             ack 1                  |
             drain a 3              | a<-5#1 a<-6#1 a<-7#1
             ack 4                  | done:4

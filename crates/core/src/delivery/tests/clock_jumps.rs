@@ -24,8 +24,7 @@ struct Queue {
 
 impl Queue {
     fn new() -> Queue {
-        let mut config = config("shared 5,30000,0,0,block");
-        config.outcome_records = OutcomeRecords::Rare;
+        let config = config("shared 5,30000,0,0,block");
         let engine = DeliveryEngine::new(config, Progress::default(), Offset(0));
         Queue { engine, log: Vec::new(), now: Tick(0), error_ms: 0, guard: None }
     }

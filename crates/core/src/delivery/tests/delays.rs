@@ -250,7 +250,7 @@ fn lost_offsets_are_not_backlog() {
             stats                  | backlog=4
             join a                 | a<-0#1 a<-1#1 a<-1002#1 a<-1003#1
             ack 0..2               | done:0 done:1
-            seek 1                 | recall moved:1 a<-1#1 a<-1002#1 a<-1003#1
+            seek 1                 | recall scope(seek=1) moved:1 scope(seek=1) a<-1#1 a<-1002#1 a<-1003#1
             stats                  | backlog=3 in_flight=3 consumers=1 attached=1
             ack 1 1003 1002        | done:1 done:1003 done:2..1003
             restart                |

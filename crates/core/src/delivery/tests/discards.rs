@@ -16,9 +16,8 @@ struct Queue {
 
 impl Queue {
     /// Returns a queue whose offsets 0 and 4 are acknowledged, and whose offset 1 is cancelled.
-    fn new(outcome_records: OutcomeRecords) -> Queue {
-        let config = EngineConfig { outcome_records, ..config("shared") };
-        let engine = DeliveryEngine::new(config, Progress::default(), Offset(10));
+    fn new() -> Queue {
+        let engine = DeliveryEngine::new(config("shared"), Progress::default(), Offset(10));
         let missing = MissingOffsets::default();
         let mut queue = Queue { engine, journal: Progress::default(), missing };
         for offset in [0, 4].map(Offset) {
@@ -63,7 +62,7 @@ fn only_the_unfinished_messages_are_discarded() {
         (EngineEvent::Outlived { to }, "TooOld"),
         (EngineEvent::Seek { to }, "Skipped"),
     ] {
-        let mut queue = Queue::new(OutcomeRecords::Rare);
+        let mut queue = Queue::new();
         queue.send(event);
         assert_eq!(queue.states(0), format!("done cancelled {reason} {reason} done waiting"));
         assert_eq!(queue.engine.latest_in(TaskState::Done, Offset(0), &[], 9), [4, 0].map(Offset));
@@ -76,7 +75,7 @@ fn only_the_unfinished_messages_are_discarded() {
 
 #[test]
 fn a_seek_back_forgets_only_the_reasons_of_what_runs_again() {
-    let mut queue = Queue::new(OutcomeRecords::Rare);
+    let mut queue = Queue::new();
     queue.send(EngineEvent::Seek { to: Offset(6) });
     queue.send(EngineEvent::Seek { to: Offset(3) });
     assert_eq!(queue.states(0), "done cancelled Skipped waiting waiting waiting");
@@ -85,7 +84,7 @@ fn a_seek_back_forgets_only_the_reasons_of_what_runs_again() {
 
 #[test]
 fn a_message_that_retention_deleted_is_discarded_before_and_after_the_read() {
-    let mut queue = Queue::new(OutcomeRecords::Rare);
+    let mut queue = Queue::new();
     queue.missing.log_start = Offset(4);
     assert_eq!(queue.states(0), "done cancelled Deleted Deleted done waiting");
     queue.send(EngineEvent::Opened { consumer: ConsumerId(1), capacity: 1 });
@@ -96,7 +95,7 @@ fn a_message_that_retention_deleted_is_discarded_before_and_after_the_read() {
 
 #[test]
 fn a_seek_back_over_deleted_messages_does_not_make_failures_of_them() {
-    let mut queue = Queue::new(OutcomeRecords::Rare);
+    let mut queue = Queue::new();
     queue.send(EngineEvent::Seek { to: Offset(2) });
     queue.send(EngineEvent::Opened { consumer: ConsumerId(1), capacity: 1 });
     queue.send(EngineEvent::Fetched { items: Vec::new(), next: Offset(6) });
@@ -104,9 +103,10 @@ fn a_seek_back_over_deleted_messages_does_not_make_failures_of_them() {
 }
 
 #[test]
-fn a_purge_that_could_not_be_recorded_leaves_the_outcome_unknown() {
-    let mut queue = Queue::new(OutcomeRecords::None);
-    queue.send(EngineEvent::Purged { to: Offset(3) });
+fn a_purge_that_was_journaled_without_its_reason_leaves_the_outcome_unknown() {
+    let mut queue = Queue::new();
+    queue.journal.apply(&ProgressStep::Finished { first: Offset(2), end: Offset(3) });
+    queue.engine = DeliveryEngine::new(config("shared"), queue.journal.clone(), Offset(10));
     queue.missing.purged_to = Offset(3);
     assert_eq!(queue.journal.tasks().outcomes, Default::default());
     assert_eq!(queue.states(0), "unknown cancelled unknown waiting done waiting");
@@ -114,7 +114,7 @@ fn a_purge_that_could_not_be_recorded_leaves_the_outcome_unknown() {
 
 #[test]
 fn a_scan_finds_each_task_once_however_often_it_stops() {
-    let mut queue = Queue::new(OutcomeRecords::Rare);
+    let mut queue = Queue::new();
     queue.send(EngineEvent::Purged { to: Offset(3) });
     let only = StateFilter::Only;
     for (state, includes_finished, expected) in [

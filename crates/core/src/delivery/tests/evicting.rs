@@ -254,7 +254,7 @@ fn an_evicted_message_missing_from_the_log_is_reported_as_a_gap() {
             hold                   |
             join a                 | read:0..2
             forget 0               |
-            answer                 | gap:0..1 done:0 a<-1#2 evict:1
+            answer                 | gap:0..1 discarded:0..1(Deleted) done:0 a<-1#2 evict:1
             ack 1                  | done:1
             why                    | drained: every message is finished
         "#]],

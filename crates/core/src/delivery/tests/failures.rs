@@ -186,10 +186,10 @@ fn a_seek_releases_a_blocked_message() {
             join a                 |
             publish k*3            | a<-0#1
             nack 0 x               | blocked:0#1(x)
-            seek 1                 | moved:1 a<-1#1
+            seek 1                 | discarded:0..1(Skipped) scope(seek=1) moved:1 scope(seek=1) discarded:0..1(Skipped) a<-1#1
             ack 0                  |
             ack 1                  | done:1 a<-2#1
-            seek 0                 | recall moved:0 a<-0#1
+            seek 0                 | recall scope(seek=0) moved:0 scope(seek=0) a<-0#1
         "#]],
     );
 }
@@ -413,10 +413,10 @@ fn missing_offsets_are_skipped_and_reported() {
             publish k              |
             gap 2                  |
             publish k              |
-            join a                 | gap:0..3 gap:4..6 done:0..3 done:4..6 a<-3#1 a<-6#1
+            join a                 | gap:0..3 discarded:0..3(Deleted) gap:4..6 discarded:4..6(Deleted) done:0..3 done:4..6 a<-3#1 a<-6#1
             ack 3                  | done:3
             ack 6                  | done:6
-            gap 1                  | gap:7..8 done:7
+            gap 1                  | gap:7..8 discarded:7..8(Deleted) done:7
             why                    | drained: every message is finished
         "#]],
     );

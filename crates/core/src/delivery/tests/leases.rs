@@ -147,7 +147,7 @@ fn a_seek_invalidates_earlier_attempt_ids() {
             join a                 |
             publish m*2            | a<-0#1 a<-1#1
             claim a 0#1 nack       | failed:0#1 Applied
-            seek 0                 | recall moved:0 a<-0#1 a<-1#1
+            seek 0                 | recall scope(seek=0) moved:0 scope(seek=0) a<-0#1 a<-1#1
             claim a 0#1 ack epoch=0 | Stale
             claim a 1#1 extend=5000 epoch=0 | Stale
             claim a 1#1 nack epoch=0 | Stale
@@ -234,7 +234,7 @@ fn a_permanent_failure_outlasts_a_restart_but_not_a_seek() {
             join a                 |
             +60s                   |
             stats                  | backlog=1 blocked=1 consumers=1 attached=1
-            seek 0                 | moved:0 a<-0#1
+            seek 0                 | scope(seek=0) moved:0 scope(seek=0) a<-0#1
             claim a 0#1 nack       | failed:0#1 Applied
             stats                  | backlog=1 waiting=1 consumers=1 attached=1
         "#]],

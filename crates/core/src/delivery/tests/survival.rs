@@ -157,9 +157,9 @@ fn an_ack_counts_after_a_restart_before_the_message_is_read_again() {
             ack 1                  |
             join b                 | b<-0#1 b<-2#1
             ack 0                  | done:0 b<-4#1
-            seek 0                 | recall moved:0 b<-0#1 b<-1#1
+            seek 0                 | recall scope(seek=0) moved:0 scope(seek=0) b<-0#1 b<-1#1
             restart                |
-            seek 0                 | moved:0
+            seek 0                 | moved:0 scope(seek=0)
             ack 0                  |
             ack 7                  |
             why                    | no consumer has an open stream

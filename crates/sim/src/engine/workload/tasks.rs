@@ -7,7 +7,7 @@ use crate::engine::driver::Mode;
 use crate::engine::{Driver, LEASE_MS, Mutant, Receipt, pull_demand, task_config};
 use crate::rng::Rng;
 use danube_core::delivery::records::EndReason;
-use danube_core::delivery::{EngineEvent, OutcomeRecords, ParkOptions, WaitingPull};
+use danube_core::delivery::{EngineEvent, ParkOptions, WaitingPull};
 use danube_core::{ConsumerId, Offset, PoisonPolicy, SubscriptionType};
 
 const WORKERS: u64 = 3;
@@ -85,7 +85,6 @@ impl TaskWorkload {
         let poison_policies = [PoisonPolicy::Drop, PoisonPolicy::DeadLetter, PoisonPolicy::Block];
         config.policy.poison_policy = *rng.pick(&poison_policies);
         config.policy.max_redelivery_count = *rng.pick(&[1, 3]);
-        config.outcome_records = OutcomeRecords::Rare;
         config.is_ordered = is_ordered(seed);
         let driver = Driver::new(Mode::Tasks, config, seed, mutant);
         TaskWorkload { driver, rng, cancellations: 0 }

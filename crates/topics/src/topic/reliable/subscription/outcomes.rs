@@ -25,7 +25,7 @@ impl ReliableSubscription {
     /// Tells the delivery engine that the unfinished offsets which the log has skipped are lost,
     /// starting at `from`. Call it before the engine journals them as finished.
     pub(in crate::topic::reliable) fn report_losses(&mut self, turn: &mut Turn<'_>, from: Offset) {
-        if self.engine.config().outcome_records < OutcomeRecords::All {
+        if self.engine.config().outcome_records == OutcomeRecords::Rare {
             return;
         }
         let from = from.max(self.engine.first_covered(self.start));
