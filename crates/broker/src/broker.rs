@@ -1,10 +1,10 @@
 //! Starts and stops a broker.
 //!
 //! Startup binds the listeners first, so that a port conflict is reported before any file changes.
-//! It then opens the catalog and raises it to the minimum format level, checks the log against it
-//! and against remote storage, recovers the log and begins to serve. Shutdown disconnects MQTT
-//! clients and lets webhook requests finish, stops the topics, drains connections, syncs the log
-//! and closes the catalog.
+//! It then opens the catalog, checks the log against it and against remote storage, recovers the
+//! log and begins to serve, at the minimum format level or above. Shutdown disconnects MQTT clients
+//! and lets webhook requests finish, stops the topics, drains connections, syncs the log and closes
+//! the catalog.
 //!
 //! Invariant: every write acknowledged before a shutdown survives it, and shutdown ends within five
 //! seconds after MQTT clients and webhook requests have been drained.
@@ -107,7 +107,7 @@ impl Broker {
                     cluster::join(&options, cluster, listener, &public, &mut progress).await?;
                 (meta, Some(membership))
             }
-            _ => (open_standalone_catalog(&options).await?, None),
+            _ => (Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?, None),
         };
         let addresses = listeners.addresses;
         let broker_url = broker_url(&options, addresses.broker);
@@ -152,6 +152,11 @@ impl Broker {
         commit(&meta, OpenLog { incarnation }).await?;
         if membership.is_some() {
             log_identity::record(&log_dir, meta.node());
+        } else {
+            // A cluster member has raised the level when it joined. A standalone broker waits until
+            // its log is accepted, because only the level of the first release's catalog tells that
+            // a log must exist. A refused start thus also leaves the data to its own release.
+            meta.raise_to_min_level(Clock::wall, drop).await?;
         }
         let opened = Opened {
             meta,
@@ -349,12 +354,6 @@ impl Broker {
         self.parts.catalog.meta().close().await;
         closed.map_err(|error| StopError::Panic(error.to_string()))?.map_err(StopError::Log)
     }
-}
-
-async fn open_standalone_catalog(options: &BrokerOptions) -> Result<Meta, StartError> {
-    let meta = Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?;
-    meta.raise_to_min_level(Clock::wall, drop).await?;
-    Ok(meta)
 }
 
 fn validate_options(options: &BrokerOptions) -> Result<(), StartError> {

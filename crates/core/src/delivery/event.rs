@@ -131,11 +131,9 @@ pub enum EngineEvent {
     /// An attached consumer will not open its stream, and no longer counts as live. It keeps its
     /// key filters, as after `Closed`.
     Abandoned { consumer: ConsumerId },
-    /// A client with this token has just taken or extended the lease at `offset`. The broker must
-    /// not send this while a broker of an earlier release may have to read the journal.
+    /// A client with this token has just taken or extended the lease at `offset`.
     Held { offset: Offset, token: LeaseToken },
-    /// The consumer has opened its stream with this authentication token. The broker must not send
-    /// this while a broker of an earlier release may have to read the journal.
+    /// The consumer has opened its stream with this authentication token.
     Authenticated { consumer: ConsumerId, token: LeaseToken },
     /// A client acknowledged a message.
     Acked {

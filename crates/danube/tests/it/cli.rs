@@ -539,7 +539,6 @@ fn help_of_bench() {
               e2e      Publish and consume at the same time, and measure end-to-end latency
               fanout   Publish to many subscriptions, and measure deliveries
               queue    Measure a work queue in which each message goes to one of several workers
-              topics   Publish to many topics in round-robin order
               request  Measure request-reply latency through a worker
               suite    Run all workloads and print a table of them
               echo     Measure a bare gRPC echo with the same messages, for comparison
