@@ -1,7 +1,7 @@
 //! The service `danube.task.v1.TaskAdmin`, with which applications retry tasks and pause queues.
 //!
-//! Calls are not forwarded to the queue's owner, which may run an earlier release. Retrying a task
-//! makes further RPCs, each of which is routed, authorized and audited as the caller's own.
+//! Calls are not forwarded to the queue's owner. Retrying a task makes further RPCs, each of which
+//! is routed, authorized and audited as the caller's own.
 
 use crate::{Admin, pause};
 use danube_broker_access::guard::CallContext;

@@ -132,7 +132,7 @@ impl Catalog {
             problems.push(Problem { kind: ProblemKind::NoQuorum, broker: None, finding });
         }
         findings.push(votes);
-        // Not a fault: during a rolling upgrade, brokers of an earlier version cannot report.
+        // Not a fault: a broker may not have reported yet.
         findings.extend(checks.iter().filter(|(_, check)| check.is_none()).map(|(node, _)| {
             finding(
                 format!("Broker {node} has not confirmed its access to the shared directory."),

@@ -201,8 +201,7 @@ pub struct Lease {
     pub lease_ms: u64,
     pub terms: AttemptTerms,
     pub message: Message,
-    /// The partition's seed for the idempotency keys of tasks. `None` from a broker of an earlier
-    /// release.
+    /// The partition's seed for the idempotency keys of tasks.
     pub key_seed: Option<KeySeed>,
 }
 

@@ -16,12 +16,12 @@ use danube_core::name::ConsumerName;
 use danube_core::{Delivery, Fault, FaultKind, Position, Reason, SubscriptionName, TopicName};
 
 // With this header, a worker says that it runs suspects (tasks that may be killing their workers)
-// alone. It is not a JSON field, because a broker of an earlier release refuses an unknown field.
+// alone.
 pub(super) const ISOLATES_SUSPECTS: &str = "X-Danube-Isolates-Suspects";
 /// With this header, a worker says that its handler is a workflow.
 pub(super) const RUNS_WORKFLOWS: &str = "X-Danube-Runs-Workflows";
 
-/// The response header that advertises the newer pull options, which earlier releases refuse.
+/// The response header that advertises the pull options. The libraries of 0.4.0 read it.
 const PULL_OPTIONS: &str = "x-danube-pull-options";
 /// The response header that says that every broker accepts the recorded steps and the streamed
 /// output of tasks.

@@ -15,7 +15,6 @@ use danube_core::Fault;
 use danube_wire::proto::stream::{self, Output, Step, StepWait, TaskError};
 use std::collections::BTreeSet;
 
-// This option is a header, because a broker of an earlier release refuses an unknown field.
 pub(super) const EXACT_DELAYS: &str = "X-Danube-Exact-Delays";
 
 pub(super) async fn settle(call: Call) -> Result<Response, Fault> {
