@@ -33,8 +33,12 @@ def native_stream(side: Side, subscription: Subscription, count: int, **options:
             joins=[{"consumer": 1, "topics": [subscription.topic]}],
             credits=[{"consumer": 1, **CREDIT}],
         )
-        while len(messages) < count:
-            for batch in stream.receive("deliveries")["deliveries"]:
+        # Closing the consumer before it has joined could cancel the join, and so leave its key filters unknown.
+        has_joined = False
+        while not has_joined or len(messages) < count:
+            response = stream.receive("joined", "deliveries")
+            has_joined = has_joined or bool(response.get("joined"))
+            for batch in response.get("deliveries", []):
                 messages += batch["messages"]
                 stream.send(
                     settles=[{"queue": batch["queue"], "id": len(messages), "acks": ranges(batch["messages"], batch["epoch"])}]
