@@ -36,6 +36,8 @@ pub enum Phase {
 pub enum Resource {
     /// Cargo's lock on `target/debug`.
     DebugBuild,
+    /// The CPU time that the solo tests leave. One build is enough to use all of it.
+    IdleCpu,
     /// The system's package manager and the Python virtual environments.
     Installer,
 }

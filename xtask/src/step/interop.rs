@@ -59,7 +59,7 @@ fn rust_client_shell(workspace: &Workspace) -> Result<Shell> {
     Ok(shell)
 }
 
-pub fn setup_rust_client(workspace: &Workspace) -> Result<()> {
+pub fn build_rust_client(workspace: &Workspace) -> Result<()> {
     let shell = rust_client_shell(workspace)?;
     Ok(cmd!(shell, "cargo test --locked --no-run").run()?)
 }
@@ -77,7 +77,7 @@ fn connectors_shell(workspace: &Workspace) -> Result<Shell> {
     Ok(shell)
 }
 
-pub fn setup_connectors(workspace: &Workspace) -> Result<()> {
+pub fn build_connectors(workspace: &Workspace) -> Result<()> {
     clippy::lint(&connectors_shell(workspace)?)
 }
 

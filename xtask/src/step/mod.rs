@@ -31,7 +31,7 @@ mod workers;
 pub use build::VERIFY_TARGETS;
 
 use crate::runner::Phase::{Build, Check, Solo, Test};
-use crate::runner::Resource::DebugBuild;
+use crate::runner::Resource::{DebugBuild, IdleCpu};
 use crate::runner::{Step, Suite};
 use prerequisites::{
     CHECKOUT, CHROMIUM, CLIPPY, CURL, CXX, LINUX, MOSQUITTO, NAMESPACES, NGINX, NODE, PGBOUNCER,
@@ -71,7 +71,7 @@ pub const VERIFY: Suite = Suite {
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .requires(&[CXX])
             .opt_in(),
-        // The solo tests leave much of the CPU idle, and do not need this build.
+        // The solo tests leave much of the CPU idle, and need none of these builds.
         Step::new(
             Solo,
             "lakehouse-binary",
@@ -79,8 +79,30 @@ pub const VERIFY: Suite = Suite {
             lakehouse::build,
         )
         .requires(&[CLIPPY, SHELL_TOOLS])
-        .uses(DebugBuild)
+        .uses(IdleCpu)
         .in_background(),
+        Step::new(
+            Solo,
+            "rust-client-build",
+            "the upstream Rust client",
+            interop::build_rust_client,
+        )
+        .requires(&[LINUX, SHELL_TOOLS])
+        .uses(IdleCpu)
+        .in_background(),
+        Step::new(
+            Solo,
+            "connectors-build",
+            "the connectors, with lints",
+            interop::build_connectors,
+        )
+        .requires(&[LINUX, SHELL_TOOLS, CLIPPY])
+        .uses(IdleCpu)
+        .in_background(),
+        Step::new(Solo, "compare-lints", "lints of the load generator", compare::check::lint)
+            .requires(&[SHELL_TOOLS, CLIPPY])
+            .uses(IdleCpu)
+            .in_background(),
         Step::new(Solo, "workers", "the rules for workers, on both packages", workers::run)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, NGINX, NAMESPACES, NODE])
             .setup(workers::setup)
@@ -155,12 +177,10 @@ pub const VERIFY: Suite = Suite {
             .needs(BINARY),
         Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
             .requires(&[LINUX])
-            .setup(interop::setup_rust_client)
-            .needs(BINARY),
+            .needs(&["binary", "rust-client-build"]),
         Step::new(Test, "connectors", "the upstream connector framework", interop::connectors)
             .requires(&[LINUX, SHELL_TOOLS, CLIPPY])
-            .setup(interop::setup_connectors)
-            .needs(BINARY),
+            .needs(&["binary", "connectors-build"]),
         Step::new(Test, "deploy", "Helm chart, Dockerfile and systemd unit", interop::deploy)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, SYSTEMD])
             .setup(interop::setup_deploy)
@@ -174,8 +194,9 @@ pub const VERIFY: Suite = Suite {
             .setup(interop::setup_prometheus)
             .needs(BOTH_BINARIES),
         Step::new(Test, "compare", "lints and types of the comparisons", compare::check::run)
-            .requires(&[PYTHON, CLIPPY])
-            .setup(compare::check::setup),
+            .requires(&[PYTHON])
+            .setup(compare::check::setup)
+            .needs(&["compare-lints"]),
         Step::new(Test, "newcomer", "the README's tour", newcomer::run)
             .requires(&[SHELL_TOOLS])
             .needs(BINARY),

@@ -7,9 +7,12 @@ use crate::workspace::Workspace;
 use anyhow::Result;
 use xshell::cmd;
 
-/// Lints the load generator. That needs no machine code, so it is cheaper than a build.
 pub fn setup(workspace: &Workspace) -> Result<()> {
-    interop::tasks_python(workspace)?;
+    interop::tasks_python(workspace).map(drop)
+}
+
+/// Lints the load generator. That needs no machine code, so it is cheaper than a build.
+pub fn lint(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
     // In a separate target directory, Clippy does not wait for Cargo's lock on the main one.
     shell.set_var("CARGO_TARGET_DIR", workspace.target.join("compare/lints"));
