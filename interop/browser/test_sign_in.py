@@ -30,7 +30,8 @@ class SignIn(BrowserCase):
 
     async def test_a_user_with_a_theme_signs_in_and_out(self):
         await self.page.get_by_label("Theme").select_option("dark")
-        await self.press("Set")
+        await expect(self.page.locator("html")).to_have_attribute("data-theme", "dark")
+        await self.page.goto("/topics")
         await self.sign_in(self.admin_token)
         await expect(self.page.locator("html")).to_have_attribute("data-theme", "dark")
         await self.press("Sign out")

@@ -37,7 +37,7 @@ class Forwarding(UplinkCase):
         self.assert_forwarded(edge, payloads)
         for sent, arrived in zip(local, self.cluster.messages(TOPIC), strict=True):
             self.assertRegex(arrived.fields["producer_name"], "^edge-plant-[0-9a-f]{16}$")
-            for field in ("key", "attributes", "publish_time"):
+            for field in ("routing_key", "attributes", "publish_time"):
                 self.assertEqual(arrived.fields[field], sent.fields[field])
         healthy = {"connected": True, "backlog_bytes": 0, "oldest_ms": 0, "last_error": None}
         self.assertLessEqual(healthy.items(), edge.status().items())

@@ -567,6 +567,7 @@ class WithBroker(Case):
                 return settle(joined, size, shared_size)
             answer = asyncio.get_running_loop().create_future()
             answer.set_result(mock.Mock(failure=failure))
+            joined.session.failure_codes[answer] = "journal_behind"
             return mock.Mock(), answer
 
         @worker("jobs", retries=0)
