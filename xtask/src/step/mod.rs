@@ -47,8 +47,8 @@ const BOTH_BINARIES: &[&str] = &["binary", "lakehouse-binary"];
 pub const VERIFY: Suite = Suite {
     name: "verify",
     seed: Some(2_654_435_761),
-    // Most of the tests wait for timeouts and child processes, so three fit on two cores.
-    jobs: 3,
+    // Most of the tests wait for timeouts and child processes, so four fit on two cores.
+    jobs: 4,
     limits_tests: true,
     steps: &[
         Step::new(Check, "repository", "repository checks", crate::checks::run)
@@ -115,6 +115,10 @@ pub const VERIFY: Suite = Suite {
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHECKOUT, NAMESPACES, SCRIPT, NODE])
             .setup(workers::setup_packages)
             .needs(TEST_BINARIES),
+        Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
+            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
+            .setup(interop::setup_python_tasks)
+            .needs(BINARY),
         Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, NODE])
             .setup(interop::setup_http)
@@ -146,10 +150,6 @@ pub const VERIFY: Suite = Suite {
                 NODE,
             ])
             .setup(outbox::setup)
-            .needs(BINARY),
-        Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
-            .requires(&[LINUX, SHELL_TOOLS, PYTHON])
-            .setup(interop::setup_python_tasks)
             .needs(BINARY),
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, CHROMIUM])
