@@ -98,7 +98,8 @@ fn is_too_old(cluster: &RaftCluster, info: &NodeInfo) -> bool {
 }
 
 fn log_raise(before: &Catalog, after: &Catalog) {
-    let is_new = before.incarnation().0 == 0;
+    // The first start of a standalone broker is already counted when it raises the level.
+    let is_new = before.incarnation().0 <= 1;
     if is_new || before.level() >= MIN_LEVEL {
         return;
     }
