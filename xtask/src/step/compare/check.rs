@@ -1,7 +1,6 @@
 //! Step `compare` of `verify`: keeps the comparisons compiling. It installs and measures no other
 //! system.
 
-use super::LOAD_MANIFEST;
 use crate::step::{clippy, interop, test_command};
 use crate::workspace::Workspace;
 use anyhow::Result;
@@ -11,12 +10,15 @@ pub fn setup(workspace: &Workspace) -> Result<()> {
     interop::tasks_python(workspace).map(drop)
 }
 
-/// Lints the load generator. That needs no machine code, so it is cheaper than a build.
+/// Lints the load generator. A build is cheaper than a check here, because the main workspace has
+/// built most of its dependencies; see xtask/workspace-hack.
 pub fn lint(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
-    // In a separate target directory, Clippy does not wait for Cargo's lock on the main one.
+    clippy::lint_while_compiling(workspace, &shell);
+    shell.change_dir("compare/load");
     shell.set_var("CARGO_TARGET_DIR", workspace.target.join("compare/lints"));
-    clippy::check(&shell, &["--manifest-path", LOAD_MANIFEST])
+    shell.set_var("CARGO_BUILD_BUILD_DIR", &workspace.target);
+    clippy::lint(&shell)
 }
 
 /// Type-checks the Python code and tests the report.
