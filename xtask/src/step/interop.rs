@@ -59,11 +59,6 @@ fn rust_client_shell(workspace: &Workspace) -> Result<Shell> {
     Ok(shell)
 }
 
-pub fn build_rust_client(workspace: &Workspace) -> Result<()> {
-    let shell = rust_client_shell(workspace)?;
-    Ok(cmd!(shell, "cargo test --locked --no-run").run()?)
-}
-
 pub fn rust_client(workspace: &Workspace) -> Result<()> {
     let shell = rust_client_shell(workspace)?;
     test_command::rust(|| cmd!(shell, "cargo test --locked"))
@@ -77,7 +72,7 @@ fn connectors_shell(workspace: &Workspace) -> Result<Shell> {
     Ok(shell)
 }
 
-pub fn build_connectors(workspace: &Workspace) -> Result<()> {
+pub fn setup_connectors(workspace: &Workspace) -> Result<()> {
     clippy::lint(&connectors_shell(workspace)?)
 }
 

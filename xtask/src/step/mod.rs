@@ -71,7 +71,7 @@ pub const VERIFY: Suite = Suite {
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .requires(&[CXX])
             .opt_in(),
-        // The solo tests leave much of the CPU idle, and need none of these builds.
+        // The solo tests leave much of the CPU idle, and need neither of these builds.
         Step::new(
             Solo,
             "lakehouse-binary",
@@ -79,24 +79,6 @@ pub const VERIFY: Suite = Suite {
             lakehouse::build,
         )
         .requires(&[CLIPPY, SHELL_TOOLS])
-        .uses(IdleCpu)
-        .in_background(),
-        Step::new(
-            Solo,
-            "rust-client-build",
-            "the upstream Rust client",
-            interop::build_rust_client,
-        )
-        .requires(&[LINUX, SHELL_TOOLS])
-        .uses(IdleCpu)
-        .in_background(),
-        Step::new(
-            Solo,
-            "connectors-build",
-            "the connectors, with lints",
-            interop::build_connectors,
-        )
-        .requires(&[LINUX, SHELL_TOOLS, CLIPPY])
         .uses(IdleCpu)
         .in_background(),
         Step::new(Solo, "compare-lints", "lints of the load generator", compare::check::lint)
@@ -175,12 +157,6 @@ pub const VERIFY: Suite = Suite {
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, MOSQUITTO, NAMESPACES, NODE])
             .setup(interop::setup_edge)
             .needs(BINARY),
-        Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
-            .requires(&[LINUX])
-            .needs(&["binary", "rust-client-build"]),
-        Step::new(Test, "connectors", "the upstream connector framework", interop::connectors)
-            .requires(&[LINUX, SHELL_TOOLS, CLIPPY])
-            .needs(&["binary", "connectors-build"]),
         Step::new(Test, "deploy", "Helm chart, Dockerfile and systemd unit", interop::deploy)
             .requires(&[LINUX, SHELL_TOOLS, PYTHON, SYSTEMD])
             .setup(interop::setup_deploy)
@@ -220,7 +196,15 @@ pub const SOAK: Suite = Suite {
             "lints and debug build of the exporter",
             lakehouse::build,
         ),
-        Step::new(Test, "long-tests", "the tests that are too long for `verify`", long_tests::run),
+        Step::new(Test, "long-tests", "the tests that are too long for `verify`", long_tests::run)
+            .setup(workers::setup_packages),
+        Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
+            .requires(&[LINUX])
+            .needs(BINARY),
+        Step::new(Test, "connectors", "the upstream connector framework", interop::connectors)
+            .requires(&[LINUX, SHELL_TOOLS, CLIPPY])
+            .setup(interop::setup_connectors)
+            .needs(BINARY),
         Step::new(Test, "cluster", "random faults in a cluster", soak::cluster).needs(BINARY),
         Step::new(Test, "disasters", "power loss, damage and failing disks", soak::disasters)
             .setup(workers::setup_packages)
