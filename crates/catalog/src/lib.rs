@@ -103,7 +103,7 @@ pub use diagnosis::{
 pub use followed_pattern::FollowedPattern;
 pub use footprint::{Footprint, consumer_bytes};
 pub use issued_token::IssuedToken;
-pub use level::{MIN_LEVEL, ORDER_LEVEL};
+pub use level::{DEFAULTS_LEVEL, MIN_LEVEL, ORDER_LEVEL};
 pub use load_manager::{LoadManager, LoadManagerRules, PROFILES, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{EXPIRY_LEVEL, LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};

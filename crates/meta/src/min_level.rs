@@ -1,4 +1,5 @@
-//! Raises the catalog of a starting broker to [`MIN_LEVEL`], which all other code relies on.
+//! Raises the catalog of a starting broker to [`MIN_LEVEL`], which all other code relies on. A
+//! standalone broker has no peers to wait for, and raises it to [`LEVEL`].
 //!
 //! The raise is an ordinary command, so every replica migrates its catalog in the same way. It
 //! needs only a quorum. A broker that cannot decode it stops its catalog, so the raise waits while
@@ -7,7 +8,7 @@
 use crate::Meta;
 use crate::cluster::RaftCluster;
 use crate::peers::{NodeInfo, PeerRpc};
-use danube_catalog::change::{Command, UseTasks};
+use danube_catalog::change::{Command, LEVEL, UseTasks};
 use danube_catalog::{Catalog, MIN_LEVEL};
 use danube_core::{Fault, FaultKind, NodeId, WallMs};
 use futures::future::join_all;
@@ -19,7 +20,8 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Meta {
-    /// Raises the catalog's format level to [`MIN_LEVEL`]. Returns at once if it is there already.
+    /// Raises the catalog's format level to [`MIN_LEVEL`], or that of a standalone broker to
+    /// [`LEVEL`]. Returns at once if it is there already.
     ///
     /// A cluster member waits without a time limit for a quorum, and for every running member to
     /// support that level. It calls `on_wait` whenever the reason changes.
@@ -33,8 +35,9 @@ impl Meta {
     ) -> Result<(), Fault> {
         let before = self.view();
         let mut reported = String::new();
-        while self.view().level() < MIN_LEVEL {
-            match self.try_raise(now()).await {
+        let level = if self.cluster_name().is_some() { MIN_LEVEL } else { LEVEL };
+        while self.view().level() < level {
+            match self.try_raise(level, now()).await {
                 Ok(()) => {}
                 Err(fault) if fault.kind == FaultKind::Retry && self.cluster_name().is_some() => {
                     if fault.message != reported {
@@ -50,19 +53,17 @@ impl Meta {
         Ok(())
     }
 
-    async fn try_raise(&self, at: WallMs) -> Result<(), Fault> {
+    async fn try_raise(&self, level: u32, at: WallMs) -> Result<(), Fault> {
         if self.cluster_name().is_some() {
             self.catch_up().await?;
-            if self.view().level() >= MIN_LEVEL {
+            if self.view().level() >= level {
                 return Ok(());
             }
             self.with_cluster(|cluster| async move { check_running_members(&cluster).await })
                 .await??;
         }
         // Version 0.4.0 knows this change, and may be the leader.
-        self.submit(Command { level: MIN_LEVEL, ..Command::new(UseTasks {}.into(), at) })
-            .await
-            .map(drop)
+        self.submit(Command { level, ..Command::new(UseTasks {}.into(), at) }).await.map(drop)
     }
 }
 
@@ -100,13 +101,13 @@ fn is_too_old(cluster: &RaftCluster, info: &NodeInfo) -> bool {
 fn log_raise(before: &Catalog, after: &Catalog) {
     // The first start of a standalone broker is already counted when it raises the level.
     let is_new = before.incarnation().0 <= 1;
-    if is_new || before.level() >= MIN_LEVEL {
+    if is_new || before.level() == after.level() {
         return;
     }
     tracing::info!(
         from = before.level(),
         to = after.level(),
-        "raised the catalog's format level; versions before 0.4.0 can no longer open this data"
+        "raised the catalog's format level; versions below that level can no longer open this data"
     );
     if after.replicates() && !before.replicates() {
         tracing::warn!(

@@ -24,7 +24,7 @@ impl FinalizeUpgrade {
                 older.level
             )));
         }
-        catalog.level = level;
+        catalog.raise_level(level);
         Ok(Outcome::BrokerChanged { moved: 0 })
     }
 }

@@ -872,7 +872,7 @@ impl Catalog {
         if command.level >= crate::QUEUE_ENDS_LEVEL {
             // Raise the format level first: this command may itself delete a queue, whose end
             // offset is recorded only at the new level.
-            next.level = next.level.max(command.level);
+            next.raise_level(command.level);
         }
         let outcome = command.change.apply(&mut next, command.stamp)?;
         if let (Some(by), Some(object)) = (&command.by, command.change.object()) {
@@ -887,7 +887,7 @@ impl Catalog {
         if !matches!(command.change, Change::RecordLogEnd(_)) {
             next.content = ContentToken::default();
         }
-        next.level = next.level.max(command.level);
+        next.raise_level(command.level);
         next.end_interrupted_restore();
         if !(self.moves_groups() && command.change.changes_only_owners()) {
             next.align_dead_letter_persistence(self);

@@ -60,7 +60,7 @@ impl RegisterBroker {
             )));
         }
         if catalog.brokers.is_empty() {
-            catalog.level = level;
+            catalog.raise_level(level);
         }
         catalog.cancel_failovers(stamp.node);
         catalog.replication_mut().lost.remove(&stamp.node);

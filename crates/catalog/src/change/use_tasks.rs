@@ -12,8 +12,9 @@ pub(super) const OUTCOMES: &[&str] = &["raised"];
 pub const TASKS_LEVEL: u32 = 13;
 
 /// Raises the catalog's format level to that of its command, which is at least [`TASKS_LEVEL`]. A
-/// starting broker proposes it at [`MIN_LEVEL`](crate::MIN_LEVEL). Unlike
-/// [`FinalizeUpgrade`](super::FinalizeUpgrade), it ignores the levels that brokers have registered.
+/// starting cluster member proposes it at [`MIN_LEVEL`](crate::MIN_LEVEL), and a standalone broker
+/// at [`LEVEL`](super::LEVEL). Unlike [`FinalizeUpgrade`](super::FinalizeUpgrade), it ignores the
+/// levels that brokers have registered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UseTasks {}

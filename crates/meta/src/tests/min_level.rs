@@ -6,7 +6,7 @@ use super::cluster::{
 };
 use super::{create, topic};
 use crate::{Meta, MetaOptions};
-use danube_catalog::change::{FinalizeUpgrade, RegisterBroker};
+use danube_catalog::change::{FinalizeUpgrade, LEVEL, RegisterBroker};
 use danube_catalog::{BrokerAddresses, MIN_LEVEL, REPLICATION_LEVEL};
 use danube_core::WallMs;
 use tokio::sync::mpsc;
@@ -34,7 +34,8 @@ async fn cluster_at(net: &TestNetwork, level: u32) -> [(Node, Meta); 3] {
 async fn raise(meta: &Meta, on_wait: impl FnMut(String)) {
     let raised = timeout(TIMEOUT, meta.raise_to_min_level(|| WallMs(2), on_wait)).await;
     raised.expect("the raise ends in time").expect("the level is raised");
-    assert_eq!(meta.view().level(), MIN_LEVEL);
+    let level = if meta.cluster_name().is_some() { MIN_LEVEL } else { LEVEL };
+    assert_eq!(meta.view().level(), level);
 }
 
 async fn raise_without_waiting(meta: &Meta) {
@@ -55,7 +56,7 @@ async fn a_standalone_catalog_is_raised_durably_and_only_once() {
     meta.close().await;
 
     let meta = Meta::open(MetaOptions::new(dir.path())).await.expect("the catalog opens");
-    assert_eq!(meta.view().level(), MIN_LEVEL);
+    assert_eq!(meta.view().level(), LEVEL);
     assert!(meta.view().topic(&topic("/default/old")).is_some());
     // A closed catalog would refuse any write.
     meta.close().await;
