@@ -8,7 +8,8 @@
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use danube_core::delivery::{
-    DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress,
+    ConsumerKind, DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage,
+    Progress, Settlement,
 };
 use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick};
 use std::collections::VecDeque;
@@ -94,7 +95,11 @@ fn run(case: &Case, total: u64) -> u64 {
         let consumer = ConsumerId(id);
         subscription.step(
             Tick(0),
-            EngineEvent::Opened { consumer, capacity: SEND_QUEUE_CAPACITY },
+            EngineEvent::Opened {
+                consumer,
+                capacity: SEND_QUEUE_CAPACITY,
+                kind: ConsumerKind::Unbuffered,
+            },
             &mut effects,
         );
     }
@@ -136,7 +141,7 @@ fn run(case: &Case, total: u64) -> u64 {
             events.push(EngineEvent::Drained { consumer, count: std::mem::take(count) });
         }
         for offset in in_flight.drain(..in_flight.len().min(case.batch)) {
-            events.push(EngineEvent::Acked { offset, attempt: None });
+            events.push(Settlement::ACK.event(offset, None));
             done += 1;
         }
         for event in events.drain(..) {

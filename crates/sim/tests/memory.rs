@@ -4,8 +4,8 @@
 
 use danube_core::delivery::task_log::{EntryRole, LogKind, StepWait};
 use danube_core::delivery::{
-    AttemptId, DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage,
-    ParkOptions, Progress,
+    AttemptId, ConsumerKind, DeliveryEngine, EngineConfig, EngineEffect, EngineEvent,
+    FetchedMessage, ParkOptions, Progress, Settlement,
 };
 use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick, WallMs};
@@ -32,7 +32,11 @@ fn load(kind: SubscriptionType, window_max: u32, total: u64, keys: &[Arc<str>]) 
     let mut effects = Vec::new();
     engine.step(Tick(0), EngineEvent::Seek { to: Offset(0) }, &mut effects);
     let consumer = ConsumerId(1);
-    engine.step(Tick(0), EngineEvent::Opened { consumer, capacity: u32::MAX }, &mut effects);
+    engine.step(
+        Tick(0),
+        EngineEvent::Opened { consumer, capacity: u32::MAX, kind: ConsumerKind::Unbuffered },
+        &mut effects,
+    );
     let mut now = 0;
     while !effects.is_empty() {
         now += 7;
@@ -86,7 +90,7 @@ fn an_unsettled_message_uses_less_than_64_bytes() {
     // Ack every second message, which leaves half a million separate acknowledged ranges.
     let mut effects = Vec::new();
     for offset in (1..MILLION).step_by(2) {
-        let event = EngineEvent::Acked { offset: Offset(offset), attempt: None };
+        let event = Settlement::ACK.event(Offset(offset), None);
         engine.step(Tick(0), event, &mut effects);
         effects.clear();
     }
@@ -119,7 +123,11 @@ fn a_million_delayed_and_one_that_is_not() -> DeliveryEngine {
     let mut effects = Vec::new();
     engine.step(
         Tick(0),
-        EngineEvent::Opened { consumer: ConsumerId(1), capacity: 64 },
+        EngineEvent::Opened {
+            consumer: ConsumerId(1),
+            capacity: 64,
+            kind: ConsumerKind::Unbuffered,
+        },
         &mut effects,
     );
     while let Some(EngineEffect::Fetch { from, max }) = std::mem::take(&mut effects).pop() {
@@ -165,10 +173,11 @@ fn waiting_with_a_step(tasks: u64) -> (DeliveryEngine, Progress) {
     let mut engine = DeliveryEngine::new(config, Progress::default(), Offset(tasks));
     let mut stored = Progress::default();
     let consumer = ConsumerId(1);
-    let mut events = VecDeque::from([
-        EngineEvent::Opened { consumer, capacity: 64 },
-        EngineEvent::WorkerOpened { consumer, concurrency: 64 },
-    ]);
+    let mut events = VecDeque::from([EngineEvent::Opened {
+        consumer,
+        capacity: 64,
+        kind: ConsumerKind::Worker { concurrency: 64, isolates_suspects: false },
+    }]);
     let mut effects = Vec::new();
     while let Some(event) = events.pop_front() {
         engine.step(Tick(0), event, &mut effects);
@@ -206,5 +215,5 @@ fn record_and_wait(engine: &DeliveryEngine, offset: Offset) -> [EngineEvent; 2] 
         reason: r#"waiting for signal "approval""#.into(),
         ..ParkOptions::default()
     });
-    [EngineEvent::Logged(Box::new(draft)), EngineEvent::Parked { offset, attempt, park }]
+    [EngineEvent::Logged(Box::new(draft)), Settlement::Park(park).event(offset, attempt)]
 }

@@ -7,8 +7,8 @@ use super::{
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_access::shares::Holder;
 use danube_broker_topics::LeaseIssuer;
-use danube_broker_topics::topic::{ClientDisposition, ScheduleMark, TopicHandle};
-use danube_core::delivery::LeaseReceipt;
+use danube_broker_topics::topic::{ScheduleMark, TopicHandle};
+use danube_core::delivery::{Extension, LeaseReceipt};
 use danube_core::{Fault, SubscriptionName, TopicName};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -56,7 +56,7 @@ impl InternalCalls {
             let view = self.0.catalog.view();
             let issuer = receipts.first().and_then(|first| LeaseIssuer::of(&view, *first));
             let Some(issuer) = issuer else { return Ok(()) };
-            let leases = receipts.into_iter().map(|receipt| (receipt, ClientDisposition::Return));
+            let leases = receipts.into_iter().map(|receipt| (receipt, Extension::Return.into()));
             let leases = leases.collect();
             self.0.topics.settle_leases(issuer, leases).await.map(drop)
         })

@@ -16,7 +16,7 @@ use danube_broker_topics::LeaseIssuer;
 use danube_broker_topics::topic::{ClientDisposition, SETTLED_LEN_MAX, park, shared_reason};
 use danube_catalog::access::Permission;
 use danube_catalog::time_limits::check_duration;
-use danube_core::delivery::{LeaseReceipt, TaskHeartbeat};
+use danube_core::delivery::{self, AcceptedDelivery, Extension, LeaseReceipt, TaskHeartbeat};
 use danube_core::task::{CHECKPOINT_LEN_MAX, answer};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, TopicId};
 use danube_wire::limit::truncate_reason;
@@ -274,11 +274,15 @@ fn disposition(
     caller: &Caller,
 ) -> Option<ClientDisposition> {
     Some(match action {
-        Action::Ack(Ack { may_be_superseded: true, .. }) => ClientDisposition::AckAny,
-        Action::Ack(Ack { may_be_late: true, .. }) => ClientDisposition::AckLatest,
-        Action::Ack(Ack { result: None, .. }) => ClientDisposition::Ack,
+        Action::Ack(Ack { may_be_superseded: true, .. }) => {
+            delivery::Settlement::ack(AcceptedDelivery::Any).into()
+        }
+        Action::Ack(Ack { may_be_late: true, .. }) => {
+            delivery::Settlement::ack(AcceptedDelivery::Latest).into()
+        }
+        Action::Ack(Ack { result: None, .. }) => ClientDisposition::ACK,
         Action::Ack(Ack { result: Some(result), .. }) => {
-            ClientDisposition::Complete(Box::new(result))
+            ClientDisposition::complete(Box::new(result))
         }
         Action::Nack(nack) => {
             let texts = [Some(&nack.reason), nack.error.as_ref().map(|error| &error.message)];
@@ -291,23 +295,24 @@ fn disposition(
             ClientDisposition::nack(nack.delay_ms, nack.is_delay_exact, reason, error)
         }
         Action::Extend(Extend { standby: Some(is_standby), .. }) => {
-            ClientDisposition::SetStandby { is_standby }
+            Extension::Standby { is_standby }.into()
         }
-        Action::Extend(Extend { lease_ms: Some(0), .. }) => ClientDisposition::Extend { by_ms: 0 },
+        Action::Extend(Extend { lease_ms: Some(0), .. }) => Extension::By(0).into(),
         Action::Extend(Extend { lease_ms: Some(by_ms), may_be_late: true, .. }) => {
-            ClientDisposition::ExtendLatest { by_ms }
+            Extension::LatestBy(by_ms).into()
         }
         // A report would journal a lease, and so let a crash use an attempt of a message that an
         // attached consumer only keeps in its buffer.
         Action::Extend(Extend {
             lease_ms: Some(by_ms), status: None, checkpoint: None, ..
-        }) if receipt.consumer != ConsumerId::PULL => ClientDisposition::Extend { by_ms },
+        }) if receipt.consumer != ConsumerId::PULL => Extension::By(by_ms).into(),
         Action::Extend(Extend { lease_ms, status, checkpoint, .. }) => {
-            ClientDisposition::Report(Box::new(TaskHeartbeat {
+            Extension::Heartbeat(Box::new(TaskHeartbeat {
                 by_ms: lease_ms.unwrap_or(0),
                 checkpoint: checkpoint.map(Into::into),
                 status: status.as_deref().map(shared_reason),
             }))
+            .into()
         }
         Action::Park(options) => park(options, &caller.principal()),
         Action::Record(_) | Action::Emit(_) => return None,

@@ -17,6 +17,6 @@ pub(super) async fn call(
     request: proto::AckRequest,
 ) -> Result<proto::AckResponse, Fault> {
     let target = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
-    target.settle(deps, &caller, ClientDisposition::Ack).await?;
+    target.settle(deps, &caller, ClientDisposition::ACK).await?;
     Ok(proto::AckResponse { request_id: request.request_id })
 }

@@ -7,9 +7,8 @@ use super::SettlementTarget;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::ClientDisposition;
 use danube_core::Fault;
-use danube_core::delivery::TaskHeartbeat;
+use danube_core::delivery::{Extension, TaskHeartbeat};
 use danube_wire::proto::danube as proto;
 
 pub(super) async fn call(
@@ -20,7 +19,8 @@ pub(super) async fn call(
     let target = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
     let requested_at = Clock::wall();
     let report = TaskHeartbeat { by_ms: request.extension_ms, ..TaskHeartbeat::default() };
-    let held_ms = target.settle(deps, &caller, ClientDisposition::Report(Box::new(report))).await?;
+    let held_ms =
+        target.settle(deps, &caller, Extension::Heartbeat(Box::new(report)).into()).await?;
     Ok(proto::ExtendVisibilityResponse {
         request_id: request.request_id,
         success: held_ms.is_some(),

@@ -4,9 +4,8 @@
 use super::SettlementTarget;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_topics::topic::ClientDisposition;
 use danube_core::Fault;
-use danube_core::delivery::TaskHeartbeat;
+use danube_core::delivery::{Extension, TaskHeartbeat};
 use danube_wire::proto::danube as proto;
 
 pub(super) async fn call(
@@ -18,7 +17,9 @@ pub(super) async fn call(
     let checkpoint = Some(request.checkpoint).filter(|bytes| !bytes.is_empty()).map(Into::into);
     let report =
         TaskHeartbeat { by_ms: request.extension_ms, checkpoint, ..TaskHeartbeat::default() };
-    let accepted =
-        target.settle(deps, &caller, ClientDisposition::Report(Box::new(report))).await?.is_some();
+    let accepted = target
+        .settle(deps, &caller, Extension::Heartbeat(Box::new(report)).into())
+        .await?
+        .is_some();
     Ok(proto::ReportProgressResponse { request_id: request.request_id, accepted })
 }

@@ -3,6 +3,7 @@
 use crate::stream::deps::StreamDeps;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_access::token_ref::TokenRef;
+use danube_core::delivery::ConsumerKind;
 
 use crate::retry_policy;
 use danube_broker_topics::scan;
@@ -61,12 +62,14 @@ impl ConsumerOptions {
             token: auth.token().map(TokenRef::new),
         };
         let start = convert::stream_position(request.start);
-        let wire = ConsumerProtocol::Native {
-            in_flight_max: NonZeroU32::new(request.in_flight_max),
-            concurrency: NonZeroU32::new(request.concurrency),
-            isolates_suspects: request.isolates_suspects,
-            reports_starts: request.reports_starts,
+        let kind = match request.concurrency {
+            0 => ConsumerKind::Buffers { reports_starts: request.reports_starts },
+            concurrency => {
+                ConsumerKind::Worker { concurrency, isolates_suspects: request.isolates_suspects }
+            }
         };
+        let in_flight_max = NonZeroU32::new(request.in_flight_max);
+        let wire = ConsumerProtocol::Native { in_flight_max, kind };
         let retry = request.retry.map(retry_policy::parse).transpose()?;
         let mut kept_types = Vec::new();
         for number in request.kept_types {
@@ -197,7 +200,7 @@ pub(super) async fn join(
         }
         _ => TopicClientKind::Pinning,
     };
-    let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
+    let is_worker = wire.kind().is_worker();
     let key_seed = is_worker.then(|| deps.topics.key_seed(topic.identity().id)).flatten();
     let topic = topic.for_client(client_kind);
     let topics = Arc::clone(&deps.topics);

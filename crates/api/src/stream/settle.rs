@@ -11,7 +11,7 @@ use danube_broker_topics::Few;
 use danube_broker_topics::topic::{
     ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason,
 };
-use danube_core::delivery::{AttemptId, TaskHeartbeat};
+use danube_core::delivery::{AttemptId, Extension, TaskHeartbeat};
 use danube_core::{ConsumerId, Fault, Offset};
 use danube_wire::limit::truncate_reason;
 use danube_wire::proto::queue::Park;
@@ -135,13 +135,13 @@ fn parse_settlements(
         let checkpoint = progress.checkpoint.map(Into::into);
         let status = progress.status.as_deref().map(shared_reason);
         let report = TaskHeartbeat { checkpoint, status, ..TaskHeartbeat::default() };
-        add(progress.range, true, ClientDisposition::Report(Box::new(report)));
+        add(progress.range, true, Extension::Heartbeat(Box::new(report)).into());
     }
     for range in request.standbys {
-        add(Some(range), false, ClientDisposition::SetStandby { is_standby: true });
+        add(Some(range), false, Extension::Standby { is_standby: true }.into());
     }
     for range in request.starts {
-        add(Some(range), false, ClientDisposition::SetStandby { is_standby: false });
+        add(Some(range), false, Extension::Standby { is_standby: false }.into());
     }
     for (range, disposition) in entries {
         add(Some(range), true, disposition);
@@ -150,7 +150,7 @@ fn parse_settlements(
     let mut errors = by_offset(request.errors);
     for range in request.acks {
         split(range, &mut results, |range, result| {
-            add(Some(range), false, result.map_or(ClientDisposition::Ack, completion))
+            add(Some(range), false, result.map_or(ClientDisposition::ACK, completion))
         });
     }
     for nack in request.nacks {
@@ -167,7 +167,7 @@ fn parse_settlements(
         });
     }
     for proto::Extension { range, by_ms } in request.extensions {
-        add(range, false, ClientDisposition::Extend { by_ms });
+        add(range, false, Extension::By(by_ms).into());
     }
     for parked in request.parks {
         let proto::Park { range, reason, timeout_ms, default_answer, yes_or_no, wait, is_hold } =
@@ -230,12 +230,11 @@ fn split<T>(
 
 fn completion(result: proto::TaskResult) -> ClientDisposition {
     match check_result(&result) {
-        Ok(()) => ClientDisposition::Complete(Box::new(result)),
-        Err(error) => ClientDisposition::Fail {
-            delay_ms: None,
-            reason: Some(error.message.clone()),
-            error: Box::new(error),
-        },
+        Ok(()) => ClientDisposition::complete(Box::new(result)),
+        Err(error) => {
+            let reason = error.message.clone();
+            ClientDisposition::nack(0, false, Some(reason), Some(Box::new(error)))
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use super::list::check_exists;
 use super::steps::parse_subscription;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_topics::topic::{self, ClientDisposition, ClientSettlement};
+use danube_broker_topics::topic::{self, ClientDisposition, ClientSettlement, OperatorCommand};
 use danube_catalog::time_limits::check_duration;
 use danube_core::Fault;
 use danube_core::delivery::task_log::WaitId;
@@ -43,7 +43,8 @@ pub(super) async fn resume(
 ) -> Result<proto::Changed, Fault> {
     let wait = WaitId::parse(&request.wait_id)?;
     let by = caller.principal().into();
-    let disposition = ClientDisposition::Resume { answer: request.answer.into(), by };
+    let command = OperatorCommand::Resume { answer: request.answer.into() };
+    let disposition = ClientDisposition::Command { command, by };
     let id = chain::resolve(deps, &caller, &request.task).await?;
     apply_disposition(deps, &id, &request.subscription, disposition, wait, "is not parked").await
 }
@@ -63,7 +64,10 @@ pub(super) async fn unblock(
     let budget = deps.access.shares().read_budget(caller.holder());
     let plan =
         deps.topics.cut_blocked_steps(&topic, id.offset, only.as_ref(), &options, &budget).await?;
-    let disposition = ClientDisposition::Unblock { by: caller.principal().into() };
+    let disposition = ClientDisposition::Command {
+        command: OperatorCommand::Unblock,
+        by: caller.principal().into(),
+    };
     let changed =
         apply_disposition(deps, &id, &subscription, disposition, None, "is not blocked").await?;
     Ok(proto::Changed { plan, ..changed })

@@ -8,6 +8,7 @@ use danube_broker_access::shares::Holder;
 use danube_broker_topics::topic::{
     AccessMode, ConsumerProtocol, QueueReader, Subscribe, TopicHandle,
 };
+use danube_core::delivery::ConsumerKind;
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{Delivery, Offset, ProducerId, SubscriptionName, SubscriptionType, TopicName};
 use danube_wire::proto::danube::StreamMessage;
@@ -68,9 +69,7 @@ impl Fixture {
                 id,
                 ConsumerProtocol::Native {
                     in_flight_max: None,
-                    concurrency: None,
-                    isolates_suspects: false,
-                    reports_starts: false,
+                    kind: ConsumerKind::Buffers { reports_starts: false },
                 },
                 None,
             )

@@ -11,6 +11,7 @@ use danube_catalog::TopicOverrides;
 use danube_catalog::change::{
     AssignTopic, Change, ConfigureTopic, CreateTopic, DeleteTopic, Outcome,
 };
+use danube_core::delivery::ConsumerKind;
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{
     ConsumerId, Delivery, Fault, FaultKind, NodeId, Offset, ProducerId, SubscriptionName,
@@ -200,7 +201,7 @@ async fn a_recreated_topic_inherits_no_messages_or_cursors() {
     assert_eq!(cursors.collect::<Vec<_>>(), [(Offset(0), 5)], "old cursors do not come back");
 
     // A handle to the deleted topic gets a retryable error, and does not affect the new topic.
-    let ack = vec![ClientSettlement::of(Offset(0), ClientDisposition::Ack)];
+    let ack = vec![ClientSettlement::of(Offset(0), ClientDisposition::ACK)];
     let refused = before.settle(subscription(), ack).await.expect_err("it is gone");
     assert_eq!(refused.kind, FaultKind::Retry);
     let refused = before
@@ -208,9 +209,7 @@ async fn a_recreated_topic_inherits_no_messages_or_cursors() {
             consumer,
             ConsumerProtocol::Native {
                 in_flight_max: None,
-                concurrency: None,
-                isolates_suspects: false,
-                reports_starts: false,
+                kind: ConsumerKind::Buffers { reports_starts: false },
             },
             None,
         )

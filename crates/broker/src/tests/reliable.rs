@@ -13,7 +13,7 @@ use danube_broker_topics::topic::{
 use danube_broker_topics::topic::{ClientSettlement, ConsumerProtocol, SubscriptionDescription};
 use danube_catalog::change::{Change, Command, CreateTopic, SetFailurePolicy, StartIncarnation};
 use danube_catalog::{AUDIT_TOPIC, Catalog};
-use danube_core::delivery::AttemptId;
+use danube_core::delivery::{AttemptId, ConsumerKind, Extension, Settlement};
 use danube_core::{ConsumerId, Offset, SubscriptionName};
 use danube_core::{
     Delivery, FailurePolicy, Incarnation, Intent, NodeId, PoisonPolicy, ProducerId, TopicName,
@@ -113,7 +113,7 @@ impl Fixture {
 
     async fn nack(&self, offset: u64) {
         let handle = self.topic(TOPIC).await;
-        let nack = ClientDisposition::Nack { delay_ms: None, reason: Some("broken".to_owned()) };
+        let nack = Settlement::nack(None, Some("broken".to_owned())).into();
         let settlement = ClientSettlement::of(Offset(offset), nack);
         handle.settle(name(SUBSCRIPTION), vec![settlement]).await.expect("nacked");
     }
@@ -178,7 +178,7 @@ async fn a_seek_cancels_deliveries_that_are_still_queued() {
     assert_eq!((sub.cursor, sub.backlog), (Offset(80), 20));
     // Late acks of deliveries from before the seek have no effect. The queue's capacity was freed.
     for offset in 0..10 {
-        let settlement = ClientSettlement::of(Offset(offset), ClientDisposition::Ack);
+        let settlement = ClientSettlement::of(Offset(offset), ClientDisposition::ACK);
         fixture
             .topic(TOPIC)
             .await
@@ -321,9 +321,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
             first,
             ConsumerProtocol::Native {
                 in_flight_max: None,
-                concurrency: None,
-                isolates_suspects: false,
-                reports_starts: false,
+                kind: ConsumerKind::Buffers { reports_starts: false },
             },
             None,
         )
@@ -355,11 +353,11 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
     };
 
     let settlements = vec![
-        settlement(0, 10, 1, ClientDisposition::Ack),
-        settlement(8, 12, 1, ClientDisposition::Ack),
-        settlement(20, 22, 2, ClientDisposition::Ack),
-        settlement(20, 22, 1, ClientDisposition::Extend { by_ms: 45_000 }),
-        settlement(22, 23, 1, ClientDisposition::Extend { by_ms: u64::MAX }),
+        settlement(0, 10, 1, ClientDisposition::ACK),
+        settlement(8, 12, 1, ClientDisposition::ACK),
+        settlement(20, 22, 2, ClientDisposition::ACK),
+        settlement(20, 22, 1, Extension::By(45_000).into()),
+        settlement(22, 23, 1, Extension::By(u64::MAX).into()),
     ];
     let outcomes = settle(settlements).await;
     let stale: Vec<_> = outcomes.iter().map(|outcome| outcome.stale.clone()).collect();
@@ -369,7 +367,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
     assert_eq!(fixture.subscription().await.cursor, Offset(12));
 
     // A zero extension releases the message without counting an attempt, so the number repeats.
-    settle(vec![settlement(30, 31, 1, ClientDisposition::Extend { by_ms: 0 })]).await;
+    settle(vec![settlement(30, 31, 1, Extension::By(0).into())]).await;
     let (again, number, _) = take(&mut stream).await;
     assert_eq!((again, number), (30, 1));
 
@@ -381,9 +379,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
             first,
             ConsumerProtocol::Native {
                 in_flight_max: None,
-                concurrency: None,
-                isolates_suspects: false,
-                reports_starts: false,
+                kind: ConsumerKind::Buffers { reports_starts: false },
             },
             None,
         )
@@ -399,9 +395,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
             first,
             ConsumerProtocol::Native {
                 in_flight_max: None,
-                concurrency: None,
-                isolates_suspects: false,
-                reports_starts: false,
+                kind: ConsumerKind::Buffers { reports_starts: false },
             },
             None,
         )
@@ -410,17 +404,17 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
         .reader;
     let (offset, number, _) = take(&mut stream).await;
     assert_eq!((offset, number), (12, 2));
-    let outcomes = settle(vec![settlement(12, 13, 1, ClientDisposition::Ack)]).await;
+    let outcomes = settle(vec![settlement(12, 13, 1, ClientDisposition::ACK)]).await;
     assert_eq!(outcomes[0].stale, offsets(12..13), "an ack for a lost lease is stale");
 
     // A seek raises the epoch, which makes settlements of earlier deliveries stale.
     handle.seek(name(SUBSCRIPTION), Offset(40)).await.expect("the seek succeeds");
-    let outcomes = settle(vec![settlement(40, 50, 1, ClientDisposition::Ack)]).await;
+    let outcomes = settle(vec![settlement(40, 50, 1, ClientDisposition::ACK)]).await;
     assert_eq!(outcomes[0].stale, offsets(40..50));
     fixture.until("the remaining messages are in flight", |sub| sub.in_flight == 10).await;
     let (offset, _, terms) = take(&mut stream).await;
     assert_eq!((offset, terms.epoch), (40, 1));
-    let too_many = settlement(0, 10_001, 1, ClientDisposition::Ack);
+    let too_many = settlement(0, 10_001, 1, ClientDisposition::ACK);
     let refused = handle.settle(name(SUBSCRIPTION), vec![too_many]).await.expect_err("too many");
     assert_eq!(refused.kind, danube_core::FaultKind::Invalid);
     drop(stream);

@@ -4,7 +4,8 @@
 //! result, or like the outcome of the task's run before a seek.
 
 use super::DeliveryEngine;
-use super::event::{AttemptId, EngineEvent};
+use super::event::AttemptId;
+use super::settlement::{AcceptedDelivery, Settlement};
 use crate::ids::Offset;
 
 /// Which acks of one request are recorded as completed tasks.
@@ -18,20 +19,19 @@ pub enum AckRecording {
 }
 
 impl AckRecording {
-    /// Returns the event that the engine must get for a client's `event`.
+    /// Returns the settlement that the engine must get for a client's `settlement` of `attempt`.
     #[inline]
-    pub fn apply(self, event: EngineEvent) -> EngineEvent {
-        match event {
-            EngineEvent::AckedAny { offset, attempt } if self == AckRecording::All => {
-                EngineEvent::Completed { offset, attempt }
-            }
-            EngineEvent::Acked { offset, attempt: Some(attempt) }
-            | EngineEvent::AckedLatest { offset, attempt }
-                if self != AckRecording::None =>
-            {
-                EngineEvent::Completed { offset, attempt }
-            }
-            event => event,
+    pub fn apply(self, settlement: Settlement, attempt: Option<AttemptId>) -> Settlement {
+        let Settlement::Ack { accepts, .. } = settlement else { return settlement };
+        let is_recorded = match self {
+            AckRecording::None => false,
+            AckRecording::Identified => accepts != AcceptedDelivery::Any,
+            AckRecording::All => true,
+        };
+        if is_recorded && attempt.is_some() {
+            Settlement::Ack { accepts: AcceptedDelivery::Current, is_recorded }
+        } else {
+            settlement
         }
     }
 }

@@ -86,6 +86,17 @@ impl Blame {
     }
 }
 
+impl Buffer {
+    /// Returns the buffer of a client library that has just opened its stream.
+    pub(super) fn new(reports_starts: bool) -> Buffer {
+        if reports_starts {
+            Buffer::Reporting
+        } else {
+            Buffer::Silent { lead: None, isolation: Isolation::Off }
+        }
+    }
+}
+
 impl DeliveryEngine {
     /// Returns whether a reporting consumer must have this delivery's start confirmed before its
     /// application gets the message.
@@ -107,17 +118,6 @@ impl DeliveryEngine {
 
     fn is_last_retry(&self, offset: Offset, attempt: u32) -> bool {
         attempt > 1 && self.is_last_attempt(offset, attempt)
-    }
-
-    pub(super) fn on_buffers(&mut self, consumer: ConsumerId, reports_starts: bool) {
-        let Some(number) = self.streams.number(consumer) else { return };
-        if let Some(stream) = self.streams.get_mut(number) {
-            stream.buffer = if reports_starts {
-                Buffer::Reporting
-            } else {
-                Buffer::Silent { lead: None, isolation: Isolation::Off }
-            };
-        }
     }
 
     pub(super) fn on_lead_was_behind(&mut self, consumer: ConsumerId) {

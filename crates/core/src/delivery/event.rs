@@ -6,12 +6,14 @@
 //! Invariant: no event makes the engine panic, and an event that does not fit the current state is
 //! ignored.
 
+use super::consumer_kind::ConsumerKind;
 use super::lease_offer::TakenOffer;
 use super::lease_token::LeaseToken;
 use super::notes::TaskNote;
+use super::settlement::Settlement;
 use super::state_limit::StateLimit;
 use super::task_log::{
-    DeferralId, FirstLog, LogDraft, LogHead, LogRewrite, OutputCopy, SpawnId, StepWait, TaskLog,
+    DeferralId, FirstLog, LogDraft, LogHead, LogRewrite, OutputCopy, SpawnId, TaskLog,
 };
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::FailurePolicy;
@@ -76,30 +78,11 @@ pub enum EngineEvent {
         consumer: ConsumerId,
         /// Capacity of the stream's send queue, in messages.
         capacity: u32,
+        kind: ConsumerKind,
     },
-    /// The consumer's client library prefetches messages and cannot report which of them the
-    /// application has received. A delivery then counts as an attempt, and its ack timeout starts,
-    /// only once the application could have seen it.
-    ReadsAhead { consumer: ConsumerId },
-    /// The consumer's client library buffers deliveries, and identifies them when it settles them.
-    /// With `reports_starts`, it reports those that reach the application, as `StandbyChanged`. The
-    /// broker must send this in the same batch of events as `Opened`.
-    Buffers { consumer: ConsumerId, reports_starts: bool },
     /// The message of [`lead_on_last_retry`](super::DeliveryEngine::lead_on_last_retry) reached the
     /// consumer's buffer behind such a message of another topic, which is still unsettled.
     LeadWasBehind { consumer: ConsumerId },
-    /// The consumer is a task worker: it receives no more messages than it can run at once, and
-    /// each delivery is a lease that survives reconnects and broker restarts. The broker must send
-    /// this in the same batch of events as `Opened`.
-    WorkerOpened {
-        consumer: ConsumerId,
-        /// Maximum number of messages that the worker may hold at once.
-        concurrency: u32,
-    },
-    /// The worker runs each task that is suspected of crashing workers alone in its process. Until
-    /// such a task starts, losing the worker costs it no attempt. The broker must send this in the
-    /// same batch of events as `WorkerOpened`.
-    IsolatesSuspects { consumer: ConsumerId },
     /// A worker is too busy to read the messages in its send queue (see
     /// [`stranded`](super::DeliveryEngine::stranded)), so the engine reassigns them to other
     /// workers. The broker has already cancelled those queue entries. The worker receives nothing
@@ -135,67 +118,12 @@ pub enum EngineEvent {
     Held { offset: Offset, token: LeaseToken },
     /// The consumer has opened its stream with this authentication token.
     Authenticated { consumer: ConsumerId, token: LeaseToken },
-    /// A client acknowledged a message.
-    Acked {
+    /// A client acked, nacked, extended or parked a message.
+    Settled {
         offset: Offset,
-        /// The delivery attempt being acknowledged, if the client's protocol identifies it.
+        /// The delivery that is settled, if the client's protocol identifies it.
         attempt: Option<AttemptId>,
-    },
-    /// Like `Acked`, but also valid for a pulled delivery that has failed, until the next delivery.
-    AckedLatest { offset: Offset, attempt: AttemptId },
-    /// A polling client acknowledged a message with the receipt of any of its deliveries, even an
-    /// earlier one. The ack ends the current delivery.
-    AckedAny { offset: Offset, attempt: AttemptId },
-    /// A client extended a lease. Unlike `Reported`, this also restores the lease of a failed
-    /// delivery to a polling client, until the message is delivered again. In a standard SQS queue,
-    /// the receipt of an earlier delivery may extend the latest one's lease.
-    ExtendedLatest { offset: Offset, attempt: AttemptId, by_ms: u64 },
-    /// A client acknowledged a message with a result, which belongs in the queue's history.
-    Completed { offset: Offset, attempt: AttemptId },
-    /// A client failed a message permanently, so that it has no redeliveries left under any policy.
-    Rejected { offset: Offset, attempt: AttemptId, reason: Option<String> },
-    /// A client negatively acknowledged a message.
-    Nacked {
-        offset: Offset,
-        /// The delivery attempt that failed, if the client's protocol identifies it.
-        attempt: Option<AttemptId>,
-        /// Minimum redelivery delay requested by the client, in milliseconds.
-        delay_ms: Option<u64>,
-        /// The failure reason given by the client.
-        reason: Option<String>,
-    },
-    /// A client nacked a message with an exact redelivery delay. The delay replaces the failure
-    /// policy's, and a restart does not prolong it.
-    Postponed { offset: Offset, attempt: AttemptId, delay_ms: u64, reason: Option<String> },
-    /// A worker put a task's lease on standby, in which losing the worker costs no attempt, or
-    /// ended the standby to run the task. The lease is extended as by a heartbeat.
-    StandbyChanged { offset: Offset, attempt: AttemptId, is_standby: bool },
-    /// A client asked for more time to process a message, by extending its lease (ack deadline).
-    Extended {
-        offset: Offset,
-        /// The delivery attempt to extend, if the client's protocol identifies it.
-        attempt: Option<AttemptId>,
-        /// Requested lease time from now, in milliseconds, limited by
-        /// [`EngineConfig`](super::EngineConfig). 0 releases the message immediately, without
-        /// counting the attempt.
-        by_ms: u64,
-    },
-    /// A client sent a heartbeat for a running task, optionally with a checkpoint or status text.
-    /// It extends the task's lease, and the extension is always persisted so that it survives a
-    /// restart.
-    Reported {
-        offset: Offset,
-        /// The delivery attempt that the heartbeat is for, if the client's protocol identifies it.
-        attempt: Option<AttemptId>,
-        report: Box<TaskHeartbeat>,
-    },
-    /// A client asked to park a task, which suspends it until it is resumed. A delivery in progress
-    /// ends and does not count as an attempt.
-    Parked {
-        offset: Offset,
-        /// The current delivery attempt, if the request comes from the worker that holds it.
-        attempt: Option<AttemptId>,
-        park: Box<ParkOptions>,
+        settlement: Settlement,
     },
     /// A parked (suspended) task is resumed and can be delivered again.
     Resumed {
@@ -298,9 +226,6 @@ pub enum EngineEvent {
     /// A publish may have journaled a lease in advance (`LeaseOffer`) for the message at this
     /// offset. The engine must end that lease instead of granting it to a worker.
     OfferEnded { offset: Offset },
-    /// A delivery has not reached its consumer. It does not count as an attempt, and the task has
-    /// not started.
-    Returned { offset: Offset, attempt: AttemptId },
     /// The topic has had a task with an expiry time. From now on the log is read even without a
     /// consumer, so that such tasks are discarded on time.
     UsesExpiry,
@@ -350,39 +275,6 @@ pub struct FetchedMessage {
     pub len: u32,
     /// The task options from the message's attributes, if it has any.
     pub task: Option<Box<TaskOptions>>,
-}
-
-/// The heartbeat that a client sends for a task that it is still running.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct TaskHeartbeat {
-    /// Requested lease time from now, in milliseconds. 0 means the ack timeout or the remaining
-    /// lease time, whichever is longer.
-    pub by_ms: u64,
-    /// Opaque progress data from which a later attempt of the task can resume. It replaces the
-    /// previous checkpoint.
-    pub checkpoint: Option<Arc<[u8]>>,
-    /// A new status text that replaces the task's previous one.
-    pub status: Option<Arc<str>>,
-}
-
-/// The options for parking (suspending) a task.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ParkOptions {
-    /// A human-readable description of what the task is waiting for.
-    pub reason: Arc<str>,
-    /// Time after which the task resumes automatically, in milliseconds.
-    pub timeout_ms: Option<u64>,
-    /// The value with which the task is resumed if its park timeout expires before a client resumes
-    /// it.
-    pub default: Arc<[u8]>,
-    /// Whether the [answer](crate::task::answer) that resumes the parked task must be yes or no.
-    pub is_yes_or_no: bool,
-    /// Set if the parked task is resumed by a timer, a signal or its child tasks, instead of by a
-    /// client's answer. Only the task's worker can set it.
-    pub wait: Option<StepWait>,
-    /// Whether the task is put on hold because its workflow code no longer matches its step log. If
-    /// so, `wait` must be set, and the engine chooses the timeout.
-    pub is_hold: bool,
 }
 
 /// Identifies one delivery of a message in an ack, nack or lease extension. Only clients of the

@@ -6,13 +6,14 @@
 //! alone decides.
 //!
 //! Invariant: a late ack or extension never affects a message that is parked or being
-//! dead-lettered. Only [`AckedAny`](super::EngineEvent::AckedAny), and an extension in a standard
-//! SQS queue, affect one that has been dispatched again.
+//! dead-lettered. Only an ack that accepts [any delivery](super::AcceptedDelivery::Any), and an
+//! extension in a standard SQS queue, affect one that has been dispatched again.
 
 use super::dispatcher::Dispatcher;
-use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
+use super::event::{AttemptId, EventOutcome};
 use super::history::Ending;
 use super::on_extend::saturating_ms;
+use super::settlement::TaskHeartbeat;
 use super::slot::{PULLED, SlotId, SlotState};
 use super::{DeliveryEngine, EngineEffect};
 use crate::chunk_map::ChunkMap;

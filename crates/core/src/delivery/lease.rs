@@ -6,10 +6,11 @@
 //!
 //! Invariant: a journaled lease exists exactly while its message is dispatched to that holder.
 
-use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
+use super::event::{AttemptId, EventOutcome};
 use super::lease_epochs::LeaseEpochs;
 use super::on_extend::saturating_ms;
 use super::records::{Lease, TaskStep};
+use super::settlement::TaskHeartbeat;
 use super::slot::{DISCONNECTED, PULLED, SlotId, SlotState, StreamId};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
@@ -49,14 +50,6 @@ impl DeliveryEngine {
             let slot = self.slots.get_mut(id);
             slot.has_body = false;
             slot.held_ms = saturating_ms(held_ms);
-        }
-    }
-
-    pub(super) fn on_worker_opened(&mut self, consumer: ConsumerId, concurrency: u32) {
-        let Some(number) = self.streams.number(consumer) else { return };
-        if let Some(stream) = self.streams.get_mut(number) {
-            stream.concurrency = Some(concurrency.max(1));
-            self.dispatcher.capacity_changed(number, stream.has_capacity());
         }
     }
 

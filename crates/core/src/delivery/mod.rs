@@ -16,7 +16,7 @@
 //! Modules:
 //! - Message states and timeouts: [`slot`], [`timers`], [`clock`], [`poison`].
 //! - Reading the log: [`fetch`], [`bodies`], [`state_limit`], [`unattended`], [`known_waits`].
-//! - Event handlers: the `on_*` modules.
+//! - Event handlers: [`settlement`] and the `on_*` modules.
 //! - Journaled state: [`progress`], [`records`], [`finished_ranges`], [`notes`], [`ack_records`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
 //!   [`lease_epochs`], [`lease_token`], [`lease_offer`], [`lineages`], [`fifo_groups`].
@@ -34,6 +34,7 @@ mod attempt_notice;
 mod blame;
 mod bodies;
 mod clock;
+mod consumer_kind;
 mod dedup;
 mod deferred;
 mod depth;
@@ -81,6 +82,7 @@ pub mod progress;
 mod pull;
 pub mod records;
 pub mod ring;
+mod settlement;
 mod slot;
 mod stall;
 mod state_limit;
@@ -101,10 +103,11 @@ pub use ack_records::AckRecording;
 pub use attempt_notice::AttemptNotice;
 pub use blame::ISOLATION_MS_MAX;
 pub use bodies::SHORT_MEMORY_BYTES;
+pub use consumer_kind::ConsumerKind;
 pub use dedup::DEDUP_KEYS_MAX;
 pub use depth::{Depth, DepthCount};
 pub use effect::{DeliveryNotice, EngineEffect};
-pub use event::{AttemptId, EngineEvent, EventOutcome, FetchedMessage, ParkOptions, TaskHeartbeat};
+pub use event::{AttemptId, EngineEvent, EventOutcome, FetchedMessage};
 pub use failing::{FAILING_LEN_MAX, FailingMessage};
 pub use fair::KeyLimit;
 pub use fetch::LOOKAHEAD_MAX;
@@ -122,6 +125,9 @@ pub use on_nack::REASON_LEN_MAX;
 pub use order::Overtaking;
 pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
 pub use pull::{PULLED_LEASES_MAX, PullDemand, REQUESTED_LEASES_MAX};
+pub use settlement::{
+    AcceptedDelivery, Extension, ParkOptions, RetryDelay, Settlement, TaskHeartbeat,
+};
 pub use stall::OVERDUE_MS;
 pub use state_limit::StateLimit;
 pub use survey::Survey;
@@ -150,7 +156,6 @@ use finished_ranges::FinishedRanges;
 use late_receipt::LateReceipts;
 use lease_epochs::LeaseEpochs;
 use lineages::Lineages;
-use on_nack::RetryDelay;
 use order::Order;
 use poison::DeadLetterFailure;
 use records::TaskStep;
@@ -463,19 +468,11 @@ impl DeliveryEngine {
                 self.members.attach(now, consumer, key_filters);
                 self.dispatcher.members_changed(&self.slots);
             }
-            EngineEvent::Opened { consumer, capacity } => {
-                self.on_opened(now, consumer, capacity, out)
+            EngineEvent::Opened { consumer, capacity, kind } => {
+                self.on_opened(now, consumer, capacity, kind, out)
             }
             EngineEvent::Pulled(demand) => self.on_pulled(now, demand, out),
-            EngineEvent::ReadsAhead { consumer } => self.on_reads_ahead(consumer),
-            EngineEvent::Buffers { consumer, reports_starts } => {
-                self.on_buffers(consumer, reports_starts)
-            }
             EngineEvent::LeadWasBehind { consumer } => self.on_lead_was_behind(consumer),
-            EngineEvent::WorkerOpened { consumer, concurrency } => {
-                self.on_worker_opened(consumer, concurrency)
-            }
-            EngineEvent::IsolatesSuspects { consumer } => self.on_isolates_suspects(consumer),
             EngineEvent::WorkerBusy { consumer } => self.on_worker_busy(consumer, out),
             EngineEvent::AwaitsCredit { consumer } => self.on_awaits_credit(consumer, out),
             EngineEvent::LeasesReclaimed { consumer } => self.on_reclaimed(consumer, out),
@@ -489,43 +486,8 @@ impl DeliveryEngine {
             EngineEvent::Authenticated { consumer, token } => {
                 self.on_authenticated(consumer, token, out)
             }
-            EngineEvent::Acked { offset, attempt } => {
-                return self.on_acked(now, offset, attempt, false, out);
-            }
-            EngineEvent::AckedLatest { offset, attempt } => {
-                return self.on_acked_latest(now, offset, attempt, out);
-            }
-            EngineEvent::AckedAny { offset, attempt } => {
-                return self.on_acked_any(now, offset, attempt, out);
-            }
-            EngineEvent::ExtendedLatest { offset, attempt, by_ms } => {
-                return self.on_extended_latest(now, offset, attempt, by_ms, out);
-            }
-            EngineEvent::Completed { offset, attempt } => {
-                return self.on_acked(now, offset, Some(attempt), true, out);
-            }
-            EngineEvent::Rejected { offset, attempt, reason } => {
-                return self.on_rejected(now, offset, attempt, reason, out);
-            }
-            EngineEvent::Nacked { offset, attempt, delay_ms, reason } => {
-                let delay = RetryDelay::AtLeast(delay_ms);
-                return self.on_nacked(now, offset, attempt, delay, reason, out);
-            }
-            EngineEvent::Postponed { offset, attempt, delay_ms, reason } => {
-                let delay = RetryDelay::Exactly(delay_ms);
-                return self.on_nacked(now, offset, Some(attempt), delay, reason, out);
-            }
-            EngineEvent::StandbyChanged { offset, attempt, is_standby } => {
-                return self.on_standby_changed(now, offset, attempt, is_standby, out);
-            }
-            EngineEvent::Extended { offset, attempt, by_ms } => {
-                return self.on_renewed(now, offset, attempt, by_ms, out);
-            }
-            EngineEvent::Reported { offset, attempt, report } => {
-                return self.on_reported(now, offset, attempt, *report, out);
-            }
-            EngineEvent::Parked { offset, attempt, park } => {
-                return self.on_parked(now, offset, attempt, *park, out);
+            EngineEvent::Settled { offset, attempt, settlement } => {
+                return self.on_settled(now, offset, attempt, settlement, out);
             }
             EngineEvent::Resumed { offset, answer } => return self.on_resumed(offset, answer, out),
             EngineEvent::Noted { offset, notes, bytes_elsewhere } => {
@@ -568,9 +530,6 @@ impl DeliveryEngine {
             EngineEvent::PauseChanged { is_paused } => self.config.is_paused = is_paused,
             EngineEvent::OrderChanged { is_ordered } => self.on_order_changed(is_ordered, out),
             EngineEvent::Withdrawn => self.on_withdrawn(out),
-            EngineEvent::Returned { offset, attempt } => {
-                return self.on_returned(offset, attempt, out);
-            }
             EngineEvent::UsesExpiry => _ = self.expiries.get_or_insert_default(),
             EngineEvent::MemoryChanged { is_short } => self.on_memory_changed(is_short, out),
             EngineEvent::StateLimitChanged(limit) => self.config.state_limit = limit,

@@ -6,6 +6,7 @@
 use super::event::{AttemptId, EventOutcome};
 use super::history::Ending;
 use super::records::TaskStep;
+use super::settlement::RetryDelay;
 use super::slot::{SlotId, SlotState};
 use super::{AttemptNotice, DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
@@ -13,14 +14,6 @@ use crate::intent::PoisonPolicy;
 
 /// Maximum length of a recorded failure reason, in bytes. Longer ones are truncated.
 pub const REASON_LEN_MAX: usize = 1_024;
-
-/// The redelivery delay that a client requests, in milliseconds.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum RetryDelay {
-    /// A minimum for the failure policy's delay, whose maximum still applies.
-    AtLeast(Option<u64>),
-    Exactly(u64),
-}
 
 impl DeliveryEngine {
     pub(super) fn on_nacked(
@@ -68,18 +61,16 @@ impl DeliveryEngine {
         EventOutcome::Applied
     }
 
-    pub(super) fn on_rejected(
+    /// Leaves the message no redeliveries, if `attempt` is its current delivery.
+    pub(super) fn record_rejection(
         &mut self,
-        now: Tick,
         offset: Offset,
         attempt: AttemptId,
-        reason: Option<String>,
         out: &mut Vec<EngineEffect>,
-    ) -> EventOutcome {
+    ) {
         if self.slots.find(offset).is_some_and(|id| self.is_current(id, attempt)) {
             self.record(TaskStep::Rejected(offset).into(), out);
         }
-        self.on_nacked(now, offset, Some(attempt), RetryDelay::AtLeast(None), reason, out)
     }
 
     /// Returns whether a message has no redeliveries left after this many `attempts`.

@@ -6,6 +6,8 @@
 //! to a later message. [`blame`](super::blame) covers native clients. The messages of a
 //! disconnected consumer become ready immediately, except for those with a journaled lease.
 
+use super::blame::Buffer;
+use super::consumer_kind::ConsumerKind;
 use super::on_extend::saturating_ms;
 use super::records::Lease;
 use super::slot::{SlotId, SlotState, StreamId};
@@ -21,6 +23,7 @@ impl DeliveryEngine {
         now: Tick,
         consumer: ConsumerId,
         capacity: u32,
+        kind: ConsumerKind,
         out: &mut Vec<EngineEffect>,
     ) {
         // If this replaces a stream of the same consumer, its messages are redelivered and it keeps
@@ -35,6 +38,24 @@ impl DeliveryEngine {
         }
         self.members.open(consumer);
         self.dispatcher.members_changed(&self.slots);
+        self.set_consumer_kind(number, kind);
+    }
+
+    fn set_consumer_kind(&mut self, number: StreamId, kind: ConsumerKind) {
+        let Some(stream) = self.streams.get_mut(number) else { return };
+        match kind {
+            ConsumerKind::Unbuffered => {}
+            ConsumerKind::ReadsAhead => {
+                stream.prefetched.get_or_insert_default();
+                self.reattach_prefetched(number);
+            }
+            ConsumerKind::Buffers { reports_starts } => stream.buffer = Buffer::new(reports_starts),
+            ConsumerKind::Worker { concurrency, isolates_suspects } => {
+                stream.concurrency = Some(concurrency.max(1));
+                stream.isolates_suspects = isolates_suspects;
+                self.dispatcher.capacity_changed(number, stream.has_capacity());
+            }
+        }
     }
 
     pub(super) fn on_drained(
@@ -68,14 +89,6 @@ impl DeliveryEngine {
             self.dispatcher.capacity_changed(number, true);
         }
         self.start_next_prefetched(now, number, out);
-    }
-
-    pub(super) fn on_reads_ahead(&mut self, consumer: ConsumerId) {
-        let Some(number) = self.streams.number(consumer) else { return };
-        if let Some(stream) = self.streams.get_mut(number) {
-            stream.prefetched.get_or_insert_default();
-        }
-        self.reattach_prefetched(number);
     }
 
     /// Starts the ack timeout of the oldest message in a prefetching client's buffer, if the client

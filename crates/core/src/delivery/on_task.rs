@@ -5,10 +5,11 @@
 //! use up an attempt.
 
 use super::dispatcher::Dispatcher;
-use super::event::{AttemptId, EventOutcome, ParkOptions};
+use super::event::{AttemptId, EventOutcome};
 use super::fair::{FAIR_LOOKAHEAD, FairDispatcher};
 use super::history::Ending;
 use super::records::{EndReason, ParkState, SavedTaskState, TaskStep};
+use super::settlement::ParkOptions;
 use super::slot::{Slot, SlotId, SlotState};
 use super::task_log::ParentEnd;
 use super::{DeliveryEngine, EngineEffect};

@@ -6,6 +6,7 @@
 //!
 //! Invariant: a pulled lease is journaled with its deadline, and no restart ends it earlier.
 
+use super::consumer_kind::ConsumerKind;
 use super::event::AttemptId;
 use super::fetch::LOOKAHEAD_MAX;
 use super::on_extend::saturating_ms;
@@ -77,7 +78,7 @@ impl DeliveryEngine {
     ) {
         demand.batches_keys &= !self.config.is_ordered;
         if self.streams.number(ConsumerId::PULL).is_none() {
-            self.on_opened(now, ConsumerId::PULL, 0, out);
+            self.on_opened(now, ConsumerId::PULL, 0, ConsumerKind::Unbuffered, out);
         }
         if self.config.is_sqs && demand.batches_keys {
             self.dispatcher.use_sqs_order(&mut self.slots, demand.allows_overlap);

@@ -59,6 +59,7 @@ impl DeliveryEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::delivery::ConsumerKind;
     use crate::delivery::{EngineConfig, EngineEvent, FetchedMessage, Progress};
     use crate::ids::ConsumerId;
     use crate::policy::{FailurePolicy, SubscriptionType};
@@ -70,7 +71,11 @@ mod tests {
         let mut engine = DeliveryEngine::new(config, Progress::default(), Offset(1));
         let mut effects = Vec::new();
         let consumer = ConsumerId(1);
-        engine.step(Tick(0), EngineEvent::Opened { consumer, capacity: 5 }, &mut effects);
+        engine.step(
+            Tick(0),
+            EngineEvent::Opened { consumer, capacity: 5, kind: ConsumerKind::Unbuffered },
+            &mut effects,
+        );
         let expected = OverdueOperation::Read { from: Offset(0) };
         assert_eq!(engine.overdue_at(), Some(Tick(10_001)));
         assert_eq!(engine.stall(Tick(10_000)), None);

@@ -169,6 +169,7 @@ fn hash(name: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::delivery::Settlement;
     use crate::delivery::{DeliveryEngine, Depth, EngineConfig, EngineEvent, ProgressStep};
     use crate::ids::Tick;
     use crate::policy::{FailurePolicy, SubscriptionType};
@@ -196,7 +197,7 @@ mod tests {
     fn a_task_is_as_old_as_the_time_since_it_became_due_or_was_resumed() {
         let mut engine = engine(Progress::default(), 3);
         let mut survey = due_next_week(2);
-        let park = EngineEvent::Parked { offset: Offset(2), attempt: None, park: Box::default() };
+        let park = Settlement::Park(Box::default()).event(Offset(2), None);
         engine.step(Tick(0), park, &mut Vec::new());
         let depth = engine.depth(Tick(5), &mut survey, Offset(3)).depth;
         assert_eq!(depth, Depth { delayed: 2, parked: 1, needs_answer: 1, ..Depth::default() });

@@ -12,9 +12,10 @@
 //! [`STANDBY_DEATHS_MAX`] times for one task.
 
 use super::blame::Buffer;
-use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
+use super::event::{AttemptId, EventOutcome};
 use super::on_extend::saturating_ms;
 use super::records::{Isolation, Suspicion, TaskStep};
+use super::settlement::TaskHeartbeat;
 use super::slot::{SlotId, SlotState};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{ConsumerId, Offset, Tick};
@@ -96,13 +97,6 @@ impl DeliveryEngine {
     ) {
         if suspicion != self.suspicion(offset) {
             self.record(TaskStep::Suspected(offset, suspicion).into(), out);
-        }
-    }
-
-    pub(super) fn on_isolates_suspects(&mut self, consumer: ConsumerId) {
-        let Some(number) = self.streams.number(consumer) else { return };
-        if let Some(stream) = self.streams.get_mut(number) {
-            stream.isolates_suspects = true;
         }
     }
 

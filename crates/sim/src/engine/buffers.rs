@@ -8,7 +8,9 @@ use super::driver::Mode;
 use super::{Driver, Receipt, Record, Report};
 use crate::Failure;
 use crate::rng::Rng;
-use danube_core::delivery::{EngineConfig, EngineEvent, EventOutcome, ISOLATION_MS_MAX};
+use danube_core::delivery::{
+    ConsumerKind, EngineConfig, EngineEvent, EventOutcome, Extension, ISOLATION_MS_MAX, Settlement,
+};
 use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, FailurePolicy, Offset, PoisonPolicy, SubscriptionType, TopicName};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -171,9 +173,12 @@ impl History {
         let application =
             Application { reports_starts, acks_late, concurrency, ..Application::default() };
         self.applications.insert(consumer, application);
-        let buffers = EngineEvent::Buffers { consumer, reports_starts };
-        let buffers = (self.bug != Some(BufferBug::CountsWhenSent)).then_some(buffers);
-        self.send([EngineEvent::Opened { consumer, capacity: 8 }].into_iter().chain(buffers));
+        let kind = if self.bug == Some(BufferBug::CountsWhenSent) {
+            ConsumerKind::Unbuffered
+        } else {
+            ConsumerKind::Buffers { reports_starts }
+        };
+        self.send([EngineEvent::Opened { consumer, capacity: 8, kind }]);
     }
 
     fn process_next(&mut self, consumer: ConsumerId) {
@@ -183,7 +188,8 @@ impl History {
         let Receipt { offset, attempt } = receipt;
         if awaits_start && self.bug != Some(BufferBug::SkipsConfirmation) {
             self.send_acks(consumer);
-            let start = EngineEvent::StandbyChanged { offset, attempt, is_standby: false };
+            let start = Settlement::Extend(Extension::Standby { is_standby: false })
+                .event(offset, Some(attempt));
             if self.send([start]) == EventOutcome::Stale {
                 return;
             }
@@ -206,7 +212,7 @@ impl History {
     fn send_acks(&mut self, consumer: ConsumerId) {
         let Some(own) = self.applications.get_mut(&consumer) else { return };
         for Receipt { offset, attempt } in std::mem::take(&mut own.unsent_acks) {
-            self.send([EngineEvent::Acked { offset, attempt: Some(attempt) }]);
+            self.send([Settlement::ACK.event(offset, Some(attempt))]);
         }
     }
 

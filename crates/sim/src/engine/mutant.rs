@@ -7,7 +7,9 @@ use super::environment::{Environment, replay};
 use crate::rng::Rng;
 use danube_core::Offset;
 use danube_core::delivery::records::{Lease, Suspicion, TaskStep};
-use danube_core::delivery::{EngineConfig, EngineEffect, EngineEvent, ProgressStep};
+use danube_core::delivery::{
+    ConsumerKind, EngineConfig, EngineEffect, EngineEvent, Extension, ProgressStep, Settlement,
+};
 use danube_core::task::Priority;
 
 /// A simulated bug in the delivery engine.
@@ -149,24 +151,44 @@ impl Mutant {
     /// Returns the event to pass to the engine instead of `event`, or `None` to drop it.
     pub(super) fn event(self, mut event: EngineEvent, rng: &mut Rng) -> Option<EngineEvent> {
         match (self, &mut event) {
-            (Mutant::LosesAcks, EngineEvent::Acked { .. }) if rng.one_in(4) => None,
+            (
+                Mutant::LosesAcks,
+                EngineEvent::Settled { settlement: Settlement::Ack { .. }, .. },
+            ) if rng.one_in(4) => None,
             (Mutant::IgnoresWindow, EngineEvent::WindowChanged(_)) => None,
-            (Mutant::IgnoresPrefetch, EngineEvent::ReadsAhead { .. }) => None,
+            (
+                Mutant::IgnoresPrefetch,
+                EngineEvent::Opened { kind: kind @ ConsumerKind::ReadsAhead, .. },
+            ) => {
+                *kind = ConsumerKind::Unbuffered;
+                Some(event)
+            }
             (Mutant::KeepsOfferedLeases, EngineEvent::OfferEnded { .. }) => None,
             (Mutant::ForgetsTimers, EngineEvent::Deadline) => None,
             (Mutant::KeepsSendQueues, EngineEvent::Withdrawn) => None,
-            (Mutant::AcceptsStaleAcks, EngineEvent::Acked { attempt, .. })
+            (
+                Mutant::AcceptsStaleAcks,
+                EngineEvent::Settled { attempt, settlement: Settlement::Ack { .. }, .. },
+            )
             | (
                 Mutant::AcceptsStaleRequests,
-                EngineEvent::Nacked { attempt, .. }
-                | EngineEvent::Extended { attempt, .. }
-                | EngineEvent::Parked { attempt, .. },
+                EngineEvent::Settled {
+                    attempt,
+                    settlement:
+                        Settlement::Nack { .. }
+                        | Settlement::Extend(Extension::By(_))
+                        | Settlement::Park(_),
+                    ..
+                },
             ) => {
                 *attempt = None;
                 Some(event)
             }
-            (Mutant::CountsReleases, &mut EngineEvent::Extended { offset, attempt, by_ms: 0 }) => {
-                Some(EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None })
+            (Mutant::CountsReleases, EngineEvent::Settled { settlement, .. })
+                if *settlement == Settlement::Extend(Extension::By(0)) =>
+            {
+                *settlement = Settlement::nack(None, None);
+                Some(event)
             }
             _ => Some(event),
         }

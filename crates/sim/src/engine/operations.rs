@@ -4,7 +4,7 @@
 use super::driver::{Driver, Mode};
 use super::environment::{Read, Receipt, Record, Stream};
 use super::invariants::Observation;
-use danube_core::delivery::{EngineEvent, EventOutcome};
+use danube_core::delivery::{ConsumerKind, EngineEvent, EventOutcome, Settlement};
 use danube_core::{ConsumerId, Offset};
 use std::collections::VecDeque;
 
@@ -32,7 +32,7 @@ impl Driver {
         let events: Vec<EngineEvent> = events.into_iter().collect();
         for event in &events {
             match *event {
-                EngineEvent::Opened { consumer, capacity } => {
+                EngineEvent::Opened { consumer, capacity, .. } => {
                     let stream = Stream { capacity: capacity as usize, queue: VecDeque::new() };
                     self.env.streams.insert(consumer, stream);
                 }
@@ -102,7 +102,7 @@ impl Driver {
     }
 
     pub fn ack(&mut self, receipt: Receipt) -> EventOutcome {
-        self.send([EngineEvent::Acked { offset: receipt.offset, attempt: Some(receipt.attempt) }])
+        self.send([Settlement::ACK.event(receipt.offset, Some(receipt.attempt))])
     }
 
     pub fn set_paused(&mut self, is_paused: bool) {
@@ -110,10 +110,8 @@ impl Driver {
     }
 
     pub(super) fn open(&mut self, consumer: ConsumerId, capacity: u32, prefetches: bool) {
-        self.send([EngineEvent::Opened { consumer, capacity }]);
-        if prefetches {
-            self.send([EngineEvent::ReadsAhead { consumer }]);
-        }
+        let kind = if prefetches { ConsumerKind::ReadsAhead } else { ConsumerKind::Unbuffered };
+        self.send([EngineEvent::Opened { consumer, capacity, kind }]);
     }
 
     pub(super) fn complete_fetch(&mut self, result: ReadResult) {

@@ -4,7 +4,9 @@ use super::driver::Driver;
 use super::environment::{Receipt, Record};
 use super::invariants::Observation;
 use danube_core::delivery::records::EndReason;
-use danube_core::delivery::{EngineConfig, EngineEvent, EventOutcome, PullDemand};
+use danube_core::delivery::{
+    ConsumerKind, EngineConfig, EngineEvent, EventOutcome, Extension, PullDemand, Settlement,
+};
 use danube_core::task::{QueuePolicy, TaskOptions, attribute};
 use danube_core::{
     Backoff, ConsumerId, FailurePolicy, Offset, PoisonPolicy, SubscriptionType, WallMs,
@@ -70,26 +72,27 @@ impl Driver {
     /// Connects a worker, which replaces any earlier stream with its ID.
     pub fn join(&mut self, worker: u64, concurrency: u32) {
         let consumer = ConsumerId(worker);
-        self.send([
-            EngineEvent::Opened { consumer, capacity: 1_024 },
-            EngineEvent::WorkerOpened { consumer, concurrency },
-        ]);
+        self.send([EngineEvent::Opened {
+            consumer,
+            capacity: 1_024,
+            kind: ConsumerKind::Worker { concurrency, isolates_suspects: false },
+        }]);
     }
 
     /// Like [`join`](Self::join), for a worker that runs a task alone if it is suspected of
     /// crashing workers.
     pub(super) fn join_isolating(&mut self, worker: u64, concurrency: u32) {
         let consumer = ConsumerId(worker);
-        self.send([
-            EngineEvent::Opened { consumer, capacity: 1_024 },
-            EngineEvent::WorkerOpened { consumer, concurrency },
-            EngineEvent::IsolatesSuspects { consumer },
-        ]);
+        self.send([EngineEvent::Opened {
+            consumer,
+            capacity: 1_024,
+            kind: ConsumerKind::Worker { concurrency, isolates_suspects: true },
+        }]);
     }
 
     pub fn extend(&mut self, receipt: Receipt, by_ms: u64) -> EventOutcome {
         let attempt = Some(receipt.attempt);
-        self.send([EngineEvent::Extended { offset: receipt.offset, attempt, by_ms }])
+        self.send([Settlement::Extend(Extension::By(by_ms)).event(receipt.offset, attempt)])
     }
 
     /// Cancels the task tree with this root.

@@ -1,7 +1,7 @@
 //! Ten thousand messages that wait an hour for a retry neither block new messages nor fill memory
 //! with their bodies, whether they are later redelivered or dead-lettered.
 
-use danube_core::delivery::{EngineConfig, EngineEvent, WaitReason};
+use danube_core::delivery::{ConsumerKind, EngineConfig, EngineEvent, Settlement, WaitReason};
 use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, FailurePolicy, PoisonPolicy, SubscriptionType};
 use danube_sim::engine::{BODY_LEN, Driver, Receipt, Record};
@@ -30,7 +30,11 @@ fn subscription(kind: SubscriptionType) -> Driver {
     let body_bytes_max = BODIES * u64::from(BODY_LEN);
     let config = EngineConfig { body_bytes_max, ..EngineConfig::new(kind, policy(5), 64) };
     let mut driver = Driver::scripted(config);
-    driver.send([EngineEvent::Opened { consumer: CONSUMER, capacity: 32 }]);
+    driver.send([EngineEvent::Opened {
+        consumer: CONSUMER,
+        capacity: 32,
+        kind: ConsumerKind::Unbuffered,
+    }]);
     driver
 }
 
@@ -46,9 +50,9 @@ fn consume(driver: &mut Driver) {
     while let Some(Receipt { offset, attempt }) = driver.env.received.pop_back() {
         driver.send([if offset.0 < DELAYED && attempt.number == 1 {
             let reason = Some("later".to_owned());
-            EngineEvent::Nacked { offset, attempt: None, delay_ms: Some(HOUR_MS), reason }
+            Settlement::nack(Some(HOUR_MS), reason).event(offset, None)
         } else {
-            EngineEvent::Acked { offset, attempt: None }
+            Settlement::ACK.event(offset, None)
         }]);
     }
 }

@@ -2,7 +2,7 @@
 //! consumer without leases, and more tasks than one step discards.
 
 use danube_core::delivery::{
-    DeliveryEngine, EngineEffect, EngineEvent, FetchedMessage, Progress, TaskPhase,
+    ConsumerKind, DeliveryEngine, EngineEffect, EngineEvent, FetchedMessage, Progress, TaskPhase,
 };
 use danube_core::task::{DiscardReason, TaskOptions};
 use danube_core::{ConsumerId, Offset, SubscriptionType, Tick, WallMs};
@@ -32,8 +32,11 @@ fn a_task_that_expires_in_a_send_queue_is_discarded_unless_it_was_taken() {
     };
     let mut effects = Vec::new();
     for event in [
-        EngineEvent::Opened { consumer: CONSUMER, capacity: 8 },
-        EngineEvent::WorkerOpened { consumer: CONSUMER, concurrency: 2 },
+        EngineEvent::Opened {
+            consumer: CONSUMER,
+            capacity: 8,
+            kind: ConsumerKind::Worker { concurrency: 2, isolates_suspects: false },
+        },
         EngineEvent::Fetched { items: vec![item(0), item(1)], next: Offset(2) },
     ] {
         engine.step(Tick(0), event, &mut effects);
@@ -53,10 +56,18 @@ fn a_task_that_expires_in_a_send_queue_is_discarded_unless_it_was_taken() {
 #[test]
 fn a_delivery_without_a_lease_counts_as_a_start_after_a_crash() {
     let mut queue = queue();
-    queue.send([EngineEvent::Opened { consumer: CONSUMER, capacity: 8 }]);
+    queue.send([EngineEvent::Opened {
+        consumer: CONSUMER,
+        capacity: 8,
+        kind: ConsumerKind::Unbuffered,
+    }]);
     queue.publish("k", "expires=100", 1);
     queue.restart(1_000);
-    queue.send([EngineEvent::Opened { consumer: CONSUMER, capacity: 8 }]);
+    queue.send([EngineEvent::Opened {
+        consumer: CONSUMER,
+        capacity: 8,
+        kind: ConsumerKind::Unbuffered,
+    }]);
     assert_eq!(queue.env.received.len(), 2);
 }
 

@@ -1,7 +1,7 @@
 //! Tests of held tasks, and of what continuing after a wait costs.
 
 use danube_core::delivery::task_log::{EntryRole, LogDraft, LogKind, StepWait};
-use danube_core::delivery::{EngineEvent, EventOutcome, ParkOptions};
+use danube_core::delivery::{EngineEvent, EventOutcome, ParkOptions, Settlement};
 use danube_core::{Offset, SubscriptionType};
 use danube_sim::engine::{Driver, RETRY_MS, Receipt, task_config};
 
@@ -20,7 +20,7 @@ fn next(queue: &mut Driver) -> Receipt {
 
 fn park(queue: &mut Driver, Receipt { offset, attempt }: Receipt, options: ParkOptions) {
     let park = Box::new(ParkOptions { wait: Some(StepWait::default()), ..options });
-    let event = EngineEvent::Parked { offset, attempt: Some(attempt), park };
+    let event = Settlement::Park(park).event(offset, Some(attempt));
     assert_eq!(queue.send([event]), EventOutcome::Applied);
 }
 
@@ -39,12 +39,7 @@ fn sleep(queue: &mut Driver, task: Receipt) {
 }
 
 fn nack(queue: &mut Driver, Receipt { offset, attempt }: Receipt) {
-    queue.send([EngineEvent::Nacked {
-        offset,
-        attempt: Some(attempt),
-        delay_ms: None,
-        reason: None,
-    }]);
+    queue.send([Settlement::nack(None, None).event(offset, Some(attempt))]);
 }
 
 fn commit(queue: &mut Driver, mut draft: LogDraft) {

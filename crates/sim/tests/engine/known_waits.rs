@@ -2,8 +2,8 @@
 
 use danube_core::delivery::task_log::StepWait;
 use danube_core::delivery::{
-    Depth, EngineConfig, EngineEvent, InputFilter, MANY_WAITS, ParkOptions, Survey, TaskFilter,
-    TaskScan,
+    Depth, EngineConfig, EngineEvent, InputFilter, MANY_WAITS, ParkOptions, Settlement, Survey,
+    TaskFilter, TaskScan,
 };
 use danube_core::task::StateFilter;
 use danube_core::{Offset, SubscriptionType, WallMs};
@@ -27,7 +27,7 @@ fn add_waiting(queue: &mut Driver, wait: StepWait, timeout_ms: Option<u64>) {
             queue.ack(receipt);
         } else {
             let park = Box::new(ParkOptions { wait: Some(wait), timeout_ms, ..Default::default() });
-            queue.send([EngineEvent::Parked { offset, attempt: Some(attempt), park }]);
+            queue.send([Settlement::Park(park).event(offset, Some(attempt))]);
         }
     }
 }
@@ -131,7 +131,7 @@ fn one_scan_finds_the_tasks_that_need_an_answer_behind_many_that_wait_for_a_sign
         queue.publish("k", "", 1);
         let Receipt { offset, attempt } = queue.env.received.pop_front().expect("delivered");
         let park = Box::new(ParkOptions { wait, reason: reason.into(), ..Default::default() });
-        queue.send([EngineEvent::Parked { offset, attempt: Some(attempt), park }]);
+        queue.send([Settlement::Park(park).event(offset, Some(attempt))]);
     }
     let end = queue.env.tail();
     let input = Some(InputFilter::Answer);

@@ -1,6 +1,8 @@
 //! Leases that are journaled with their tasks.
 
-use danube_core::delivery::{EngineEvent, EventOutcome, LeaseToken, TakenOffer, WaitingPull};
+use danube_core::delivery::{
+    ConsumerKind, EngineEvent, EventOutcome, LeaseToken, TakenOffer, WaitingPull,
+};
 use danube_core::task::{TaskOptions, attribute};
 use danube_core::{ConsumerId, Offset, SubscriptionType, WallMs};
 use danube_sim::engine::{Driver, LEASE_MS, Receipt, pull_demand, task_config};
@@ -139,7 +141,11 @@ fn nothing_is_offered_where_more_than_a_free_worker_decides() {
         EngineEvent::PauseChanged { is_paused: true },
         EngineEvent::RateChanged(100),
         // A plain consumer is next in turn.
-        EngineEvent::Opened { consumer: ConsumerId(2), capacity: 1 },
+        EngineEvent::Opened {
+            consumer: ConsumerId(2),
+            capacity: 1,
+            kind: ConsumerKind::Unbuffered,
+        },
     ] {
         let mut queue = shared_queue();
         assert!(has_offer(&queue));

@@ -1,7 +1,8 @@
 //! Tests of each task queue feature in isolation, at its documented scale.
 
 use danube_core::delivery::{
-    DEDUP_KEYS_MAX, EngineEvent, EventOutcome, ParkOptions, TaskHeartbeat,
+    ConsumerKind, DEDUP_KEYS_MAX, EngineEvent, EventOutcome, Extension, ParkOptions, Settlement,
+    TaskHeartbeat,
 };
 use danube_core::{ConsumerId, Offset, SubscriptionType};
 use danube_sim::engine::{Driver, LEASE_MS, RETRY_MS, Receipt, task_config};
@@ -54,8 +55,7 @@ impl Consumers for Driver {
         let consumer = ConsumerId(consumer);
         self.send([
             EngineEvent::UsesLeases,
-            EngineEvent::Opened { consumer, capacity: 32 },
-            EngineEvent::ReadsAhead { consumer },
+            EngineEvent::Opened { consumer, capacity: 32, kind: ConsumerKind::ReadsAhead },
         ]);
     }
 }
@@ -111,13 +111,19 @@ fn a_delivery_lost_in_transit_is_repeated_at_once_with_the_same_attempt_number()
 #[test]
 fn a_plain_consumer_keeps_extended_leases_across_a_restart() {
     let mut queue = queue("");
-    let open = || [EngineEvent::Opened { consumer: ConsumerId(1), capacity: 9 }];
+    let open = || {
+        [EngineEvent::Opened {
+            consumer: ConsumerId(1),
+            capacity: 9,
+            kind: ConsumerKind::Unbuffered,
+        }]
+    };
     queue.send(open());
     queue.publish("k", "", 2);
     queue.publish("k", "", 1);
     for (offset, by_ms) in [(2, 5_000), (1, 300_000)] {
         let report = Box::new(TaskHeartbeat { by_ms, ..TaskHeartbeat::default() });
-        queue.send([EngineEvent::Reported { offset: Offset(offset), attempt: None, report }]);
+        queue.send([Settlement::Extend(Extension::Heartbeat(report)).event(Offset(offset), None)]);
     }
     queue.env.received.clear();
     queue.restart(99_999);
@@ -325,7 +331,7 @@ fn a_parked_task_resumes_with_the_default_on_timeout_and_rejects_a_late_answer()
         default: (*b"no").into(),
         ..ParkOptions::default()
     });
-    queue.send([EngineEvent::Parked { offset, attempt: Some(attempt), park }]);
+    queue.send([Settlement::Park(park).event(offset, Some(attempt))]);
     assert_eq!((queue.work(9), &*queue.why()), (vec![1], "offset 0 is parked until it is resumed"));
     queue.restart(3_600_000);
     assert_eq!(
@@ -351,10 +357,7 @@ fn a_prefetching_client_keeps_its_deliveries_across_a_restart() {
             queue.join_prefetching(1);
         }
         queue.wait(LEASE_MS - 1);
-        assert_eq!(
-            queue.send([EngineEvent::Acked { offset, attempt: None }]),
-            EventOutcome::Applied
-        );
+        assert_eq!(queue.send([Settlement::ACK.event(offset, None)]), EventOutcome::Applied);
     }
     assert_eq!(queue.env.received, []);
 }

@@ -734,7 +734,7 @@ impl TopicActor {
                 .and_then(|(_, entry)| entry.subscriptions.get(&subscription));
             let is_ordered =
                 subscription_record.is_some_and(|stored| stored.kind != SubscriptionType::Shared);
-            let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
+            let is_worker = wire.kind().is_worker();
             opened.reader.guard(ownership, is_ordered || is_worker);
         }
         self.refresh_footprint();

@@ -71,7 +71,8 @@ pub use receipts::StoredOrigins;
 pub use schedule_marks::ScheduleMark;
 pub(crate) use schedule_marks::last_firings;
 pub use settlement::{
-    ClientDisposition, ClientSettlement, SETTLED_LEN_MAX, SettlementOutcome, park, shared_reason,
+    ClientDisposition, ClientSettlement, OperatorCommand, SETTLED_LEN_MAX, SettlementDetail,
+    SettlementOutcome, park, shared_reason,
 };
 pub use stream::{
     ConsumerProtocol, DeliveryTerms, FANOUT_LEN_MAX, QueueNotice, QueueReader, StreamEndReason,

@@ -14,7 +14,8 @@ use danube_broker_access::peer::Connection;
 use danube_catalog::time_limits::DURATION_MS_MAX;
 use danube_core::delivery::task_log::{LogRefusal, RefusalKind, StepWait};
 use danube_core::delivery::{
-    AttemptId, EngineEvent, EventOutcome, ParkOptions, REASON_LEN_MAX, TaskHeartbeat,
+    AcceptedDelivery, AckRecording, AttemptId, EngineEvent, EventOutcome, Extension, ParkOptions,
+    REASON_LEN_MAX, RetryDelay, Settlement,
 };
 use danube_core::{ConsumerId, Fault, Offset};
 use danube_wire::proto::queue::Park;
@@ -41,41 +42,11 @@ pub struct ClientSettlement {
     pub disposition: ClientDisposition,
 }
 
-/// What a client wants done with a delivered message: ack, nack, extend its lease, and so on.
+/// What a client wants done with a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClientDisposition {
-    /// The message was processed.
-    Ack,
-    /// An ack that is also valid after its pulled delivery has failed, until the next delivery.
-    AckLatest,
-    /// An ack that is accepted even if the message has since been redelivered.
-    AckAny,
-    /// The task succeeded with this result.
-    Complete(Box<TaskResult>),
-    /// A nack with an error for the task's history.
-    Fail { delay_ms: Option<u64>, reason: Option<String>, error: Box<TaskError> },
-    /// Processing of the message failed.
-    Nack {
-        /// Minimum delay before redelivery, in milliseconds.
-        delay_ms: Option<u64>,
-        /// Failure reason supplied by the client.
-        reason: Option<String>,
-    },
-    /// A nack whose delay replaces that of the failure policy.
-    Postpone { delay_ms: u64, reason: Option<String>, error: Option<Box<TaskError>> },
-    /// Marks a leased task as waiting to start (on standby), or as started. Losing the worker of a
-    /// task on standby does not count as an attempt.
-    SetStandby { is_standby: bool },
-    /// Extends the lease to `by_ms` milliseconds from now. 0 returns the message without counting
-    /// an attempt.
-    Extend { by_ms: u64 },
-    /// Gives back a message that the broker has leased for itself and has not passed on.
-    Return,
-    /// A lease extension for a pulled message. It is accepted even after the attempt has failed, as
-    /// long as the message has not been redelivered.
-    ExtendLatest { by_ms: u64 },
-    /// Reports the progress of a task that is still running.
-    Report(Box<TaskHeartbeat>),
+    /// Acks, nacks, extends or parks a delivered message.
+    Settle(Settlement, SettlementDetail),
     /// Appends an entry to the task's step log. Build it with [`record`](super::record).
     Record(Box<StoredStep>),
     /// Appends a record to the task's output. Build it with [`emit`](super::emit).
@@ -83,22 +54,73 @@ pub enum ClientDisposition {
     /// Stands in for a `Record` or `Emit` that the broker has refused. The rest of the request then
     /// has no effect on the task.
     Refuse(Box<LogRefusal>),
-    /// Suspends the task until a person responds. `by` is the principal that the task's events
-    /// show, as in `Resume` and `Unblock`.
-    Park { options: Box<ParkOptions>, by: Arc<str> },
-    /// Resumes a parked task with this response payload.
-    Resume { answer: Arc<[u8]>, by: Arc<str> },
-    /// Delivers a blocked task again, from its first attempt.
-    Unblock { by: Arc<str> },
-    /// Records that the task's dead letter was replayed. The history gets the offset of the
-    /// `retry`, if that is given.
-    MarkReplayed { retry: Option<Offset>, by: Arc<str> },
+    /// Acts on a message that the client need not hold. `by` is the principal that the task's
+    /// events show.
+    Command { command: OperatorCommand, by: Arc<str> },
     /// Signals that the worker has listed every task that it still holds. Applies to no particular
     /// message.
     Reclaim(ConsumerId),
 }
 
+/// What the task's history or events keep of a settlement. The engine does not see it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SettlementDetail {
+    None,
+    /// The result of a task that succeeded.
+    Result(Box<TaskResult>),
+    /// The error of a failed attempt.
+    Error(Box<TaskError>),
+    /// The principal that parks the task.
+    Principal(Arc<str>),
+}
+
+/// An operator's command for one message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OperatorCommand {
+    /// Resumes a parked task with this response payload.
+    Resume { answer: Arc<[u8]> },
+    /// Delivers a blocked task again, from its first attempt.
+    Unblock,
+    /// Records that the task's dead letter was replayed. The history gets the offset of the
+    /// `retry`, if that is given.
+    MarkReplayed { retry: Option<Offset> },
+}
+
+impl OperatorCommand {
+    fn event(&self, offset: Offset) -> EngineEvent {
+        match self {
+            OperatorCommand::Resume { answer } => {
+                EngineEvent::Resumed { offset, answer: Arc::clone(answer) }
+            }
+            OperatorCommand::Unblock => EngineEvent::Unblocked { offset },
+            OperatorCommand::MarkReplayed { .. } => EngineEvent::Replayed { offset },
+        }
+    }
+}
+
+impl From<Settlement> for ClientDisposition {
+    fn from(settlement: Settlement) -> ClientDisposition {
+        ClientDisposition::Settle(settlement, SettlementDetail::None)
+    }
+}
+
+impl From<Extension> for ClientDisposition {
+    fn from(extension: Extension) -> ClientDisposition {
+        Settlement::Extend(extension).into()
+    }
+}
+
 impl ClientDisposition {
+    /// An ack of the current delivery, without a result.
+    pub const ACK: ClientDisposition =
+        ClientDisposition::Settle(Settlement::ACK, SettlementDetail::None);
+
+    /// Builds the disposition of a task that succeeded with `result`.
+    pub fn complete(result: Box<TaskResult>) -> ClientDisposition {
+        let ack = Settlement::Ack { accepts: AcceptedDelivery::Current, is_recorded: true };
+        ClientDisposition::Settle(ack, SettlementDetail::Result(result))
+    }
+
     /// Builds the disposition of a nack. A `delay_ms` of 0 leaves the delay to the failure policy.
     pub fn nack(
         delay_ms: u64,
@@ -107,14 +129,28 @@ impl ClientDisposition {
         error: Option<Box<TaskError>>,
     ) -> ClientDisposition {
         let is_permanent = error.as_ref().is_some_and(|error| error.is_permanent);
-        if is_delay_exact && delay_ms > 0 && !is_permanent {
-            let delay_ms = delay_ms.min(DURATION_MS_MAX);
-            return ClientDisposition::Postpone { delay_ms, reason, error };
+        let delay = if delay_ms == 0 || is_permanent {
+            RetryDelay::AtLeast(None)
+        } else if is_delay_exact {
+            RetryDelay::Exactly(delay_ms.min(DURATION_MS_MAX))
+        } else {
+            RetryDelay::AtLeast(Some(delay_ms))
+        };
+        let detail = error.map_or(SettlementDetail::None, SettlementDetail::Error);
+        ClientDisposition::Settle(Settlement::Nack { delay, reason, is_permanent }, detail)
+    }
+
+    pub(crate) fn settlement(&self) -> Option<&Settlement> {
+        match self {
+            ClientDisposition::Settle(settlement, _) => Some(settlement),
+            _ => None,
         }
-        let delay_ms = Some(delay_ms).filter(|ms| *ms > 0);
-        match error {
-            Some(error) => ClientDisposition::Fail { delay_ms, reason, error },
-            None => ClientDisposition::Nack { delay_ms, reason },
+    }
+
+    pub(crate) fn command(&self) -> Option<&OperatorCommand> {
+        match self {
+            ClientDisposition::Command { command, .. } => Some(command),
+            _ => None,
         }
     }
 }
@@ -155,7 +191,10 @@ pub fn park(request: Park, by: &str) -> ClientDisposition {
         wait,
         is_hold: request.is_hold,
     };
-    ClientDisposition::Park { options: Box::new(options), by: by.into() }
+    ClientDisposition::Settle(
+        Settlement::Park(Box::new(options)),
+        SettlementDetail::Principal(by.into()),
+    )
 }
 
 /// Truncates human-readable text to at most `REASON_LEN_MAX` bytes, at a character boundary.
@@ -193,9 +232,10 @@ impl ClientSettlement {
     /// one.
     pub(super) fn history_bytes(&self) -> Option<usize> {
         match &self.disposition {
-            ClientDisposition::Complete(result) => Some(result.payload.len()),
-            ClientDisposition::Fail { error, .. }
-            | ClientDisposition::Postpone { error: Some(error), .. } => {
+            ClientDisposition::Settle(_, SettlementDetail::Result(result)) => {
+                Some(result.payload.len())
+            }
+            ClientDisposition::Settle(_, SettlementDetail::Error(error)) => {
                 Some(error.message.len() + error.traceback.len())
             }
             _ => None,
@@ -218,7 +258,7 @@ impl ClientSettlement {
     #[inline]
     pub(super) fn uses_logs(&self) -> bool {
         match &self.disposition {
-            ClientDisposition::Park { options, .. } => options.wait.is_some(),
+            ClientDisposition::Settle(Settlement::Park(options), _) => options.wait.is_some(),
             _ => self.is_entry(),
         }
     }
@@ -235,92 +275,33 @@ impl ClientSettlement {
     /// [recorded](danube_core::delivery::notes) in the task's events.
     pub(super) fn principal(&self) -> Option<&Arc<str>> {
         match &self.disposition {
-            ClientDisposition::Park { by, .. }
-            | ClientDisposition::Resume { by, .. }
-            | ClientDisposition::Unblock { by } => Some(by),
+            ClientDisposition::Command {
+                command: OperatorCommand::MarkReplayed { .. }, ..
+            } => None,
+            ClientDisposition::Settle(_, SettlementDetail::Principal(by))
+            | ClientDisposition::Command { by, .. } => Some(by),
             _ => None,
         }
     }
 
     /// Returns one subscription engine event per message in the range.
-    pub(super) fn events(&self) -> impl Iterator<Item = EngineEvent> {
-        (self.first.0..self.end.0).map(|offset| self.event(Offset(offset)))
+    pub(super) fn events(&self, recording: AckRecording) -> impl Iterator<Item = EngineEvent> {
+        (self.first.0..self.end.0).map(move |offset| self.event(Offset(offset), recording))
     }
 
-    fn event(&self, offset: Offset) -> EngineEvent {
-        let attempt = self.attempt;
-        match (&self.disposition, attempt) {
-            (ClientDisposition::AckLatest, Some(attempt)) => {
-                return EngineEvent::AckedLatest { offset, attempt };
-            }
-            (ClientDisposition::AckAny, Some(attempt)) => {
-                return EngineEvent::AckedAny { offset, attempt };
-            }
-            (ClientDisposition::ExtendLatest { by_ms }, Some(attempt)) => {
-                return EngineEvent::ExtendedLatest { offset, attempt, by_ms: *by_ms };
-            }
-            (&ClientDisposition::SetStandby { is_standby }, Some(attempt)) => {
-                return EngineEvent::StandbyChanged { offset, attempt, is_standby };
-            }
-            (&ClientDisposition::Postpone { delay_ms, ref reason, .. }, Some(attempt)) => {
-                return EngineEvent::Postponed {
-                    offset,
-                    attempt,
-                    delay_ms,
-                    reason: reason.clone(),
-                };
-            }
-            (ClientDisposition::Return, Some(attempt)) => {
-                return EngineEvent::Returned { offset, attempt };
-            }
-            (ClientDisposition::Complete(_), Some(attempt)) => {
-                return EngineEvent::Completed { offset, attempt };
-            }
-            (ClientDisposition::Fail { reason, error, .. }, Some(attempt))
-                if error.is_permanent =>
-            {
-                return EngineEvent::Rejected { offset, attempt, reason: reason.clone() };
-            }
-            _ => {}
-        }
+    fn event(&self, offset: Offset, recording: AckRecording) -> EngineEvent {
         match &self.disposition {
-            ClientDisposition::Ack
-            | ClientDisposition::AckLatest
-            | ClientDisposition::AckAny
-            | ClientDisposition::Complete(_) => EngineEvent::Acked { offset, attempt },
-            ClientDisposition::Nack { delay_ms, reason }
-            | ClientDisposition::Fail { delay_ms, reason, .. } => {
-                EngineEvent::Nacked { offset, attempt, delay_ms: *delay_ms, reason: reason.clone() }
+            ClientDisposition::Settle(settlement, _) => {
+                recording.apply(settlement.clone(), self.attempt).event(offset, self.attempt)
             }
-            ClientDisposition::Postpone { delay_ms, reason, .. } => {
-                let delay_ms = Some(*delay_ms);
-                EngineEvent::Nacked { offset, attempt, delay_ms, reason: reason.clone() }
+            ClientDisposition::Command { command, .. } => command.event(offset),
+            ClientDisposition::Reclaim(consumer) => {
+                EngineEvent::LeasesReclaimed { consumer: *consumer }
             }
             ClientDisposition::Record(_)
             | ClientDisposition::Emit(_)
             | ClientDisposition::Refuse(_) => {
                 unreachable!("entries reach the engine as drafts, and are not settled")
-            }
-            ClientDisposition::SetStandby { .. } => {
-                EngineEvent::Reported { offset, attempt, report: Box::default() }
-            }
-            ClientDisposition::Extend { by_ms } | ClientDisposition::ExtendLatest { by_ms } => {
-                EngineEvent::Extended { offset, attempt, by_ms: *by_ms }
-            }
-            ClientDisposition::Return => EngineEvent::Extended { offset, attempt, by_ms: 0 },
-            ClientDisposition::Report(report) => {
-                EngineEvent::Reported { offset, attempt, report: report.clone() }
-            }
-            ClientDisposition::Park { options, .. } => {
-                EngineEvent::Parked { offset, attempt, park: options.clone() }
-            }
-            ClientDisposition::Resume { answer, .. } => {
-                EngineEvent::Resumed { offset, answer: Arc::clone(answer) }
-            }
-            ClientDisposition::Unblock { .. } => EngineEvent::Unblocked { offset },
-            ClientDisposition::MarkReplayed { .. } => EngineEvent::Replayed { offset },
-            ClientDisposition::Reclaim(consumer) => {
-                EngineEvent::LeasesReclaimed { consumer: *consumer }
             }
         }
     }

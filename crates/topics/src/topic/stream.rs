@@ -15,7 +15,7 @@ use super::ready_queue::ReadyQueueSlot;
 use crate::Few;
 use danube_broker_access::peer::Connection;
 use danube_broker_access::shares::Permit;
-use danube_core::delivery::AttemptId;
+use danube_core::delivery::{AttemptId, ConsumerKind};
 use danube_core::ownership::DrainReason;
 use danube_core::prefetch::CacheLines;
 use danube_core::task::attribute::ROOT;
@@ -43,17 +43,18 @@ pub enum ConsumerProtocol {
     Native {
         /// Requested limit on the subscription's in-flight messages.
         in_flight_max: Option<NonZeroU32>,
-        /// Maximum number of tasks that the client holds at once; set only for workers.
-        concurrency: Option<NonZeroU32>,
-        /// Whether the worker runs a task that is suspected of killing workers alone in its
-        /// process.
-        isolates_suspects: bool,
-        /// Whether a client that is no worker reports which deliveries reach its application.
-        reports_starts: bool,
+        kind: ConsumerKind,
     },
 }
 
 impl ConsumerProtocol {
+    pub fn kind(self) -> ConsumerKind {
+        match self {
+            ConsumerProtocol::Compatible(_) => ConsumerKind::ReadsAhead,
+            ConsumerProtocol::Native { kind, .. } => kind,
+        }
+    }
+
     /// Returns the maximum number of deliveries of a reliable subscription that may wait in one
     /// consumer's queue.
     pub(super) fn queue_len_max(self) -> u32 {
@@ -71,7 +72,7 @@ impl ConsumerProtocol {
             ConsumerProtocol::Compatible(_) => 1,
             // The actor must know exactly which tasks a worker holds, in case another worker takes
             // over.
-            ConsumerProtocol::Native { concurrency: Some(_), .. } => 1,
+            ConsumerProtocol::Native { kind: ConsumerKind::Worker { .. }, .. } => 1,
             ConsumerProtocol::Native { .. } => self.queue_len_max() / 2,
         }
     }

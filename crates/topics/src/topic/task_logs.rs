@@ -13,6 +13,7 @@ use danube_broker_access::shares::Holder;
 use danube_broker_node::storage::wait_until_uploaded;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
+use danube_core::delivery::Settlement;
 use danube_core::delivery::task_log::{
     DeferralId, EntryRole, LogHead, LogKind, LogRewrite, LogVersion, OutputCopy, PendingSpawn,
     RecordLinks, SpawnId, StepWait, WaitId,
@@ -180,7 +181,10 @@ impl TopicDeps {
 
 /// Returns the wait condition of a settlement that parks a task until its children have outcomes.
 fn outcome_wait(settlement: &mut ClientSettlement) -> Option<&mut StepWait> {
-    let ClientDisposition::Park { options, .. } = &mut settlement.disposition else { return None };
+    let ClientDisposition::Settle(Settlement::Park(options), _) = &mut settlement.disposition
+    else {
+        return None;
+    };
     options.wait.as_mut().filter(|wait| wait.outcomes > 0)
 }
 

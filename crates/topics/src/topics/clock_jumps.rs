@@ -139,7 +139,7 @@ impl Broker {
         let dispositions = [
             record(Step { name: "step".into(), ..Step::default() }, ""),
             emit(Output { chunks: vec!["chunk".into()], ..Output::default() }),
-            ClientDisposition::Complete(Box::new(result)),
+            ClientDisposition::complete(Box::new(result)),
         ];
         let settlements = dispositions.map(|disposition| ClientSettlement {
             attempt: Some(receipt.attempt_id()),

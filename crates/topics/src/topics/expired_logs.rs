@@ -132,7 +132,7 @@ impl Broker {
     async fn run_to_end(&self) {
         let result = TaskResult { payload: b"ended".to_vec(), ..TaskResult::default() };
         let mut dispositions = entries("ended", true);
-        dispositions.push(ClientDisposition::Complete(Box::new(result)));
+        dispositions.push(ClientDisposition::complete(Box::new(result)));
         self.run(dispositions).await;
     }
 
@@ -376,7 +376,7 @@ async fn erasing_keeps_the_steps_of_a_finished_task_with_a_pending_spawn() {
     let messages = vec![Message::default()];
     let spawn = Some(Spawn { topic: queue_name().to_string(), messages, ..Spawn::default() });
     let step = record(Step { name: "sleeper".into(), spawn, ..Step::default() }, "");
-    broker.run(vec![step, ClientDisposition::Ack]).await;
+    broker.run(vec![step, ClientDisposition::ACK]).await;
     broker.run_to_end().await;
     broker.pass(KEPT_MS + HOUR).await;
     assert_eq!(broker.stored(Companion::Steps).await, ["sleeper"]);
@@ -439,7 +439,7 @@ async fn a_finished_parent_stays_readable_while_its_children_are_unpublished() {
     let spawn = Some(Spawn { topic: queue_name().to_string(), messages, ..Spawn::default() });
     let step = record(Step { name: "spawn".into(), spawn, ..Step::default() }, "");
     broker.run_to_end().await;
-    broker.run(vec![step, ClientDisposition::Ack]).await;
+    broker.run(vec![step, ClientDisposition::ACK]).await;
     broker.run_to_end().await;
     broker.pass(KEPT_MS + HOUR).await;
     assert_eq!(broker.readable_tasks().await, [1].into());

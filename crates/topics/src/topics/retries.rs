@@ -3,7 +3,7 @@
 
 use super::step_retries::Inheritance;
 use super::{CopyKind, Topics};
-use crate::topic::{ClientDisposition, ClientSettlement, TopicHandle};
+use crate::topic::{ClientDisposition, ClientSettlement, OperatorCommand, TopicHandle};
 use bytes::Bytes;
 use danube_broker_access::shares::Holder;
 use danube_catalog::Companion;
@@ -105,8 +105,8 @@ impl Topics {
                          `keep_finished`"
                     );
                 }
-                let mark = ClientDisposition::MarkReplayed {
-                    retry: has_history.then_some(offset),
+                let mark = ClientDisposition::Command {
+                    command: OperatorCommand::MarkReplayed { retry: has_history.then_some(offset) },
                     by: by.into(),
                 };
                 let mark = ClientSettlement::of(task.id.offset, mark);

@@ -49,7 +49,7 @@ impl Fixture {
 
     async fn complete(&self, offset: u64) -> Result<(), Fault> {
         let result = TaskResult { payload: result_of(offset), ..TaskResult::default() };
-        self.settle(offset, ClientDisposition::Complete(Box::new(result))).await
+        self.settle(offset, ClientDisposition::complete(Box::new(result))).await
     }
 
     /// Fails a task permanently, with [`TRACEBACK`].
@@ -59,7 +59,7 @@ impl Fixture {
             is_permanent: true,
             ..TaskError::default()
         });
-        self.settle(offset, ClientDisposition::Fail { delay_ms: None, reason: None, error }).await
+        self.settle(offset, ClientDisposition::nack(0, false, None, Some(error))).await
     }
 
     async fn settle(&self, offset: u64, disposition: ClientDisposition) -> Result<(), Fault> {

@@ -2,7 +2,8 @@
 //! attempt.
 
 use crate::delivery::{
-    DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress,
+    ConsumerKind, DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage,
+    Progress, Settlement,
 };
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::intent::PoisonPolicy;
@@ -53,8 +54,11 @@ impl PrefetchHarness {
 
     fn connect(&mut self, consumer: ConsumerId) {
         self.send(EngineEvent::Attached { consumer, key_filters: Vec::new() });
-        self.send(EngineEvent::Opened { consumer, capacity: 1_000 });
-        self.step(EngineEvent::ReadsAhead { consumer });
+        self.step(EngineEvent::Opened {
+            consumer,
+            capacity: 1_000,
+            kind: ConsumerKind::ReadsAhead,
+        });
     }
 
     /// Sends one event to the engine, then lets the clients read everything in their send queues.
@@ -95,7 +99,7 @@ impl PrefetchHarness {
     }
 
     fn ack(&mut self, offset: u64) {
-        self.step(EngineEvent::Acked { offset: Offset(offset), attempt: None });
+        self.step(Settlement::ACK.event(Offset(offset), None));
     }
 
     /// Advances the clock by `ms` and fires every deadline on the way.

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::script::config;
+use crate::delivery::{AcceptedDelivery, Extension, Settlement};
 use crate::task::{KeyHash, TaskOptions};
 use proptest::prelude::*;
 use std::collections::VecDeque;
@@ -135,18 +136,18 @@ impl Fifo {
     }
 
     fn ack(&mut self, Receipt { offset, attempt }: Receipt) {
-        self.send(EngineEvent::AckedLatest { offset, attempt });
+        self.send(Settlement::ack(AcceptedDelivery::Latest).event(offset, Some(attempt)));
     }
 
     fn nack(&mut self, Receipt { offset, attempt }: Receipt) {
         let attempt = Some(attempt);
-        self.send(EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None });
+        self.send(Settlement::nack(None, None).event(offset, attempt));
     }
 
     /// Returns whether the receipt has a lease afterwards.
     fn extend(&mut self, receipt: Receipt) -> bool {
         let Receipt { offset, attempt } = receipt;
-        self.send(EngineEvent::ExtendedLatest { offset, attempt, by_ms: LEASE_MS });
+        self.send(Settlement::Extend(Extension::LatestBy(LEASE_MS)).event(offset, Some(attempt)));
         self.holds(receipt)
     }
 

@@ -3,6 +3,7 @@
 use super::super::*;
 use super::script::config;
 use crate::clock::{BrokerTime, GuardedClock, HOLD_MS, Reading};
+use crate::delivery::{ConsumerKind, Extension, RetryDelay, Settlement};
 use crate::task::{KeyHash, TaskOptions};
 
 const START: u64 = 1_800_000_000_000;
@@ -132,7 +133,7 @@ impl Queue {
     fn work(&mut self) -> Vec<u64> {
         let offsets = self.pull();
         for offset in offsets.iter().copied().map(Offset) {
-            self.send([EngineEvent::Acked { offset, attempt: Some(self.attempt(offset)) }]);
+            self.send([Settlement::ACK.event(offset, Some(self.attempt(offset)))]);
         }
         offsets
     }
@@ -153,10 +154,11 @@ impl Queue {
     }
 
     fn connect_worker(&mut self) {
-        self.send([
-            EngineEvent::Opened { consumer: WORKER, capacity: 8 },
-            EngineEvent::WorkerOpened { consumer: WORKER, concurrency: 1 },
-        ]);
+        self.send([EngineEvent::Opened {
+            consumer: WORKER,
+            capacity: 8,
+            kind: ConsumerKind::Worker { concurrency: 1, isolates_suspects: false },
+        }]);
     }
 
     /// Publishes a task with a deduplication key, and returns whether it runs.
@@ -245,7 +247,7 @@ fn the_lease_of_a_worker_that_reconnects_ends_early_or_is_capped() {
             assert_eq!(queue.publish(TaskOptions::default()), [0]);
             let attempt = Some(queue.attempt(Offset(0)));
             queue.send([EngineEvent::Drained { consumer: WORKER, count: 1 }]);
-            queue.send([EngineEvent::Extended { offset: Offset(0), attempt, by_ms: MINUTE }]);
+            queue.send([Settlement::Extend(Extension::By(MINUTE)).event(Offset(0), attempt)]);
             queue.send([EngineEvent::Closed { consumer: WORKER, clean: false }]);
             queue.set_error(after);
             if restarts {
@@ -289,9 +291,14 @@ impl Wait {
             let attempt = queue.attempt(offset);
             let park = Box::new(ParkOptions { timeout_ms: Some(HOUR), ..ParkOptions::default() });
             queue.send([if let Wait::Park = self {
-                EngineEvent::Parked { offset, attempt: Some(attempt), park }
+                Settlement::Park(park).event(offset, Some(attempt))
             } else {
-                EngineEvent::Postponed { offset, attempt, delay_ms: HOUR, reason: None }
+                Settlement::Nack {
+                    delay: RetryDelay::Exactly(HOUR),
+                    reason: None,
+                    is_permanent: false,
+                }
+                .event(offset, Some(attempt))
             }]);
         }
         assert_eq!(queue.pull(), [0; 0]);

@@ -3,7 +3,7 @@
 use super::super::records::EndReason;
 use super::super::*;
 use super::script::config;
-use crate::delivery::{TaskFilter, TaskScan};
+use crate::delivery::{ConsumerKind, Settlement, TaskFilter, TaskScan};
 use crate::task::StateFilter;
 use crate::task::TaskState;
 
@@ -21,7 +21,7 @@ impl Queue {
         let missing = MissingOffsets::default();
         let mut queue = Queue { engine, journal: Progress::default(), missing };
         for offset in [0, 4].map(Offset) {
-            queue.send(EngineEvent::Acked { offset, attempt: None });
+            queue.send(Settlement::ACK.event(offset, None));
         }
         queue.send(EngineEvent::Cancelled { root: "id".into(), offset: Some(Offset(1)) });
         queue
@@ -87,7 +87,11 @@ fn a_message_that_retention_deleted_is_discarded_before_and_after_the_read() {
     let mut queue = Queue::new();
     queue.missing.log_start = Offset(4);
     assert_eq!(queue.states(0), "done cancelled Deleted Deleted done waiting");
-    queue.send(EngineEvent::Opened { consumer: ConsumerId(1), capacity: 1 });
+    queue.send(EngineEvent::Opened {
+        consumer: ConsumerId(1),
+        capacity: 1,
+        kind: ConsumerKind::Unbuffered,
+    });
     queue.send(EngineEvent::Fetched { items: Vec::new(), next: Offset(4) });
     assert_eq!(queue.engine.progress().cursor(), Offset(5));
     assert_eq!(queue.states(0), "done cancelled Deleted Deleted done waiting");
@@ -97,7 +101,11 @@ fn a_message_that_retention_deleted_is_discarded_before_and_after_the_read() {
 fn a_seek_back_over_deleted_messages_does_not_make_failures_of_them() {
     let mut queue = Queue::new();
     queue.send(EngineEvent::Seek { to: Offset(2) });
-    queue.send(EngineEvent::Opened { consumer: ConsumerId(1), capacity: 1 });
+    queue.send(EngineEvent::Opened {
+        consumer: ConsumerId(1),
+        capacity: 1,
+        kind: ConsumerKind::Unbuffered,
+    });
     queue.send(EngineEvent::Fetched { items: Vec::new(), next: Offset(6) });
     assert_eq!(queue.states(0), "unknown cancelled unknown unknown unknown Deleted");
 }

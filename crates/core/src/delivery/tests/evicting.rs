@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::script::{check, config};
+use crate::delivery::{ConsumerKind, Settlement};
 use expect_test::expect;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,13 +17,8 @@ fn thousands_behind_a_blocked_key_do_not_stop_other_keys() {
     let total = blocked_count + 101;
     let mut harness = EvictionHarness::new(setup, total, key);
     let consumer = ConsumerId(1);
-    harness.step(EngineEvent::Opened { consumer, capacity: 10 });
-    harness.step(EngineEvent::Nacked {
-        offset: Offset(0),
-        attempt: None,
-        delay_ms: None,
-        reason: None,
-    });
+    harness.step(EngineEvent::Opened { consumer, capacity: 10, kind: ConsumerKind::Unbuffered });
+    harness.step(Settlement::nack(None, None).event(Offset(0), None));
     let others = harness.delivered.split_off(1);
     assert_eq!(others, (blocked_count + 1..total).collect::<Vec<_>>());
     assert!(matches!(
@@ -32,7 +28,7 @@ fn thousands_behind_a_blocked_key_do_not_stop_other_keys() {
     // The budget is 100 bodies, which one fetch may exceed until eviction runs.
     assert!(harness.bodies_max <= 1_024 + 100, "{} bodies were cached", harness.bodies_max);
     harness.delivered.clear();
-    harness.step(EngineEvent::Acked { offset: Offset(0), attempt: None });
+    harness.step(Settlement::ACK.event(Offset(0), None));
     assert_eq!(harness.delivered, (1..=blocked_count).collect::<Vec<_>>());
     assert_eq!(harness.engine.wait_reason(Tick(0)), WaitReason::Drained);
     assert!(harness.bodies.is_empty());
@@ -48,13 +44,17 @@ fn every_message_is_delivered_after_the_bodies_were_reclaimed() {
         if reorders {
             harness.step(EngineEvent::Reorders);
         }
-        harness.step(EngineEvent::Opened { consumer, capacity: 0 });
+        harness.step(EngineEvent::Opened { consumer, capacity: 0, kind: ConsumerKind::Unbuffered });
         assert!(harness.engine.held_bytes() > SHORT_MEMORY_BYTES);
         harness.step(EngineEvent::Closed { consumer, clean: true });
         harness.step(EngineEvent::BodiesReclaimed);
         assert_eq!((harness.engine.held_bytes(), harness.bodies.len()), (0, 0), "{kind}");
         harness.step(EngineEvent::MemoryChanged { is_short: true });
-        harness.step(EngineEvent::Opened { consumer, capacity: 10 });
+        harness.step(EngineEvent::Opened {
+            consumer,
+            capacity: 10,
+            kind: ConsumerKind::Unbuffered,
+        });
         if kind == "keyshared" || reorders {
             harness.delivered.sort_unstable();
         }
@@ -74,7 +74,7 @@ fn a_send_queue_is_bounded_in_bytes() {
     let consumer = ConsumerId(1);
     let item = |at| FetchedMessage { offset: Offset(at), key: "".into(), len: 1 << 20, task: None };
     let items = (0..20).map(item).collect();
-    deliveries(EngineEvent::Opened { consumer, capacity: 100 });
+    deliveries(EngineEvent::Opened { consumer, capacity: 100, kind: ConsumerKind::Unbuffered });
     assert_eq!(deliveries(EngineEvent::Fetched { items, next: Offset(20) }), 8);
     assert_eq!(deliveries(EngineEvent::Drained { consumer, count: 3 }), 3);
     deliveries(EngineEvent::MemoryChanged { is_short: true });
@@ -122,7 +122,7 @@ impl<K: Fn(u64) -> &'static str> EvictionHarness<K> {
                         self.delivered.push(offset.0);
                         events.insert(0, EngineEvent::Drained { consumer, count: 1 });
                         if offset.0 > 0 {
-                            events.insert(0, EngineEvent::Acked { offset, attempt: None });
+                            events.insert(0, Settlement::ACK.event(offset, None));
                         }
                     }
                     EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {

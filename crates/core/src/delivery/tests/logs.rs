@@ -9,8 +9,8 @@ use crate::delivery::task_log::{
     RefusalKind, STEP_LOG_LEN_MAX, SpawnId, StepWait, TASK_LOG_BYTES_MAX, TaskLog,
 };
 use crate::delivery::{
-    AttemptId, DeliveryEngine, EngineEffect, EngineEvent, EventOutcome, FetchedMessage, NoDraft,
-    OutcomeRecords, ParkOptions, Progress, PullDemand, TaskPhase,
+    AttemptId, DeliveryEngine, EngineEffect, EngineEvent, EventOutcome, Extension, FetchedMessage,
+    NoDraft, OutcomeRecords, ParkOptions, Progress, PullDemand, Settlement, TaskPhase,
 };
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use proptest::prelude::*;
@@ -141,14 +141,13 @@ impl Queue {
     }
 
     fn park(&mut self, lease: AttemptId, park: ParkOptions) {
-        let event =
-            EngineEvent::Parked { offset: TASK, attempt: Some(lease), park: Box::new(park) };
+        let event = Settlement::Park(Box::new(park)).event(TASK, Some(lease));
         assert_eq!(self.send(event), EventOutcome::Applied);
     }
 
     fn nack(&mut self, lease: AttemptId) {
         let attempt = Some(lease);
-        self.send(EngineEvent::Nacked { offset: TASK, attempt, delay_ms: None, reason: None });
+        self.send(Settlement::nack(None, None).event(TASK, attempt));
     }
 
     fn phase(&self) -> TaskPhase {
@@ -185,7 +184,7 @@ fn a_repeat_is_confirmed_and_a_gap_refused_and_output_counts_per_delivery() {
     assert_eq!(add(&mut queue.draft(Some(lease)), 0), [Ok(false); 2]);
 
     // The next delivery has the same attempt number.
-    queue.send(EngineEvent::Extended { offset: TASK, attempt: Some(lease), by_ms: 0 });
+    queue.send(Settlement::Extend(Extension::By(0)).event(TASK, Some(lease)));
     let next = queue.lease();
     assert_eq!(next.number, lease.number);
     assert_eq!(add(&mut queue.draft(Some(next)), 0), [Ok(false), Ok(true)]);
@@ -293,7 +292,7 @@ fn a_log_ends_with_its_task_and_a_pending_spawn_only_by_a_cancellation_or_a_fres
     }
     let by = |event| move |queue: &mut Queue, _| _ = queue.send(event);
     let ack = |queue: &mut Queue, lease| {
-        queue.send(EngineEvent::Acked { offset: TASK, attempt: Some(lease) });
+        queue.send(Settlement::ACK.event(TASK, Some(lease)));
     };
     assert_eq!(after(ack, true), Some(false));
     assert_eq!(after(by(EngineEvent::Purged { to: TASK.next() }), true), Some(false));
@@ -466,7 +465,7 @@ proptest! {
                     entries.extend((!is_stale).then_some(role));
                 },
                 (Action::Release, attempt @ Some(_)) => {
-                    queue.send(EngineEvent::Extended { offset: TASK, attempt, by_ms: 0 });
+                    queue.send(Settlement::Extend(Extension::By(0)).event(TASK, attempt));
                 }
                 (Action::Restart, _) => {
                     staged = None;

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::script::config;
+use crate::delivery::{AcceptedDelivery, ConsumerKind, Extension, Settlement};
 use proptest::prelude::*;
 
 const POLICY: &str = "5,30000,0,0,block";
@@ -85,7 +86,7 @@ impl Queue {
     }
 
     fn ack_of(&self, offset: u64) -> EngineEvent {
-        EngineEvent::Acked { offset: Offset(offset), attempt: Some(self.receipt_of(offset)) }
+        Settlement::ACK.event(Offset(offset), Some(self.receipt_of(offset)))
     }
 }
 
@@ -139,8 +140,7 @@ fn a_key_has_one_lease_at_a_time_also_after_a_restart() {
 
 #[test]
 fn a_message_that_returns_after_a_restart_overtakes_none_that_returned_before() {
-    let release =
-        |offset| EngineEvent::Extended { offset: Offset(offset), attempt: None, by_ms: 0 };
+    let release = |offset| Settlement::Extend(Extension::By(0)).event(Offset(offset), None);
     for kind in ["exclusive", "failover"] {
         let mut queue = Queue::new(kind, "", 3);
         assert_eq!(queue.drain(0), [0, 1, 2]);
@@ -153,7 +153,13 @@ fn a_message_that_returns_after_a_restart_overtakes_none_that_returned_before() 
 
         let consumer = ConsumerId(1);
         queue.send(0, EngineEvent::Attached { consumer, key_filters: Default::default() });
-        assert_eq!(queue.send(0, EngineEvent::Opened { consumer, capacity: 10 }), [0, 1, 2]);
+        assert_eq!(
+            queue.send(
+                0,
+                EngineEvent::Opened { consumer, capacity: 10, kind: ConsumerKind::Unbuffered }
+            ),
+            [0, 1, 2]
+        );
     }
 }
 
@@ -175,7 +181,7 @@ fn an_extension_may_be_as_long_as_the_first_lease() {
         let mut queue = Queue::new("shared", options, 1);
         queue.drain(0);
         let attempt = Some(queue.receipt_of(0));
-        let extend = EngineEvent::Extended { offset: Offset(0), attempt, by_ms: u64::MAX };
+        let extend = Settlement::Extend(Extension::By(u64::MAX)).event(Offset(0), attempt);
         let outcome = queue.0.step(Tick(20_000), extend, &mut Vec::new());
         assert_eq!(outcome, EventOutcome::Extended { for_ms }, "{options}");
     }
@@ -220,10 +226,10 @@ fn accepted_receipts(
                 now += 30_000;
                 EngineEvent::Deadline
             }
-            "ack" => EngineEvent::Acked { offset, attempt },
-            "nack" => EngineEvent::Nacked { offset, attempt, delay_ms: Some(5), reason: None },
-            "release" => EngineEvent::Extended { offset, attempt, by_ms: 0 },
-            "park" => EngineEvent::Parked { offset, attempt: None, park: Box::default() },
+            "ack" => Settlement::ACK.event(offset, attempt),
+            "nack" => Settlement::nack(Some(5), None).event(offset, attempt),
+            "release" => Settlement::Extend(Extension::By(0)).event(offset, attempt),
+            "park" => Settlement::Park(Box::default()).event(offset, None),
             "seek" => EngineEvent::Seek { to: offset },
             "purge" => EngineEvent::Purged { to: offset.next() },
             "dead-letter" => EngineEvent::PolicyChanged(crate::FailurePolicy {
@@ -264,8 +270,11 @@ fn accepted_receipts(
 
 #[test]
 fn only_the_latest_receipt_acks_or_extends_late() {
-    let ack = |offset, attempt| EngineEvent::AckedLatest { offset, attempt };
-    let extend = |offset, attempt| EngineEvent::ExtendedLatest { offset, attempt, by_ms: 7_000 };
+    let ack =
+        |offset, attempt| Settlement::ack(AcceptedDelivery::Latest).event(offset, Some(attempt));
+    let extend = |offset, attempt| {
+        Settlement::Extend(Extension::LatestBy(7_000)).event(offset, Some(attempt))
+    };
     for (steps, accepted) in [
         ("pull", Some(0)),
         ("pull ack", None),
@@ -302,7 +311,7 @@ fn only_the_latest_receipt_acks_or_extends_late() {
 
 #[test]
 fn an_ack_of_any_delivery_is_valid_until_a_seek_or_a_dead_letter() {
-    let ack = |offset, attempt| EngineEvent::AckedAny { offset, attempt };
+    let ack = |offset, attempt| Settlement::ack(AcceptedDelivery::Any).event(offset, Some(attempt));
     let cases: [(&str, &[usize]); 12] = [
         ("pull", &[0]),
         ("pull ack", &[]),

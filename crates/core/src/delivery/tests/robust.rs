@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::script::config;
+use crate::delivery::{AcceptedDelivery, ConsumerKind, Extension, RetryDelay, Settlement};
 use crate::task::{TaskOptions, attribute};
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -12,7 +13,11 @@ fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -
     let mut subscription = DeliveryEngine::new(config(setup), Progress::default(), Offset(total));
     let mut events: Vec<EngineEvent> = Vec::new();
     for id in 1..=consumers {
-        events.push(EngineEvent::Opened { consumer: ConsumerId(id), capacity: 20_000 });
+        events.push(EngineEvent::Opened {
+            consumer: ConsumerId(id),
+            capacity: 20_000,
+            kind: ConsumerKind::Unbuffered,
+        });
     }
     let mut received = vec![0; consumers as usize];
     let mut in_flight: std::collections::VecDeque<Offset> = std::collections::VecDeque::new();
@@ -45,7 +50,7 @@ fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -
         if events.is_empty() {
             let oldest = if newest_first { in_flight.pop_back() } else { in_flight.pop_front() };
             match oldest {
-                Some(offset) => events.push(EngineEvent::Acked { offset, attempt: None }),
+                Some(offset) => events.push(Settlement::ACK.event(offset, None)),
                 None => break,
             }
         }
@@ -113,6 +118,17 @@ fn tasks() -> impl Strategy<Value = Box<TaskOptions>> {
     })
 }
 
+fn consumer_kind() -> impl Strategy<Value = ConsumerKind> {
+    let worker = (prop_oneof![0_u32..5, Just(u32::MAX)], any::<bool>());
+    prop_oneof![
+        Just(ConsumerKind::Unbuffered),
+        Just(ConsumerKind::ReadsAhead),
+        worker.prop_map(|(concurrency, isolates_suspects)| {
+            ConsumerKind::Worker { concurrency, isolates_suspects }
+        }),
+    ]
+}
+
 fn events() -> impl Strategy<Value = EngineEvent> {
     let item = || {
         (offsets(), "[ab]?", prop::option::of(tasks())).prop_map(|(offset, key, task)| {
@@ -142,22 +158,21 @@ fn events() -> impl Strategy<Value = EngineEvent> {
         offsets().prop_map(|from| EngineEvent::RefetchFailed { from }),
         (consumers(), prop::collection::vec("[ab*?]{0,3}", 0..3))
             .prop_map(|(consumer, key_filters)| EngineEvent::Attached { consumer, key_filters }),
-        (consumers(), number.clone()).prop_map(|(consumer, queue_len)| EngineEvent::Opened {
-            consumer,
-            capacity: queue_len
+        (consumers(), number.clone(), consumer_kind()).prop_map(|(consumer, capacity, kind)| {
+            EngineEvent::Opened { consumer, capacity, kind }
         }),
-        consumers().prop_map(|consumer| EngineEvent::ReadsAhead { consumer }),
         (consumers(), number.clone())
             .prop_map(|(consumer, count)| EngineEvent::Drained { consumer, count }),
         (consumers(), any::<bool>())
             .prop_map(|(consumer, clean)| EngineEvent::Closed { consumer, clean }),
         consumers().prop_map(|consumer| EngineEvent::Detached { consumer }),
-        (offsets(), attempt()).prop_map(|(offset, attempt)| EngineEvent::Acked { offset, attempt }),
+        (offsets(), attempt()).prop_map(|(offset, attempt)| Settlement::ACK.event(offset, attempt)),
         (offsets(), attempt(), any::<Option<u64>>()).prop_map(|(offset, attempt, delay_ms)| {
-            EngineEvent::Nacked { offset, attempt, delay_ms, reason: None }
+            Settlement::nack(delay_ms, None).event(offset, attempt)
         }),
         (offsets(), attempt(), prop_oneof![0_u64..3_000, Just(u64::MAX)])
-            .prop_map(|(offset, attempt, by_ms)| EngineEvent::Extended { offset, attempt, by_ms }),
+            .prop_map(|(offset, attempt, by_ms)| Settlement::Extend(Extension::By(by_ms))
+                .event(offset, attempt)),
         offsets().prop_map(|offset| EngineEvent::DeadLettered { offset }),
         offsets()
             .prop_map(|offset| EngineEvent::DeadLetterFailed { offset, reason: "no".to_owned() }),
@@ -173,38 +188,40 @@ fn events() -> impl Strategy<Value = EngineEvent> {
             })
         ),
         (offsets(), pulled())
-            .prop_map(|(offset, attempt)| EngineEvent::AckedAny { offset, attempt }),
+            .prop_map(|(offset, attempt)| Settlement::ack(AcceptedDelivery::Any)
+                .event(offset, Some(attempt))),
         (offsets(), pulled(), millis()).prop_map(|(offset, attempt, by_ms)| {
-            EngineEvent::ExtendedLatest { offset, attempt, by_ms }
+            Settlement::Extend(Extension::LatestBy(by_ms)).event(offset, Some(attempt))
         }),
         (offsets(), pulled(), any::<bool>()).prop_map(|(offset, attempt, is_standby)| {
-            EngineEvent::StandbyChanged { offset, attempt, is_standby }
+            Settlement::Extend(Extension::Standby { is_standby }).event(offset, Some(attempt))
         }),
         (offsets(), pulled(), millis()).prop_map(|(offset, attempt, delay_ms)| {
-            EngineEvent::Postponed { offset, attempt, delay_ms, reason: None }
+            Settlement::Nack {
+                delay: RetryDelay::Exactly(delay_ms),
+                reason: None,
+                is_permanent: false,
+            }
+            .event(offset, Some(attempt))
         }),
-        consumers().prop_map(|consumer| EngineEvent::IsolatesSuspects { consumer }),
         Just(EngineEvent::Reorders),
         Just(EngineEvent::UsesLeases),
         consumers().prop_map(|consumer| EngineEvent::WorkerBusy { consumer }),
         consumers().prop_map(|consumer| EngineEvent::AwaitsCredit { consumer }),
-        (consumers(), number.clone()).prop_map(|(consumer, concurrency)| {
-            EngineEvent::WorkerOpened { consumer, concurrency }
-        }),
         consumers().prop_map(|consumer| EngineEvent::LeasesReclaimed { consumer }),
         (offsets(), attempt(), any::<u64>()).prop_map(|(offset, attempt, by_ms)| {
-            EngineEvent::Reported {
-                offset,
-                attempt,
-                report: Box::new(TaskHeartbeat { by_ms, ..TaskHeartbeat::default() }),
-            }
+            Settlement::Extend(Extension::Heartbeat(Box::new(TaskHeartbeat {
+                by_ms,
+                ..TaskHeartbeat::default()
+            })))
+            .event(offset, attempt)
         }),
         (offsets(), attempt(), prop::sample::select(vec![None, Some(5), Some(u64::MAX)])).prop_map(
-            |(offset, attempt, timeout_ms)| EngineEvent::Parked {
-                offset,
-                attempt,
-                park: Box::new(ParkOptions { timeout_ms, ..ParkOptions::default() })
-            }
+            |(offset, attempt, timeout_ms)| Settlement::Park(Box::new(ParkOptions {
+                timeout_ms,
+                ..ParkOptions::default()
+            }))
+            .event(offset, attempt)
         ),
         offsets().prop_map(|offset| EngineEvent::Unblocked { offset }),
         offsets().prop_map(|offset| EngineEvent::Replayed { offset }),

@@ -31,6 +31,7 @@
 
 use super::super::records::{EndReason, EndedRange, OutcomeScope, TaskStep};
 use super::super::*;
+use crate::delivery::{ConsumerKind, Extension, RetryDelay, Settlement};
 use crate::intent::PoisonPolicy;
 use crate::lazy_box::SharedDefault;
 use crate::name::{SubscriptionName, TopicName};
@@ -171,7 +172,7 @@ impl ScriptRunner {
             }
             "ack" => {
                 for offset in rest.iter().flat_map(|word| range(word)) {
-                    self.step(EngineEvent::Acked { offset: Offset(offset), attempt: None });
+                    self.step(Settlement::ACK.event(Offset(offset), None));
                 }
             }
             "nack" => self.nack(rest),
@@ -185,22 +186,20 @@ impl ScriptRunner {
                     option(rest, "epoch=").map_or(self.subscription.epoch(), |e| num(e) as u32);
                 let attempt = Some(AttemptId { number, consumer, epoch });
                 let outcome = self.step_with_outcome(match rest[2] {
-                    "ack" => EngineEvent::Acked { offset, attempt },
-                    "start" => EngineEvent::StandbyChanged {
-                        offset,
-                        attempt: AttemptId { number, consumer, epoch },
-                        is_standby: false,
-                    },
-                    "reject" => EngineEvent::Rejected {
-                        offset,
-                        attempt: AttemptId { number, consumer, epoch },
+                    "ack" => Settlement::ACK.event(offset, attempt),
+                    "start" => Settlement::Extend(Extension::Standby { is_standby: false })
+                        .event(offset, Some(AttemptId { number, consumer, epoch })),
+                    "reject" => Settlement::Nack {
+                        delay: RetryDelay::AtLeast(None),
                         reason: None,
-                    },
-                    "nack" => EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None },
+                        is_permanent: true,
+                    }
+                    .event(offset, Some(AttemptId { number, consumer, epoch })),
+                    "nack" => Settlement::nack(None, None).event(offset, attempt),
                     what => {
                         let by_ms =
                             num(what.strip_prefix("extend=").expect("ack, nack or extend=MS"));
-                        EngineEvent::Extended { offset, attempt, by_ms }
+                        Settlement::Extend(Extension::By(by_ms)).event(offset, attempt)
                     }
                 });
                 self.shown.push(format!("{outcome:?}"));
@@ -208,8 +207,9 @@ impl ScriptRunner {
             "extend" => {
                 let offset = Offset(num(rest[0]));
                 let by_ms = num(rest[1]);
-                let outcome =
-                    self.step_with_outcome(EngineEvent::Extended { offset, attempt: None, by_ms });
+                let outcome = self.step_with_outcome(
+                    Settlement::Extend(Extension::By(by_ms)).event(offset, None),
+                );
                 self.shown.push(format!("{outcome:?}"));
             }
             "lost" => {
@@ -233,7 +233,7 @@ impl ScriptRunner {
             "unlimit" => self.step(EngineEvent::StateLimitChanged(StateLimit::None)),
             "park" => {
                 let offset = Offset(num(rest[0]));
-                self.step(EngineEvent::Parked { offset, attempt: None, park: Box::default() });
+                self.step(Settlement::Park(Box::default()).event(offset, None));
             }
             "resume" => {
                 let offset = Offset(num(rest[0]));
@@ -306,15 +306,19 @@ impl ScriptRunner {
 
     fn open(&mut self, consumer: ConsumerId, capacity: Option<u32>) {
         self.eager.insert(consumer, capacity.is_none());
-        self.step(EngineEvent::Opened { consumer, capacity: capacity.unwrap_or(1_000) });
+        self.step(EngineEvent::Opened {
+            consumer,
+            capacity: capacity.unwrap_or(1_000),
+            kind: ConsumerKind::Unbuffered,
+        });
     }
 
     fn open_buffered(&mut self, consumer: ConsumerId, capacity: Option<u32>, reports_starts: bool) {
         self.eager.insert(consumer, capacity.is_none());
-        let opened = EngineEvent::Opened { consumer, capacity: capacity.unwrap_or(1_000) };
-        let buffers = EngineEvent::Buffers { consumer, reports_starts };
+        let kind = ConsumerKind::Buffers { reports_starts };
+        let opened = EngineEvent::Opened { consumer, capacity: capacity.unwrap_or(1_000), kind };
         let mut effects = Vec::new();
-        self.subscription.step_all(self.now, [opened, buffers], drop, &mut effects);
+        self.subscription.step_all(self.now, [opened], drop, &mut effects);
         let mut events = VecDeque::new();
         effects.into_iter().for_each(|effect| self.perform(effect, &mut events));
         events.into_iter().for_each(|event| self.step(event));
@@ -337,7 +341,7 @@ impl ScriptRunner {
         for offset in range(rest[0]) {
             let offset = Offset(offset);
             let reason = reason.clone();
-            self.step(EngineEvent::Nacked { offset, attempt: None, delay_ms, reason });
+            self.step(Settlement::nack(delay_ms, reason).event(offset, None));
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::script::config;
+use crate::delivery::{ConsumerKind, Extension, RetryDelay, Settlement};
 
 const WORKER: ConsumerId = ConsumerId(1);
 const TASK: Offset = Offset(0);
@@ -82,11 +83,11 @@ impl Queue {
 
     /// Connects a worker that isolates suspects.
     fn join(&mut self) {
-        self.send_all(vec![
-            EngineEvent::Opened { consumer: WORKER, capacity: 8 },
-            EngineEvent::WorkerOpened { consumer: WORKER, concurrency: 4 },
-            EngineEvent::IsolatesSuspects { consumer: WORKER },
-        ]);
+        self.send_all(vec![EngineEvent::Opened {
+            consumer: WORKER,
+            capacity: 8,
+            kind: ConsumerKind::Worker { concurrency: 4, isolates_suspects: true },
+        }]);
     }
 
     fn kill(&mut self) {
@@ -110,7 +111,7 @@ impl Queue {
     }
 
     fn set_standby(&mut self, attempt: AttemptId, is_standby: bool) -> EventOutcome {
-        self.send(EngineEvent::StandbyChanged { offset: TASK, attempt, is_standby })
+        self.send(Settlement::Extend(Extension::Standby { is_standby }).event(TASK, Some(attempt)))
     }
 
     fn start(&mut self) {
@@ -120,7 +121,7 @@ impl Queue {
 
     fn nack(&mut self) {
         let attempt = Some(self.attempt());
-        self.send(EngineEvent::Nacked { offset: TASK, attempt, delay_ms: None, reason: None });
+        self.send(Settlement::nack(None, None).event(TASK, attempt));
     }
 }
 
@@ -162,7 +163,8 @@ fn a_block_takes_back_a_suspect_that_waits_behind_it() {
     queue.nack();
     assert!(queue.engine.needs_withdrawal());
     queue.send(EngineEvent::Withdrawn);
-    let start = EngineEvent::StandbyChanged { offset: later, attempt, is_standby: false };
+    let start =
+        Settlement::Extend(Extension::Standby { is_standby: false }).event(later, Some(attempt));
     assert_eq!(queue.send(start), EventOutcome::Stale);
     assert_eq!(queue.engine.lease(later), None);
     queue.send(EngineEvent::Unblocked { offset: TASK });
@@ -198,10 +200,10 @@ fn the_last_attempt_is_marked_under_each_policy_and_nacks_allocate_no_suspicion(
 #[test]
 fn deaths_survive_a_release_and_a_park_but_not_an_unblock() {
     let mut queue = suspect("block");
-    queue.send(EngineEvent::Extended { offset: TASK, attempt: Some(queue.attempt()), by_ms: 0 });
+    queue.send(Settlement::Extend(Extension::By(0)).event(TASK, Some(queue.attempt())));
     assert_eq!(queue.delivery(), (2, LAST_ALONE));
     let attempt = Some(queue.attempt());
-    queue.send(EngineEvent::Parked { offset: TASK, attempt, park: Box::default() });
+    queue.send(Settlement::Park(Box::default()).event(TASK, attempt));
     queue.restart();
     queue.join();
     queue.send(EngineEvent::Resumed { offset: TASK, answer: [].into() });
@@ -312,7 +314,14 @@ fn an_exact_delay_exceeds_the_cap_and_keeps_its_end_through_a_restart() {
     queue.join();
     let attempt = queue.attempt();
     let delay_ms = 6 * HOUR_MS;
-    queue.send(EngineEvent::Postponed { offset: TASK, attempt, delay_ms, reason: None });
+    queue.send(
+        Settlement::Nack {
+            delay: RetryDelay::Exactly(delay_ms),
+            reason: None,
+            is_permanent: false,
+        }
+        .event(TASK, Some(attempt)),
+    );
     queue.wait(4 * HOUR_MS);
     queue.restart();
     queue.join();
@@ -329,7 +338,7 @@ fn a_lease_that_waits_for_credit_uses_no_attempt_until_it_is_sent() {
         queue.join();
         // The engine leases the task again, and this step drains nothing.
         let attempt = Some(queue.attempt());
-        let release = EngineEvent::Extended { offset: TASK, attempt, by_ms: 0 };
+        let release = Settlement::Extend(Extension::By(0)).event(TASK, attempt);
         queue.engine.step(queue.now, release, &mut Vec::new());
         assert!(queue.engine.needs_standby(WORKER));
         queue.send(EngineEvent::AwaitsCredit { consumer: WORKER });

@@ -4,7 +4,9 @@
 use super::{Client, Expectations, Ledger, Message, Phase, Stage, end_reasons};
 use crate::engine::environment::{Environment, Receipt};
 use danube_core::delivery::records::EndReason;
-use danube_core::delivery::{AttemptId, EngineEvent, Progress, ProgressStep};
+use danube_core::delivery::{
+    AttemptId, ConsumerKind, EngineEvent, Extension, Progress, ProgressStep, RetryDelay, Settlement,
+};
 use danube_core::task::DiscardReason;
 use danube_core::{ConsumerId, Offset};
 
@@ -18,7 +20,9 @@ impl Ledger {
                 self.apply_event(env, event);
             }
         }
-        if let Some(EngineEvent::Acked { offset, .. }) = events.last() {
+        if let Some(EngineEvent::Settled { offset, settlement: Settlement::Ack { .. }, .. }) =
+            events.last()
+        {
             self.step.last_ack = Some(*offset);
         }
         self.start_next_buffered();
@@ -26,16 +30,7 @@ impl Ledger {
 
     /// Returns whether `event` names an attempt that is not in flight.
     fn is_stale(&mut self, event: &EngineEvent) -> bool {
-        if let EngineEvent::Returned { offset, attempt }
-        | EngineEvent::StandbyChanged { offset, attempt, .. } = event
-        {
-            self.step.is_current = Some(self.holder(*offset) == Some(*attempt));
-        }
-        if let EngineEvent::Acked { offset, attempt: Some(attempt) }
-        | EngineEvent::Nacked { offset, attempt: Some(attempt), .. }
-        | EngineEvent::Extended { offset, attempt: Some(attempt), .. }
-        | EngineEvent::Parked { offset, attempt: Some(attempt), .. } = event
-        {
+        if let EngineEvent::Settled { offset, attempt: Some(attempt), .. } = event {
             self.step.is_current = Some(self.holder(*offset) == Some(*attempt));
         }
         self.step.is_current == Some(false)
@@ -43,6 +38,38 @@ impl Ledger {
 
     pub fn holder(&self, offset: Offset) -> Option<AttemptId> {
         self.out.get(&offset).map(|delivery| delivery.by)
+    }
+
+    fn settle(&mut self, offset: Offset, settlement: &Settlement) {
+        match *settlement {
+            Settlement::Ack { .. } => self.ack(offset),
+            Settlement::Nack { delay: RetryDelay::AtLeast(delay_ms), .. }
+                if self.out.contains_key(&offset) =>
+            {
+                self.start_through(offset);
+                self.fail(offset, self.retry_delay_ms(offset, delay_ms));
+            }
+            Settlement::Extend(Extension::By(by_ms)) if self.out.contains_key(&offset) => {
+                if by_ms == 0 && self.out[&offset].stage < Stage::Started {
+                    self.step.released_early = Some(offset);
+                }
+                self.start_through(offset);
+                self.extend(offset, by_ms);
+            }
+            Settlement::Extend(Extension::Standby { is_standby }) => {
+                self.set_standby(offset, is_standby);
+            }
+            Settlement::Extend(Extension::Return) => self.take_back(offset),
+            Settlement::Park(ref park) if self.is_live(offset) => {
+                let until = park.timeout_ms.map_or(u64::MAX, |ms| self.now + ms);
+                self.release(offset);
+                let message = self.message_mut(offset);
+                message.phase = Phase::Parked { until };
+                message.retry_at = 0;
+                message.is_read = false;
+            }
+            _ => {}
+        }
     }
 
     fn apply_event(&mut self, env: &Environment, event: &EngineEvent) {
@@ -55,16 +82,14 @@ impl Ledger {
             EngineEvent::Refetched { from, next, .. } => {
                 self.evicted.retain(|offset| !(from..next).contains(offset));
             }
-            EngineEvent::Opened { consumer, .. } => self.open(consumer),
-            EngineEvent::ReadsAhead { consumer } => self.client(consumer).prefetches = true,
-            EngineEvent::WorkerOpened { consumer, concurrency } => {
-                self.client(consumer).concurrency = Some(concurrency);
-            }
-            EngineEvent::IsolatesSuspects { consumer } => {
-                self.client(consumer).isolates_suspects = true;
-            }
-            EngineEvent::StandbyChanged { offset, is_standby, .. } => {
-                self.set_standby(offset, is_standby);
+            EngineEvent::Opened { consumer, kind, .. } => {
+                self.open(consumer);
+                let client = self.client(consumer);
+                client.prefetches = kind == ConsumerKind::ReadsAhead;
+                if let ConsumerKind::Worker { concurrency, isolates_suspects } = kind {
+                    client.concurrency = Some(concurrency);
+                    client.isolates_suspects = isolates_suspects;
+                }
             }
             EngineEvent::Pulled(demand) => {
                 self.clients.insert(ConsumerId::PULL, Client::default());
@@ -79,30 +104,10 @@ impl Ledger {
                 self.close(consumer, false);
                 self.filters.remove(&consumer);
             }
-            EngineEvent::Acked { offset, .. } => self.ack(offset),
-            EngineEvent::Nacked { offset, delay_ms, .. } if self.out.contains_key(&offset) => {
-                self.start_through(offset);
-                self.fail(offset, self.retry_delay_ms(offset, delay_ms));
-            }
-            EngineEvent::Extended { offset, by_ms, .. } if self.out.contains_key(&offset) => {
-                if by_ms == 0 && self.out[&offset].stage < Stage::Started {
-                    self.step.released_early = Some(offset);
-                }
-                self.start_through(offset);
-                self.extend(offset, by_ms);
-            }
-            EngineEvent::Parked { offset, ref park, .. } if self.is_live(offset) => {
-                let until = park.timeout_ms.map_or(u64::MAX, |ms| self.now + ms);
-                self.release(offset);
-                let message = self.message_mut(offset);
-                message.phase = Phase::Parked { until };
-                message.retry_at = 0;
-                message.is_read = false;
-            }
+            EngineEvent::Settled { offset, ref settlement, .. } => self.settle(offset, settlement),
             EngineEvent::Resumed { offset, .. } if self.is_live(offset) => {
                 self.message_mut(offset).phase = Phase::Pending;
             }
-            EngineEvent::Returned { offset, .. } => self.take_back(offset),
             EngineEvent::Withdrawn => self.withdraw(),
             EngineEvent::PauseChanged { is_paused } => self.config.is_paused = is_paused,
             EngineEvent::Unblocked { offset } if self.is_blocked(offset) => {

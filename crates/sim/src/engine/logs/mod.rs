@@ -20,7 +20,9 @@ use crate::rng::Rng;
 use appends::{Staged, StoredRecord};
 use bug::{LEASES, RETRIES, WAKE_UPS};
 use danube_core::delivery::task_log::{SpawnId, StepWait};
-use danube_core::delivery::{AttemptId, EngineEvent, EventOutcome, ParkOptions};
+use danube_core::delivery::{
+    AttemptId, EngineEvent, EventOutcome, Extension, ParkOptions, Settlement,
+};
 use danube_core::{Offset, SubscriptionType};
 use model::{Pending, Task, Wait};
 use rewrites::StagedRewrite;
@@ -155,19 +157,19 @@ impl History {
                 let outcomes_seen = task.outcomes_in_first(seen);
                 let wait = Some(StepWait { seen: seen as u32, outcomes, outcomes_seen });
                 let park = Box::new(ParkOptions { timeout_ms, wait, ..ParkOptions::default() });
-                events.push(EngineEvent::Parked { offset, attempt, park });
+                events.push(Settlement::Park(park).event(offset, attempt));
             }
             10..14 => {
                 task.fail(now + RETRY_MS);
-                events.push(EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None });
+                events.push(Settlement::nack(None, None).event(offset, attempt));
             }
-            14 => events.push(EngineEvent::Extended { offset, attempt, by_ms: 0 }),
+            14 => events.push(Settlement::Extend(Extension::By(0)).event(offset, attempt)),
             _ => {
                 task.is_finished = true;
                 if self.bug == Some(LogBug::AckDropsSpawns) {
                     events.extend(task.unconfirmed().map(|(_, id)| EngineEvent::SpawnEnded(id)));
                 }
-                events.push(EngineEvent::Acked { offset, attempt });
+                events.push(Settlement::ACK.event(offset, attempt));
             }
         }
         task.holder = None;

@@ -7,7 +7,7 @@ use crate::engine::tasks::LEASE_MS;
 use danube_core::Offset;
 use danube_core::delivery::records::{EndReason, TaskStep};
 use danube_core::delivery::task_log::{EntryRole, LogHead};
-use danube_core::delivery::{AttemptId, EngineEvent, ProgressStep};
+use danube_core::delivery::{AttemptId, EngineEvent, ProgressStep, Settlement};
 
 impl History {
     pub(super) fn pull(&mut self) {
@@ -75,7 +75,7 @@ impl History {
         entries.extend(continues.then_some(Entry::Successor));
         let mut events =
             Vec::from_iter((!entries.is_empty()).then(|| self.record(task, holder, entries)));
-        events.push(EngineEvent::Acked { offset: task, attempt: Some(holder) });
+        events.push(Settlement::ACK.event(task, Some(holder)));
         if self.commit(events) && !continues {
             self.note_end(task, head);
         }

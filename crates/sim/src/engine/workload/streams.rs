@@ -6,7 +6,7 @@ use crate::engine::driver::Mode;
 use crate::engine::operations::ReadResult;
 use crate::engine::{Driver, Mutant, Receipt, Record};
 use crate::rng::Rng;
-use danube_core::delivery::{EngineConfig, EngineEvent};
+use danube_core::delivery::{EngineConfig, EngineEvent, Extension, Settlement};
 use danube_core::task::{QueuePolicy, TaskOptions};
 use danube_core::{
     Backoff, ConsumerId, FailurePolicy, Offset, PoisonPolicy, SubscriptionType, TopicName,
@@ -186,14 +186,14 @@ impl StreamWorkload {
         let attempt = self.rng.one_in(2).then_some(attempt);
         let event = match self.rng.below(20) {
             0..13 if !self.rng.one_in(self.ack_one_in) => return,
-            0..13 => EngineEvent::Acked { offset, attempt },
+            0..13 => Settlement::ACK.event(offset, attempt),
             13..17 => {
                 let delay_ms = self.rng.one_in(2).then_some(self.rng.below(2_000));
-                EngineEvent::Nacked { offset, attempt, delay_ms, reason: Some("no".to_owned()) }
+                Settlement::nack(delay_ms, Some("no".to_owned())).event(offset, attempt)
             }
             _ => {
                 let by_ms = *self.rng.pick(&[0, 500, 3_000, u64::MAX]);
-                EngineEvent::Extended { offset, attempt, by_ms }
+                Settlement::Extend(Extension::By(by_ms)).event(offset, attempt)
             }
         };
         self.driver.send([event]);
@@ -208,7 +208,7 @@ impl StreamWorkload {
             3 => vec![ack(offset), ack(offset.next()), ack(offset.plus(2 + self.rng.below(5)))],
             _ => {
                 let delay_ms = self.rng.one_in(3).then_some(self.rng.below(1_300));
-                vec![EngineEvent::Nacked { offset, attempt: None, delay_ms, reason: None }]
+                vec![Settlement::nack(delay_ms, None).event(offset, None)]
             }
         };
         self.driver.send(events);
@@ -309,7 +309,7 @@ impl Workload for StreamWorkload {
 }
 
 fn ack(offset: Offset) -> EngineEvent {
-    EngineEvent::Acked { offset, attempt: None }
+    Settlement::ACK.event(offset, None)
 }
 
 fn policy(rng: &mut Rng) -> FailurePolicy {

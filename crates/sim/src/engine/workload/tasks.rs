@@ -7,7 +7,7 @@ use crate::engine::driver::Mode;
 use crate::engine::{Driver, LEASE_MS, Mutant, Receipt, pull_demand, task_config};
 use crate::rng::Rng;
 use danube_core::delivery::records::EndReason;
-use danube_core::delivery::{EngineEvent, ParkOptions, WaitingPull};
+use danube_core::delivery::{EngineEvent, Extension, ParkOptions, Settlement, WaitingPull};
 use danube_core::{ConsumerId, Offset, PoisonPolicy, SubscriptionType};
 
 const WORKERS: u64 = 3;
@@ -162,19 +162,19 @@ impl TaskWorkload {
             attempt.consumer.0 ^= 16;
         }
         if attempt.consumer == ConsumerId::PULL && self.rng.one_in(8) {
-            self.driver.send([EngineEvent::Returned { offset, attempt }]);
+            self.driver.send([Settlement::Extend(Extension::Return).event(offset, Some(attempt))]);
             return;
         }
         let attempt = Some(attempt);
         let event = match self.rng.below(7) {
-            0..2 => EngineEvent::Acked { offset, attempt },
-            2 => EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None },
-            3 => EngineEvent::Extended { offset, attempt, by_ms: LEASE_MS },
-            4 => EngineEvent::Extended { offset, attempt, by_ms: 0 },
+            0..2 => Settlement::ACK.event(offset, attempt),
+            2 => Settlement::nack(None, None).event(offset, attempt),
+            3 => Settlement::Extend(Extension::By(LEASE_MS)).event(offset, attempt),
+            4 => Settlement::Extend(Extension::By(0)).event(offset, attempt),
             _ => {
                 let timeout_ms = self.rng.one_in(2).then_some(5_000);
                 let park = Box::new(ParkOptions { timeout_ms, ..ParkOptions::default() });
-                EngineEvent::Parked { offset, attempt, park }
+                Settlement::Park(park).event(offset, attempt)
             }
         };
         self.driver.send([event]);
@@ -186,7 +186,9 @@ impl TaskWorkload {
         let recent = self.driver.env.received.iter().nth_back(self.rng.below(6) as usize);
         let Some(&Receipt { offset, attempt }) = recent else { return };
         let is_standby = self.rng.one_in(3);
-        self.driver.send([EngineEvent::StandbyChanged { offset, attempt, is_standby }]);
+        self.driver.send([
+            Settlement::Extend(Extension::Standby { is_standby }).event(offset, Some(attempt))
+        ]);
     }
 
     /// Returns an offset near the cursor, in whatever state its task is.
@@ -202,7 +204,7 @@ impl TaskWorkload {
         if ledger.is_exhausted(offset) && !ledger.is_blocked(offset) {
             return;
         }
-        self.driver.send([EngineEvent::Parked { offset, attempt: None, park: Box::default() }]);
+        self.driver.send([Settlement::Park(Box::default()).event(offset, None)]);
     }
 
     fn resume(&mut self) {

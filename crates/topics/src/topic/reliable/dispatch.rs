@@ -139,7 +139,7 @@ impl Dispatch for ReliableTopic {
         token: Option<&TokenRef>,
     ) -> Result<OpenedStream, Fault> {
         let deps = Arc::clone(&self.deps);
-        let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
+        let is_worker = wire.kind().is_worker();
         let opened = self.with_subscription(now, subscription, |sub, turn| {
             sub.time_if_queue(&deps, turn.topic, is_worker);
             sub.attach(turn, consumer, sub.kind, key_filters.to_vec());

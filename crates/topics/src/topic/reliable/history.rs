@@ -9,11 +9,13 @@ use super::logs::StagedEntries;
 use super::{Completion, Completions, ReliableTopic};
 use crate::results_mark::ResultsMark;
 use crate::topic::settlement::SettleCallback;
-use crate::topic::{ClientDisposition, ClientSettlement, TopicDeps, TopicHandle, TopicIdentity};
+use crate::topic::{
+    ClientDisposition, ClientSettlement, SettlementDetail, TopicDeps, TopicHandle, TopicIdentity,
+};
 use bytes::Bytes;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Companion, history_topic};
-use danube_core::delivery::ProgressRecord;
+use danube_core::delivery::{ProgressRecord, Settlement};
 use danube_core::{Fault, Offset, SubscriptionName, WalSyncMode};
 use danube_store::{TopicLog, WritePurpose};
 use danube_wire::peer::Copies;
@@ -96,11 +98,10 @@ impl ReliableTopic {
 fn may_end_task(disposition: &ClientDisposition) -> bool {
     matches!(
         disposition,
-        ClientDisposition::Ack
-            | ClientDisposition::AckLatest
-            | ClientDisposition::AckAny
-            | ClientDisposition::Nack { .. }
-            | ClientDisposition::Postpone { .. }
+        ClientDisposition::Settle(
+            Settlement::Ack { .. } | Settlement::Nack { .. },
+            SettlementDetail::None
+        )
     )
 }
 
@@ -379,10 +380,12 @@ impl HistoryWriter {
             done(Err(Fault::exhausted(why)));
         } else if !must_keep_order && let Ok(target) = link.target(state) {
             state.pinned = Some(target);
-            if settlements
-                .iter()
-                .any(|settlement| matches!(settlement.disposition, ClientDisposition::Complete(_)))
-            {
+            if settlements.iter().any(|settlement| {
+                matches!(
+                    settlement.disposition,
+                    ClientDisposition::Settle(_, SettlementDetail::Result(_))
+                )
+            }) {
                 self.begin_recording_acks(link.deps, link.topic);
             }
             return Some((settlements, done));

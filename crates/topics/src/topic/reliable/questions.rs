@@ -2,7 +2,8 @@
 //! with an answer.
 
 use super::ReliableTopic;
-use crate::topic::{ClientDisposition, ClientSettlement};
+use crate::topic::{ClientDisposition, ClientSettlement, OperatorCommand};
+use danube_core::delivery::Settlement;
 use danube_core::delivery::task_log::WaitId;
 use danube_core::task::answer;
 use danube_core::{Fault, Offset, SubscriptionName};
@@ -39,19 +40,19 @@ impl ReliableTopic {
         let Some(sub) = self.subscriptions.get(subscription) else { return Ok(()) };
         let offset = settlement.first;
         let (what, parsed) = match &settlement.disposition {
-            ClientDisposition::Park { options, .. }
+            ClientDisposition::Settle(Settlement::Park(options), _)
                 if sub.engine.asks_yes_or_no(offset, settlement.attempt, options) =>
             {
                 ("default answer", answer::parse_default(&options.default))
             }
-            ClientDisposition::Resume { answer: given, .. }
-                if sub.engine.awaits_yes_or_no(offset) =>
-            {
-                ("answer", answer::parse(given))
-            }
-            ClientDisposition::Resume { answer: given, .. }
-                if sub.engine.hold(offset).is_some() && !matches!(&**given, b"" | b"null") =>
-            {
+            ClientDisposition::Command {
+                command: OperatorCommand::Resume { answer: given },
+                ..
+            } if sub.engine.awaits_yes_or_no(offset) => ("answer", answer::parse(given)),
+            ClientDisposition::Command {
+                command: OperatorCommand::Resume { answer: given },
+                ..
+            } if sub.engine.hold(offset).is_some() && !matches!(&**given, b"" | b"null") => {
                 let task = format!("{}@{offset}", self.topic.name);
                 return Err(Fault::precondition(format!(
                     "task `{task}` is held, and takes no answer; see danube ctl tasks get {task}"
@@ -59,9 +60,10 @@ impl ReliableTopic {
             }
             // JSON's `null` counts as no answer: the client libraries send it when a task is
             // resumed without one.
-            ClientDisposition::Resume { answer: given, .. }
-                if sub.engine.is_waiting(offset) && !matches!(&**given, b"" | b"null") =>
-            {
+            ClientDisposition::Command {
+                command: OperatorCommand::Resume { answer: given },
+                ..
+            } if sub.engine.is_waiting(offset) && !matches!(&**given, b"" | b"null") => {
                 let task = format!("{}@{offset}", self.topic.name);
                 return Err(Fault::precondition(format!(
                     "task `{task}` waits for a signal, its children or a time, and takes no \

@@ -38,7 +38,7 @@ use super::history::HistoryWriter;
 use super::stall_detector::StallDetector;
 use super::task_timer::TaskTimer;
 use crate::Few;
-use crate::topic::TopicDeps;
+use crate::topic::{OperatorCommand, TopicDeps};
 use crate::wall_time;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
@@ -49,6 +49,7 @@ use danube_core::clock::BrokerTime;
 use danube_core::delivery::task_log::LogDraft;
 use danube_core::delivery::{
     DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, EventOutcome, ProgressRecord,
+    Settlement,
 };
 use danube_core::lazy_box::LazyBox;
 use danube_core::name::ConsumerName;
@@ -242,16 +243,10 @@ impl ReliableSubscription {
         let mut extended = 0;
         let traced = &mut self.traced;
         let on_result = |event_outcome: EventOutcome| {
-            match (&settlement.disposition, &event_outcome) {
+            match (settlement.disposition.settlement(), &event_outcome) {
                 (_, EventOutcome::Extended { .. }) => extended += 1,
                 (_, EventOutcome::Stale) => {}
-                (
-                    ClientDisposition::Ack
-                    | ClientDisposition::AckLatest
-                    | ClientDisposition::AckAny
-                    | ClientDisposition::Complete(_),
-                    _,
-                ) => {
+                (Some(Settlement::Ack { .. }), _) => {
                     acked += u64::from(matches!(event_outcome, EventOutcome::Applied));
                     traced.end(offset, "ack");
                 }
@@ -265,7 +260,7 @@ impl ReliableSubscription {
         let has_results = turn.history.records_acks();
         let recording =
             self.engine.ack_recording(settlement.first, settlement.attempt, has_results);
-        let events = settlement.events().map(|event| recording.apply(event));
+        let events = settlement.events(recording);
         self.engine.step_all(turn.now, events, on_result, &mut effects);
         self.metrics.settled(acked, extended);
         if settlement.history_bytes().is_some() {
@@ -279,7 +274,8 @@ impl ReliableSubscription {
                 self.add_to_history(turn, *entry, Some(&settlement.disposition), Clock::wall());
             }
         }
-        if let ClientDisposition::MarkReplayed { retry: Some(retry), by } = &settlement.disposition
+        if let ClientDisposition::Command { command, by } = &settlement.disposition
+            && let OperatorCommand::MarkReplayed { retry: Some(retry) } = command
         {
             self.add_retry_to_history(turn, settlement.first, *retry, by);
         }

@@ -11,12 +11,12 @@ use super::saved_limit::{check_saved_bytes, check_value_bytes};
 use super::subscription::ReliableSubscription;
 use super::watchers::WakeOn;
 use crate::Few;
-use crate::topic::FeatureMark;
+use crate::topic::{FeatureMark, OperatorCommand};
 use crate::wall_time;
 use danube_catalog::Tombstones;
 use danube_core::delivery::records::{HOLD_BYTES, SavedTaskState};
 use danube_core::delivery::task_log::{LOG_STATE_BYTES, WaitId};
-use danube_core::delivery::{MissingOffsets, TaskPhase};
+use danube_core::delivery::{Extension, MissingOffsets, Settlement, TaskPhase};
 use danube_core::task::{CHECKPOINT_LEN_MAX, TaskId, TaskState};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, Tick};
 use std::collections::BTreeSet;
@@ -200,7 +200,7 @@ impl ReliableTopic {
             })
             .is_some_and(|outcome| outcome.stale.is_empty())
         });
-        if matches!(settlement.disposition, ClientDisposition::Unblock { .. }) && !names.is_empty()
+        if settlement.disposition.command() == Some(&OperatorCommand::Unblock) && !names.is_empty()
         {
             // Otherwise the task's last event would remain its failure.
             self.history.begin_recording_acks(&self.deps, &self.topic);
@@ -355,13 +355,15 @@ impl ReliableTopic {
         let mut added_value_bytes = 0;
         for settlement in settlements {
             let (bytes, status_text) = match &settlement.disposition {
-                ClientDisposition::Report(report) => {
+                ClientDisposition::Settle(Settlement::Extend(Extension::Heartbeat(report)), _) => {
                     (report.checkpoint.as_deref(), report.status.as_deref())
                 }
-                ClientDisposition::Park { options, .. } => {
+                ClientDisposition::Settle(Settlement::Park(options), _) => {
                     (Some(&*options.default), Some(&*options.reason))
                 }
-                ClientDisposition::Resume { answer, .. } => (Some(&**answer), None),
+                ClientDisposition::Command {
+                    command: OperatorCommand::Resume { answer }, ..
+                } => (Some(&**answer), None),
                 _ => continue,
             };
             self.check_answer(subscription, settlement)?;
@@ -382,12 +384,21 @@ impl ReliableTopic {
                 &settlement.disposition,
                 sub.engine.progress().tasks().saved.get(&settlement.first),
             ) {
-                (ClientDisposition::Report(_), _) if bytes.is_none() && status_text.is_none() => 0,
-                (ClientDisposition::Report(_), Some(before)) => {
-                    len.saturating_sub(before.checkpoint.len())
+                (ClientDisposition::Settle(Settlement::Extend(Extension::Heartbeat(_)), _), _)
+                    if bytes.is_none() && status_text.is_none() =>
+                {
+                    0
                 }
-                (ClientDisposition::Resume { .. }, _) => len.saturating_sub(empty),
-                (ClientDisposition::Park { options, .. }, saved) if options.wait.is_some() => {
+                (
+                    ClientDisposition::Settle(Settlement::Extend(Extension::Heartbeat(_)), _),
+                    Some(before),
+                ) => len.saturating_sub(before.checkpoint.len()),
+                (ClientDisposition::Command { command: OperatorCommand::Resume { .. }, .. }, _) => {
+                    len.saturating_sub(empty)
+                }
+                (ClientDisposition::Settle(Settlement::Park(options), _), saved)
+                    if options.wait.is_some() =>
+                {
                     let has_log = sub.engine.task_log(settlement.first).is_some();
                     let hold_bytes = if options.is_hold { HOLD_BYTES } else { 0 };
                     let replaced = sub.engine.hold(settlement.first);

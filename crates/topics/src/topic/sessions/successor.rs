@@ -24,7 +24,7 @@ impl TopicHandle {
         settlements: &mut [ClientSettlement],
     ) -> Result<Option<SessionPermit>, Fault> {
         let mut permit = None;
-        let acks = settlements.iter().filter(|one| one.disposition == ClientDisposition::Ack);
+        let acks = settlements.iter().filter(|one| one.disposition == ClientDisposition::ACK);
         let mut acked: BTreeSet<_> = acks
             .flat_map(|ack| (ack.first.0..ack.end.0).map(|task| (Offset(task), ack.attempt)))
             .collect();

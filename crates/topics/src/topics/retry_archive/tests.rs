@@ -58,7 +58,7 @@ async fn run_task(topics: &Topics, name: &TopicName) {
     let result = Box::new(TaskResult { payload: RESULT.to_vec(), ..TaskResult::default() });
     let ack = ClientSettlement {
         attempt: Some(receipt.attempt_id()),
-        ..ClientSettlement::of(receipt.offset, ClientDisposition::Complete(result))
+        ..ClientSettlement::of(receipt.offset, ClientDisposition::complete(result))
     };
     queue.settle(workers, vec![ack]).await.unwrap();
 }

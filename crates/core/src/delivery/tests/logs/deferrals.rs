@@ -1,9 +1,9 @@
 //! Tests of deferred tasks, from their entry to the end of their parent.
 
 use super::*;
-use crate::delivery::ProgressStep;
 use crate::delivery::records::{EndReason, TaskStep};
 use crate::delivery::task_log::{Deferral, DeferralTerms, EndSet, ParentEnd};
+use crate::delivery::{ProgressStep, Settlement};
 use crate::task::{DiscardReason, KeyHash};
 
 const ENDS: [&str; 5] = ["done", "failed", "cancelled", "expired", "purged"];
@@ -45,7 +45,7 @@ fn due_after(policy: &str, end: impl FnOnce(&mut Queue, AttemptId)) -> Vec<Strin
 #[test]
 fn each_end_of_a_parent_releases_the_tasks_that_name_it() {
     let ack = |queue: &mut Queue, lease| {
-        queue.send(EngineEvent::Acked { offset: TASK, attempt: Some(lease) });
+        queue.send(Settlement::ACK.event(TASK, Some(lease)));
     };
     assert_eq!(due_after("block", ack), ["done done"]);
     assert_eq!(due_after("drop", Queue::nack), ["failed dropped"]);

@@ -11,10 +11,10 @@ use crate::topic::task_logs::{OutsideEntries, SignalGuard};
 use crate::topic::{ClientDisposition, ClientSettlement};
 use bytes::Bytes;
 use danube_broker_telemetry::Clock;
-use danube_core::delivery::NoDraft;
 use danube_core::delivery::task_log::{
     LogDraft, LogKind, LogRefusal, LogVersion, RefusalKind, SpawnId, TASK_LOG_BYTES_MAX,
 };
+use danube_core::delivery::{NoDraft, Settlement};
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, Tick, TopicName};
 use danube_wire::proto::stream::{Output, TaskError};
 use danube_wire::proto::task::StepEntry;
@@ -239,7 +239,7 @@ impl ReliableTopic {
         let delivery = Delivery::of(settlement);
         match &mut settlement.disposition {
             ClientDisposition::Refuse(refusal) => Err((**refusal).clone().into()),
-            ClientDisposition::Park { options, .. } if options.is_hold => Ok(()),
+            ClientDisposition::Settle(Settlement::Park(options), _) if options.is_hold => Ok(()),
             ClientDisposition::Emit(output) => {
                 Ok(self.draft_of(subscription, delivery, drafts)?.add_output(output)?)
             }

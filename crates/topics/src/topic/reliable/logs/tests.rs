@@ -19,7 +19,7 @@ use danube_broker_node::CatalogClient;
 use danube_catalog::Companion;
 use danube_core::delivery::records::TaskStep;
 use danube_core::delivery::task_log::{LogKind, PendingSpawn, SpawnId};
-use danube_core::delivery::{ProgressRecord, PullDemand, TaskHeartbeat, TaskPhase};
+use danube_core::delivery::{Extension, ProgressRecord, PullDemand, TaskHeartbeat, TaskPhase};
 use danube_core::task::attribute;
 use danube_core::{
     Delivery, Fault, FaultKind, Incarnation, Intent, Offset, ProducerId, SubscriptionName,
@@ -293,7 +293,7 @@ fn wait(seen: u32, outcomes: u32) -> ClientDisposition {
 }
 
 fn complete() -> ClientDisposition {
-    ClientDisposition::Complete(Box::default())
+    ClientDisposition::complete(Box::default())
 }
 
 #[tokio::test]
@@ -304,7 +304,7 @@ async fn entries_are_atomic_with_their_ack_and_outlast_their_task() {
     assert_eq!(first.record.attribute(attribute::STEPS), None);
 
     // A refusal takes its task out of a range, and leaves the other one in it.
-    let both = ClientSettlement { end: Offset(2), ..of(&first, ClientDisposition::Ack) };
+    let both = ClientSettlement { end: Offset(2), ..of(&first, ClientDisposition::ACK) };
     let request = vec![of(&first, step(0, "a")), of(&first, step(2, "c")), both];
     let outcomes = broker.try_settle(request).await.unwrap();
     assert_eq!(Vec::from_iter(outcomes.into_iter().map(describe)), ["IndexGap"; 3]);
@@ -340,12 +340,12 @@ async fn saved_state_is_bounded_and_room_comes_back() {
     let broker = Broker::with_tasks(2).await;
     let running = broker.pull().await;
     let finished = broker.pull().await;
-    assert_eq!(broker.settle(&finished, vec![ClientDisposition::Ack]).await, ["ok"]);
+    assert_eq!(broker.settle(&finished, vec![ClientDisposition::ACK]).await, ["ok"]);
     let status = Arc::<str>::from("s".repeat(64 << 10));
     let save = |task| {
         let status = Some(Arc::clone(&status));
         let report = TaskHeartbeat { by_ms: 0, checkpoint: None, status };
-        of(task, ClientDisposition::Report(Box::new(report)))
+        of(task, Extension::Heartbeat(Box::new(report)).into())
     };
     // Stale reports need room like any others, and store nothing.
     let fill = |count| Vec::from_iter((0..count).map(|_| save(&finished)));
@@ -356,7 +356,7 @@ async fn saved_state_is_bounded_and_room_comes_back() {
     let mut replacing = fill(REPORTS_MAX - 1);
     replacing.push(save(&running));
     broker.try_settle(replacing).await.unwrap();
-    assert_eq!(broker.settle(&running, vec![ClientDisposition::Ack]).await, ["ok"]);
+    assert_eq!(broker.settle(&running, vec![ClientDisposition::ACK]).await, ["ok"]);
     broker.try_settle(fill(REPORTS_MAX)).await.unwrap();
     broker.topics.stop_all().await;
 }
@@ -573,7 +573,7 @@ async fn a_plain_ack_of_a_task_with_logs_waits_for_the_history_topic() {
 
     let (reply, response) = tokio::sync::oneshot::channel();
     let done = Box::new(move |outcomes| drop(reply.send(outcomes)));
-    let ack = vec![of(&task, ClientDisposition::Ack)];
+    let ack = vec![of(&task, ClientDisposition::ACK)];
     broker.queue.settle_then(workers(), ack.clone(), done).await.unwrap();
     assert_eq!(broker.queue.barrier().await, Ok(()), "the queue still journals its progress");
 
@@ -624,7 +624,7 @@ async fn a_cancelled_task_with_logs_stops_no_ack_while_the_history_topic_is_unav
     let release = timeout(TIMEOUT, hold_unloaded(&broker.topics, history)).await.unwrap();
 
     broker.queue.cancel_descendants(&["/default/jobs@0".into()]).await;
-    assert_eq!(broker.settle(&other, vec![ClientDisposition::Ack]).await, ["ok"]);
+    assert_eq!(broker.settle(&other, vec![ClientDisposition::ACK]).await, ["ok"]);
 
     release();
     let logs = timeout(TIMEOUT, broker.logs(0)).await.unwrap();

@@ -7,7 +7,7 @@ use crate::topic::stream::{
 };
 use crate::wall_time;
 use danube_catalog::settings::Limit;
-use danube_core::delivery::{DeliveryEngine, EngineConfig, EngineEvent};
+use danube_core::delivery::{ConsumerKind, DeliveryEngine, EngineConfig, EngineEvent};
 use danube_core::{ConsumerId, FailurePolicy, Fault, SubscriptionType, Tick};
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ impl ReliableSubscription {
                 self.name
             ))));
             // A worker keeps the tasks that it received on the old stream.
-            let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
+            let is_worker = wire.kind().is_worker();
             events.extend(
                 is_worker
                     .then(|| EngineEvent::Drained { consumer, count: replaced.take_drained() }),
@@ -108,22 +108,11 @@ impl ReliableSubscription {
         queue.set_ordered(self.engine.config().is_ordered);
         let reader = queue.reader();
         self.absent.remove(&consumer);
-        events.push(EngineEvent::Opened { consumer, capacity: wire.queue_len_max() });
-        match wire {
-            ConsumerProtocol::Compatible(connection) => {
-                queue.connection = connection;
-                events.push(EngineEvent::ReadsAhead { consumer });
-            }
-            ConsumerProtocol::Native { concurrency: Some(max), isolates_suspects, .. } => {
-                events.push(EngineEvent::WorkerOpened { consumer, concurrency: max.get() });
-                if isolates_suspects {
-                    events.push(EngineEvent::IsolatesSuspects { consumer });
-                }
-            }
-            ConsumerProtocol::Native { concurrency: None, reports_starts, .. } => {
-                queue.reports_starts = reports_starts;
-                events.push(EngineEvent::Buffers { consumer, reports_starts });
-            }
+        let kind = wire.kind();
+        events.push(EngineEvent::Opened { consumer, capacity: wire.queue_len_max(), kind });
+        queue.reports_starts = kind == ConsumerKind::Buffers { reports_starts: true };
+        if let ConsumerProtocol::Compatible(connection) = wire {
+            queue.connection = connection;
         }
         self.streams.insert(consumer, queue);
         self.step_all(turn, events);

@@ -2,8 +2,8 @@
 
 use super::{ReliableSubscription, Turn};
 use crate::task_events;
-use crate::topic::ClientDisposition;
 use crate::topic::reliable::history::Need;
+use crate::topic::{ClientDisposition, SettlementDetail};
 use danube_catalog::Tombstone;
 use danube_core::delivery::history::{Ending, HistoryEntry};
 use danube_core::delivery::records::EndReason;
@@ -33,16 +33,14 @@ impl ReliableSubscription {
         };
         let duplicate_of = self.engine.progress().tasks().outcomes.original_of(offset);
         let (number, result, error, is_reported) = match (ending, cause) {
-            (Ending::Succeeded { attempt }, Some(ClientDisposition::Complete(result))) => {
-                (Some(attempt), Some((**result).clone()), None, true)
-            }
+            (
+                Ending::Succeeded { attempt },
+                Some(ClientDisposition::Settle(_, SettlementDetail::Result(result))),
+            ) => (Some(attempt), Some((**result).clone()), None, true),
             (Ending::Succeeded { attempt }, _) => (Some(attempt), None, None, false),
             (
                 Ending::Failed { attempt, .. },
-                Some(
-                    ClientDisposition::Fail { error, .. }
-                    | ClientDisposition::Postpone { error: Some(error), .. },
-                ),
+                Some(ClientDisposition::Settle(_, SettlementDetail::Error(error))),
             ) => (Some(attempt), None, Some((**error).clone()), true),
             (Ending::Failed { attempt, reason, .. }, _) => (
                 Some(attempt),

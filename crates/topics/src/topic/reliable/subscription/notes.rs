@@ -2,12 +2,12 @@
 //! the change. Clients see notes as the task's events.
 
 use super::{ReliableSubscription, Turn};
-use crate::topic::{ClientDisposition, ClientSettlement, SettlementOutcome};
+use crate::topic::{ClientDisposition, ClientSettlement, OperatorCommand, SettlementOutcome};
 use danube_broker_telemetry::Clock;
 use danube_core::Offset;
-use danube_core::delivery::EngineEvent;
 use danube_core::delivery::notes::{self, NoteKind, TaskNote};
 use danube_core::delivery::records::SavedTaskState;
+use danube_core::delivery::{EngineEvent, Settlement};
 use danube_core::task::answer;
 use danube_core::text::truncate;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl ReliableSubscription {
         let principal = settlement.principal().cloned().unwrap_or_default();
         let mut note = TaskNote { at: Clock::wall(), principal, ..TaskNote::default() };
         match &settlement.disposition {
-            ClientDisposition::Park { options, .. } => {
+            ClientDisposition::Settle(Settlement::Park(options), _) => {
                 note.kind = NoteKind::Parked;
                 note.detail = Arc::clone(&options.reason);
                 if let Some(lease) = self.engine.lease(offset) {
@@ -96,7 +96,7 @@ impl ReliableSubscription {
                     note.started = lease.since;
                 }
             }
-            ClientDisposition::Unblock { .. } => {
+            ClientDisposition::Command { command: OperatorCommand::Unblock, .. } => {
                 let failed = self.engine.progress().attempts(offset);
                 note.kind = NoteKind::Unblocked;
                 note.detail = failed.map_or("", |failed| failed.reason.as_str()).into();

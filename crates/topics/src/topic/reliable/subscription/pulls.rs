@@ -6,7 +6,9 @@ use crate::topic::reliable::Completion;
 use crate::topic::settlement::JournalWaiter;
 use danube_broker_access::token_ref::{TokenRef, is_revoked};
 use danube_catalog::Catalog;
-use danube_core::delivery::{EngineEvent, LeaseReceipt, PULLED_LEASES_MAX, PullDemand};
+use danube_core::delivery::{
+    EngineEvent, Extension, LeaseReceipt, PULLED_LEASES_MAX, PullDemand, Settlement,
+};
 use danube_core::name::ConsumerName;
 use danube_core::{ConsumerId, Fault, Offset, Tick};
 use danube_wire::record::Record;
@@ -268,9 +270,8 @@ impl ReliableSubscription {
         turn: &mut Turn<'_>,
         receipts: &[LeaseReceipt],
     ) {
-        let release = |receipt: &LeaseReceipt| EngineEvent::Returned {
-            offset: receipt.offset,
-            attempt: receipt.attempt_id(),
+        let release = |receipt: &LeaseReceipt| {
+            Settlement::Extend(Extension::Return).event(receipt.offset, Some(receipt.attempt_id()))
         };
         self.step_all(turn, receipts.iter().map(release));
     }

@@ -13,7 +13,7 @@ use super::{ReliableSubscription, Turn};
 use danube_broker_access::shares::Account;
 use danube_broker_access::token_ref::TokenRef;
 use danube_catalog::Catalog;
-use danube_core::delivery::{EngineEvent, LeaseToken};
+use danube_core::delivery::{EngineEvent, Extension, LeaseToken, Settlement};
 use danube_core::{ConsumerId, Offset, SubscriptionType, WallMs};
 use std::collections::{HashMap, HashSet};
 
@@ -159,7 +159,7 @@ impl ReliableSubscription {
         }
         offsets.sort_unstable();
         offsets.dedup();
-        let release = |offset| EngineEvent::Extended { offset, attempt: None, by_ms: 0 };
+        let release = |offset| Settlement::Extend(Extension::By(0)).event(offset, None);
         // Release the newest lease first, because fair scheduling puts each released task at the
         // front of its fairness key's queue.
         self.step_all(turn, offsets.into_iter().rev().map(release));

@@ -2,10 +2,10 @@
 //! options to the engine, and adds saved checkpoints to deliveries.
 
 use super::{ReliableSubscription, Turn};
-use crate::topic::{ClientDisposition, ClientSettlement, FeatureMark, TopicIdentity};
+use crate::topic::{ClientSettlement, FeatureMark, TopicIdentity};
 use danube_catalog::{Catalog, Tombstones};
 use danube_core::delivery::records::SavedTaskState;
-use danube_core::delivery::{EngineEffect, EngineEvent};
+use danube_core::delivery::{EngineEffect, EngineEvent, Extension, Settlement};
 use danube_core::task::{TaskId, TaskOptions};
 use danube_core::{ConsumerId, Offset, Tick};
 use danube_wire::limit::MESSAGE_LEN_MAX;
@@ -53,7 +53,9 @@ impl ReliableSubscription {
         turn: &mut Turn<'_>,
         settlement: &ClientSettlement,
     ) -> bool {
-        if matches!(settlement.disposition, ClientDisposition::Report(_)) {
+        if let Some(Settlement::Extend(Extension::Heartbeat(_))) =
+            settlement.disposition.settlement()
+        {
             turn.signals.mark(FeatureMark::Leases);
             self.step(turn, EngineEvent::UsesLeases);
         }

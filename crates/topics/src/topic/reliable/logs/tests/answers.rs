@@ -1,6 +1,7 @@
 //! Tests that an answer reaches only the question or the wait that it is for.
 
 use super::*;
+use crate::topic::OperatorCommand;
 use crate::topic::sessions::SignalOutcome::{self, Dropped, Stored, TaskEnded};
 use danube_core::delivery::task_log::WaitId;
 
@@ -41,7 +42,10 @@ impl Broker {
     }
 
     async fn resume(&self, wait: WaitId) -> Result<usize, FaultKind> {
-        let answer = ClientDisposition::Resume { answer: b"yes"[..].into(), by: "".into() };
+        let answer = ClientDisposition::Command {
+            command: OperatorCommand::Resume { answer: b"yes"[..].into() },
+            by: "".into(),
+        };
         let changed =
             self.queue.change_task(None, ClientSettlement::of(Offset(0), answer), Some(wait));
         changed.await.map(|subscriptions| subscriptions.len()).map_err(|fault| fault.kind)
