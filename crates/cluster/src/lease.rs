@@ -8,7 +8,8 @@
 use danube_broker_node::{CatalogClient, fault_points};
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::cluster_hooks::BrokerLease;
-use danube_core::{Tick, WallMs};
+use danube_catalog::Catalog;
+use danube_core::{NodeId, Tick, WallMs};
 use danube_meta::Meta;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -35,6 +36,10 @@ impl LeaseEnd {
     fn set(&self, tick: Tick, wall: WallMs, ms: u64) {
         self.tick.store(tick.0.saturating_add(ms), Release);
         self.wall.store(wall.0.saturating_add(ms), Release);
+    }
+
+    fn revoke(&self) {
+        self.tick.store(0, Release);
     }
 
     fn is_after(&self, tick: Tick, wall: WallMs) -> bool {
@@ -75,12 +80,31 @@ pub(crate) async fn is_unlimited() -> bool {
 
 async fn request_lease(meta: &Meta) -> Option<u64> {
     let granted = tokio::time::timeout(RENEW_TIMEOUT, meta.lease()).await.ok()?.ok()?;
-    meta.view().broker(meta.node())?.unreachable_since.is_none().then_some(granted)
+    (!is_declared_dead(&meta.view(), meta.node())).then_some(granted)
+}
+
+fn is_declared_dead(view: &Catalog, node: NodeId) -> bool {
+    view.broker(node).is_none_or(|broker| broker.unreachable_since.is_some())
 }
 
 impl Lease {
-    /// Renews the lease periodically. Never returns.
+    /// Keeps the lease up to date. Never returns.
     pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.renew_periodically(), self.revoke_when_dead());
+    }
+
+    /// Ends the lease as soon as the catalog shows that this broker was declared dead. The clocks
+    /// of a paused virtual machine stand still, so they may not have ended it.
+    async fn revoke_when_dead(&self) {
+        let node = self.catalog.node();
+        loop {
+            self.catalog.until(|view| is_declared_dead(view, node)).await;
+            self.end.revoke();
+            self.catalog.until(|view| !is_declared_dead(view, node)).await;
+        }
+    }
+
+    async fn renew_periodically(&self) {
         let extra_ms = if is_unlimited().await { u64::MAX } else { 0 };
         let mut was_held = true;
         loop {
@@ -125,5 +149,13 @@ mod tests {
             end.set(Tick(500), WallMs(after + 500), LEASE_MS);
             assert_eq!([499 + LEASE_MS, 500 + LEASE_MS].map(is_held), [true, false]);
         }
+    }
+
+    #[test]
+    fn a_revoked_lease_is_over_although_no_time_has_passed() {
+        let end = LeaseEnd::default();
+        end.set(Tick(0), WallMs(NOW), LEASE_MS);
+        end.revoke();
+        assert!(!end.is_after(Tick(0), WallMs(NOW)));
     }
 }
