@@ -147,7 +147,7 @@ pub(super) async fn issue_token(
     let principal = rights::principal(kind, &request.subject)?;
     let ttl_s = if request.ttl_seconds == 0 { DEFAULT_TOKEN_TTL_S } else { request.ttl_seconds };
     check_duration("ttl", ttl_s.saturating_mul(SECOND_MS))?;
-    let now = Clock::wall();
+    let now = Clock::credential_time();
     let view = deps.catalog.view();
     let from = issue_time(&view, &principal.name, now);
     let ttl_ms = ttl_s.saturating_mul(SECOND_MS);
@@ -158,7 +158,8 @@ pub(super) async fn issue_token(
     };
     if let Err(why) = key.verify(&issued.token, now) {
         return Err(Fault::retry(format!(
-            "cannot issue a token for `{}` now: {why}",
+            "cannot issue a token for `{}` now: {why}; if a wrong clock dated the last revocation of \
+             that subject, revoke it again",
             request.subject
         )));
     }
@@ -179,15 +180,9 @@ pub(super) async fn revoke_token(
     let subject = PrincipalName::parse(&request.subject)?;
     let mut message =
         format!("all existing tokens of `{subject}` are revoked; tokens issued later are valid");
-    if Clock::is_ignoring_jump() {
-        message.push_str(
-            "; this broker's system clock has just jumped, so revoke them again in 10 minutes to \
-             cover tokens that were dated by the new time",
-        );
-    }
     let super_admins = deps.access.security().super_admins.clone();
     // A revocation covers only tokens with an earlier date, so wait for those that are dated ahead.
-    let now = Clock::wall();
+    let now = Clock::credential_time();
     let ahead_ms = issue_time(&deps.catalog.view(), &subject, now).0 - now.0;
     if ahead_ms > 0 {
         tokio::time::sleep(Duration::from_millis(ahead_ms.min(REVOCATION_WAIT_MS))).await;

@@ -60,8 +60,11 @@ impl Caller {
         mut change: Change,
     ) -> Result<Command, Fault> {
         self.authorize_change(control, view, &change)?;
+        // A revocation covers the tokens that are dated up to its time.
+        let is_revocation = matches!(change, Change::RevokeSubject(_));
+        let at = if is_revocation { Clock::credential_time() } else { Clock::wall() };
         let Some(claims) = self.token() else {
-            return Ok(Command::new(change, Clock::wall()));
+            return Ok(Command::new(change, at));
         };
         let authority = if control.is_super_admin(claims) {
             Default::default()
@@ -74,7 +77,7 @@ impl Caller {
             subject: claims.subject.clone(),
             issued_at: claims.issued_at,
         });
-        Ok(Command::new(change, Clock::wall()).with_authority(authority))
+        Ok(Command::new(change, at).with_authority(authority))
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) async fn issue(
     let topic_id = deps.catalog.view().topic(&task.topic).map(|topic| topic.id);
     let topic_id =
         topic_id.ok_or_else(|| Fault::not_found(format!("topic `{}` was deleted", task.topic)))?;
-    let expires_at = WallMs(Clock::wall().0 + ttl_ms);
+    let expires_at = WallMs(Clock::credential_time().0 + ttl_ms);
     let Some((key, issuer)) = deps.access.security().tokens.as_ref().zip(caller.token()) else {
         return Ok(IssueTaskTokenResponse { token: String::new(), expires: expires_at.0 });
     };
