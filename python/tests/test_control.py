@@ -5,6 +5,7 @@ import json
 import time
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest import mock
 
 from danube_tasks import DanubeError, Refused, TaskFailed
 from danube_tasks._message import attributes_of
@@ -97,6 +98,20 @@ class Control(Case):
         await self.until(task, "dead_lettered")
         await self.broker.ctl("tasks", "retry", task)
         self.assertEqual(await puppet.take(1), ["long"])
+
+    async def test_a_duration_does_not_depend_on_the_clock_of_the_producer(self) -> None:
+        for error_s in (-8 * 3600, 8 * 3600):
+            before_ms = int(time.time() * 1000)
+            with mock.patch("danube_tasks._message.time", mock.Mock(time=lambda error_s=error_s: time.time() + error_s)):
+                task = await self.client.submit(JOBS, delay="1h", expires="2h")
+            offset = task.rpartition("@")[2]
+            (stored,) = await self.ctl_json("topics", "peek", JOBS, "--start-offset", offset)
+            times = {name: int(value) for name, value in stored["attributes"].items() if name.endswith("-ms")}
+            due_ms = times["x-danube-deliver-at-ms"]
+            self.assertEqual(times, {"x-danube-deliver-at-ms": due_ms, "x-danube-expires-at-ms": due_ms + 3_600_000})
+            self.assertTrue(before_ms <= due_ms - 3_600_000 <= time.time() * 1000)
+        with self.assertRaisesRegex(Refused, "100 years"):
+            await self.client.submit(JOBS, delay="37000d")
 
     async def test_what_cannot_work_is_refused(self) -> None:
         await self.broker.ctl("topics", "create", "live", "--intent", "realtime")

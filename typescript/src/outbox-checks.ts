@@ -48,6 +48,8 @@ const RULES = new Map<string, [option: string, isValid: Check, required: string]
   [`${PREFIX}dedup-key`, ["dedup", Boolean, "text that is not empty"]],
   [`${PREFIX}dedup-keep`, ["keep", (value) => /^(first|latest|once_more)$/.test(value), "first, latest or once_more"]],
   [`${PREFIX}dedup-window-ms`, ["dedupWindow", isNumber(0, DURATION_MS_MAX), "at most 100 years"]],
+  [`${PREFIX}delay-ms`, ["delay", isNumber(0, DURATION_MS_MAX), "at most 100 years"]],
+  [`${PREFIX}expires-in-ms`, ["expires", isNumber(0, DURATION_MS_MAX), "at most 100 years"]],
   [`${PREFIX}deliver-at-ms`, ["delay` or `at", isNumber(0, TIME_MS_MAX), "a time before the year 2200"]],
   [`${PREFIX}expires-at-ms`, ["expires", isNumber(0, 2 ** 64), "a time"]],
 ]);

@@ -9,6 +9,8 @@ import { topicName } from "./values/names.js";
 import { namingOf, SUBMIT_OPTION_NAMES } from "./values/naming.js";
 import {
   attributesOf,
+  DELAY,
+  EXPIRES_IN,
   checkNames,
   checkText,
   type Optional,
@@ -72,6 +74,9 @@ async function insert(db: Database, topic: string, data: unknown, given: Options
   const attributes = attributesOf(options);
   const payload = bytesOf(encodeLabelled(data, attributes));
   checkTask(topic, payload.length, attributes);
+  // A row's delay and lifetime count from now, and not from when the relay publishes it.
+  if (options.delay != null) Reflect.deleteProperty(attributes, DELAY);
+  if (options.expires != null) Reflect.deleteProperty(attributes, EXPIRES_IN);
   const subject = options.schema ?? "";
   checkText("`schema`", subject);
   storedLength("`schema`", subject);

@@ -97,7 +97,7 @@ impl Broker {
         let watchdog = WatchdogThread::start().map_err(|error| {
             StartError::Options(format!("cannot start the watchdog's thread: {error}"))
         })?;
-        clock_record::resume(&options.log_dir(), options.storage.count_downtime);
+        clock_record::resume(&options.log_dir());
         make_dir(&options.data_dir)?;
         started::make_room(&OsDisk, &options.log_dir());
         let (meta, membership) = match (&options.cluster, listeners.raft.take()) {

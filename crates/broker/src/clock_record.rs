@@ -6,7 +6,7 @@
 
 use danube_broker_telemetry::Clock;
 use danube_core::WallMs;
-use danube_core::clock::{Downtime, HOLD_MS};
+use danube_core::clock::HOLD_MS;
 use danube_store::started;
 use std::fs::File;
 use std::path::Path;
@@ -18,24 +18,18 @@ use std::time::{Duration, UNIX_EPOCH};
 const RECORD_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Compares the clock with the last record of the previous run, if there is one.
-pub(crate) fn resume(log_dir: &Path, counts_downtime: bool) {
+pub(crate) fn resume(log_dir: &Path) {
     let modified = started::path(log_dir).metadata().and_then(|file| file.modified());
     let Some(since_epoch) = modified.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()) else {
         return;
     };
     let previous = WallMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
-    let downtime = if counts_downtime { Downtime::Counted } else { Downtime::Ignored };
-    let Some(ahead_ms) = Clock::resume(previous, downtime) else { return };
+    let Some(ahead_ms) = Clock::resume(previous) else { return };
     let seconds = ahead_ms.unsigned_abs() / 1_000;
-    if ahead_ms > 0 && downtime == Downtime::Ignored {
-        tracing::info!(
-            "by the system clock, this broker was down for {seconds} s; that time does not count \
-             towards expiry, because `storage.count_downtime` is false"
-        );
-    } else if ahead_ms > 0 {
+    if ahead_ms > 0 {
         tracing::info!(
             "by the system clock, this broker was down for {seconds} s; in case the clock is \
-             wrong, that time counts towards the age of stored data only after an hour"
+             wrong, nothing is deleted or discarded because of that time for an hour"
         );
     } else {
         tracing::warn!(

@@ -7,15 +7,17 @@
 //! Invariant: a jump that the clock has followed does not count towards the age of anything.
 
 mod followed;
+mod ignored;
 
 use crate::ids::{Tick, WallMs};
 pub use followed::{Deadline, FollowedJumps};
+pub use ignored::{IgnoredJump, TimeBase};
 
 /// How long the system clock must disagree with the broker's time before the broker follows it.
 pub const HOLD_MS: u64 = 10 * 60_000;
 /// How long after a start the downtime does not count towards the age of stored data. A clock that
 /// is ahead at the start looks the same as a long downtime.
-const DOUBT_MS: u64 = 60 * 60_000;
+pub const DOUBT_MS: u64 = 60 * 60_000;
 /// The largest step of the system clock that is followed at once.
 const STEP_MS_MAX: u64 = 5_000;
 /// Small steps may add up to one part in this many of the time that passes.
@@ -63,15 +65,8 @@ pub enum ClockEvent {
 pub struct BrokerTime {
     pub wall: WallMs,
     pub jumps: Option<FollowedJumps>,
-}
-
-/// How a start treats the time since the broker's previous run, which may be a clock that is ahead.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Downtime {
-    /// It counts at once towards deadlines, and after an hour towards the age of stored data.
-    Counted,
-    /// It is a followed jump, and so counts towards no age or lifetime.
-    Ignored,
+    /// For how long the machine has slept so far. The monotonic clock lacks that time.
+    pub slept_ms: u64,
 }
 
 /// A jump of the broker's time, ahead if positive.
@@ -103,6 +98,8 @@ pub struct GuardedClock {
     /// The followed jumps, newest first.
     jumps: [Jump; JUMPS_MAX],
     downtime: Jump,
+    /// The broker's time at the end of `downtime`.
+    started: WallMs,
     followed: Option<FollowedJumps>,
 }
 
@@ -120,6 +117,7 @@ impl GuardedClock {
             earlier_offset: None,
             jumps: [Jump::default(); JUMPS_MAX],
             downtime: Jump::default(),
+            started: reading.system,
             followed: None,
         }
     }
@@ -127,7 +125,7 @@ impl GuardedClock {
     /// Compares the time with the last [recorded](Self::time_to_record) time of the broker's
     /// previous run. Returns how far it is ahead of that, unless the difference is small. A time
     /// that is behind is ignored like a jump, because other brokers would take its stamps for old.
-    pub fn resume(&mut self, previous: WallMs, downtime: Downtime) -> Option<i64> {
+    pub fn resume(&mut self, previous: WallMs) -> Option<i64> {
         let ahead_ms = self.now().0.wrapping_sub(previous.0).cast_signed();
         if ahead_ms.unsigned_abs() <= MARGIN_MS {
             return None;
@@ -140,16 +138,9 @@ impl GuardedClock {
             return Some(ahead_ms);
         }
         self.earlier_offset = Some(self.offset.saturating_sub(ahead_ms));
-        match downtime {
-            Downtime::Counted => {
-                let by_ms = ahead_ms.saturating_sub_unsigned(MARGIN_MS);
-                self.downtime = Jump { at: self.steady, by_ms };
-            }
-            Downtime::Ignored => {
-                self.followed.get_or_insert_default().add(previous, ahead_ms, None);
-                self.remember(Jump { at: self.steady, by_ms: ahead_ms });
-            }
-        }
+        let by_ms = ahead_ms.saturating_sub_unsigned(MARGIN_MS);
+        self.downtime = Jump { at: self.steady, by_ms };
+        self.started = self.now();
         Some(ahead_ms)
     }
 
@@ -204,6 +195,9 @@ impl GuardedClock {
         let wrong_for_ms = self.steady.0.saturating_sub(wrong_since.0).saturating_add(STEP_MS_MAX);
         let followed = self.followed.get_or_insert_default();
         followed.add(from, by_ms, is_correction.then_some(wrong_for_ms));
+        if let Some(since) = self.ignored_since.filter(|_| !is_correction) {
+            followed.note_hold(self.steady.0.saturating_sub(since.0), by_ms);
+        }
     }
 
     fn remember(&mut self, jump: Jump) {
@@ -219,9 +213,13 @@ impl GuardedClock {
         WallMs(self.steady.0.saturating_add_signed(self.offset))
     }
 
-    /// Returns the broker's time at the last reading, with the jumps that have led to it.
-    pub fn time(&self) -> BrokerTime {
-        BrokerTime { wall: self.now(), jumps: self.followed }
+    /// Returns the jumps that have led to the broker's time, with a downtime that is in doubt.
+    pub fn jumps(&self) -> Option<FollowedJumps> {
+        let doubted_ms = self.horizon().doubted_downtime_ms();
+        if doubted_ms == 0 {
+            return self.followed;
+        }
+        Some(self.followed.unwrap_or_default().doubting(self.started, doubted_ms))
     }
 
     /// Returns whether the broker's time differs from the system's.

@@ -22,8 +22,6 @@ pub struct StorageOptions {
     pub history_cache_bytes: u64,
     /// Memory for recent messages of all topics together, in bytes.
     pub cache_bytes: u64,
-    /// Whether the time between two runs of the broker counts towards expiry.
-    pub count_downtime: bool,
 }
 
 impl Default for StorageOptions {
@@ -36,7 +34,6 @@ impl Default for StorageOptions {
             local_bytes_max: 0,
             history_cache_bytes: 256 << 20,
             cache_bytes: 32 << 20,
-            count_downtime: true,
         }
     }
 }

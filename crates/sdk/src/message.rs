@@ -57,6 +57,11 @@ impl NewMessage {
         self
     }
 
+    pub(crate) fn without_attribute(mut self, name: &str) -> NewMessage {
+        self.attributes.retain(|(other, _)| other != name);
+        self
+    }
+
     /// Adds several application-defined attributes.
     ///
     /// ```

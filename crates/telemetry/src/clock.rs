@@ -1,7 +1,7 @@
 //! The broker's monotonic clock and wall clock.
 
 use crate::wall_clock;
-use danube_core::clock::{BrokerTime, Downtime, Horizon};
+use danube_core::clock::{BrokerTime, Horizon, TimeBase};
 use danube_core::{Tick, WallMs};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -60,8 +60,13 @@ impl Clock {
         wall_clock::system()
     }
 
-    /// Returns the time at which credentials are checked: the later of the broker's and the system
-    /// clock's, so that ignoring a jump never lets an expired one pass.
+    /// Returns the time from which a new delay or lifetime of a message counts.
+    pub fn time_base() -> TimeBase {
+        TimeBase::new(Clock::wall(), Clock::unguarded_wall())
+    }
+
+    /// Returns the time at which credentials are issued, checked and revoked: the later of the
+    /// broker's and the system clock's, so that ignoring a jump never lets an expired one pass.
     pub fn credential_time() -> WallMs {
         Clock::wall().max(Clock::unguarded_wall())
     }
@@ -84,8 +89,8 @@ impl Clock {
 
     /// Tells the clock the last confirmed time of the broker's previous run. Returns how many
     /// milliseconds it is ahead of that, unless the difference is small.
-    pub fn resume(previous: WallMs, downtime: Downtime) -> Option<i64> {
-        wall_clock::with_guard(|guard| guard.resume(previous, downtime))
+    pub fn resume(previous: WallMs) -> Option<i64> {
+        wall_clock::with_guard(|guard| guard.resume(previous))
     }
 }
 

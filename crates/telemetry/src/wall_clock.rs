@@ -11,6 +11,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// How far the system clock may advance before the guard checks it again. A jump is much larger.
 const CHECK_INTERVAL_MS: u64 = 100;
+/// The shortest sleep of the machine that is noticed. It is far above the error of a reading.
+const SLEEP_MS_MIN: u64 = 1_000;
 /// The value of `AGREED_AT` that matches no time.
 const NEVER: u64 = u64::MAX / 2;
 /// A clock that runs while the machine sleeps, which that of `Instant` does not.
@@ -23,8 +25,11 @@ static GUARD: LazyLock<Mutex<GuardedClock>> =
     LazyLock::new(|| Mutex::new(GuardedClock::new(read_clocks())));
 /// The time of the guard's last check, if it agreed with the system clock.
 static AGREED_AT: AtomicU64 = AtomicU64::new(NEVER);
-/// Whether the guard has ever followed a jump. It is set before `AGREED_AT` shows the new time.
+/// Whether the guard has followed a jump or doubts a downtime. It is set before `AGREED_AT`
+/// shows the new time.
 static HAS_JUMPED: AtomicBool = AtomicBool::new(false);
+/// By how much the steady clock is ahead of the monotonic one, in steps of `SLEEP_MS_MIN` or more.
+static SLEPT_MS: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) fn system() -> WallMs {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -32,7 +37,11 @@ pub(crate) fn system() -> WallMs {
 }
 
 fn steady() -> Tick {
-    let time = clock_gettime(STEADY_CLOCK);
+    read(STEADY_CLOCK)
+}
+
+fn read(clock: ClockId) -> Tick {
+    let time = clock_gettime(clock);
     Tick((time.tv_sec * 1_000 + time.tv_nsec / 1_000_000).unsigned_abs())
 }
 
@@ -58,20 +67,29 @@ pub(crate) fn now() -> WallMs {
 /// Returns the broker's time and its jumps. Until the first jump, it costs no more than [`now`].
 pub(crate) fn time() -> BrokerTime {
     let wall = now();
+    let slept_ms = SLEPT_MS.load(Relaxed);
     if HAS_JUMPED.load(Relaxed) {
-        return with_guard(|guard| guard.time());
+        return with_guard(|guard| BrokerTime {
+            wall: guard.now(),
+            jumps: guard.jumps(),
+            slept_ms,
+        });
     }
-    BrokerTime { wall, jumps: None }
+    BrokerTime { wall, jumps: None, slept_ms }
 }
 
 /// Brings the guard up to date, and calls `action` with it.
 pub(crate) fn with_guard<T>(action: impl FnOnce(&mut GuardedClock) -> T) -> T {
     let mut guard = GUARD.lock();
-    let event = guard.update(read_clocks());
-    let result = action(&mut guard);
-    if guard.time().jumps.is_some() {
-        HAS_JUMPED.store(true, Relaxed);
+    let reading = read_clocks();
+    // The monotonic clock is read last, so a pause of this thread cannot look like a sleep.
+    let slept_ms = reading.steady.0.saturating_sub(read(ClockId::Monotonic).0);
+    if slept_ms >= SLEPT_MS.load(Relaxed) + SLEEP_MS_MIN {
+        SLEPT_MS.store(slept_ms, Relaxed);
     }
+    let event = guard.update(reading);
+    let result = action(&mut guard);
+    HAS_JUMPED.store(guard.jumps().is_some(), Relaxed);
     AGREED_AT.store(if guard.is_ignoring_jump() { NEVER } else { guard.now().0 }, Release);
     drop(guard);
     if let Some(event) = event {

@@ -26,12 +26,6 @@ pub(crate) fn time() -> BrokerTime {
     Clock::time()
 }
 
-/// Returns the time before which a message has reached the age of `expire_after`. A followed jump
-/// does not count, but a downtime does, because an expired message must not be delivered.
-pub(crate) fn outlived_before(age_ms: u64) -> WallMs {
-    horizon().trusting_downtime().expired_before(age_ms)
-}
-
 /// Returns [`Clock::horizon`].
 pub(crate) fn horizon() -> Horizon {
     #[cfg(test)]

@@ -83,7 +83,7 @@ _OWN_ATTRIBUTES = (
     *(PREFIX + name for name in ("replayed-from-dlq", "replayed-subscription")),
     *("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt"),
     "x-delivery-steps",
-    *(PREFIX + name for name in ("deferred-by", "parent-end", "allow-large-result")),
+    *(PREFIX + name for name in ("deferred-by", "parent-end", "allow-large-result", "clock-jump")),
 )
 # A task with both of these attributes is a request. If it has only one, that attribute belongs to the application.
 _REPLY_ADDRESS = (PREFIX + "reply-to", PREFIX + "correlation-id")

@@ -78,6 +78,14 @@ def expiry_ms(expires: Duration | date) -> int:
         raise ValueError(f"{not_duration}; `expires` also takes a time, such as 2027-03-01T09:30:00Z") from None
 
 
+def _lifetime_ms(expires: Duration | date) -> int | None:
+    """Returns `expires` in milliseconds, unless it is a time."""
+    if not isinstance(expires, date):
+        with suppress(ValueError):
+            return millis(expires)
+    return None
+
+
 def whole(number: Any) -> Any:
     """Returns a whole number of any type, such as `8 / 2`, as an `int`. Anything else is left for the caller to refuse."""
     with suppress(TypeError, ValueError, ArithmeticError):
@@ -107,6 +115,11 @@ _ATTRIBUTES: dict[str, tuple[str, Any]] = {
 }
 
 
+# The broker replaces each of these durations by a time of its own clock.
+DELAY = PREFIX + "delay-ms"
+EXPIRES_IN = PREFIX + "expires-in-ms"
+
+
 def attributes_of(options: Options) -> dict[str, str]:
     attributes = checked(options.get("attributes"))
     for option, value in options.items():
@@ -119,6 +132,10 @@ def attributes_of(options: Options) -> dict[str, str]:
             attributes[PREFIX + name] = str(convert(value))
         elif option == "schema_version":
             schema_choice(options)
+    if (delay := options.get("delay")) is not None and options.get("at") is None:
+        attributes[DELAY] = str(millis(delay))
+    if (expires := options.get("expires")) is not None and (lifetime := _lifetime_ms(expires)) is not None:
+        attributes[EXPIRES_IN] = str(lifetime)
     return attributes
 
 

@@ -13,7 +13,7 @@ const ANCESTORS_LEN_MAX = 1024;
 const OWN_ATTRIBUTES = [
   ...["parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64"],
   ...["replayed-from-dlq", "replayed-subscription", "deferred-by", "parent-end"],
-  "allow-large-result",
+  ...["allow-large-result", "clock-jump"],
 ]
   .map((name) => PREFIX + name)
   .concat("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt")

@@ -61,6 +61,12 @@ export function expiryMs(expires: Duration | Time): number {
   return Number.isNaN(time) ? Date.now() + millis(expires) : Math.max(0, time);
 }
 
+/** Returns `expires` in milliseconds, unless it is a point in time. */
+export function lifetimeMs(expires: Duration | Time): number | undefined {
+  if (expires instanceof Date) return undefined;
+  return typeof expires === "string" && !Number.isNaN(parseTime(expires.trim())) ? undefined : millis(expires);
+}
+
 function parseTime(text: string): number {
   const relative = /^(?:now|\+(.+)|-(.+)|(.+) ago)$/i.exec(text);
   if (relative) return Date.now() + millis(relative[1] ?? 0) - millis(relative[2] ?? relative[3] ?? 0);

@@ -1,9 +1,12 @@
 // Checks options, and converts those of a task to the attributes that any client could set.
 
-import { type Duration, expiryMs, millis, storedRate, type Time, unixMs } from "./duration.js";
+import { type Duration, expiryMs, lifetimeMs, millis, storedRate, type Time, unixMs } from "./duration.js";
 import { schemaChoiceOf, type SchemaOptions, type SchemaVersion } from "./schema-options.js";
 
 export const PREFIX = "x-danube-";
+/** The broker replaces each of these durations by a time of its own clock. */
+export const DELAY = `${PREFIX}delay-ms`;
+export const EXPIRES_IN = `${PREFIX}expires-in-ms`;
 
 export type Attributes = Record<string, string>;
 /** Like `Partial`, but a property may also be given as `undefined`. */
@@ -104,6 +107,9 @@ export function attributesOf(options: Options): Attributes {
     const [name, convert] = CONVERSIONS[option] ?? [];
     if (name && convert && value != null) attributes[PREFIX + name] = String(convert(value as never));
   }
+  if (options.delay != null && options.at == null) attributes[DELAY] = String(millis(options.delay));
+  const lifetime = options.expires == null ? undefined : lifetimeMs(options.expires);
+  if (lifetime !== undefined) attributes[EXPIRES_IN] = String(lifetime);
   for (const [name, value] of Object.entries(attributes)) {
     checkText("the name of an attribute", name);
     checkText(`attribute \`${name}\``, value);

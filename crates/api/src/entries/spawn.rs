@@ -7,6 +7,7 @@ use super::EntryAdmission;
 use crate::new_message::{check_message, tag, to_stored};
 use danube_broker_registry::{EnforcedSchema, TaggedPayload};
 use danube_broker_telemetry::Clock;
+use danube_broker_topics::topic::resolve_durations;
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
 use danube_core::{Delivery, Fault, Intent, TopicName};
@@ -76,12 +77,14 @@ fn check(name: &TopicName, message: &Message, len_max: u32) -> Result<(), Fault>
     check_message(name, &to_stored(message.clone(), Clock::wall().0), len_max)
 }
 
-/// Returns the first error of `check`, with the number of its message.
+/// Resolves the durations of `messages`. Returns the first error of that or of `check`,
+/// with the number of its message.
 fn check_each(
     messages: &mut [Message],
     check: impl Fn(&mut Message) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
     messages.iter_mut().enumerate().try_for_each(|(child, message)| {
-        check(message).map_err(|fault| fault.reworded(format!("child {child}: {}", fault.message)))
+        let checked = resolve_durations(&mut message.attributes).and_then(|()| check(message));
+        checked.map_err(|fault| fault.reworded(format!("child {child}: {}", fault.message)))
     })
 }

@@ -16,7 +16,9 @@ use danube_broker_access::shares::Holder;
 use danube_broker_registry::{self as schema, RequestedSchemaVersion};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::SampledTraceContext;
-use danube_broker_topics::topic::{ANONYMOUS_NAME, Candidate, ScheduleMark, TopicHandle};
+use danube_broker_topics::topic::{
+    ANONYMOUS_NAME, Candidate, ScheduleMark, TopicHandle, has_durations, resolve_durations,
+};
 use danube_core::{Delivery, Fault, FaultKind, Offset, ProducerId, TopicName, WalSyncMode};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::proto::danube::StreamMessage;
@@ -305,13 +307,25 @@ fn encode(
 ) -> (Vec<Bytes>, Vec<Result<usize, Fault>>) {
     let rules = topic.message_rules();
     let to_record = if source == Source::Client { record::encode } else { record::encode_trusted };
-    let candidate =
-        if source == Source::Deferred { Candidate::Deferred } else { Candidate::Decoded };
     let mut records = Vec::with_capacity(messages.len());
     let mut indexes = Vec::with_capacity(messages.len());
+    let admit = |message: &StreamMessage| {
+        let candidate = if source == Source::Deferred {
+            Candidate::Deferred(message)
+        } else {
+            Candidate::Decoded(message)
+        };
+        rules.admit(candidate).map(|()| to_record(producer, message))
+    };
     for message in messages {
-        indexes.push(rules.admit(candidate(message)).map(|()| {
-            records.push(to_record(producer, message));
+        let record = if has_durations(&message.attributes) {
+            let mut resolved = message.clone();
+            resolve_durations(&mut resolved.attributes).and_then(|()| admit(&resolved))
+        } else {
+            admit(message)
+        };
+        indexes.push(record.map(|record| {
+            records.push(record);
             records.len() - 1
         }));
     }

@@ -11,7 +11,7 @@ use danube_broker_access::shares::Holder;
 use danube_broker_access::token_ref::TokenRef;
 use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::retry_if_not_found;
-use danube_broker_topics::topic::{Candidate, TopicHandle};
+use danube_broker_topics::topic::{Candidate, TopicHandle, resolve_durations};
 use danube_core::name::ProducerName;
 use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName};
 use danube_wire::proto::danube as proto;
@@ -78,7 +78,7 @@ async fn publish(
     topic: &TopicName,
     producer: ProducerId,
     name: ProducerName,
-    request: proto::StreamMessage,
+    mut request: proto::StreamMessage,
 ) -> Result<Offset, Fault> {
     if producer.topic() != Some(handle.identity().id) {
         return Err(Fault::retry(format!(
@@ -86,6 +86,7 @@ async fn publish(
              create the producer again"
         )));
     }
+    resolve_durations(&mut request.attributes)?;
     handle.message_rules().admit(Candidate::Decoded(&request))?;
     let record = record::encode(producer, &request);
     handle.publish(holder, producer, name, &[record]).await

@@ -337,7 +337,8 @@ fn encode_batch(
     let mut refused = Vec::new();
     let mut is_run_open = false;
     for (sequence, range) in (first_sequence..).zip(messages.ranges()) {
-        match rules.parse_and_admit(bytes, range.clone()) {
+        let mut resolved = None;
+        match rules.parse_and_admit(bytes, range.clone(), &mut resolved) {
             Ok(checked) => {
                 if !is_run_open {
                     runs.push(MessageRun::new(
@@ -348,6 +349,10 @@ fn encode_batch(
                     ));
                 }
                 let run = runs.last_mut().expect("a run was pushed if the list was empty");
+                let (bytes, range) = match &resolved {
+                    Some(resolved) => (resolved, 0..resolved.len()),
+                    None => (bytes, range),
+                };
                 if traces && let Some(parent) = parent(bytes, &checked) {
                     run.traced.push((run.records.len() as u64, parent));
                 }

@@ -11,7 +11,7 @@ use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::Resource;
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::topic::sessions::{SessionPermit, Signal, SignalOutcome, Start, Starter};
-use danube_broker_topics::topic::{Candidate, TopicHandle};
+use danube_broker_topics::topic::{Candidate, TopicHandle, resolve_durations};
 use danube_core::delivery::task_log::ENTRY_NAME_LEN_MAX;
 use danube_core::session::{Ask, Decision};
 use danube_core::task::attribute::DEDUP_KEY;
@@ -61,6 +61,7 @@ fn check(request: &StartTaskRequest, queue: &TopicName) -> Result<Message, Fault
             "a task has either a name or a deduplication key; its name already prevents duplicates",
         ));
     }
+    resolve_durations(&mut message.attributes)?;
     check_message(queue, &to_stored(message.clone(), Clock::wall().0), MESSAGE_LEN_MAX)?;
     message.attributes.retain(|name, _| !is_reserved(name));
     message.attributes.insert(TASK_NAME.to_owned(), request.task_name.clone());

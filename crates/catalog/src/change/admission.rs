@@ -15,7 +15,7 @@ use danube_core::fault::Fault;
 use danube_core::intent::StreamSettings;
 use danube_core::name::TopicName;
 use danube_core::quantity::duration_ms;
-use danube_core::task::{QueuePolicy, TaskOptions};
+use danube_core::task::{QueuePolicy, TaskOptions, attribute};
 
 impl Catalog {
     /// Checks that `change` may be proposed to Raft. It can still be rejected when it is applied.
@@ -135,6 +135,12 @@ impl Catalog {
                 .iter()
                 .try_for_each(|(name, value)| task.apply_attribute(name, value))?;
             check_task(&task)?;
+            let durations = [attribute::DELAY, attribute::EXPIRES_IN];
+            if let Some(name) =
+                durations.iter().find(|name| schedule.attributes.contains_key(**name))
+            {
+                return Err(Fault::invalid(format!("a schedule cannot have `{name}`")));
+            }
             if task.expires_at.is_some() {
                 return Err(Fault::invalid(
                     "a schedule cannot have `x-danube-expires-at-ms`, which names a single time",

@@ -294,12 +294,6 @@ const FIXED_KEYS: &[Key] = &[
         "Memory for recent messages of all topics together, in bytes.",
     ),
     key(
-        "storage.count_downtime",
-        Kind::Bool,
-        "Whether a downtime counts towards expiry. With `false`, a start with a clock that is \
-         ahead discards nothing, but expiry is late by each downtime.",
-    ),
-    key(
         "policies.max_message_size",
         Kind::Number,
         "Maximum message size in bytes, capped at what the upstream clients can receive (4 \

@@ -187,7 +187,6 @@ section! {
         local_bytes_max: u64,
         history_cache_bytes: u64,
         cache_bytes: u64,
-        count_downtime: bool,
     }
 }
 section! {
@@ -354,7 +353,6 @@ impl Source {
                 local_bytes_max: Some(storage.local_bytes_max),
                 history_cache_bytes: Some(storage.history_cache_bytes),
                 cache_bytes: Some(storage.cache_bytes),
-                count_downtime: Some(storage.count_downtime),
             },
             policies: PoliciesLayer {
                 max_message_size: Some(policies.max_message_size),

@@ -132,7 +132,6 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         journal_file_bytes: check
             .positive("storage.journal_file_bytes", defaulted(layer.storage.journal_file_bytes))?,
         cache_bytes: defaulted(layer.storage.cache_bytes),
-        count_downtime: defaulted(layer.storage.count_downtime),
     };
     let policies = Policies {
         max_message_size: check

@@ -213,7 +213,7 @@ fn file_errors_name_the_key_and_line() {
     assert_file_rejected(
         "storage:\n  cache_bytes: 1\n  cach_bytes: 1\n",
         expect![[r#"
-            config file `FILE`: storage: unknown field `cach_bytes`, expected one of `flush_interval_ms`, `flush_max_batch_bytes`, `sync_interval_ms`, `journal_file_bytes`, `local_bytes_max`, `history_cache_bytes`, `cache_bytes`, `count_downtime` at line 3
+            config file `FILE`: storage: unknown field `cach_bytes`, expected one of `flush_interval_ms`, `flush_max_batch_bytes`, `sync_interval_ms`, `journal_file_bytes`, `local_bytes_max`, `history_cache_bytes`, `cache_bytes` at line 3
             help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
     assert_file_rejected(
@@ -272,7 +272,7 @@ fn variable_errors_name_the_variable() {
         "1",
         expect![[r#"
             environment variable DANUBE_STORAGE__CACH_BYTES is not a key of section `storage`
-            help: unset it, or use one of DANUBE_STORAGE__FLUSH_INTERVAL_MS, DANUBE_STORAGE__FLUSH_MAX_BATCH_BYTES, DANUBE_STORAGE__SYNC_INTERVAL_MS, DANUBE_STORAGE__JOURNAL_FILE_BYTES, DANUBE_STORAGE__LOCAL_BYTES_MAX, DANUBE_STORAGE__HISTORY_CACHE_BYTES, DANUBE_STORAGE__CACHE_BYTES, DANUBE_STORAGE__COUNT_DOWNTIME"#]],
+            help: unset it, or use one of DANUBE_STORAGE__FLUSH_INTERVAL_MS, DANUBE_STORAGE__FLUSH_MAX_BATCH_BYTES, DANUBE_STORAGE__SYNC_INTERVAL_MS, DANUBE_STORAGE__JOURNAL_FILE_BYTES, DANUBE_STORAGE__LOCAL_BYTES_MAX, DANUBE_STORAGE__HISTORY_CACHE_BYTES, DANUBE_STORAGE__CACHE_BYTES"#]],
     );
     assert_rejected(
         "DANUBE_DISPATCH__MAX_UNACKED_MESSAGES",

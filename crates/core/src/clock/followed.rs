@@ -4,6 +4,7 @@
 //! The broker cannot know whether its time was right before a jump or after it. Each conversion
 //! therefore errs towards running a task.
 
+use super::DOUBT_MS;
 use crate::ids::WallMs;
 
 /// A task's expiry time, with the times that tell which clock it was read from.
@@ -28,6 +29,19 @@ pub struct FollowedJumps {
     /// The first and the last stamp that may be from before a jump back.
     stale_from: WallMs,
     stale_to: WallMs,
+    /// The last jump ahead that the broker ignored before it followed it.
+    held: HeldJump,
+    /// The broker's time at its start, and how much of the downtime before it is in doubt.
+    started: WallMs,
+    doubted_ms: u64,
+}
+
+/// A jump ahead, and the period of the earlier time during which the broker ignored it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct HeldJump {
+    from: WallMs,
+    to: WallMs,
+    by_ms: u64,
 }
 
 impl FollowedJumps {
@@ -44,6 +58,41 @@ impl FollowedJumps {
         } else if wrong_for_ms.is_some() {
             self.back_ms = self.back_ms.saturating_sub(by_ms.unsigned_abs());
         }
+    }
+
+    /// Notes that the jump that was just added had been ignored for `held_ms`.
+    pub(super) fn note_hold(&mut self, held_ms: u64, by_ms: i64) {
+        if let Ok(by_ms) = u64::try_from(by_ms) {
+            let to = WallMs(self.followed_at.0.saturating_sub(by_ms));
+            let from = WallMs(to.0.saturating_sub(held_ms));
+            self.held = HeldJump { from, to, by_ms };
+        }
+    }
+
+    pub(super) fn doubting(self, started: WallMs, doubted_ms: u64) -> FollowedJumps {
+        FollowedJumps { started, doubted_ms, ..self }
+    }
+
+    /// Returns whether the broker has followed a jump ahead that it ignored at first.
+    pub fn has_held_jump(&self) -> bool {
+        self.held.by_ms > 0
+    }
+
+    /// Returns by how much a wait that began at `since` must be moved to keep its length. That is
+    /// the jump, if the broker was ignoring one then.
+    pub fn missed_ms(&self, since: WallMs) -> u64 {
+        if (self.held.from..=self.held.to).contains(&since) { self.held.by_ms } else { 0 }
+    }
+
+    /// Returns the broker's time from which a task may be discarded. That is later than its
+    /// [`expiry_time`](Self::expiry_time) while a downtime that it has waited through is in doubt.
+    pub fn discard_time(&self, deadline: Deadline) -> WallMs {
+        let at = self.expiry_time(deadline);
+        if self.started <= deadline.published {
+            return at;
+        }
+        let without_downtime = at.0.saturating_add(self.doubted_ms);
+        at.max(WallMs(without_downtime.min(self.started.0.saturating_add(DOUBT_MS))))
     }
 
     /// Returns the most by which [`expiry_time`](Self::expiry_time) postpones a deadline.

@@ -99,10 +99,10 @@ fn drift_is_followed_but_small_steps_do_not_add_up_to_a_jump() {
 fn a_downtime_counts_after_an_hour_and_a_quick_restart_at_once() {
     let stamp = WallMs(START - 20 * HOUR);
     let mut machine = Machine::start(0);
-    assert_eq!(machine.clock.resume(WallMs(START - MINUTE), Downtime::Counted), None);
+    assert_eq!(machine.clock.resume(WallMs(START - MINUTE)), None);
     assert!(machine.has_expired(stamp, 10 * HOUR));
 
-    assert_eq!(machine.clock.resume(stamp, Downtime::Counted), Some(20 * 3_600_000));
+    assert_eq!(machine.clock.resume(stamp), Some(20 * 3_600_000));
     machine.pass(HOUR - 1);
     assert!(!machine.has_expired(stamp, 10 * HOUR));
     assert!(machine.has_expired(stamp, HOUR / 2), "the broker has run for longer than that");
@@ -114,26 +114,42 @@ fn a_downtime_counts_after_an_hour_and_a_quick_restart_at_once() {
 }
 
 #[test]
-fn an_ignored_downtime_counts_towards_no_age_or_lifetime() {
-    let stamp = WallMs(START);
-    let deadline = Deadline { at: WallMs(START + 3 * HOUR), published: stamp, stored: WallMs(0) };
-    let is_over = |machine: &Machine| {
-        let BrokerTime { wall, jumps } = machine.clock.time();
-        let outlived = machine.clock.horizon().trusting_downtime().expired_before(3 * HOUR);
-        [stamp < outlived, jumps.unwrap_or_default().expiry_time(deadline) < wall]
+fn a_task_that_only_the_downtime_has_expired_is_discarded_when_the_doubt_ends() {
+    let mut machine = Machine::start(DAY);
+    machine.clock.resume(WallMs(START));
+    let started = machine.clock.now().0;
+    let jumps = machine.clock.jumps().expect("the downtime is in doubt");
+    let discard_time = |published: u64, at: u64| {
+        let deadline = Deadline { at: WallMs(at), published: WallMs(published), stored: WallMs(0) };
+        jumps.discard_time(deadline).0
     };
-    for is_corrected in [false, true] {
-        let mut machine = Machine::start(DAY);
-        assert_eq!(machine.clock.resume(stamp, Downtime::Ignored), Some(DAY));
-        assert_eq!(machine.clock.time_to_record(), stamp, "another restart ignores it too");
-        machine.pass(2 * HOUR);
+    assert_eq!(discard_time(START, START + 3 * HOUR), started + HOUR);
+    assert_eq!(discard_time(START, START + 11 * MINUTE), started + 10 * MINUTE);
+    assert!(discard_time(START - HOUR, START) < started, "it expired before the downtime");
+    assert_eq!(discard_time(START, started + 2 * HOUR), started + 2 * HOUR);
+    assert_eq!(discard_time(started, started + 1), started + 1, "it is newer than the downtime");
+    machine.pass(HOUR);
+    assert_eq!(machine.clock.jumps(), None);
+}
+
+#[test]
+fn a_delay_that_begins_during_an_ignored_jump_keeps_its_length_whatever_becomes_of_the_jump() {
+    for (delay_ms, is_corrected) in [(2_000, false), (HOUR, false), (2_000, true), (HOUR, true)] {
+        let mut machine = Machine::start(0);
+        machine.set_error(DAY);
+        let base = TimeBase::new(machine.clock.now(), WallMs(START + 24 * HOUR));
+        let jump = base.jump.and_then(|jump| IgnoredJump::parse(&jump.to_string()));
+        let is_due = |machine: &Machine| {
+            let now = machine.clock.now();
+            jump.expect("a jump").convert(WallMs(base.now.0 + delay_ms), now) <= now
+        };
         if is_corrected {
-            assert_eq!(machine.set_error(0), Some(ClockEvent::Followed { by_ms: -DAY }));
+            machine.set_error(0);
         }
-        machine.pass(HOUR);
-        assert_eq!(is_over(&machine), [false; 2]);
+        machine.pass(delay_ms - 1);
+        assert!(!is_due(&machine));
         machine.pass(1);
-        assert_eq!(is_over(&machine), [true; 2]);
+        assert!(is_due(&machine));
     }
 }
 
@@ -141,7 +157,7 @@ fn an_ignored_downtime_counts_towards_no_age_or_lifetime() {
 fn a_downtime_is_in_doubt_for_an_hour_or_until_the_correction() {
     for is_corrected in [false, true] {
         let mut machine = Machine::start(DAY);
-        machine.clock.resume(WallMs(START), Downtime::Counted);
+        machine.clock.resume(WallMs(START));
         let horizon = machine.clock.horizon();
         assert_eq!(horizon.doubted_downtime_ms(), 24 * HOUR - MINUTE);
         assert_eq!(horizon.trusting_downtime().apparent_age_ms(HOUR), HOUR);
@@ -159,7 +175,7 @@ fn a_start_with_a_wrong_clock_expires_nothing_and_is_corrected_at_once() {
     for (error_ms, by_ms) in [(DAY, -DAY), (-DAY, 1_000)] {
         let before = WallMs(START - 1_000);
         let mut machine = Machine::start(error_ms);
-        assert_eq!(machine.clock.resume(before, Downtime::Counted), Some(error_ms + 1_000));
+        assert_eq!(machine.clock.resume(before), Some(error_ms + 1_000));
         let during = machine.clock.now();
         machine.pass(MINUTE);
         assert!(!machine.has_expired(before, 10 * MINUTE));
@@ -174,7 +190,7 @@ fn a_start_with_a_wrong_clock_expires_nothing_and_is_corrected_at_once() {
 #[test]
 fn a_start_with_a_clock_that_is_behind_continues_from_the_previous_run_for_the_hold() {
     let mut machine = Machine::start(-DAY);
-    machine.clock.resume(WallMs(START - HOUR), Downtime::Counted);
+    machine.clock.resume(WallMs(START - HOUR));
     assert_eq!(machine.pass(HOLD_MS - 1), None);
     assert_eq!(machine.broker_error_ms(), -HOUR.cast_signed());
     assert_eq!(machine.clock.time_to_record(), reading(HOLD_MS - 1, -DAY).system);

@@ -10,6 +10,8 @@ pub(super) struct SeenJumps {
     pub jumps: FollowedJumps,
     /// The first task whose deduplication window this engine has opened since the last jump.
     pub first_window: Option<Offset>,
+    /// Whether the next step must move the parks that began before the jump was followed.
+    pub has_parks_to_move: bool,
 }
 
 /// The latest pair of monotonic and wall-clock times that the driver has reported.

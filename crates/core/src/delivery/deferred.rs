@@ -51,6 +51,8 @@ pub(super) struct DeferredMessages {
     /// When to check again for deferred messages that have become due. `None` if no timer is
     /// needed, for example because no consumer is connected.
     pub timer: Option<Tick>,
+    /// The messages below this offset are held while it is in doubt whether they have expired.
+    pub doubted_end: Offset,
 }
 
 impl Default for DeferredMessages {
@@ -70,6 +72,7 @@ impl SharedDefault for DeferredMessages {
             recalled: BTreeSet::new(),
             ready_since: BTreeMap::new(),
             timer: None,
+            doubted_end: Offset(0),
         };
         &EMPTY
     }
@@ -86,11 +89,12 @@ impl DeferredMessages {
         self.defer_until(WallMs(0), offset);
     }
 
-    /// Clears all state of the deferred messages except `ready_since`, before the topic's log is
-    /// read again.
+    /// Clears all state of the deferred messages except `ready_since` and `doubted_end`, before the
+    /// topic's log is read again.
     pub fn forget_waits(&mut self) {
         let ready_since = std::mem::take(&mut self.ready_since);
-        *self = DeferredMessages { ready_since, ..DeferredMessages::default() };
+        let doubted_end = self.doubted_end;
+        *self = DeferredMessages { ready_since, doubted_end, ..DeferredMessages::default() };
     }
 
     /// Makes due the duplicate tasks that were waiting for a task in `first..end` to complete.

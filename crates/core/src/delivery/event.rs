@@ -246,6 +246,11 @@ pub enum EngineEvent {
     /// The messages below `to` have reached the age of the setting `expire_after`, and are
     /// discarded as by a purge.
     Outlived { to: Offset },
+    /// The messages below `to` have reached that age only if the broker's downtime was real. They
+    /// are neither delivered nor discarded until a later event has a lower `to`, or discards them.
+    OutlivedInDoubt { to: Offset },
+    /// The machine has slept for this long, while the monotonic clock stood still.
+    Slept { ms: u64 },
     /// The offsets `first..end` are in a gap of the log, and were not finished.
     Lost { first: Offset, end: Offset },
     /// Messages below this offset were finished without an ack, and there is no record of how they

@@ -3,7 +3,9 @@
 //! A task has *started* once a consumer may have run it. Usually its lease or its failures show
 //! that. Where nothing else would, such as after a worker has given it back, it is journaled as
 //! [`TaskStep::Started`]. The times themselves are read from the messages, also after a restart.
-//! A jump of the broker's time [postpones](FollowedJumps::expiry_time) them.
+//! A jump of the broker's time [postpones](FollowedJumps::expiry_time) them. A task that only a
+//! downtime in doubt has expired is *held*: deferred until it [may be
+//! discarded](FollowedJumps::discard_time), or until the clock is corrected.
 //!
 //! Invariant: a task that has not started is not dispatched at or after its expiry time, and one
 //! that has started is never discarded for it.
@@ -26,8 +28,9 @@ const EXPIRIES_PER_STEP: usize = 1_024;
 #[derive(Debug, Clone, Copy)]
 struct ExpiryTime {
     deadline: Deadline,
-    /// The deadline in the broker's current time.
+    /// The deadline in the broker's current time, or the end of the hold.
     at: WallMs,
+    is_held: bool,
 }
 
 /// The expiry times of the unfinished tasks that have been read from the log.
@@ -52,15 +55,26 @@ impl Expiries {
         }
     }
 
+    fn set(&mut self, offset: Offset, time: ExpiryTime) {
+        if let Some(earlier) = self.times.insert(offset, time) {
+            self.pending.remove(&(earlier.at, offset));
+        }
+        self.pending.insert((time.at, offset));
+    }
+
     /// Schedules a task's expiry check again, after its delivery has been taken back.
     pub fn rearm(&mut self, offset: Offset) {
         self.pending.extend(self.times.get(&offset).map(|time| (time.at, offset)));
     }
 
-    /// Converts the expiry times again, after a jump of the broker's time.
-    pub fn convert(&mut self, now: Tick, jumps: &FollowedJumps) {
-        for time in self.times.values_mut() {
+    /// Converts the expiry times again, after a jump of the broker's time. Passes each task that
+    /// was held to `release`.
+    pub fn convert(&mut self, now: Tick, jumps: &FollowedJumps, mut release: impl FnMut(Offset)) {
+        for (offset, time) in &mut self.times {
             time.at = jumps.expiry_time(time.deadline);
+            if std::mem::take(&mut time.is_held) {
+                release(*offset);
+            }
         }
         for (_, offset) in std::mem::take(&mut self.pending) {
             self.rearm(offset);
@@ -75,8 +89,8 @@ impl Expiries {
 }
 
 impl DeliveryEngine {
-    /// Notes the expiry time of a task that was just read, and discards it if that has passed.
-    /// Returns whether it did.
+    /// Notes the expiry time of a task that was just read, and discards or holds the task if that
+    /// has passed. Returns whether it did.
     pub(super) fn discard_if_expired(
         &mut self,
         offset: Offset,
@@ -84,20 +98,38 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) -> bool {
         let at = self.jumps().expiry_time(deadline);
-        let is_expired = at <= self.clock.wall()
-            && self.slots.find(offset).is_none()
-            && self.is_unstarted(offset);
-        let expiries = self.expiries.get_or_insert_default();
+        let wall = self.clock.wall();
+        let is_expired =
+            at <= wall && self.slots.find(offset).is_none() && self.is_unstarted(offset);
+        let mut expiries = self.expiries.take().unwrap_or_default();
+        // A task that is read again after a jump can get another time.
+        expiries.set(offset, ExpiryTime { deadline, at, is_held: false });
         if is_expired {
-            self.finish_unacked(offset, NOT_STARTED, out);
-        } else {
-            // A task that is read again after a jump can get another time.
-            if let Some(earlier) = expiries.times.insert(offset, ExpiryTime { deadline, at }) {
-                expiries.pending.remove(&(earlier.at, offset));
-            }
-            expiries.rearm(offset);
+            self.discard_or_hold(&mut expiries, offset, wall, out);
         }
+        self.expiries = Some(expiries);
         is_expired
+    }
+
+    /// Ends a task that has expired without starting, unless only a downtime in doubt expired it.
+    fn discard_or_hold(
+        &mut self,
+        expiries: &mut Expiries,
+        offset: Offset,
+        wall: WallMs,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        let Some(&ExpiryTime { deadline, .. }) = expiries.times.get(&offset) else { return };
+        let at = self.jumps().discard_time(deadline);
+        if at <= wall {
+            expiries.finish(offset, offset.next());
+            return self.finish_unacked(offset, NOT_STARTED, out);
+        }
+        expiries.set(offset, ExpiryTime { deadline, at, is_held: true });
+        if let Some(id) = self.slots.find(offset) {
+            self.untrack(id, out);
+        }
+        self.deferred.defer_until(at, offset);
     }
 
     /// Discards the tasks that have expired without starting, and sets the timer for the next
@@ -109,8 +141,7 @@ impl DeliveryEngine {
             let Some(offset) = expiries.pop_due(wall) else { break };
             let state = self.slots.find(offset).map(|id| self.slots.get(id).state());
             if self.is_unstarted(offset) {
-                expiries.times.remove(&offset);
-                self.finish_unacked(offset, NOT_STARTED, out);
+                self.discard_or_hold(&mut expiries, offset, wall, out);
             } else if matches!(state, Some(SlotState::Queued { .. })) && !self.has_run(offset) {
                 // The expired task is in a send queue, and only the broker knows whether the
                 // connection has already sent it.

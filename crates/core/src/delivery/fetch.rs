@@ -304,6 +304,9 @@ impl DeliveryEngine {
             self.update_schedule_key(id, item);
             return false;
         }
+        if self.hold_if_outlived(offset) {
+            return false;
+        }
         // A poison task that blocks its queue is exempt from the pacing of overdue tasks. If pacing
         // delayed it, the tasks behind it could overtake it.
         let is_unpaced = is_recalled
@@ -314,7 +317,7 @@ impl DeliveryEngine {
             return false;
         }
         if let Some(task) = task
-            && let Some(at) = task.deliver_at
+            && let Some(at) = task.due_at(self.clock.wall())
         {
             let is_unpaced = is_unpaced || self.admit_overdue_in_order(now, at, offset);
             if self.defer_if_not_due(at, offset, is_unpaced) {

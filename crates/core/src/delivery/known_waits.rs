@@ -63,7 +63,8 @@ impl DeliveryEngine {
         task: &TaskOptions,
         out: &mut Vec<EngineEffect>,
     ) {
-        let Some(at) = task.deliver_at.filter(|_| task.expires_at.is_none()) else { return };
+        let needs_message = task.expires_at.is_some() || task.ignored_jump.is_some();
+        let Some(at) = task.deliver_at.filter(|_| !needs_message) else { return };
         if self.config.are_many_waits(self.deferred.len())
             && at.0.saturating_sub(self.clock.wall().0) >= JOURNALED_DELAY_MS_MIN
             && !self.is_state_limited()

@@ -66,6 +66,7 @@ pub mod members;
 pub mod notes;
 mod on_ack;
 mod on_change;
+mod on_clock;
 mod on_deadline;
 mod on_deferral;
 mod on_discard;
@@ -383,10 +384,7 @@ impl DeliveryEngine {
         if let Some(jumps) = time.jumps
             && jumps != self.jumps()
         {
-            self.seen_jumps = Some(Box::new(SeenJumps { jumps, first_window: None }));
-            if let Some(expiries) = &mut self.expiries {
-                expiries.convert(now, &jumps);
-            }
+            self.on_jumps_changed(now, jumps);
         }
     }
 
@@ -425,6 +423,7 @@ impl DeliveryEngine {
         if self.clock.start(now) {
             self.restore_leases(now);
         }
+        self.move_parks(out);
         for event in events {
             on_outcome(self.handle_event(now, event, out));
             if std::mem::take(&mut self.has_released_exhausted) {
@@ -537,6 +536,8 @@ impl DeliveryEngine {
             EngineEvent::Seek { to } => self.on_seek(to, out),
             EngineEvent::Purged { to } => self.on_purged(to, out),
             EngineEvent::Outlived { to } => self.discard_below(to, DiscardReason::TooOld, out),
+            EngineEvent::OutlivedInDoubt { to } => self.on_outlived_in_doubt(to, out),
+            EngineEvent::Slept { ms } => self.on_slept(now, ms),
             EngineEvent::Lost { first, end } => self.on_lost(first, end, out),
             EngineEvent::Forgotten { below } => self.on_forgotten(below, out),
             EngineEvent::Deadline => self.on_deadline(now, out),

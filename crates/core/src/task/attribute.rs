@@ -50,6 +50,13 @@ pub const ERROR: &str = "x-danube-error";
 pub const DELIVER_AT: &str = "x-danube-deliver-at-ms";
 /// Attribute with the time at which a task that has not started is discarded, in Unix milliseconds.
 pub const EXPIRES_AT: &str = "x-danube-expires-at-ms";
+/// Attribute with the message's delay in milliseconds. The broker replaces it by [`DELIVER_AT`].
+pub const DELAY: &str = "x-danube-delay-ms";
+/// Attribute with the task's lifetime in milliseconds. The broker replaces it by [`EXPIRES_AT`].
+pub const EXPIRES_IN: &str = "x-danube-expires-in-ms";
+/// Attribute with the [jump](crate::clock::IgnoredJump) that [`DELIVER_AT`] includes. Set by the
+/// broker.
+pub const CLOCK_JUMP: &str = "x-danube-clock-jump";
 /// Attribute with the task's [`Priority`](super::Priority).
 pub const PRIORITY: &str = "x-danube-priority";
 /// Attribute with the key, such as a tenant, among whose values deliveries are shared fairly.
@@ -71,7 +78,7 @@ pub const DEDUP_KEEP: &str = "x-danube-dedup-keep";
 pub const DEDUP_WINDOW: &str = "x-danube-dedup-window-ms";
 
 /// Every task attribute.
-pub const ALL: [&str; 25] = [
+pub const ALL: [&str; 28] = [
     CORRELATION_ID,
     REPLY_TO,
     PARENT,
@@ -86,6 +93,9 @@ pub const ALL: [&str; 25] = [
     ERROR,
     DELIVER_AT,
     EXPIRES_AT,
+    DELAY,
+    EXPIRES_IN,
+    CLOCK_JUMP,
     PRIORITY,
     FAIRNESS_KEY,
     WEIGHT,

@@ -23,7 +23,7 @@ pub use policy::{
 };
 pub use state::{REFUSED_CHILD, SpanKind, StateFilter, TaskState, UnknownOutcome};
 
-use crate::clock::Deadline;
+use crate::clock::{Deadline, IgnoredJump};
 use crate::fault::Fault;
 use crate::ids::{Offset, WallMs};
 use crate::name::TopicName;
@@ -172,6 +172,8 @@ pub struct TaskOptions {
     pub is_excluded: bool,
     /// The earliest time at which the message may be delivered.
     pub deliver_at: Option<WallMs>,
+    /// The jump of the system clock that `deliver_at` includes, if the broker was ignoring one.
+    pub ignored_jump: Option<IgnoredJump>,
     /// The time at which the task is discarded, unless it has started.
     pub expires_at: Option<WallMs>,
     /// When the broker stored the message. Set only for a task with an expiry time, and only once
@@ -201,6 +203,11 @@ pub struct TaskOptions {
 }
 
 impl TaskOptions {
+    /// Returns the task's delivery time for a broker whose time is `now`.
+    pub fn due_at(&self, now: WallMs) -> Option<WallMs> {
+        self.deliver_at.map(|at| self.ignored_jump.map_or(at, |jump| jump.convert(at, now)))
+    }
+
     /// Returns the task's expiry time, if it has one.
     pub fn deadline(&self) -> Option<Deadline> {
         self.expires_at.map(|at| Deadline { at, published: self.published, stored: self.stored })
@@ -221,6 +228,7 @@ impl TaskOptions {
             attribute::ROOT if value.len() <= KEY_LEN_MAX => self.root = Some(value.into()),
             attribute::PARENT => self.add_parent(value),
             attribute::ANCESTORS => self.add_ancestors(value),
+            attribute::CLOCK_JUMP => self.ignored_jump = IgnoredJump::parse(value),
             attribute::COST => self.cost = value.parse().unwrap_or_default(),
             _ => {}
         }

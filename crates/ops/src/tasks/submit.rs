@@ -56,6 +56,11 @@ impl Operation for Submit {
             let value = expiry_time(&expires)?.0.to_string();
             publish.attribute.retain(|pair| pair.key != attribute::EXPIRES_AT);
             publish.attribute.push(KeyValueArg { key: attribute::EXPIRES_AT.into(), value });
+            publish.attribute.retain(|pair| pair.key != attribute::EXPIRES_IN);
+            if let Ok(ms) = finite_duration_ms(&expires) {
+                let value = ms.to_string();
+                publish.attribute.push(KeyValueArg { key: attribute::EXPIRES_IN.into(), value });
+            }
         }
         let mut is_new = None;
         let (id, warnings) = if let Some(task_name) = task_name {

@@ -13,7 +13,7 @@ use crate::{attributes, choices, flags, topic_subject};
 use danube_catalog::access::{self, Effect, Permission};
 use danube_core::quantity::finite_duration_ms;
 use danube_core::task::TaskId;
-use danube_core::task::attribute::DELIVER_AT;
+use danube_core::task::attribute::{DELAY, DELIVER_AT};
 use danube_core::{Offset, SubjectName, TopicName};
 use danube_wire::proto::control::DescribeTopicRequest;
 use danube_wire::proto::danube::discovery_client::DiscoveryClient;
@@ -151,6 +151,7 @@ impl Publish {
         let now = flags::now().0;
         let due = delay_ms.map(|ms| u128::from(now) + u128::from(ms));
         attributes.extend(due.map(|due| (DELIVER_AT.to_owned(), due.to_string())));
+        attributes.extend(delay_ms.map(|ms| (DELAY.to_owned(), ms.to_string())));
         let message = stream::Message {
             payload: payload.into(),
             schema_id: codec.as_ref().map(|codec| codec.id),

@@ -6,29 +6,33 @@ use danube_core::task::{Keep, Priority, attribute};
 use std::time::Duration;
 
 impl NewMessage {
-    /// Delays delivery by `delay`, measured from now on the local clock.
+    /// Delays delivery by `delay`, which the broker counts from the publish.
     #[must_use]
     pub fn delay(self, delay: Duration) -> NewMessage {
         self.deliver_at_ms(now_ms().saturating_add(millis(delay)).saturating_add(1))
+            .attribute(attribute::DELAY, millis(delay).to_string())
     }
 
     /// Delays delivery until the given time, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn deliver_at_ms(self, at_ms: u64) -> NewMessage {
-        self.attribute(attribute::DELIVER_AT, at_ms.to_string())
+        self.without_attribute(attribute::DELAY).attribute(attribute::DELIVER_AT, at_ms.to_string())
     }
 
-    /// Discards the task unless it starts within `duration`, measured from now on the local clock.
+    /// Discards the task unless it starts within `duration`, which the broker counts from the
+    /// publish.
     #[must_use]
     pub fn expires(self, duration: Duration) -> NewMessage {
         self.expires_at_ms(now_ms().saturating_add(millis(duration)))
+            .attribute(attribute::EXPIRES_IN, millis(duration).to_string())
     }
 
     /// Discards the task unless it starts before the given time, in milliseconds since the Unix
     /// epoch.
     #[must_use]
     pub fn expires_at_ms(self, at_ms: u64) -> NewMessage {
-        self.attribute(attribute::EXPIRES_AT, at_ms.to_string())
+        self.without_attribute(attribute::EXPIRES_IN)
+            .attribute(attribute::EXPIRES_AT, at_ms.to_string())
     }
 
     /// Sets the dispatch priority of the message in a shared subscription.

@@ -1,7 +1,7 @@
 //! Decides whether a topic accepts a message: by the topic's role, the size limits, the schema and
 //! the task attributes. Every way to publish ends in [`MessageRules::admit`].
 
-use super::TopicHandle;
+use super::{TopicHandle, durations};
 use bytes::Bytes;
 use danube_broker_registry::{TaggedPayload, ValidatorSnapshot};
 use danube_catalog::SYSTEM_NAMESPACE;
@@ -107,7 +107,9 @@ impl MessageRules<'_> {
         }
     }
 
-    /// Parses the message at `range` of `bytes`, unless it is too large, and admits it.
+    /// Parses the message at `range` of `bytes`, unless it is too large, and admits it. If the
+    /// message has durations, `resolved` becomes the message to store in its place, to which the
+    /// result then refers.
     ///
     /// # Errors
     /// As [`admit`](Self::admit), or `Invalid` if the message is malformed.
@@ -116,14 +118,25 @@ impl MessageRules<'_> {
         &self,
         bytes: &Bytes,
         range: Range<usize>,
+        resolved: &mut Option<Bytes>,
     ) -> Result<ValidatedMessage, Fault> {
         let name = &self.topic.identity().name;
         if range.len() > self.len_max as usize {
             return Err(too_long(name, range.len(), self.len_max));
         }
-        let parsed = native::check(bytes, range.clone()).map_err(|error| {
-            Fault::invalid(format!("topic `{name}`: {error}; encode the message again"))
-        })?;
+        let parse = |bytes: &Bytes, range: Range<usize>| {
+            native::check(bytes, range).map_err(|error| {
+                Fault::invalid(format!("topic `{name}`: {error}; encode the message again"))
+            })
+        };
+        let mut parsed = parse(bytes, range.clone())?;
+        let (bytes, range) = if parsed.has_durations {
+            let bytes = &*resolved.insert(durations::resolve_encoded(bytes.slice(range))?);
+            parsed = parse(bytes, 0..bytes.len())?;
+            (bytes, 0..bytes.len())
+        } else {
+            (bytes, range)
+        };
         self.admit(Candidate::Encoded { bytes, range: &range, parsed: &parsed })?;
         Ok(parsed)
     }

@@ -65,7 +65,7 @@ impl TopicHandle {
                     && !self.is_cancelled(offset, &task)
                 {
                     let stored = *log.stored_between(offset).end();
-                    times.insert(offset, jumps.expiry_time(Deadline { stored, ..deadline }));
+                    times.insert(offset, jumps.discard_time(Deadline { stored, ..deadline }));
                 }
             }
         }

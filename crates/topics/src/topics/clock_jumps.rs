@@ -21,7 +21,7 @@ use danube_catalog::change::{ConfigureTopic, SetTemplate};
 use danube_catalog::{
     Companion, DEAD_LETTERS_KEPT_MS, KEPT_BY_DEFAULT_MS, Template, TopicOverrides,
 };
-use danube_core::clock::{Downtime, HOLD_MS};
+use danube_core::clock::HOLD_MS;
 use danube_core::delivery::PullDemand;
 use danube_core::ownership::DrainReason;
 use danube_core::task::attribute::EXPIRES_AT;
@@ -435,37 +435,50 @@ async fn a_task_keeps_its_lifetime_while_the_time_is_ahead_of_its_producers() {
     broker.topics.stop_all().await;
 }
 
-#[tokio::test]
-async fn a_downtime_counts_at_once_for_the_expiry_time_of_a_task() {
-    let broker = Broker::start(TestClock::install(Clock::wall())).await;
-    broker.publish_expiring(wall_time::now()).await;
-    broker.clock.restart(2 * HOUR);
-    assert_eq!(broker.publish_and_work().await, 1);
-    broker.topics.stop_all().await;
+/// Returns a broker with one waiting task that expires after an hour, by its own expiry time or by
+/// `expire_after`.
+async fn with_expiring_task(has_expiry_time: bool) -> Broker {
+    if has_expiry_time {
+        let broker = Broker::start(TestClock::install(Clock::wall())).await;
+        broker.publish_expiring(wall_time::now()).await;
+        return broker;
+    }
+    let broker = Broker::with_expire_after().await;
+    broker.publish().await;
+    broker
 }
 
 #[tokio::test]
-async fn a_downtime_counts_at_once_for_expire_after_but_not_for_results() {
+async fn a_task_that_only_a_downtime_has_expired_is_not_delivered() {
+    for has_expiry_time in [false, true] {
+        let broker = with_expiring_task(has_expiry_time).await;
+        broker.clock.restart(2 * HOUR);
+        assert_eq!(broker.publish_and_work().await, 1);
+        broker.clock.pass(HOUR);
+        assert_eq!(broker.publish_and_work().await, 2);
+        broker.topics.stop_all().await;
+    }
+}
+
+#[tokio::test]
+async fn a_task_that_only_a_wrong_clock_has_expired_runs_after_the_correction() {
+    for has_expiry_time in [false, true] {
+        let broker = with_expiring_task(has_expiry_time).await;
+        broker.clock.restart(JUMP.cast_unsigned());
+        assert_eq!(broker.publish_and_work().await, 1);
+        broker.clock.correct(JUMP);
+        assert_eq!(broker.work().await, 0);
+        broker.topics.stop_all().await;
+    }
+}
+
+#[tokio::test]
+async fn a_downtime_counts_for_results_after_an_hour() {
     let broker = Broker::with_expire_after().await;
     broker.run_task().await;
-    broker.publish().await;
     broker.clock.restart(2 * KEPT_BY_DEFAULT_MS);
     assert!(broker.has_result().await);
-    assert_eq!(broker.publish_and_work().await, 2);
     broker.clock.pass(HOUR);
     assert!(!broker.has_result().await);
-    broker.topics.stop_all().await;
-}
-
-#[tokio::test]
-async fn an_ignored_downtime_discards_no_task() {
-    let broker = Broker::with_expire_after().await;
-    for _ in 0..2 {
-        broker.publish_expiring(wall_time::now()).await;
-    }
-    broker.clock.restart_with(JUMP.cast_unsigned(), Downtime::Ignored);
-    assert_eq!(broker.publish_and_work().await, 0);
-    broker.clock.pass(HOUR + MARGIN_MS);
-    assert_eq!(broker.publish_and_work().await, 3, "the earlier tasks are over an hour old");
     broker.topics.stop_all().await;
 }

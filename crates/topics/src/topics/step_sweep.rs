@@ -355,7 +355,7 @@ impl Topics {
             let Some((oldest, _)) = oldest else { continue };
             let stored_at = *due.log.stored_between(oldest.task).start();
             next.repeat_by(WallMs(stored_at.0.saturating_add(*age_ms)));
-            let kept_from = wall_time::outlived_before(*age_ms);
+            let kept_from = wall_time::horizon().expired_before(*age_ms);
             if oldest.task < scan::locate(&due.log, Position::Time(kept_from)).await?
                 && let Some(queue) = self.get_by_id(due.topic.id).await?
             {

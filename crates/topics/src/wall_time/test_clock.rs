@@ -1,6 +1,6 @@
 //! A guarded clock whose system clock a test sets.
 
-use danube_core::clock::{BrokerTime, Downtime, GuardedClock, HOLD_MS, Horizon, Reading};
+use danube_core::clock::{BrokerTime, GuardedClock, HOLD_MS, Horizon, Reading};
 use danube_core::{Tick, WallMs};
 use parking_lot::Mutex;
 use std::cell::RefCell;
@@ -17,7 +17,10 @@ pub(super) fn horizon() -> Option<Horizon> {
 
 /// Returns the time of this thread's test clock, if it has one.
 pub(super) fn time() -> Option<BrokerTime> {
-    INSTALLED.with_borrow(Weak::upgrade).map(|clock| clock.0.lock().guard.time())
+    INSTALLED.with_borrow(Weak::upgrade).map(|clock| {
+        let Machine { guard, .. } = &*clock.0.lock();
+        BrokerTime { wall: guard.now(), jumps: guard.jumps(), slept_ms: 0 }
+    })
 }
 
 pub(crate) struct TestClock(Mutex<Machine>);
@@ -61,15 +64,11 @@ impl TestClock {
 
     /// Forgets the jumps, as a broker does that starts after a downtime.
     pub(crate) fn restart(&self, downtime_ms: u64) {
-        self.restart_with(downtime_ms, Downtime::Counted);
-    }
-
-    pub(crate) fn restart_with(&self, downtime_ms: u64, downtime: Downtime) {
         let previous = self.0.lock().guard.horizon().confirmed();
         self.pass(downtime_ms);
         let Machine { guard, reading } = &mut *self.0.lock();
         *guard = GuardedClock::new(*reading);
-        guard.resume(previous, downtime);
+        guard.resume(previous);
     }
 }
 

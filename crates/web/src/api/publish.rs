@@ -16,7 +16,7 @@ use danube_broker_api::queues::{
 };
 use danube_broker_telemetry::Clock;
 use danube_catalog::time_limits::DURATION_MS_MAX;
-use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT, EXPIRES_AT};
+use danube_core::task::attribute::{DEDUP_KEY, DELAY, DELIVER_AT, EXPIRES_AT, EXPIRES_IN};
 use danube_core::{Fault, TopicName, WallMs};
 use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
@@ -143,10 +143,12 @@ pub(super) fn from_headers(
             "danube-sequence" => sequence.replace(value),
             "danube-delay-ms" => {
                 let delay_ms = parse_number("Danube-Delay-Ms", &value, 0..=DURATION_MS_MAX)?;
+                set(DELAY, delay_ms.to_string());
                 set(DELIVER_AT, now.0.saturating_add(delay_ms).to_string())
             }
             EXPIRES_HEADER => {
                 let in_ms = parse_number("Danube-Expires-Ms", &value, 0..=DURATION_MS_MAX)?;
+                set(EXPIRES_IN, in_ms.to_string());
                 set(EXPIRES_AT, now.0.saturating_add(in_ms).to_string())
             }
             "idempotency-key" => set(DEDUP_KEY, value),

@@ -6,7 +6,9 @@ use super::params::{Params, TextMap};
 use crate::digest::Md5Digest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use danube_core::task::attribute::{ANCESTORS, DEDUP_KEY, DELIVER_AT, FAIRNESS_KEY};
+use danube_core::task::attribute::{
+    ANCESTORS, CLOCK_JUMP, DEDUP_KEY, DELAY, DELIVER_AT, FAIRNESS_KEY,
+};
 use danube_wire::record::header::is_reserved;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -23,7 +25,7 @@ pub(super) const TRACE_HEADER: &str = "x-sqs-trace-header";
 fn is_internal(name: &str) -> bool {
     name.starts_with("x-sqs-")
         || is_reserved(name)
-        || [DELIVER_AT, FAIRNESS_KEY, DEDUP_KEY, ANCESTORS].contains(&name)
+        || [DELIVER_AT, DELAY, CLOCK_JUMP, FAIRNESS_KEY, DEDUP_KEY, ANCESTORS].contains(&name)
 }
 
 fn is_valid_name(name: &str) -> bool {

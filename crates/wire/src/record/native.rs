@@ -18,7 +18,7 @@ use bytes::{BufMut, Bytes};
 use danube_core::ProducerId;
 use danube_core::name::ProducerName;
 use danube_core::prefetch::CacheLines;
-use danube_core::task::attribute::PREFIX;
+use danube_core::task::attribute::{DELAY, EXPIRES_IN, PREFIX};
 use prost::Message as _;
 use std::ops::Range;
 
@@ -39,6 +39,8 @@ pub struct ValidatedMessage {
     /// Whether the message has an attribute whose name starts with `x-danube-`, the prefix of task
     /// options.
     pub is_task: bool,
+    /// Whether the message has a delay or a lifetime that the broker must replace by a time.
+    pub has_durations: bool,
     /// Whether the message has attributes that are reserved for the broker and must be stripped.
     has_reserved: bool,
 }
@@ -67,6 +69,7 @@ pub fn check(bytes: &[u8], range: Range<usize>) -> Result<ValidatedMessage, Reco
                 match str_at(bytes, &key) {
                     Some(TRACEPARENT) => checked.traceparent = Some(value),
                     Some(TRACESTATE) => checked.tracestate = Some(value),
+                    Some(DELAY | EXPIRES_IN) => checked.has_durations = true,
                     other => checked.has_reserved |= other.is_some_and(header::is_reserved),
                 }
             }

@@ -11,7 +11,7 @@ _TIMES = ("deliver-at-ms", "expires-at-ms", "deadline-ms")
 _NAMES = (
     *_TIMES,
     *("fairness-key", "fairness-weight", "concurrency", "rate", "compute-cost-units", "priority"),
-    "ancestors",
+    *("ancestors", "delay-ms", "expires-in-ms"),
     *("dedup-key", "dedup-keep", "dedup-window-ms", "root-msg-id", "parent-msg-id", "reply-to", "correlation-id"),
 )
 # The number of digits of a Unix time in seconds, from 2001 to 2286.

@@ -56,6 +56,8 @@ _RULES: dict[str, tuple[str, Callable[[str], bool], str]] = {
     PREFIX + "dedup-key": ("dedup", bool, "text that is not empty"),
     PREFIX + "dedup-keep": ("keep", {"first", "latest", "once_more"}.__contains__, "first, latest or once_more"),
     PREFIX + "dedup-window-ms": ("dedup_window", _is_number(0, _DURATION_MS_MAX), "at most 100 years"),
+    PREFIX + "delay-ms": ("delay", _is_number(0, _DURATION_MS_MAX), "at most 100 years"),
+    PREFIX + "expires-in-ms": ("expires", _is_number(0, _DURATION_MS_MAX), "at most 100 years"),
     PREFIX + "deliver-at-ms": ("delay` or `at", _is_number(0, _TIME_MS_MAX), "a time before the year 2200"),
     PREFIX + "expires-at-ms": ("expires", _is_number(0, 2**64 - 1), "a time"),
 }

@@ -7,7 +7,7 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from .._errors import Refused
-from .._message import Options, schema_choice
+from .._message import DELAY, EXPIRES_IN, PREFIX, Options, schema_choice
 from .._task_name import split_options
 from .._values.codec import CONTENT_TYPE, JSON, encode_labelled
 from ._checks import check_task, check_topic, stored_len
@@ -42,6 +42,10 @@ def new_row(topic: str, data: Any, options: Options, track: bool) -> NewRow:
     if options.get("attributes"):
         attributes = {_text(name): _text(value) for name, value in attributes.items()}
     check_task(topic, payload, attributes)
+    # A row's delay and lifetime count from now, and not from when the relay publishes it.
+    for duration, time in ((DELAY, "deliver-at-ms"), (EXPIRES_IN, "expires-at-ms")):
+        if PREFIX + time in attributes:
+            attributes.pop(duration, None)
     subject = options.get("schema") or None
     if subject is not None:
         if not isinstance(subject, str):

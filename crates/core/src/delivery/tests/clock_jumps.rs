@@ -44,10 +44,10 @@ impl Queue {
     fn time(&mut self) -> BrokerTime {
         let reading = self.reading();
         let Some(guard) = &mut self.guard else {
-            return BrokerTime { wall: reading.system, jumps: None };
+            return BrokerTime { wall: reading.system, jumps: None, slept_ms: 0 };
         };
         guard.update(reading);
-        guard.time()
+        BrokerTime { wall: guard.now(), jumps: guard.jumps(), slept_ms: 0 }
     }
 
     /// Shifts the system clock, and waits until the broker follows it.
@@ -508,4 +508,77 @@ fn the_correction_of_a_jump_back_discards_no_task_by_either_clock() {
         let expected = if producer_error_ms == 0 { 60 } else { 40 };
         assert_eq!(queue.minutes_until_discarded(), expected);
     }
+}
+
+#[test]
+fn a_park_that_begins_during_an_ignored_jump_keeps_its_length() {
+    for is_corrected in [false, true] {
+        let mut queue = Queue::guarded();
+        queue.publish(TaskOptions::default());
+        queue.set_error(DAY);
+        assert_eq!(queue.pull(), [0]);
+        let park = Box::new(ParkOptions { timeout_ms: Some(HOUR), ..ParkOptions::default() });
+        queue.send([Settlement::Park(park).event(Offset(0), Some(queue.attempt(Offset(0))))]);
+        if is_corrected {
+            queue.set_error(0);
+        }
+        queue.pass(HOLD_MS);
+        assert_due_in(&mut queue, HOUR - HOLD_MS, Wait::Park);
+    }
+}
+
+#[test]
+fn a_sleep_of_the_machine_counts_towards_a_retry_delay() {
+    let mut queue = Wait::ExactRetry.begin(0);
+    assert_eq!(queue.engine.next_clock_check(), Some(Tick(10 * SECOND)));
+    queue.send([EngineEvent::Slept { ms: 45 * MINUTE }]);
+    assert_due_in(&mut queue, 15 * MINUTE, Wait::ExactRetry);
+    assert_eq!(queue.engine.next_clock_check(), None);
+}
+
+/// Returns a queue whose broker has just started with a clock that is a day ahead, and holds a task
+/// that expires two hours after the start by the true time.
+fn started_ahead() -> Queue {
+    let mut queue = Queue::new();
+    let expires_at = Some(WallMs(START + 2 * HOUR));
+    queue.log.push(TaskOptions { published: WallMs(START), expires_at, ..TaskOptions::default() });
+    queue.error_ms = DAY;
+    let mut guard = GuardedClock::new(queue.reading());
+    guard.resume(WallMs(START));
+    queue.guard = Some(guard);
+    queue.restart();
+    assert_eq!(queue.work(), [0; 0]);
+    queue
+}
+
+#[test]
+fn a_task_that_only_a_downtime_has_expired_is_held_until_the_doubt_ends() {
+    let mut queue = started_ahead();
+    queue.pass(HOUR - 1);
+    assert_eq!(queue.work(), [0; 0]);
+    assert!(!queue.engine.progress().is_finished(Offset(0)));
+    queue.pass(1);
+    assert_eq!(queue.work(), [0; 0]);
+    assert!(queue.engine.progress().is_finished(Offset(0)));
+}
+
+#[test]
+fn a_held_task_runs_once_the_clock_is_corrected() {
+    let mut queue = started_ahead();
+    queue.set_error(0);
+    assert_eq!(queue.work(), [0]);
+}
+
+#[test]
+fn messages_that_may_have_outlived_their_age_are_held_and_let_later_ones_pass() {
+    let mut queue = Queue::new();
+    queue.send([EngineEvent::OutlivedInDoubt { to: Offset(2) }]);
+    for _ in 0..3 {
+        queue.publish(TaskOptions::default());
+    }
+    assert_eq!(queue.work(), [2]);
+    queue.send([EngineEvent::Outlived { to: Offset(1) }]);
+    assert_eq!(queue.work(), [0; 0]);
+    queue.send([EngineEvent::OutlivedInDoubt { to: Offset(0) }]);
+    assert_eq!(queue.work(), [1]);
 }

@@ -19,14 +19,10 @@ struct Scene {
 
 impl Scene {
     fn start() -> Scene {
-        Scene::start_with("storage: {journal_file_bytes: 65536}")
-    }
-
-    fn start_with(settings: &str) -> Scene {
         let faults = Faults::build();
         let config = tempfile::tempdir().expect("a directory");
         let file = config.path().join("danube.yml");
-        std::fs::write(&file, settings).expect("written");
+        std::fs::write(&file, "storage: {journal_file_bytes: 65536}").expect("written");
         let wrapper = faults.wrapper(0);
         let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));
         let node = Node::start_under(&wrapper, &["--config-file", file.to_str().expect("UTF-8")]);
@@ -166,6 +162,18 @@ fn a_token_that_expires_by_an_ignored_jump_gets_a_retryable_refusal_until_the_co
             pause_between_polls();
         }
     }
+
+    // A virtual machine that has resumed looks the same, and its new tokens must work.
+    faults.set_standalone(0, Fault::Clock(2 * 60 * 60));
+    while !is_expired() {
+        pause_between_polls();
+    }
+    let fresh = ctl_as(&admin, "ctl security tokens issue --subject shop --ttl 1h");
+    let whoami = || ctl_as(&fresh.stdout, "ctl security whoami");
+    assert_eq!(whoami().code, 0, "{:?}", whoami());
+    let revoked = ctl_as(&admin, "ctl security tokens revoke --subject shop");
+    assert_eq!(revoked.code, 0, "{revoked:?}");
+    assert!(whoami().stderr.contains("revoked"), "{:?}", whoami());
 }
 
 fn start_with_wrong_clock(seconds: i64, logged: &str) {
@@ -200,18 +208,26 @@ fn a_start_with_a_clock_that_is_behind_deletes_nothing_and_leaves_nothing_behind
 }
 
 #[test]
-fn without_counting_downtime_a_start_with_a_clock_that_is_ahead_discards_no_task() {
-    let mut scene = Scene::start_with("storage: {count_downtime: false}");
-    ctl(&scene.node, "topics create jobs --intent task_queue");
-    ctl(&scene.node, "topics create-subscription jobs -s workers");
-    ctl(&scene.node, "topics configure jobs --queue expire_after=workers=6h");
+fn a_start_with_a_clock_that_is_ahead_discards_no_task() {
+    let mut scene = Scene::start();
+    for topic in ["jobs", "aging"] {
+        ctl(&scene.node, &format!("topics create {topic} --intent task_queue"));
+        ctl(&scene.node, &format!("topics create-subscription {topic} -s workers"));
+    }
+    ctl(&scene.node, "topics configure aging --queue expire_after=workers=6h");
     ctl(&scene.node, "tasks submit jobs -m before --expires 6h");
-    for (waiting, fault) in [(2, Fault::Clock(DAY_S)), (3, Fault::Clock(DAY_S)), (4, Fault::None)] {
+    ctl(&scene.node, "tasks submit aging -m before");
+    for fault in [Fault::Clock(DAY_S), Fault::Clock(DAY_S), Fault::None] {
         scene.node.kill();
         scene.faults.set_standalone(0, fault);
         scene.node.restart();
-        ctl(&scene.node, "tasks submit jobs -m during --expires 6h");
-        let states = scene.json("tasks list -t jobs")["states"].clone();
-        assert_eq!(states, serde_json::json!({"waiting": waiting}));
+        for topic in ["jobs", "aging"] {
+            let states = scene.json(&format!("tasks list -t {topic}"))["states"].clone();
+            assert_eq!(states["discarded"], Value::Null, "{states}");
+        }
+    }
+    for topic in ["jobs", "aging"] {
+        let states = scene.json(&format!("tasks list -t {topic}"))["states"].clone();
+        assert_eq!(states, serde_json::json!({"waiting": 1}));
     }
 }

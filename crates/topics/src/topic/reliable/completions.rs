@@ -3,6 +3,7 @@
 use super::ReliableTopic;
 use super::history::SettleRequest;
 use super::logs::{DyingLog, HandoverResult};
+use super::subscription::ExpirySearch;
 use crate::step_retry::DeadCopy;
 use crate::topic::stream::ActorSignals;
 use danube_core::delivery::LeaseReceipt;
@@ -44,6 +45,7 @@ pub(super) enum Completion {
     ExpiredFound {
         subscription: SubscriptionId,
         age_ms: u64,
+        search: ExpirySearch,
         result: Result<Offset, ReadError>,
     },
     DeadLettered {
@@ -128,9 +130,9 @@ impl ReliableTopic {
             Completion::FirstRead { subscription, from, result } => {
                 self.with_id(now, subscription, |sub, _| sub.first_read(from, result));
             }
-            Completion::ExpiredFound { subscription, age_ms, result } => {
+            Completion::ExpiredFound { subscription, age_ms, search, result } => {
                 self.with_id(now, subscription, |sub, turn| {
-                    sub.expired_found(turn, age_ms, result);
+                    sub.expired_found(turn, age_ms, search, result);
                 });
             }
             Completion::HistoryOpened(opened) => {

@@ -26,6 +26,8 @@ mod timing;
 mod withdrawal;
 mod workers;
 
+pub(in crate::topic) use expiry::ExpirySearch;
+
 use super::super::TopicIdentity;
 use super::super::settlement::{
     ClientDisposition, ClientSettlement, JournalWaiter, SettlementOutcome,
@@ -135,8 +137,8 @@ pub(super) struct ReliableSubscription {
     cancelled: Tombstones,
     /// Whether out-of-order delivery has been enabled in the engine.
     reorders: bool,
-    /// Whether a discard by expiry has been checked against the doubt in the broker's time.
-    has_discarded: bool,
+    /// For how long the machine had slept when the engine was last told.
+    slept_ms: u64,
     stranded: Option<Box<tasks::Stranded>>,
     offer: Option<Box<offers::PendingOffer>>,
     /// Created by the first pull.
@@ -176,7 +178,8 @@ impl ReliableSubscription {
             ..EngineConfig::new(record.kind, policy, window_max)
         };
         let mut engine = DeliveryEngine::new(config, progress, log.bounds().next);
-        engine.set_time(deps.clock.now(), &wall_time::time());
+        let time = wall_time::time();
+        engine.set_time(deps.clock.now(), &time);
         ReliableSubscription {
             id: record.id,
             name: name.clone(),
@@ -209,7 +212,7 @@ impl ReliableSubscription {
             traced: deps.traces.deliveries(),
             cancelled: Tombstones::default(),
             reorders: false,
-            has_discarded: false,
+            slept_ms: time.slept_ms,
             stranded: None,
             offer: None,
             pulls: None,
@@ -235,6 +238,12 @@ impl ReliableSubscription {
         if let Some(workers) = self.lease_workers.as_ref().filter(|_| settlement.attempt.is_some())
         {
             workers.touch(settlement.first, turn.now);
+        }
+        if let Some(Settlement::Nack { .. }) = settlement.disposition.settlement() {
+            // An earlier sleep must not shorten the delay that begins now.
+            let time = wall_time::time();
+            self.engine.set_time(turn.now, &time);
+            self.count_sleep(turn, &time);
         }
         let mut outcome = SettlementOutcome::default();
         let mut offset = settlement.first;
@@ -394,6 +403,7 @@ impl ReliableSubscription {
         }
         let stall_check = self.stall_detector.next_deadline(self.engine.overdue_at());
         let mut next = Tick::earlier(self.engine.next_deadline(), stall_check);
+        next = Tick::earlier(next, self.engine.next_clock_check());
         if let Some(stranded) = &self.stranded {
             next = Tick::earlier(next, Some(stranded.reassign_at));
         }
@@ -409,11 +419,14 @@ impl ReliableSubscription {
     pub(super) fn on_deadline(&mut self, turn: &mut Turn<'_>, time: &BrokerTime) {
         let now = turn.now;
         self.engine.set_time(now, time);
+        self.count_sleep(turn, time);
         if self.expiry.is_some() {
             self.check_expiry(turn);
             if self.awaits_expiry() {
                 return;
             }
+        } else {
+            self.release_outlived(turn);
         }
         self.move_stranded(turn);
         if !self.absent.is_empty() {
@@ -426,6 +439,15 @@ impl ReliableSubscription {
         }
         if self.engine.next_deadline().is_some_and(|deadline| deadline <= turn.now) {
             self.step(turn, EngineEvent::Deadline);
+        }
+    }
+
+    /// Tells the engine if the machine has slept since the last call.
+    #[inline]
+    fn count_sleep(&mut self, turn: &mut Turn<'_>, time: &BrokerTime) {
+        if self.slept_ms < time.slept_ms {
+            let ms = time.slept_ms - std::mem::replace(&mut self.slept_ms, time.slept_ms);
+            self.step(turn, EngineEvent::Slept { ms });
         }
     }
 

@@ -7,11 +7,9 @@ use crate::topic::reliable::dead_letter::PendingDeadLetter;
 use crate::topic::settlement::JournalWaiter;
 use crate::topic::stream::{ConsumerQueue, PendingGrant};
 use danube_broker_telemetry::Clock;
-use danube_core::delivery::history::Ending;
 use danube_core::delivery::records::{EndReason, TaskStep};
 use danube_core::delivery::task_log::{ParentEnd, TaskLog};
 use danube_core::delivery::{DeliveryNotice, EngineEffect, ProgressRecord, ProgressStep};
-use danube_core::task::DiscardReason;
 use danube_core::{ConsumerId, Fault, Offset, WallMs};
 use danube_wire::record::Record;
 use danube_wire::stream::Delivered;
@@ -101,9 +99,6 @@ impl ReliableSubscription {
                 self.dead_letter(turn, offset, attempt, reason);
             }
             EngineEffect::History(entry) => {
-                if entry.ending == Ending::Unacked(DiscardReason::NotStartedInTime.into()) {
-                    self.warn_if_time_is_in_doubt(turn);
-                }
                 self.add_to_history(turn, *entry, None, *wall.get_or_insert_with(Clock::wall))
             }
             EngineEffect::Note(note) => self.note(turn, note),

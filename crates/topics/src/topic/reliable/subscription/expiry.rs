@@ -4,6 +4,9 @@
 //! search for the end of that prefix has no timer: it runs when the topic is active anyway, so that
 //! an idle topic can be unloaded. While the last result is outdated, any work that could involve an
 //! expired message waits.
+//!
+//! While the broker's downtime is in doubt, there are two prefixes. The shorter one has expired even
+//! if the clock is wrong, and is dropped. The rest of the longer one is held.
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::reliable::Completion;
@@ -18,6 +21,17 @@ use danube_store::ReadError;
 const SEARCHES_PER_AGE: u64 = 120;
 const SHORTEST_INTERVAL_MS: u64 = 100;
 const LONGEST_INTERVAL_MS: u64 = 30_000;
+
+/// Which prefix of the log a search finds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::topic) enum ExpirySearch {
+    /// The expired messages, while no downtime is in doubt.
+    Expired,
+    /// The messages that have expired if the downtime was real.
+    WithDowntime,
+    /// The messages that have expired even without the downtime. Nothing waits for this search.
+    WithoutDowntime,
+}
 
 pub(super) struct Expiry {
     age_ms: u64,
@@ -118,12 +132,24 @@ impl ReliableSubscription {
         }
         if !expiry.is_searching && expiry.is_older_than(1, turn.now) {
             expiry.is_searching = true;
-            let completions = turn.completions.clone();
             let subscription = self.id;
             let age_ms = expiry.age_ms;
-            turn.log.offset_at(wall_time::outlived_before(age_ms), move |result| {
-                completions.send(Completion::ExpiredFound { subscription, age_ms, result });
-            });
+            let start = |search, before| {
+                let completions = turn.completions.clone();
+                turn.log.offset_at(before, move |result| {
+                    let found = Completion::ExpiredFound { subscription, age_ms, search, result };
+                    completions.send(found);
+                });
+            };
+            let horizon = wall_time::horizon();
+            let without_downtime = horizon.expired_before(age_ms);
+            let with_downtime = horizon.trusting_downtime().expired_before(age_ms);
+            if with_downtime == without_downtime {
+                start(ExpirySearch::Expired, with_downtime);
+            } else {
+                start(ExpirySearch::WithoutDowntime, without_downtime);
+                start(ExpirySearch::WithDowntime, with_downtime);
+            }
         }
         expiry.is_holding = expiry.is_outdated(turn.now);
         if !expiry.is_holding {
@@ -133,28 +159,24 @@ impl ReliableSubscription {
         }
     }
 
-    /// Drops the messages older than `age_ms`, which end at the offset in `result`. If the search
-    /// for that offset has failed, delivery continues until the next search.
+    /// Drops or holds the messages older than `age_ms`, which end at the offset in `result`. If the
+    /// search for that offset has failed, delivery continues until the next search.
     pub(in crate::topic::reliable) fn expired_found(
         &mut self,
         turn: &mut Turn<'_>,
         age_ms: u64,
+        search: ExpirySearch,
         result: Result<Offset, ReadError>,
     ) {
         let expiry = self.expiry.as_deref_mut().filter(|expiry| expiry.age_ms == age_ms);
         let Some(expiry) = expiry else { return };
-        expiry.is_searching = false;
-        expiry.state = ExpiryState::Checked(turn.now);
+        if search != ExpirySearch::WithoutDowntime {
+            expiry.is_searching = false;
+            expiry.state = ExpiryState::Checked(turn.now);
+        }
         let topic = turn.topic;
         match result {
-            Ok(to) if self.cursor() < to => {
-                tracing::debug!(
-                    topic = %topic.name, subscription = %self.name, %to, "messages have expired"
-                );
-                self.warn_if_time_is_in_doubt(turn);
-                self.step(turn, EngineEvent::Outlived { to });
-            }
-            Ok(_) => {}
+            Ok(to) => self.apply_expired(turn, search, to),
             Err(error) => tracing::warn!(
                 topic = %topic.name,
                 subscription = %self.name,
@@ -165,21 +187,26 @@ impl ReliableSubscription {
         self.on_deadline(turn, &wall_time::time());
     }
 
-    /// Warns if the subscription's first discard by expiry relies on a downtime that may be a wrong
-    /// clock. That doubt begins only at a start, so later discards need no check.
-    pub(super) fn warn_if_time_is_in_doubt(&mut self, turn: &Turn<'_>) {
-        if std::mem::replace(&mut self.has_discarded, true) {
-            return;
+    fn apply_expired(&mut self, turn: &mut Turn<'_>, search: ExpirySearch, to: Offset) {
+        let has_found = self.cursor() < to;
+        if has_found && search != ExpirySearch::WithDowntime {
+            let topic = &turn.topic.name;
+            tracing::debug!(%topic, subscription = %self.name, %to, "messages have expired");
+            self.step(turn, EngineEvent::Outlived { to });
         }
-        let doubted_s = wall_time::horizon().doubted_downtime_ms() / 1_000;
-        if doubted_s > 0 {
-            tracing::warn!(
-                topic = %turn.topic.name,
-                subscription = %self.name,
-                "discarding expired messages by a clock that is over {doubted_s} s ahead of this \
-                 broker's previous run; if the broker was not down for that long, correct the \
-                 clock at once; `storage.count_downtime: false` prevents this"
-            );
+        match search {
+            ExpirySearch::WithDowntime if has_found => {
+                self.step(turn, EngineEvent::OutlivedInDoubt { to });
+            }
+            ExpirySearch::Expired | ExpirySearch::WithDowntime => self.release_outlived(turn),
+            ExpirySearch::WithoutDowntime => {}
+        }
+    }
+
+    /// Ends the hold of the messages whose expiry was in doubt.
+    pub(super) fn release_outlived(&mut self, turn: &mut Turn<'_>) {
+        if self.engine.holds_outlived() {
+            self.step(turn, EngineEvent::OutlivedInDoubt { to: Offset(0) });
         }
     }
 
