@@ -153,6 +153,23 @@ class Shares(unittest.TestCase):
         self.addCleanup(readers.shutdown, wait=False)
         self.assertEqual(set(readers.map(first_event, streams, timeout=TIMEOUT_S)), {"the message"})
 
+    def test_event_streams_that_are_not_read_leave_room_for_pulls_and_peeks(self) -> None:
+        broker = self.enterContext(Broker(environment={"DANUBE_LIMITS__RESPONSE_BYTES": "64MiB"}))
+        api = self.enterContext(Api(broker))
+        api.publish("/default/other", b"small")
+        for _ in range(16):
+            api.publish("/default/jobs", b"x" * MIB)
+        for _ in range(30):
+            self.enterContext(api.get("/topics/default/jobs:events?from=earliest", stream=True))
+
+        def used() -> float:
+            return broker.metric('danube_limit_used{limit="response_bytes"}')
+
+        wait_until(lambda: used() > 18 * MIB, "the unread pages are counted")
+        self.assertIn("small", broker.ctl("topics", "peek", "other"))
+        self.assertEqual([message["text"] for message in api.pull("/default/other")], ["small"])
+        wait_until(lambda: used() <= 24 * MIB, "the streams have at most half of the share")
+
     def test_a_refusal_is_logged_with_its_caller_and_says_if_a_retry_cannot_help(self) -> None:
         broker = self.enterContext(Broker(environment={"DANUBE_LIMITS__REQUEST_BYTES": "100KiB"}))
         api = self.enterContext(Api(broker))

@@ -6,9 +6,8 @@
 use crate::deps::AdminDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::Caller;
-use danube_broker_access::shares::{Permit, Resource};
+use danube_broker_access::shares::{MEMORY_TIMEOUT, Permit, Resource};
 use danube_broker_cluster::Partitions;
-use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_registry as schema;
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
 use danube_wire::peer::ReadPartition;
@@ -37,7 +36,7 @@ pub(super) async fn reserve_memory(
     let concurrent = deps.catalog.partitions(name)?.len().clamp(1, Partitions::CONCURRENT_READS);
     let len = WORKING_BYTES + (concurrent - 1) * BYTES_MAX;
     let account = deps.access.shares().pool(Resource::ResponseBytes).account(&caller.holder());
-    account.take_within(len as u64, CALL_TIMEOUT).await
+    account.take_within(len as u64, MEMORY_TIMEOUT).await
 }
 
 pub(super) async fn call(

@@ -32,10 +32,10 @@ class ResponseBytes(Case):
         # Without a budget these would hold 200 MiB.
         for _ in range(100):
             greedy.send("GET", f"/topics{greedy.queue}:events?from=earliest", receive_buffer=4096)
-        wait_until(lambda: self.metric("used") > 20 * MIB, "the streams have filled the share")
+        wait_until(lambda: self.metric("used") > 14 * MIB, "the streams have filled their half of the share")
 
         def pull() -> requests.Response:
-            # Takes the rest of the share, which is too small for a page of events.
+            # Takes the rest of the share.
             read_from_earliest(client, greedy.queue, 1)
             return greedy.api.post(f"/topics{greedy.queue}:pull", json={"subscription": "s"})
 

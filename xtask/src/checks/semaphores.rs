@@ -31,6 +31,8 @@ const LISTED: &[(&str, Scope)] = &[
     ("access/src/audit.rs", InTurn),
     ("access/src/budget/peers.rs", Fair("raft_has_memory_while_the_client_port_is_refused")),
     ("access/src/connections/handshakes.rs", GREEDY),
+    ("access/src/shares/followers.rs", Own),
+    ("access/src/shares/followers.rs", Own),
     ("access/src/shares/mod.rs", GREEDY),
     ("access/src/shares/reads.rs", Own),
     ("access/src/shares/turns.rs", TURNS),

@@ -3,7 +3,7 @@
 use super::{CALL_LEN, CallBudget, Charge};
 use crate::guard::AccessControl;
 use crate::peer::Peer;
-use crate::shares::Permit;
+use crate::shares::{PageRoom, Permit};
 use axum::body::{Body, HttpBody};
 use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
@@ -64,6 +64,7 @@ struct CountedBytes {
     bytes: Bytes,
     watched: Option<Peer>,
     _memory: Charge,
+    _room: Option<PageRoom>,
 }
 
 impl AsRef<[u8]> for CountedBytes {
@@ -83,47 +84,61 @@ impl Drop for CountedBytes {
 /// Memory for a response that is not built yet.
 pub struct Reservation {
     permit: Permit,
+    room: PageRoom,
     /// The response length for which memory was requested. It may exceed the caller's memory limit.
     len: usize,
 }
 
 impl CallBudget {
-    /// Waits until the caller's share has room for a response of `len` bytes.
+    /// Waits until the caller's share has room for an event stream's page of `len` bytes.
     ///
     /// # Errors
     /// `Retry` if the caller's token ends first.
     pub async fn reserve(&self, access: &AccessControl, len: usize) -> Result<Reservation, Fault> {
-        let permit = tokio::select! {
-            biased;
-            permit = self.identity.responses.take((CALL_LEN + len) as u64) => permit,
-            fault = access.token_ended(&self.identity) => return Err(fault),
+        let account = &self.identity.responses;
+        let reserving = async {
+            let room = account.wait_for_page_room(CALL_LEN + len).await;
+            Reservation { permit: account.take((CALL_LEN + len) as u64).await, room, len }
         };
-        Ok(Reservation { permit, len })
+        tokio::select! {
+            biased;
+            reservation = reserving => Ok(reservation),
+            fault = access.token_ended(&self.identity) => Err(fault),
+        }
     }
 
-    /// Charges one chunk of a streamed response to the caller's memory budget. Returns `None` if
-    /// the chunk fits neither `reservation` nor the caller's free memory.
+    /// Waits for an event stream's turn to encode `len` bytes of messages.
+    pub async fn pace(&self, len: usize) {
+        self.identity.responses.pace(len).await;
+    }
+
+    /// Charges one page of an event stream to the caller's memory budget. Returns `None` if the
+    /// page fits neither `reservation` nor the free memory for the caller's streams.
     pub fn count_chunk(&self, bytes: Bytes, reservation: Option<Reservation>) -> Option<Unread> {
         let len = CALL_LEN + bytes.len();
+        if let Some(allowance) = self.take_allowance(len) {
+            return Some(self.unread(bytes, allowance, None));
+        }
         let reservation = reservation.filter(|reservation| bytes.len() <= reservation.len);
-        let memory = self.take_allowance(len).or_else(|| {
-            let reserved = reservation.map(|reservation| reservation.permit);
-            let mut permit =
-                reserved.or_else(|| self.identity.responses.take_if_free(len as u64))?;
-            permit.shrink_to(len as u64);
-            Some(Charge::Pool(permit))
+        let Reservation { mut permit, mut room, .. } = reservation.or_else(|| {
+            let account = &self.identity.responses;
+            let room = account.take_page_room(len)?;
+            Some(Reservation { permit: account.take_if_free(len as u64)?, room, len })
         })?;
-        Some(self.unread(bytes, memory))
+        permit.shrink_to(len as u64);
+        room.shrink_to(len);
+        Some(self.unread(bytes, Charge::Pool(permit), Some(room)))
     }
 
-    fn unread(&self, bytes: Bytes, memory: Charge) -> Unread {
+    fn unread(&self, bytes: Bytes, memory: Charge, room: Option<PageRoom>) -> Unread {
         // On HTTP/1, the socket's own deadline covers a client that does not read.
         let is_watched = self.peer.is_http2() && matches!(memory, Charge::Pool(_));
         let watched = is_watched.then(|| self.peer.clone());
         if is_watched {
             self.peer.memory().begin_response();
         }
-        let counted = CountedBytes { bytes, watched: watched.clone(), _memory: memory };
+        let counted =
+            CountedBytes { bytes, watched: watched.clone(), _memory: memory, _room: room };
         Unread { rest: Bytes::from_owner(counted), watched }
     }
 
@@ -176,7 +191,7 @@ impl CallBudget {
         let (data, trailers) = match frame.into_data() {
             Ok(bytes) => {
                 let memory = self.take(&self.identity.responses, CALL_LEN + bytes.len())?;
-                (self.unread(bytes, memory), None)
+                (self.unread(bytes, memory, None), None)
             }
             Err(trailers) => (Unread::uncounted(Bytes::new()), Some(trailers)),
         };

@@ -3,6 +3,7 @@
 //! Each [`Resource`] has one [`Pool`]. A caller's [`Account`] takes from it, and gets a [`Permit`]
 //! that gives the amount back when it is dropped. The `rule` module decides who may take how much.
 
+mod followers;
 mod holder;
 mod pool;
 mod reads;
@@ -12,10 +13,11 @@ mod stored;
 mod topic_memory;
 mod turns;
 
+pub(crate) use followers::PageRoom;
 pub use holder::Holder;
 pub(crate) use holder::network;
 pub use pool::{Account, Permit, Pool, PoolStatus};
-pub use reads::{ReadBudget, ReadPermit};
+pub use reads::{MEMORY_TIMEOUT, ReadBudget, ReadPermit};
 pub use resource::{Resource, SharedLimits, Unit};
 pub use topic_memory::TopicMemory;
 pub use turns::{Turn, Turns};

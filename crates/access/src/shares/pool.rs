@@ -1,6 +1,7 @@
 //! Tracks how much of one resource each *holder* (a principal, namespace or network) uses, and lets
 //! callers wait until their share has capacity.
 
+use super::followers::FollowerLimits;
 use super::reads::ReadTurns;
 use super::rule::{HolderClass, Usage};
 use super::{Holder, Resource, Unit};
@@ -8,7 +9,7 @@ use danube_core::Fault;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -140,6 +141,7 @@ impl Pool {
             held: AtomicU64::new(0),
             queue: tokio::sync::Mutex::new(()),
             read_turns: ReadTurns::default(),
+            follower_limits: OnceLock::new(),
         });
         accounts.insert(holder.clone(), Arc::downgrade(&account));
         Account(account)
@@ -165,6 +167,7 @@ struct AccountState {
     /// Queues this account's waiting calls, so that freed capacity wakes only one call per account.
     queue: tokio::sync::Mutex<()>,
     read_turns: ReadTurns,
+    follower_limits: OnceLock<Box<FollowerLimits>>,
 }
 
 impl Drop for AccountState {
@@ -389,6 +392,10 @@ impl Account {
             }
             released.await;
         }
+    }
+
+    pub(super) fn follower_limits(&self) -> &FollowerLimits {
+        self.0.follower_limits.get_or_init(|| Box::new(FollowerLimits::new(self.largest_share())))
     }
 
     pub(super) fn read_turns(&self) -> &ReadTurns {

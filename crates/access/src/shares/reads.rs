@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 const READS_MAX: usize = 16;
 /// How long a read waits for memory. It is below the request timeout, so that the client gets an
 /// error that names the memory limit instead of a plain timeout.
-const MEMORY_TIMEOUT: Duration = Duration::from_secs(18);
+pub const MEMORY_TIMEOUT: Duration = Duration::from_secs(18);
 /// How long a read with a large response waits before it may use the part of its caller's share
 /// that reads normally leave free.
 const HEADROOM_WAIT: Duration = Duration::from_secs(15);
@@ -135,6 +135,12 @@ impl ReadBudget {
     pub async fn hold(&self) -> Result<(), Fault> {
         Box::pin(self.held.get_or_try_init(|| self.reserve())).await?;
         Ok(())
+    }
+
+    /// Waits for this call's turn to handle `len` bytes that it has read, so that many readers do
+    /// not delay the broker's other work.
+    pub async fn pace(&self, len: usize) {
+        Box::pin(self.pool.account(&self.holder).pace(len)).await;
     }
 
     async fn within_headroom(&self, account: &Account) -> ReadPermit {

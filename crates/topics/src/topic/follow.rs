@@ -118,7 +118,7 @@ impl TopicHandle {
         replication_timeout: Duration,
     ) -> Result<Option<ReadBatch>, Fault> {
         if let Some(batch) = log.read_deliverable_cached(from, limit) {
-            return Ok(Some(batch));
+            return Ok(Some(paced(batch, budget).await));
         }
         let (reply, uploaded) = self.pending_read()?;
         if log.wait_if_hidden(from, move |result| reply.send(result)) {
@@ -127,7 +127,7 @@ impl TopicHandle {
             };
             uploaded.map_err(closing)??;
             if let Some(batch) = log.read_deliverable_cached(from, limit) {
-                return Ok(Some(batch));
+                return Ok(Some(paced(batch, budget).await));
             }
         }
         let _memory = match budget {
@@ -139,7 +139,7 @@ impl TopicHandle {
         let awaits_replication = log.read_deliverable(from, limit, done);
         let wait = if awaits_replication { replication_timeout } else { Duration::MAX };
         let Ok(read) = timeout(wait, response).await else { return Ok(None) };
-        Ok(Some(read.map_err(closing)??))
+        Ok(Some(paced(read.map_err(closing)??, budget).await))
     }
 
     fn pending_read<T>(&self) -> Result<(PendingRead<T>, oneshot::Receiver<T>), Fault> {
@@ -154,6 +154,14 @@ impl TopicHandle {
         let (reply, response) = oneshot::channel();
         Ok((PendingRead { signals, reply: Some(reply) }, response))
     }
+}
+
+/// Returns `batch` once it is the client's turn to copy and encode it.
+async fn paced(batch: ReadBatch, budget: Option<&ReadBudget>) -> ReadBatch {
+    if let Some(budget) = budget {
+        budget.pace(batch.records.iter().map(|(_, record)| record.len()).sum()).await;
+    }
+    batch
 }
 
 /// The reply channel of a read that the log has not completed. It counts against

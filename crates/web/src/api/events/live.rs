@@ -197,6 +197,8 @@ impl LiveStream {
                 Err(fault) => return Some(self.explain(fault).await),
             };
             request.received += messages.len() as u64;
+            let lens = messages.iter().map(|received| received.message.payload.len());
+            self.budget.pace(lens.sum()).await;
             let mut text: String = messages.into_iter().map(message_event).collect();
             text.shrink_to_fit();
             // A client without memory for them misses these messages, like any slow consumer.
