@@ -37,7 +37,7 @@ pub(super) struct BodyCache {
     /// bodies from that read are evicted if memory is short.
     first_newest: Option<Offset>,
     /// Offsets of the other messages from that read, so that a read of one does not allocate.
-    pub newest: Vec<Offset>,
+    pub newest: LazyBox<Vec<Offset>>,
     /// Number of messages whose body was evicted from memory and is waiting to be reloaded.
     pub requested: u32,
     /// Offsets of the messages to reload whose log read has not been issued yet, oldest request
@@ -347,7 +347,7 @@ impl DeliveryEngine {
     /// the full budget, any undelivered message.
     pub(super) fn evict_newest(&mut self, out: &mut Vec<EngineEffect>) {
         let Some(first) = self.bodies.first_newest.take() else { return };
-        let newest = std::mem::take(&mut self.bodies.newest);
+        let newest = self.bodies.newest.allocated_mut().map(std::mem::take).unwrap_or_default();
         for is_last_resort in [false, true] {
             for offset in newest.iter().rev().chain([&first]) {
                 let is_enough = if is_last_resort {

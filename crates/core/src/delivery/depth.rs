@@ -6,7 +6,8 @@
 //! does not visit the other ready tasks.
 //!
 //! Invariant: each message is counted in at most one state. A message that the subscription will
-//! drop as soon as it reads it, such as an expired task, is not counted.
+//! drop as soon as it reads it, such as an expired task or one that its filter excludes, is not
+//! counted.
 
 mod waiting;
 
@@ -139,6 +140,8 @@ struct Tally<'a> {
     /// The sorted offsets of the messages that have journaled state, from the count's current
     /// position on.
     touched: &'a [Offset],
+    /// The runs of messages that the subscription does not select.
+    excluded: &'a [Range<Offset>],
     count: DepthCount,
     /// The number of unfinished messages that are left out of the count.
     omitted: u64,
@@ -159,10 +162,12 @@ impl DeliveryEngine {
             now,
             wall: self.clock.wall_at(now),
             touched: &touched,
+            excluded: survey.excluded(),
             count: DepthCount { depth: waiting.depth, first_ready: None },
             omitted: 0,
         };
         let end = end.min(self.tail);
+        tally.omit_excluded(end);
         let surveyed = tally.add_untouched(survey.tasks(), end);
         for offset in &others {
             let state = self.state(now, *offset, survey.get(*offset), true);
@@ -170,11 +175,11 @@ impl DeliveryEngine {
             tally.count.depth.held += u64::from(is_held);
             tally.add(*offset, state);
         }
-        survey.prune(&self.progress, surveyed);
         tally.omit_unread(end..self.tail);
 
         let counts = self.slots.counts();
         let Tally { mut count, omitted, .. } = tally;
+        survey.prune(&self.progress, surveyed);
         let depth = &mut count.depth;
         let suspicions = self.progress.tasks().suspicions.keys();
         let unsent = suspicions.filter(|offset| self.awaits_credit(**offset)).count();
@@ -378,10 +383,31 @@ impl Tally<'_> {
     fn find_first_ready(&mut self, range: Range<Offset>) {
         let mut offset = range.start;
         while offset < range.end && self.count.first_ready.is_none() {
+            let run = self.excluded.get(self.excluded.partition_point(|run| run.end <= offset));
+            let is_unread = self.engine.reader.next() <= offset;
+            if let Some(run) = run.filter(|run| run.start <= offset && is_unread) {
+                offset = run.end;
+                continue;
+            }
             if !self.is_touched(offset) {
                 self.add(offset, self.engine.state(self.now, offset, None, false));
             }
             offset = offset.next();
+        }
+    }
+
+    /// Leaves out the messages below `end` that the subscription will not select when it reads
+    /// them. One that has journaled state is counted by that state.
+    fn omit_excluded(&mut self, end: Offset) {
+        let engine = self.engine;
+        let touched = self.touched;
+        let touched_below = |offset: Offset| touched.partition_point(|other| *other < offset);
+        for run in self.excluded {
+            let unread = run.start.max(engine.reader.next())..run.end.min(end);
+            for range in engine.unfinished_ranges(unread) {
+                let counted = touched_below(range.end) - touched_below(range.start);
+                self.omitted += range.end.0 - range.start.0 - counted as u64;
+            }
         }
     }
 

@@ -32,7 +32,7 @@ pub(super) fn interned_bytes<Queue>(key: &str) -> usize {
 pub(super) enum DispatchDecision {
     /// Send this message to this consumer.
     Send(SlotId, ConsumerId),
-    /// The message must be skipped, because its key matches no consumer's key filters.
+    /// The message's key matches the filters of no attached consumer. It waits unless it is skipped.
     Unmatched(SlotId),
     /// The message is next in line, but its body was evicted from memory and must be reloaded
     /// first; see [`Dispatcher::to_read`].
@@ -208,11 +208,18 @@ impl Dispatcher {
         ready.range(offset..).take(READ_LEN_MAX as usize).map(|(_, id)| *id).collect()
     }
 
-    /// Recomputes which consumer owns each message key, after consumers joined, left or changed
-    /// their key filters.
-    pub fn members_changed(&mut self, slots: &Slots) {
+    /// Gives the keys of a stream that has closed to the other consumers.
+    pub fn stream_closed(&mut self, slots: &Slots, stream: StreamId) {
         if let Dispatcher::PerKey(dispatcher) = self {
-            dispatcher.reassign_keys(slots);
+            dispatcher.capacity_changed(stream, false);
+            dispatcher.release_keys(slots, stream);
+        }
+    }
+
+    /// Records that the message `id` has failed or must wait, and so holds up its key.
+    pub fn mark_failed(&mut self, slots: &Slots, id: SlotId) {
+        if let Dispatcher::PerKey(dispatcher) = self {
+            dispatcher.mark_failed(slots.get(id).key);
         }
     }
 

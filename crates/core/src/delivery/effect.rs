@@ -108,7 +108,8 @@ pub enum DeliveryNotice {
     Blocked(Offset),
     /// The poison message was discarded by the `drop` policy.
     Dropped(Offset),
-    /// The message was skipped because its key matches no attached consumer's filters.
+    /// The message was skipped because its key matches no filter of a subscription's consumers,
+    /// which are all upstream clients.
     Unmatched(Offset),
     /// An attempt has started or ended. Only reported after
     /// [`report_attempts`](super::DeliveryEngine::report_attempts).

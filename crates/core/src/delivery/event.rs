@@ -110,6 +110,7 @@ pub enum EngineEvent {
         clean: bool,
     },
     /// A consumer was removed from the subscription, together with its stream and key filters.
+    /// It may still want its keys, so no message is skipped for lack of a matching filter anymore.
     Detached { consumer: ConsumerId },
     /// An attached consumer will not open its stream, and no longer counts as live. It keeps its
     /// key filters, as after `Closed`.

@@ -172,7 +172,8 @@ impl DeliveryEngine {
     /// caller can compare it with the expiry time in the message, which the engine does not know
     /// yet.
     pub(super) fn unread_at(&self, offset: Offset) -> Option<WallMs> {
-        let is_unread = self.reader.next() <= offset && !self.progress.is_finished(offset);
+        let is_unread = (self.reader.next() <= offset || self.may_be_left(offset))
+            && !self.progress.is_finished(offset);
         (is_unread && self.is_unstarted(offset)).then_some(self.clock.wall())
     }
 

@@ -4,24 +4,24 @@
 //! messages. The exceptions are tasks that can expire, and [`unattended`](super::unattended)
 //! queues. A fetch has a minimum size unless it reaches the end of the log.
 //!
-//! Invariant: every offset before the read position is tracked in a slot, deferred, finished, or
-//! recorded as skipped.
+//! Invariant: every offset before the read position is tracked in a slot, deferred, finished,
+//! recorded as skipped, or [left in the log](super::left).
 
 use super::deferred::DEFERRED_MAX;
 use super::dispatcher::{Dispatcher, FetchDemand};
+use super::left::LeftMessages;
 use super::records::EndReason;
 use super::slot::SlotId;
 use super::{DeliveryEngine, DeliveryNotice, EngineEffect, FetchedMessage, ProgressStep};
-use crate::ids::{ConsumerId, Offset, Tick};
+use crate::ids::{Offset, Tick};
 use crate::policy::SubscriptionType;
 use crate::task::DiscardReason;
 
 /// Maximum number of messages per fetch from the log.
-const FETCH_LEN_MAX: u32 = 1_024;
+pub(super) const FETCH_LEN_MAX: u32 = 1_024;
 /// Minimum number of messages per fetch, unless the fetch reaches the end of the log.
 const FETCH_LEN_MIN: u32 = 64;
-/// Default number of pending messages that a `KeyShared` subscription reads ahead. When this many
-/// have accumulated behind blocked keys, delivery stops for all keys.
+/// Default number of pending messages that a `KeyShared` subscription reads ahead.
 pub const LOOKAHEAD_MAX: u32 = 65_536;
 /// Delay before a failed log read is retried, in milliseconds.
 pub(super) const FETCH_RETRY_MS: u64 = 1_000;
@@ -32,6 +32,29 @@ pub(super) struct ReadAhead {
     next: Offset,
     pending: Option<PendingFetch>,
     retry: Option<Tick>,
+    /// Set while messages before `next` are left in the log.
+    pub left: Option<Box<LeftMessages>>,
+}
+
+/// The purpose of a fetch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Reader {
+    /// It reads the messages at the read position.
+    #[default]
+    New,
+    /// It goes back for messages that were left behind failed ones.
+    LeftKeys,
+    /// It goes back for messages that had no consumer.
+    Unmatched,
+}
+
+impl Reader {
+    pub const ALL: [Reader; 3] = [Reader::New, Reader::LeftKeys, Reader::Unmatched];
+
+    /// Returns the reader whose turn comes after this one's.
+    pub fn following(self) -> Reader {
+        Reader::ALL[(self as usize + 1) % Reader::ALL.len()]
+    }
 }
 
 /// A log fetch that has been requested but has not completed.
@@ -39,17 +62,37 @@ pub(super) struct ReadAhead {
 struct PendingFetch {
     from: Offset,
     requested_at: Tick,
+    reader: Reader,
     /// Whether a seek happened after the request, so that the result must be discarded.
     is_stale: bool,
 }
 
 impl ReadAhead {
     pub fn at(next: Offset) -> ReadAhead {
-        ReadAhead { next, pending: None, retry: None }
+        ReadAhead { next, pending: None, retry: None, left: None }
     }
 
+    /// Moves the read position forward, over messages that need not be read. It must be idle.
+    pub fn pass_to(&mut self, to: Offset) {
+        self.next = to;
+    }
+
+    pub fn request(
+        &mut self,
+        now: Tick,
+        reader: Reader,
+        from: Offset,
+        max: u32,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        self.pending = Some(PendingFetch { from, requested_at: now, reader, is_stale: false });
+        out.push(EngineEffect::Fetch { from, max });
+    }
+
+    /// Starts reading anew. No unfinished message before `to` may be left in the log.
     pub fn seek(&mut self, to: Offset) {
         self.next = to;
+        self.left = None;
         self.retry = None;
         if let Some(pending) = &mut self.pending {
             pending.is_stale = true;
@@ -97,6 +140,14 @@ impl ReadAhead {
 impl DeliveryEngine {
     /// Requests the next log read if there are unread messages and the read-ahead limit allows it.
     pub(super) fn fetch(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
+        if self.reader.left.is_some() {
+            self.fetch_in_turn(now, out);
+        } else {
+            self.fetch_new(now, out);
+        }
+    }
+
+    pub(super) fn fetch_new(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         let capacity = self.fetch_capacity();
         if capacity == 0 || !self.reader.is_idle() || self.tail <= self.reader.next {
             return;
@@ -110,8 +161,7 @@ impl DeliveryEngine {
             return;
         }
         let max = u32::try_from(left).map_or(capacity, |left| left.min(capacity));
-        self.reader.pending = Some(PendingFetch { from, requested_at: now, is_stale: false });
-        out.push(EngineEffect::Fetch { from, max });
+        self.reader.request(now, Reader::New, from, max, out);
     }
 
     /// Returns whether the limits on read-ahead would let new messages be fetched.
@@ -119,36 +169,15 @@ impl DeliveryEngine {
         self.fetch_capacity() >= self.fetch_len_min() && self.should_fetch()
     }
 
-    fn fetch_len_min(&self) -> u32 {
+    pub(super) fn fetch_len_min(&self) -> u32 {
         if self.is_state_limited() {
             return 1;
         }
         FETCH_LEN_MIN.min(self.config.lookahead_max.max(1).div_ceil(2))
     }
 
-    fn is_too_small_to_fetch(&self, capacity: u32, unread: u64) -> bool {
+    pub(super) fn is_too_small_to_fetch(&self, capacity: u32, unread: u64) -> bool {
         capacity < self.fetch_len_min() && u64::from(capacity) < unread
-    }
-
-    /// Returns whether the disconnected consumers `absent` starve a connected one: read-ahead has
-    /// stalled on undeliverable messages, and would resume without those that match only the key
-    /// filters of `absent`.
-    pub fn is_stalled_by(&self, absent: &[ConsumerId]) -> bool {
-        let Dispatcher::PerKey(dispatcher) = &self.dispatcher else { return false };
-        let unread = self.tail.0.saturating_sub(self.progress.first_unfinished(self.reader.next).0);
-        let capacity = self.lookahead_capacity();
-        let is_stalled = !self.config.is_paused
-            && self.is_too_small_to_fetch(capacity, unread)
-            && matches!(dispatcher.fetch_demand(0), FetchDemand::Starving);
-        // Unless messages without a connected consumer fill over half of the look-ahead, the
-        // backlog of connected consumers has caused the stall, and reading resumes by itself.
-        let half = self.config.lookahead_max as usize / 2;
-        if !is_stalled || dispatcher.count_unowned(&self.slots, |_| true) <= half {
-            return false;
-        }
-        let freed =
-            dispatcher.count_unowned(&self.slots, |key| !self.members.others_accept(absent, key));
-        freed + capacity as usize >= self.fetch_len_min() as usize
     }
 
     /// Returns how many more messages may be read from the log before the read-ahead limit is
@@ -160,7 +189,8 @@ impl DeliveryEngine {
 
     fn fetch_capacity(&self) -> u32 {
         if self.deferred.len() < DEFERRED_MAX {
-            self.limit_fetch(self.lookahead_capacity().min(FETCH_LEN_MAX))
+            let capacity = self.lookahead_capacity().saturating_sub(self.reserved_for_left());
+            self.limit_fetch(capacity.min(FETCH_LEN_MAX))
         } else {
             0
         }
@@ -179,13 +209,14 @@ impl DeliveryEngine {
     /// first had failed.
     pub(super) fn may_overtake_unread(&self, id: SlotId) -> bool {
         self.config.kind != SubscriptionType::Shared
-            && self.progress.first_unfinished(self.reader.next) < self.slots.get(id).offset
+            && (self.progress.first_unfinished(self.reader.next) < self.slots.get(id).offset
+                || self.may_overtake_left(id))
     }
 
     /// Returns whether to read more messages from the log, given the dispatcher's demand and the
     /// memory used by cached bodies. An idle consumer justifies a read even if the cache is full,
     /// because the bodies of undeliverable messages are evicted.
-    fn should_fetch(&self) -> bool {
+    pub(super) fn should_fetch(&self) -> bool {
         let window_max = self.config.window_max.max(1);
         let demand = self.dispatcher.fetch_demand(window_max.max(FETCH_LEN_MIN));
         match demand {
@@ -205,7 +236,7 @@ impl DeliveryEngine {
     ) {
         let pending =
             self.reader.pending.filter(|pending| !pending.is_stale && pending.from < next);
-        let Some(PendingFetch { from, .. }) = pending else {
+        let Some(PendingFetch { from, reader, .. }) = pending else {
             // Treat a result as a failed read if it was not requested, predates a seek, or makes no
             // progress.
             self.reader.failed(now);
@@ -213,9 +244,12 @@ impl DeliveryEngine {
             return;
         };
         self.reader.pending = None;
+        items.sort_by_key(|item| item.offset);
+        if reader != Reader::New {
+            return self.on_reread(now, reader, items, from..next, out);
+        }
         self.reader.next = next;
         self.tail = self.tail.max(next);
-        items.sort_by_key(|item| item.offset);
         let mut expected = from;
         for item in items {
             if item.offset < expected || item.offset >= next {
@@ -241,9 +275,19 @@ impl DeliveryEngine {
         if !self.members.any_open() {
             self.unattended.count(item.len);
         }
-        if !self.needs_slot(now, &item, is_recalled, out) {
+        if !self.needs_slot(now, &item, is_recalled, out) || self.leave_in_log(&item, out) {
             return self.release_untracked(item.offset, out);
         }
+        self.add_slot(now, item, out);
+    }
+
+    #[inline]
+    pub(super) fn add_slot(
+        &mut self,
+        now: Tick,
+        item: FetchedMessage,
+        out: &mut Vec<EngineEffect>,
+    ) {
         let FetchedMessage { offset, key, len, task } = item;
         let (attempts, delay_ms) =
             self.progress.attempts(offset).map_or((0, 0), |a| (a.count, a.delay_ms));
@@ -258,6 +302,7 @@ impl DeliveryEngine {
         if attempts == 0 {
             return;
         }
+        self.dispatcher.mark_failed(&self.slots, id);
         // The policy may have changed since the failure.
         if self.is_exhausted(offset, attempts) {
             return self.apply_poison_policy(now, id, out);
@@ -272,7 +317,7 @@ impl DeliveryEngine {
     /// Returns whether a message that was just read from the log must be queued for delivery. It
     /// must not if it is already queued, is settled, or has to wait. As a side effect, drops the
     /// message if it is cancelled, excluded or a duplicate.
-    fn needs_slot(
+    pub(super) fn needs_slot(
         &mut self,
         now: Tick,
         item: &FetchedMessage,

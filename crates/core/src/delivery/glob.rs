@@ -2,8 +2,31 @@
 //!
 //! Matching takes at most pattern length times text length steps, so untrusted patterns are safe.
 
+/// The parts of a pattern that every matching text has, in this order and without overlap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Literals<'a> {
+    /// The text before the first wildcard, or all of a pattern that has none.
+    pub prefix: &'a str,
+    /// The longest text between two wildcards.
+    pub inner: &'a str,
+    /// The text after the last wildcard.
+    pub suffix: &'a str,
+}
+
+impl<'a> Literals<'a> {
+    pub fn of(pattern: &'a str) -> Literals<'a> {
+        let mut parts = pattern.split(['*', '?']);
+        let prefix = parts.next().unwrap_or_default();
+        let suffix = parts.next_back().unwrap_or_default();
+        let inner = parts.max_by_key(|part| part.len()).unwrap_or_default();
+        Literals { prefix, inner, suffix }
+    }
+}
+
 /// Returns whether all of `text` matches `pattern`.
 pub fn matches(pattern: &str, text: &str) -> bool {
+    #[cfg(test)]
+    super::tests::work::count();
     let pattern = pattern.as_bytes();
     let text = text.as_bytes();
     let mut p = 0;

@@ -164,7 +164,8 @@ impl DeliveryEngine {
         };
         let key = self.slots.get(id).key;
         let later = self.slots.iter().filter(|(_, slot)| slot.key == key && slot.offset > offset);
-        HoldupScope::Key { key: Some(dispatcher.key(key)), waiting: later.count() as u64 }
+        let name = dispatcher.key(key);
+        HoldupScope::Key { waiting: later.count() as u64 + self.left_len(&name), key: Some(name) }
     }
 
     fn subscription_scope(&self, offset: Offset) -> HoldupScope {

@@ -97,7 +97,7 @@ impl DeliveryEngine {
             if let Some(until) = until {
                 self.deferred.defer_until(until, task);
             }
-            self.reader.seek(task.next());
+            self.reader.pass_to(task.next());
         }
     }
 }

@@ -45,6 +45,9 @@ impl DeliveryEngine {
                 _ => (DISCONNECTED, RECONNECT_GRACE_MS_MAX),
             };
             self.transition(id, SlotState::InFlight { stream, until: now.after_ms(left_ms) });
+            if stream == DISCONNECTED {
+                self.streams.keep_lease(lease.consumer, offset, self.progress.tasks());
+            }
             let held_ms =
                 self.clock.wall_at(now).0.saturating_sub(lease.since.0).saturating_add(left_ms);
             let slot = self.slots.get_mut(id);
@@ -183,6 +186,10 @@ impl DeliveryEngine {
     pub(super) fn keep_for_holder(&mut self, now: Tick, id: SlotId) {
         let last = now.after_ms(RECONNECT_GRACE_MS_MAX);
         self.update_lease(id, DISCONNECTED, |until| until.min(last));
+        let offset = self.slots.get(id).offset;
+        if let Some(consumer) = self.lease(offset).map(|lease| lease.consumer) {
+            self.streams.keep_lease(consumer, offset, self.progress.tasks());
+        }
     }
 
     /// Moves a reconnected consumer's existing leases to its new stream.
@@ -190,10 +197,9 @@ impl DeliveryEngine {
         if consumer == ConsumerId::PULL {
             return;
         }
-        let own =
-            self.progress.tasks().leases.iter().filter(|(_, lease)| lease.consumer == consumer);
-        let own: Vec<_> = own.map(|(offset, lease)| (*offset, lease.until)).collect();
-        for (offset, expires_at) in own {
+        for offset in self.streams.take_leases(consumer) {
+            let lease = self.lease(offset).filter(|lease| lease.consumer == consumer);
+            let Some(expires_at) = lease.map(|lease| lease.until) else { continue };
             let (Some(id), Some(stream)) = (self.slots.find(offset), self.streams.get_mut(number))
             else {
                 continue;

@@ -3,8 +3,7 @@
 //! Both the reliable delivery engine and the in-memory fan-out use it. The
 //! [`dispatcher`](super::dispatcher) decides which message is next.
 
-use super::glob;
-use super::ring::HashRing;
+use super::owners::{KeyOwners, KeySelection};
 use crate::ids::{ConsumerId, Tick};
 use crate::policy::SubscriptionType;
 use crate::small_map::SmallMap;
@@ -27,25 +26,14 @@ pub struct ConsumerSet {
     /// its stream is open.
     active: Option<ConsumerId>,
     /// The join sequence number of the consumer that received the last message in the `Shared`
-    /// round-robin.
-    served: Option<u64>,
-    /// The hash rings that assign keys to consumers, built on first use.
-    rings: Option<Box<KeyRings>>,
-}
-
-/// The consistent hash rings of the consumers with an open stream.
-#[derive(Debug, Clone, Default)]
-struct KeyRings {
-    /// The hash ring of the consumers that have no key filters.
-    unfiltered: HashRing,
-    /// The hash ring of the consumers that have key filters.
-    filtered: HashRing,
-}
-
-impl KeyRings {
-    fn of(&mut self, member: &AttachedConsumer) -> &mut HashRing {
-        if member.key_filters.is_empty() { &mut self.unfiltered } else { &mut self.filtered }
-    }
+    /// round-robin, or 0.
+    served: u64,
+    /// The assignment of keys to consumers, built on first use.
+    owners: Option<Box<KeyOwners>>,
+    /// The number of consumers that are known to be upstream clients.
+    upstream_len: u32,
+    /// Whether a consumer has been removed, so that it is unknown which keys are wanted.
+    has_forgotten: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -55,15 +43,11 @@ struct AttachedConsumer {
     /// gets a new one, which puts it last.
     position: u64,
     is_open: bool,
+    /// Whether its latest stream was that of an upstream client.
+    is_upstream: bool,
     /// The deadline by which a newly subscribed consumer must open its stream. Until then it is
     /// treated as connected.
     expected_until: Option<Tick>,
-}
-
-impl AttachedConsumer {
-    fn accepts(&self, key: &str) -> bool {
-        self.key_filters.is_empty() || self.key_filters.iter().any(|glob| glob::matches(glob, key))
-    }
 }
 
 /// The result of choosing a consumer for a message.
@@ -99,65 +83,110 @@ impl fmt::Display for ExclusiveConflict {
 }
 
 impl ConsumerSet {
-    /// Adds a consumer, or replaces the key filters of one that is already attached.
-    pub fn attach(&mut self, now: Tick, consumer: ConsumerId, key_filters: Vec<String>) {
-        let mut member = match self.by_id.remove(&consumer) {
-            Some(member) => {
-                self.leave_ring(consumer, &member);
-                AttachedConsumer { key_filters, ..member }
-            }
-            None => AttachedConsumer {
-                key_filters,
-                position: self.next_position(),
-                is_open: false,
-                expected_until: None,
-            },
+    /// Adds a consumer, or replaces the key filters of one that is already attached. Returns
+    /// whether an attached consumer has changed its filters.
+    pub fn attach(&mut self, now: Tick, consumer: ConsumerId, key_filters: Vec<String>) -> bool {
+        let known = self.by_id.remove(&consumer);
+        let has_changed = known.as_ref().is_some_and(|member| member.key_filters != key_filters);
+        let mut member = match known {
+            Some(member) if has_changed => self.change_filters(consumer, member, key_filters),
+            Some(member) => member,
+            None => self.new_member(consumer, key_filters),
         };
-        if member.is_open {
-            self.join_ring(consumer, &member);
-        } else {
+        if !member.is_open {
             member.expected_until = Some(now.after_ms(OPEN_GRACE_MS));
         }
         self.by_id.insert(consumer, member);
+        has_changed
+    }
+
+    fn new_member(&mut self, consumer: ConsumerId, key_filters: Vec<String>) -> AttachedConsumer {
+        if let Some(owners) = &mut self.owners {
+            owners.attach(consumer, &key_filters);
+        }
+        AttachedConsumer {
+            key_filters,
+            position: self.next_position(),
+            is_open: false,
+            is_upstream: false,
+            expected_until: None,
+        }
+    }
+
+    fn change_filters(
+        &mut self,
+        consumer: ConsumerId,
+        member: AttachedConsumer,
+        key_filters: Vec<String>,
+    ) -> AttachedConsumer {
+        if let Some(owners) = &mut self.owners {
+            if member.is_open {
+                owners.disconnect(consumer, &member.key_filters);
+            }
+            owners.detach(consumer, &member.key_filters);
+            owners.attach(consumer, &key_filters);
+            if member.is_open {
+                owners.connect(consumer, &key_filters);
+            }
+        }
+        AttachedConsumer { key_filters, ..member }
     }
 
     /// Records that a consumer has opened its message stream. An unknown consumer is first added,
     /// without key filters.
     pub fn open(&mut self, consumer: ConsumerId) {
-        let mut member = self.by_id.remove(&consumer).unwrap_or_else(|| AttachedConsumer {
-            key_filters: Vec::new(),
-            position: self.next_position(),
-            is_open: false,
-            expected_until: None,
-        });
+        let known = self.by_id.remove(&consumer);
+        let mut member = known.unwrap_or_else(|| self.new_member(consumer, Vec::new()));
         if !member.is_open {
             member.is_open = true;
             self.open_by_position.insert(member.position, consumer);
-            self.join_ring(consumer, &member);
+            if let Some(owners) = &mut self.owners {
+                owners.connect(consumer, &member.key_filters);
+            }
         }
         member.expected_until = None;
         self.by_id.insert(consumer, member);
         self.elect();
+    }
+
+    /// Records whether an attached consumer is an upstream client.
+    pub(super) fn set_upstream(&mut self, consumer: ConsumerId, is_upstream: bool) {
+        if let Some(member) = self.by_id.get_mut(&consumer) {
+            self.upstream_len -= u32::from(std::mem::replace(&mut member.is_upstream, is_upstream));
+            self.upstream_len += u32::from(is_upstream);
+        }
+    }
+
+    /// Returns whether a consumer is connected, and all that have ever attached are known to be
+    /// upstream clients.
+    pub(super) fn has_only_upstream(&self) -> bool {
+        self.upstream_len as usize == self.by_id.len() && !self.has_forgotten && self.any_open()
     }
 
     /// Records that a consumer's message stream has closed, and moves the consumer to the end of
     /// the failover and round-robin order.
     pub fn close(&mut self, consumer: ConsumerId) {
         let position = self.next_position();
-        let Some(mut member) = self.by_id.remove(&consumer) else { return };
-        self.leave_ring(consumer, &member);
+        let Some(member) = self.by_id.get_mut(&consumer) else { return };
+        if let Some(owners) = self.owners.as_mut().filter(|_| member.is_open) {
+            owners.disconnect(consumer, &member.key_filters);
+        }
         self.open_by_position.remove(&member.position);
         member.position = position;
         member.is_open = false;
         member.expected_until = None;
-        self.by_id.insert(consumer, member);
         self.elect();
     }
 
     /// Removes a consumer from the subscription.
     pub fn detach(&mut self, consumer: ConsumerId) {
         self.close(consumer);
-        self.by_id.remove(&consumer);
+        let Some(member) = self.by_id.remove(&consumer) else { return };
+        self.upstream_len -= u32::from(member.is_upstream);
+        self.has_forgotten = true;
+        if let Some(owners) = &mut self.owners {
+            owners.detach(consumer, &member.key_filters);
+        }
     }
 
     /// Chooses the consumer for a message with `key` in a subscription of type `kind`. For
@@ -171,7 +200,7 @@ impl ConsumerSet {
         let owner = match kind {
             SubscriptionType::Shared => return self.next_in_turn(has_capacity),
             SubscriptionType::Exclusive | SubscriptionType::Failover => self.active,
-            SubscriptionType::KeyShared => match self.owner(key) {
+            SubscriptionType::KeyShared => match self.key_owners().owner(key) {
                 None if self.may_be_wanted_later(key) => None,
                 None => return ConsumerPick::NoMatch,
                 owner => owner,
@@ -223,7 +252,7 @@ impl ConsumerSet {
     /// Returns whether any consumer has an open stream, or has just subscribed and may still open
     /// one.
     pub fn has_live(&self, now: Tick) -> bool {
-        self.live(now) > 0
+        self.any_open() || self.live(now) > 0
     }
 
     /// Returns the number of consumers that have an open stream, or have just subscribed and may
@@ -242,9 +271,33 @@ impl ConsumerSet {
         self.open_by_position.values().copied()
     }
 
-    /// Returns whether an attached consumer other than those of `excluded` accepts `key`.
-    pub(super) fn others_accept(&self, excluded: &[ConsumerId], key: &str) -> bool {
-        self.by_id.iter().any(|(id, member)| !excluded.contains(id) && member.accepts(key))
+    /// Returns the key filters of a consumer, or `*` if it has none.
+    pub(super) fn filters_of(&self, consumer: ConsumerId) -> impl Iterator<Item = &str> {
+        let filters = self.by_id.get(&consumer).map_or(&[][..], |member| &member.key_filters);
+        filters.iter().map(String::as_str).chain(filters.is_empty().then_some("*"))
+    }
+
+    /// Returns the [filters](Self::filters_of) of all consumers that have an open stream.
+    pub(super) fn connected_filters(&self) -> impl Iterator<Item = &str> {
+        self.open_consumers().flat_map(|consumer| self.filters_of(consumer))
+    }
+
+    /// Returns sets of keys that include all that a connected consumer owns. They are empty if no
+    /// key has been assigned yet.
+    pub(super) fn keys_of(&self, consumer: ConsumerId) -> Vec<KeySelection<'_>> {
+        match (&self.owners, self.by_id.get(&consumer)) {
+            (Some(owners), Some(member)) => owners.keys_of(consumer, &member.key_filters),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns whether a connected consumer accepts `key`. Some key must have been assigned before.
+    pub(super) fn has_owner(&self, key: &str) -> bool {
+        self.owners.as_ref().is_some_and(|owners| owners.owner(key).is_some())
+    }
+
+    pub fn is_attached(&self, consumer: ConsumerId) -> bool {
+        self.by_id.contains_key(&consumer)
     }
 
     /// Returns the number of attached consumers, with or without a stream.
@@ -272,7 +325,7 @@ impl ConsumerSet {
 
     /// Returns the connected consumers with their positions, in the order of the round-robin.
     fn in_turn(&self) -> impl Iterator<Item = (u64, ConsumerId)> {
-        let start = self.served.map_or(0, |position| position.saturating_add(1));
+        let start = self.served.saturating_add(1);
         let turn = self.open_by_position.range(start..).chain(self.open_by_position.range(..start));
         turn.map(|(position, consumer)| (*position, *consumer))
     }
@@ -287,7 +340,7 @@ impl ConsumerSet {
             self.in_turn().find(|(_, consumer)| has_capacity(*consumer))
         };
         if let Some((position, consumer)) = free {
-            self.served = Some(position);
+            self.served = position;
             return ConsumerPick::To(consumer);
         }
         self.in_turn()
@@ -295,26 +348,22 @@ impl ConsumerSet {
             .map_or(ConsumerPick::NoConsumer, |(_, first)| ConsumerPick::Full(first))
     }
 
-    /// Returns the connected consumer that owns `key`. Consumers with a matching filter take
-    /// precedence over those without filters.
-    fn owner(&mut self, key: &str) -> Option<ConsumerId> {
-        let by_id = &self.by_id;
-        let rings = self.rings.get_or_insert_with(|| {
-            let mut rings = Box::<KeyRings>::default();
-            for (consumer, member) in by_id.iter().filter(|(_, member)| member.is_open) {
-                rings.of(member).insert(*consumer);
+    fn key_owners(&mut self) -> &KeyOwners {
+        self.owners.get_or_insert_with(|| {
+            let mut owners = Box::<KeyOwners>::default();
+            for (consumer, member) in self.by_id.iter() {
+                owners.attach(*consumer, &member.key_filters);
+                if member.is_open {
+                    owners.connect(*consumer, &member.key_filters);
+                }
             }
-            rings
-        });
-        let accepts_key =
-            |consumer: ConsumerId| by_id.get(&consumer).is_some_and(|m| m.accepts(key));
-        rings.filtered.owner(key, accepts_key).or_else(|| rings.unfiltered.owner(key, |_| true))
+            owners
+        })
     }
 
-    /// Returns whether a message with `key` must be kept rather than skipped: either a disconnected
-    /// consumer accepts the key, or no consumer is connected at all.
-    fn may_be_wanted_later(&self, key: &str) -> bool {
-        self.open_by_position.is_empty() || self.by_id.values().any(|member| member.accepts(key))
+    /// Returns whether a disconnected consumer accepts `key`, or no consumer is connected at all.
+    fn may_be_wanted_later(&mut self, key: &str) -> bool {
+        !self.any_open() || self.key_owners().is_wanted(key)
     }
 
     fn elect(&mut self) {
@@ -327,18 +376,6 @@ impl ConsumerSet {
     fn next_position(&mut self) -> u64 {
         self.last_position += 1;
         self.last_position
-    }
-
-    fn join_ring(&mut self, consumer: ConsumerId, member: &AttachedConsumer) {
-        if let Some(rings) = &mut self.rings {
-            rings.of(member).insert(consumer);
-        }
-    }
-
-    fn leave_ring(&mut self, consumer: ConsumerId, member: &AttachedConsumer) {
-        if let Some(rings) = &mut self.rings {
-            rings.of(member).remove(consumer);
-        }
     }
 }
 

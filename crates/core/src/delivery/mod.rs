@@ -15,7 +15,9 @@
 //!
 //! Modules:
 //! - Message states and timeouts: [`slot`], [`timers`], [`clock`], [`poison`].
-//! - Reading the log: [`fetch`], [`bodies`], [`state_limit`], [`unattended`], [`known_waits`].
+//! - Reading the log: [`fetch`], [`bodies`], [`state_limit`], [`unattended`], [`known_waits`],
+//!   [`left`].
+//! - Keys and their consumers: [`per_key`], [`owners`], [`ring`], [`filter_map`], [`key_index`].
 //! - Event handlers: [`settlement`] and the `on_*` modules.
 //! - Journaled state: [`progress`], [`records`], [`finished_ranges`], [`notes`], [`ack_records`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
@@ -26,8 +28,8 @@
 //!   [`depth`], [`survey`], [`holdup`].
 //!
 //! Invariant: every finished message and every counted failure is journaled. A step takes time
-//! logarithmic in the number of tracked messages, except for cancellations and changes of consumers
-//! or policy.
+//! logarithmic in the number of tracked messages, except for cancellations and changes of policy.
+//! A consumer that joins or leaves costs time in proportion to the keys and messages that move.
 
 mod ack_records;
 mod attempt_notice;
@@ -47,12 +49,14 @@ mod failing;
 mod fair;
 mod fetch;
 mod fifo_groups;
+mod filter_map;
 mod finished_ranges;
 pub mod glob;
 pub mod history;
 mod hold;
 mod holdup;
 mod index;
+mod key_index;
 mod known_waits;
 mod late_receipt;
 mod lease;
@@ -60,6 +64,7 @@ mod lease_epochs;
 mod lease_offer;
 mod lease_receipt;
 mod lease_token;
+mod left;
 mod lineages;
 mod list;
 pub mod members;
@@ -73,10 +78,12 @@ mod on_discard;
 mod on_extend;
 mod on_handover;
 mod on_log;
+mod on_members;
 mod on_nack;
 mod on_stream;
 mod on_task;
 mod order;
+mod owners;
 mod per_key;
 mod poison;
 pub mod progress;
@@ -180,8 +187,7 @@ pub struct EngineConfig {
     /// flight, blocked or being dead-lettered. 0 is treated as 1.
     pub window_max: u32,
     /// Read-ahead limit: the maximum number of messages that have been read from the log and are
-    /// still pending, excluding those waiting for redelivery; 0 is treated as 1. In `KeyShared`,
-    /// all keys stop once this many messages have accumulated behind blocked keys.
+    /// still pending, excluding those waiting for redelivery; 0 is treated as 1.
     pub lookahead_max: u32,
     /// Maximum number of messages that may wait for redelivery without counting against the limit
     /// on unacknowledged messages (`window_max`).
@@ -281,7 +287,7 @@ pub struct DeliveryEngine {
     tickets: u64,
     /// Streams of prefetching clients that were left with no message in flight during the current
     /// engine step. The ack timeout of each one's next buffered message must start.
-    idle_streams: Vec<StreamId>,
+    idle_streams: LazyBox<Vec<StreamId>>,
     /// Whether the current engine step has requeued a message that has no redeliveries left.
     has_released_exhausted: bool,
     /// The dispatch rate limit, in messages per second.
@@ -346,7 +352,7 @@ impl DeliveryEngine {
             finished: FinishedRanges::default(),
             epoch: 0,
             tickets: 0,
-            idle_streams: Vec::new(),
+            idle_streams: LazyBox::default(),
             has_released_exhausted: false,
             rate: RateLimit::new(0),
             paused_until: None,
@@ -430,7 +436,7 @@ impl DeliveryEngine {
                 self.apply_policy_to_released(now, out);
             }
         }
-        while let Some(number) = self.idle_streams.pop() {
+        while let Some(number) = self.idle_streams.allocated_mut().and_then(Vec::pop) {
             self.start_next_prefetched(now, number, out);
         }
         // Journal the finished offsets before the deliveries that they make possible.
@@ -439,6 +445,7 @@ impl DeliveryEngine {
         self.end_isolations(now);
         self.dispatch(now, out);
         self.finished.record(out);
+        self.make_room(out);
         self.evict_newest(out);
         self.recall(now);
         self.read_bodies(now, out);
@@ -464,8 +471,7 @@ impl DeliveryEngine {
             }
             EngineEvent::RefetchFailed { from } => self.refetch_failed(now, from),
             EngineEvent::Attached { consumer, key_filters } => {
-                self.members.attach(now, consumer, key_filters);
-                self.dispatcher.members_changed(&self.slots);
+                self.on_attached(now, consumer, key_filters);
             }
             EngineEvent::Opened { consumer, capacity, kind } => {
                 self.on_opened(now, consumer, capacity, kind, out)
@@ -642,15 +648,10 @@ impl DeliveryEngine {
             match decision {
                 DispatchDecision::Send(id, ConsumerId::PULL) => self.deliver_pulled(now, id, out),
                 DispatchDecision::Send(id, consumer) => self.deliver(now, id, consumer, out),
-                // It waits for a consumer with other key filters. Any consumer can set those, and
-                // must not be able to make a ledger skip an entry.
-                DispatchDecision::Unmatched(_) if self.config.is_ordered => {}
-                DispatchDecision::Unmatched(id) => {
-                    let offset = self.slots.get(id).offset;
-                    out.push(EngineEffect::Note(DeliveryNotice::Unmatched(offset)));
-                    self.record_discarded(offset, offset.next(), DiscardReason::Unmatched, out);
-                    self.finish(id, out);
+                DispatchDecision::Unmatched(id) if self.skips_unmatched() => {
+                    self.skip_unmatched(self.slots.get(id).offset, out);
                 }
+                DispatchDecision::Unmatched(_) => {}
                 // An earlier message may still be unread, so drop this one from memory. The fetch
                 // that reaches it adds it again, in offset order.
                 DispatchDecision::Read(id) if self.may_overtake_unread(id) => {
@@ -729,7 +730,7 @@ impl DeliveryEngine {
         if let SlotState::InFlight { stream: number, .. } = next
             && let Some(stream) = self.streams.get_mut(number)
         {
-            stream.in_flight += 1;
+            stream.start(&self.slots, number, id);
             if stream.concurrency.is_some() {
                 self.dispatcher.capacity_changed(number, stream.has_capacity());
             }
@@ -747,6 +748,9 @@ impl DeliveryEngine {
             };
             self.slots.get_mut(id).set_ready_since(since);
             self.dispatcher.requeue(&mut self.slots, id, was_delayed);
+        }
+        if !next.is_out() && (next != SlotState::Ready || self.slots.get(id).attempts > 0) {
+            self.dispatcher.mark_failed(&self.slots, id);
         }
         let is_blocked = matches!(next, SlotState::Blocked { .. });
         if is_blocked || matches!(before, SlotState::Blocked { .. }) {
@@ -781,6 +785,7 @@ impl DeliveryEngine {
     /// move, so the message can be read from the log again.
     fn untrack(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         self.cancel_queued(id, out);
+        self.note_untracked(id);
         self.dispatcher.remove(&mut self.slots, id);
         self.timers.stop(&mut self.slots, id);
         let slot = self.slots.remove(id);

@@ -14,6 +14,7 @@ use super::history::Ending;
 use super::slot::{SlotId, SlotState};
 use super::{AttemptNotice, DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
+use crate::policy::SubscriptionType;
 
 impl DeliveryEngine {
     pub(super) fn on_acked(
@@ -24,7 +25,9 @@ impl DeliveryEngine {
         has_result: bool,
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
-        let maybe_delivered = offset < self.maybe_delivered_end;
+        // A `KeyShared` subscription delivers past any number of messages that it leaves in the log.
+        let maybe_delivered = offset < self.maybe_delivered_end
+            || (offset < self.first_tail && self.config.kind == SubscriptionType::KeyShared);
         match (self.slots.find(offset), attempt) {
             (Some(id), None) if !self.slots.get(id).was_dispatched && !maybe_delivered => {
                 EventOutcome::Unchanged

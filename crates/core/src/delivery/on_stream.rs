@@ -36,8 +36,7 @@ impl DeliveryEngine {
         if !self.members.any_open() {
             self.catch_up_end = self.tail;
         }
-        self.members.open(consumer);
-        self.dispatcher.members_changed(&self.slots);
+        self.join(consumer, kind == ConsumerKind::ReadsAhead);
         self.set_consumer_kind(number, kind);
     }
 
@@ -180,7 +179,6 @@ impl DeliveryEngine {
     ) {
         if self.end_stream(now, consumer, clean, out) {
             self.members.close(consumer);
-            self.dispatcher.members_changed(&self.slots);
         }
     }
 
@@ -198,7 +196,6 @@ impl DeliveryEngine {
     ) {
         self.end_stream(now, consumer, false, out);
         self.members.detach(consumer);
-        self.dispatcher.members_changed(&self.slots);
     }
 
     /// Starts a delivery attempt: counts it, marks the message as in flight and starts its ack
@@ -249,18 +246,13 @@ impl DeliveryEngine {
         let Some(number) = self.streams.number(consumer) else { return false };
         let Some((_, stream)) = self.streams.close(consumer) else { return false };
         self.bodies.queued_bytes -= stream.queued_bytes;
-        self.dispatcher.capacity_changed(number, false);
+        self.dispatcher.stream_closed(&self.slots, number);
         for (id, ticket) in stream.queued() {
             if self.is_queued(id, number, ticket) {
                 self.release_delivery(id, out);
             }
         }
-        let is_held =
-            |state| matches!(state, SlotState::InFlight { stream, .. } if stream == number);
-        let held = match stream.in_flight {
-            0 => Vec::new(),
-            _ => self.find_slots(|slot| is_held(slot.state())),
-        };
+        let held = stream.find_in_flight(&self.slots, number);
         // A prefetching client cannot close gracefully, so its lease is kept only if it has
         // extended it.
         let is_kept = |lease: &Lease| stream.prefetched.is_none() || lease.is_extended();

@@ -2,8 +2,9 @@
 //!
 //! A key's *head* is its oldest ready message, provided that none of its messages is in flight,
 //! delayed or poisoned. Each head is assigned to the stream of the consumer that owns the key, and
-//! is reassigned only when the consumers change. The oldest head among the streams with capacity is
-//! dispatched next, at a cost logarithmic in the number of consumers.
+//! is reassigned only when that consumer leaves, or a new one may take the key over. The oldest
+//! head among the streams with capacity is dispatched next, at a cost logarithmic in the number of
+//! consumers.
 //!
 //! Invariant: a key's messages are dispatched in offset order, and those in flight belong to one
 //! delivery. That is one message, or the batch of one [pull](super::PullDemand::batches_keys).
@@ -15,14 +16,16 @@
 use super::bodies::READ_LEN_MAX;
 use super::dispatcher::{DispatchDecision, FetchDemand, interned_bytes};
 use super::fifo_groups::{FifoGroups, KeyTurn};
+use super::key_index::KeyIndex;
 use super::list::SlotList;
 use super::members::{ConsumerPick, ConsumerSet};
+use super::owners::KeySelection;
 use super::slot::{KeyId, NIL, SlotId, Slots, StreamId};
 use super::stream::ConsumerStreams;
 use crate::ids::Offset;
 use crate::policy::SubscriptionType;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
@@ -52,6 +55,12 @@ pub(super) struct PerKeyDispatcher {
     reading_len: u32,
     /// The state of the message groups, if the subscription is an SQS FIFO queue.
     fifo_groups: Option<Box<FifoGroups>>,
+    /// The [stuck](super::left) keys that have ready messages.
+    stuck: BTreeSet<KeyId>,
+    /// The sum of the keys' [`KeyQueue::stuck_len`].
+    stuck_len: u32,
+    /// Set for a while after a consumer has joined.
+    index: Option<Box<KeyIndex>>,
 }
 
 /// The dispatch state of one consumer in a `KeyShared` subscription: the next message of each key
@@ -78,6 +87,11 @@ struct KeyQueue {
     /// The next queue in the hash collision chain.
     next_same_hash: Option<KeyId>,
     ready: SlotList,
+    ready_len: u32,
+    /// The number of ready messages if the key is stuck, and otherwise 0.
+    stuck_len: u32,
+    /// Whether the message that the key is waiting for has failed or was postponed.
+    has_failed: bool,
     /// Number of this key's messages that are dispatched, waiting for redelivery or poison. While
     /// it is not 0, no other message with the key is dispatched, except for an SQS redelivery.
     out: u32,
@@ -123,22 +137,30 @@ impl PerKeyDispatcher {
         }
     }
 
+    /// Returns the id of `key`, if it has messages.
+    pub fn find(&self, key: &str) -> Option<KeyId> {
+        self.find_from(self.key_ids.get(&hash(key)).copied(), key)
+    }
+
+    fn find_from(&self, first: Option<KeyId>, key: &str) -> Option<KeyId> {
+        std::iter::successors(first, |id| self.queues[*id as usize].next_same_hash)
+            .find(|id| *self.queues[*id as usize].key == *key)
+    }
+
     pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
         let hash = hash(key);
-        let mut chained = self.key_ids.get(&hash).copied();
-        let first = chained;
-        while let Some(id) = chained {
-            let queue = &self.queues[id as usize];
-            if queue.key == *key {
-                return id;
-            }
-            chained = queue.next_same_hash;
+        let first = self.key_ids.get(&hash).copied();
+        if let Some(id) = self.find_from(first, key) {
+            return id;
         }
         let queue = KeyQueue {
             key: key.clone(),
             hash,
             next_same_hash: first,
             ready: SlotList::EMPTY,
+            ready_len: 0,
+            stuck_len: 0,
+            has_failed: false,
             out: 0,
             head: NIL,
             head_state: HeadState::None,
@@ -156,6 +178,7 @@ impl PerKeyDispatcher {
         };
         self.key_ids.insert(hash, id);
         self.key_bytes += interned_bytes::<KeyQueue>(key);
+        self.index.take_if(|index| !index.add(key, id));
         id
     }
 
@@ -180,6 +203,11 @@ impl PerKeyDispatcher {
         let key = std::mem::take(&mut self.queues[id as usize].key);
         self.key_bytes -= interned_bytes::<KeyQueue>(&key);
         self.unused.push(id);
+        if self.key_ids.is_empty() {
+            self.index = None;
+        } else if let Some(index) = &mut self.index {
+            index.remove(&key, id);
+        }
     }
 
     pub fn key_bytes(&self) -> usize {
@@ -192,7 +220,9 @@ impl PerKeyDispatcher {
 
     pub fn insert(&mut self, slots: &mut Slots, id: SlotId) {
         let key = slots.get(id).key;
-        self.queues[key as usize].ready.insert(slots, id);
+        let queue = &mut self.queues[key as usize];
+        queue.ready.insert(slots, id);
+        queue.ready_len += 1;
         self.refresh(slots, key);
     }
 
@@ -202,6 +232,7 @@ impl PerKeyDispatcher {
         let queue = &mut self.queues[key as usize];
         queue.out -= 1;
         queue.ready.insert(slots, id);
+        queue.ready_len += 1;
         self.refresh(slots, key);
     }
 
@@ -210,6 +241,7 @@ impl PerKeyDispatcher {
         let key = slots.get(id).key;
         let queue = &mut self.queues[key as usize];
         queue.ready.remove(slots, id);
+        queue.ready_len -= 1;
         queue.out += 1;
         self.refresh(slots, key);
     }
@@ -222,9 +254,11 @@ impl PerKeyDispatcher {
         let queue = &mut self.queues[key as usize];
         if is_ready {
             queue.ready.remove(slots, id);
+            queue.ready_len -= 1;
         } else {
             queue.out -= 1;
         }
+        queue.has_failed &= queue.out > 0;
         self.refresh(slots, key);
         let queue = &self.queues[key as usize];
         if queue.ready.is_empty() && queue.out == 0 {
@@ -240,17 +274,50 @@ impl PerKeyDispatcher {
         }
     }
 
-    /// Discards the consumer assignment of every key, so that it is computed again.
-    pub fn reassign_keys(&mut self, slots: &Slots) {
-        let mut heads: Vec<(Offset, KeyId)> = Vec::new();
-        for (queue, key) in self.queues.iter().zip(0..) {
-            if matches!(queue.head_state, HeadState::Owned(_) | HeadState::Unowned) {
-                heads.push((slots.get(queue.head).offset, key));
-            }
+    /// Discards the assignment of the keys that a stream owns, so that it is computed again.
+    pub fn release_keys(&mut self, slots: &Slots, stream: StreamId) {
+        if let Some(owner) = self.owners.get(stream as usize) {
+            self.reassign(slots, owner.heads.values().copied().collect());
         }
-        heads.sort_unstable();
-        for (_, key) in heads {
+    }
+
+    /// Discards the assignment of the selected keys, which a new consumer may own.
+    pub fn reassign_keys<'a>(
+        &mut self,
+        slots: &Slots,
+        selections: impl FnOnce() -> Vec<KeySelection<'a>>,
+    ) {
+        if self.owned_len == 0 && self.stuck.is_empty() {
+            return;
+        }
+        let index = self.index.get_or_insert_with(|| {
+            let queues = self.queues.iter().zip(0..);
+            let used = queues.filter(|(queue, _)| queue.ready_len + queue.out > 0);
+            Box::new(KeyIndex::of(used.map(|(queue, id)| (Arc::clone(&queue.key), id))))
+        });
+        let mut keys = Vec::new();
+        for selection in selections() {
+            index.select(&selection, &mut keys);
+        }
+        self.reassign(slots, keys);
+    }
+
+    /// Looks again for the owners of the keys that have none.
+    pub fn reassign_unowned(&mut self, slots: &Slots) {
+        let unowned = self.stuck.iter().copied().filter(|key| self.is_unowned(*key));
+        self.reassign(slots, unowned.collect());
+    }
+
+    fn reassign(&mut self, slots: &Slots, mut keys: Vec<KeyId>) {
+        let queue = |key: &KeyId| &self.queues[*key as usize];
+        keys.retain(|key| {
+            matches!(queue(key).head_state, HeadState::Owned(_) | HeadState::Unowned)
+        });
+        keys.sort_unstable_by_key(|key| slots.get(queue(key).head).offset);
+        keys.dedup();
+        for key in keys {
             self.set_head_state(slots, key, HeadState::Unassigned);
+            self.count_stuck(key);
         }
     }
 
@@ -275,6 +342,7 @@ impl PerKeyDispatcher {
                 ConsumerPick::NoMatch | ConsumerPick::NoConsumer => HeadState::Unowned,
             };
             self.set_head_state(slots, key, state);
+            self.count_stuck(key);
             if pick == ConsumerPick::NoMatch {
                 return DispatchDecision::Unmatched(head);
             }
@@ -317,15 +385,67 @@ impl PerKeyDispatcher {
         matches!(self.queues[key as usize].head_state, HeadState::Owned(_) | HeadState::Unassigned)
     }
 
-    /// Returns the number of messages that no connected consumer can receive, among the keys that
-    /// `selects` accepts.
-    pub fn count_unowned(&self, slots: &Slots, selects: impl Fn(&str) -> bool) -> usize {
-        let next = |id: &SlotId| Some(slots.get(*id).next).filter(|next| *next != NIL);
-        self.queues
-            .iter()
-            .filter(|queue| queue.head_state == HeadState::Unowned && selects(&queue.key))
-            .map(|queue| std::iter::successors(Some(queue.head), next).count())
-            .sum()
+    /// Returns whether no connected consumer can receive the next message of `key`.
+    pub fn is_unowned(&self, key: KeyId) -> bool {
+        self.queues[key as usize].head_state == HeadState::Unowned
+    }
+
+    /// Returns the number of a key's messages, in any state.
+    pub fn len_of(&self, key: KeyId) -> u32 {
+        let queue = &self.queues[key as usize];
+        queue.ready_len + queue.out
+    }
+
+    /// Returns the ready messages of `key`, in offset order.
+    pub fn ready(&self, slots: &Slots, key: KeyId) -> Vec<SlotId> {
+        let listed = |id: SlotId| Some(id).filter(|id| *id != NIL);
+        let first = listed(self.queues[key as usize].ready.first);
+        std::iter::successors(first, |id| listed(slots.get(*id).next)).collect()
+    }
+
+    /// Records that a message of `key` has failed or must wait. That lasts until it is removed.
+    pub fn mark_failed(&mut self, key: KeyId) {
+        self.queues[key as usize].has_failed = true;
+        self.count_stuck(key);
+    }
+
+    /// Returns the number of ready messages whose keys are [stuck](super::left).
+    pub fn stuck_len(&self) -> u32 {
+        self.stuck_len
+    }
+
+    pub fn stuck_keys(&self) -> Vec<KeyId> {
+        self.stuck.iter().copied().collect()
+    }
+
+    /// Stops counting the messages of the stuck keys, until their queues change. Each of these keys
+    /// must have an owner.
+    pub fn forget_stuck(&mut self) {
+        for key in std::mem::take(&mut self.stuck) {
+            self.queues[key as usize].stuck_len = 0;
+        }
+        self.stuck_len = 0;
+    }
+
+    #[inline]
+    fn count_stuck(&mut self, key: KeyId) {
+        let queue = &mut self.queues[key as usize];
+        let is_stuck = match queue.head_state {
+            HeadState::Unowned => true,
+            HeadState::None => queue.has_failed,
+            HeadState::Unassigned | HeadState::Owned(_) | HeadState::Reading => false,
+        };
+        let len = if is_stuck { queue.ready_len } else { 0 };
+        let before = std::mem::replace(&mut queue.stuck_len, len);
+        if before == len {
+            return;
+        }
+        self.stuck_len = self.stuck_len + len - before;
+        if len == 0 {
+            self.stuck.remove(&key);
+        } else if before == 0 {
+            self.stuck.insert(key);
+        }
     }
 
     pub fn can_dispatch(&self, slots: &Slots) -> bool {
@@ -391,9 +511,13 @@ impl PerKeyDispatcher {
             |groups: &FifoGroups| first != NIL && groups.may_redeliver(slots.get(first));
         let is_eligible = queue.out == 0 || self.fifo_groups.as_deref().is_some_and(may_redeliver);
         let head = if is_eligible { first } else { NIL };
-        if head == queue.head {
-            return;
+        if head != queue.head {
+            self.set_head(slots, key, head);
         }
+        self.count_stuck(key);
+    }
+
+    fn set_head(&mut self, slots: &Slots, key: KeyId, head: SlotId) {
         self.set_head_state(slots, key, HeadState::None);
         if let Some(groups) = &mut self.fifo_groups {
             groups.set_waiting(key, head != NIL);

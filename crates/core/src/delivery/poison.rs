@@ -9,6 +9,7 @@ use super::slot::{SlotId, SlotState};
 use super::{DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
+use crate::policy::SubscriptionType;
 
 /// Initial delay before a failed dead-letter write is retried, in milliseconds. It doubles with
 /// each failure.
@@ -59,6 +60,13 @@ impl DeliveryEngine {
             self.transition(id, SlotState::Blocked { since: now });
             out.push(EngineEffect::Note(DeliveryNotice::Blocked(offset)));
             self.recall_behind_block();
+            // The window does not limit the blocked keys of a `KeyShared` subscription.
+            if self.config.kind == SubscriptionType::KeyShared
+                && self.slots.get(id).has_body
+                && self.bodies.is_tight(&self.config)
+            {
+                self.evict(id, out);
+            }
         }
     }
 

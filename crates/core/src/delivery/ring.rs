@@ -9,6 +9,7 @@
 
 use crate::ids::{ConsumerId, FNV_OFFSET_BASIS, fnv1a_64};
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 /// Number of points (virtual nodes) per consumer on the hash ring.
 pub const POINTS: u32 = 100;
@@ -35,16 +36,48 @@ impl HashRing {
     /// Returns the consumer that owns `key`, ignoring the points of consumers that are not
     /// `allowed`.
     pub fn owner(&self, key: &str, allowed: impl Fn(ConsumerId) -> bool) -> Option<ConsumerId> {
-        let start = (hash(key.as_bytes()), ConsumerId(0));
+        self.next_point(hash(key.as_bytes()), allowed).map(|(_, consumer)| consumer)
+    }
+
+    /// Returns the first point of an `allowed` consumer at or after `position`.
+    pub(super) fn next_point(
+        &self,
+        position: u32,
+        allowed: impl Fn(ConsumerId) -> bool,
+    ) -> Option<(u32, ConsumerId)> {
+        let start = (position, ConsumerId(0));
         let is_allowed = |(_, consumer): &&(u32, ConsumerId)| allowed(*consumer);
         // Wrapping around is rare, so the second search is done lazily.
-        let owner = self.points.range(start..).find(is_allowed);
-        owner.or_else(|| self.points.range(..start).find(is_allowed)).map(|(_, consumer)| *consumer)
+        let next = self.points.range(start..).find(is_allowed);
+        next.or_else(|| self.points.range(..start).find(is_allowed)).copied()
+    }
+
+    /// Returns ranges that cover the positions which `consumer` owns among the `allowed` consumers.
+    pub(super) fn arcs(
+        &self,
+        consumer: ConsumerId,
+        allowed: impl Fn(ConsumerId) -> bool,
+    ) -> Vec<RangeInclusive<u32>> {
+        let is_allowed = |(_, consumer): &&(u32, ConsumerId)| allowed(*consumer);
+        let mut arcs = Vec::new();
+        for point @ (end, _) in points_of(consumer) {
+            if let Some((start, _)) = self.points.range(..point).rfind(is_allowed) {
+                arcs.push(*start..=end);
+            } else {
+                arcs.push(0..=end);
+                arcs.extend(self.points.iter().rfind(is_allowed).map(|(last, _)| *last..=u32::MAX));
+            }
+        }
+        arcs
     }
 }
 
+pub(super) fn positions_of(consumer: ConsumerId) -> impl Iterator<Item = u32> {
+    (0..POINTS).map(move |i| hash(format!("{consumer}-{i}").as_bytes()))
+}
+
 fn points_of(consumer: ConsumerId) -> impl Iterator<Item = (u32, ConsumerId)> {
-    (0..POINTS).map(move |i| (hash(format!("{consumer}-{i}").as_bytes()), consumer))
+    positions_of(consumer).map(move |position| (position, consumer))
 }
 
 /// Returns the position of `bytes` on the hash ring.

@@ -39,6 +39,7 @@ impl DeliveryEngine {
         let is_reading = self.reader.retry().is_some() || self.bodies.is_reading();
         let is_idle = self.slots.len() == 0
             && !is_reading
+            && self.first_unmatched().is_none()
             && self.deferred_wait_reason(now).is_none()
             && !self.is_held_by_state_limit();
         (is_idle || self.can_dispatch()).then_some(WaitReason::Stalled)

@@ -6,7 +6,8 @@
 
 use super::blame::Buffer;
 use super::lease_token::LeaseToken;
-use super::slot::{SlotId, StreamId};
+use super::records::TaskRecords;
+use super::slot::{SlotId, SlotState, Slots, StreamId};
 use crate::ids::{ConsumerId, Offset};
 use crate::small_map::SmallMap;
 use std::collections::{BTreeSet, VecDeque};
@@ -35,6 +36,9 @@ pub(super) struct ConsumerStream {
     pub queued_bytes_max: u64,
     /// Number of messages that are delivered and not yet acknowledged or failed.
     pub in_flight: u32,
+    /// The messages in flight, among others that have ended. `None` for a stream that was the only
+    /// one when it opened, so that a lone consumer does not pay for the list.
+    started: Option<Vec<SlotId>>,
     /// Messages in a prefetching client's buffer that its application may not have seen, in
     /// delivery order. `None` if the client does not prefetch.
     pub prefetched: Option<VecDeque<(SlotId, u64)>>,
@@ -60,6 +64,30 @@ impl ConsumerStream {
             && !self.is_full_of_bytes()
             && !self.buffer.is_isolated()
             && self.concurrency.is_none_or(|max| !self.is_busy && self.held() < u64::from(max))
+    }
+
+    /// Counts the message `id` as in flight on this stream, whose id is `number`.
+    #[inline]
+    pub fn start(&mut self, slots: &Slots, number: StreamId, id: SlotId) {
+        self.in_flight += 1;
+        let Some(started) = &mut self.started else { return };
+        if self.in_flight == 1 {
+            started.clear();
+        } else if started.len() >= 4 * self.in_flight as usize {
+            retain_in_flight(started, slots, number);
+        }
+        started.push(id);
+    }
+
+    /// Returns the messages in flight on this stream, whose id is `number`, in offset order.
+    pub fn find_in_flight(&self, slots: &Slots, number: StreamId) -> Vec<SlotId> {
+        let mut ids = match &self.started {
+            _ if self.in_flight == 0 => Vec::new(),
+            Some(started) => started.clone(),
+            None => slots.iter().map(|(id, _)| id).collect(),
+        };
+        retain_in_flight(&mut ids, slots, number);
+        ids
     }
 
     pub fn is_full_of_bytes(&self) -> bool {
@@ -116,11 +144,30 @@ impl ConsumerStream {
     }
 }
 
+/// Keeps the messages that are in flight on the stream `number`, once each and in offset order.
+fn retain_in_flight(ids: &mut Vec<SlotId>, slots: &Slots, number: StreamId) {
+    ids.retain(|id| {
+        matches!(slots.state_of(*id), Some(SlotState::InFlight { stream, .. }) if stream == number)
+    });
+    ids.sort_unstable_by_key(|id| slots.get(*id).offset);
+    ids.dedup();
+}
+
 /// The open consumer streams of a subscription.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ConsumerStreams {
     numbers: SmallMap<ConsumerId, StreamId>,
     list: Vec<Option<ConsumerStream>>,
+    closed: Option<Box<ClosedStreams>>,
+}
+
+/// What remains of the streams that have closed.
+#[derive(Debug, Clone, Default)]
+struct ClosedStreams {
+    /// The ids of the empty places in the list of streams.
+    numbers: BTreeSet<StreamId>,
+    /// The leases that are kept for disconnected consumers, and some that have ended since.
+    leases: BTreeSet<(ConsumerId, Offset)>,
 }
 
 impl ConsumerStreams {
@@ -147,8 +194,8 @@ impl ConsumerStreams {
 
     /// Opens a stream for a consumer, which must not have one already.
     pub fn open(&mut self, consumer: ConsumerId, capacity: u32, queued_bytes_max: u64) -> StreamId {
-        let unused = self.list.iter().position(Option::is_none);
-        let index = unused.unwrap_or_else(|| {
+        let unused = self.closed.as_mut().and_then(|closed| closed.numbers.pop_first());
+        let index = unused.map(|number| number as usize).unwrap_or_else(|| {
             // Most subscriptions have only one stream.
             self.list.reserve_exact(self.list.is_empty().into());
             self.list.push(None);
@@ -161,6 +208,7 @@ impl ConsumerStreams {
             queued_bytes: 0,
             queued_bytes_max,
             in_flight: 0,
+            started: (!self.numbers.is_empty()).then(Vec::new),
             prefetched: None,
             buffer: Buffer::None,
             concurrency: None,
@@ -177,7 +225,32 @@ impl ConsumerStreams {
     pub fn close(&mut self, consumer: ConsumerId) -> Option<(StreamId, ConsumerStream)> {
         let number = self.numbers.remove(&consumer)?;
         let stream = self.list.get_mut(number as usize)?.take()?;
+        if number as usize + 1 == self.list.len() {
+            self.list.pop();
+        } else {
+            self.closed.get_or_insert_default().numbers.insert(number);
+        }
         Some((number, stream))
+    }
+
+    /// Remembers that the lease at `offset` is kept for a consumer that has no stream.
+    pub fn keep_lease(&mut self, consumer: ConsumerId, offset: Offset, tasks: &TaskRecords) {
+        let leases = &tasks.leases;
+        let kept = &mut self.closed.get_or_insert_default().leases;
+        if kept.len() > 2 * leases.len() {
+            kept.retain(|(consumer, offset)| {
+                leases.get(offset).is_some_and(|lease| lease.consumer == *consumer)
+            });
+        }
+        kept.insert((consumer, offset));
+    }
+
+    /// Returns and forgets the offsets of the leases that were kept for `consumer`. Some may have
+    /// ended.
+    pub fn take_leases(&mut self, consumer: ConsumerId) -> Vec<Offset> {
+        let Some(closed) = &mut self.closed else { return Vec::new() };
+        let own = (consumer, Offset(0))..=(consumer, Offset(u64::MAX));
+        closed.leases.extract_if(own, |_| true).map(|(_, offset)| offset).collect()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &ConsumerStream> {

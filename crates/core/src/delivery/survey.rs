@@ -1,5 +1,6 @@
 //! The *survey*: a cache of the task attributes that a count of the [depth](super::depth) needs and
-//! that only the messages contain. These are the delivery time, the expiry time and the task tree.
+//! that only the messages contain. These are the delivery time, the expiry time and the task tree,
+//! and whether the subscription's filter excludes the message.
 //!
 //! This cache is separate from the delivery engine, which reads the log only while it has a
 //! consumer, and only part of a long backlog. The cache exists only while a client asks for the
@@ -10,6 +11,7 @@ use super::Progress;
 use crate::ids::{FNV_OFFSET_BASIS, Offset, WallMs, fnv1a_64};
 use crate::task::TaskOptions;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum number of tasks whose attributes one subscription caches for counting its depth. Later
@@ -43,6 +45,8 @@ impl SurveyedTask {
 pub struct Survey {
     /// The cached tasks, in offset order. Some may have finished.
     tasks: Vec<SurveyedTask>,
+    /// The runs of messages that the subscription will finish without a delivery, in offset order.
+    excluded: Vec<Range<Offset>>,
     /// The unfinished messages below this offset have been read.
     end: Offset,
     /// How many messages had finished at the last check. Only a seek lowers that number.
@@ -71,12 +75,13 @@ impl Survey {
     }
 
     pub fn is_full(&self) -> bool {
-        self.tasks.len() >= SURVEYED_MAX
+        self.tasks.len() + self.excluded.len() >= SURVEYED_MAX
     }
 
     /// Returns the memory that the tasks take.
     pub fn bytes(&self) -> u64 {
-        (size_of_val(self.tasks.as_slice()) + self.lineage_bytes) as u64
+        let lists = size_of_val(self.tasks.as_slice()) + size_of_val(self.excluded.as_slice());
+        (lists + self.lineage_bytes) as u64
     }
 
     /// Returns whether counting the queue's depth would visit more than `limit` tasks.
@@ -84,7 +89,7 @@ impl Survey {
         let tasks = progress.tasks();
         let delayed = self.tasks.len().max(tasks.due_times.len());
         let started = tasks.leases.len() + tasks.saved.len() + progress.failure_totals().messages;
-        delayed + started > limit
+        delayed + started + self.excluded.len() > limit
     }
 
     /// Adds a task that was stored at `stored_at`. Tasks must come in offset order, and one at an
@@ -110,6 +115,18 @@ impl Survey {
             expires_at: if task.is_cancelled { CANCELLED } else { expires_at },
             lineage,
         });
+    }
+
+    /// Adds a message that the subscription does not select, in the same order as the tasks.
+    pub fn exclude(&mut self, offset: Offset) {
+        if offset < self.end {
+            return;
+        }
+        self.end = offset.next();
+        match self.excluded.last_mut().filter(|last| last.end == offset) {
+            Some(last) => last.end = self.end,
+            None => self.excluded.push(offset..self.end),
+        }
     }
 
     /// Records that all tasks below `end` have been added.
@@ -139,6 +156,10 @@ impl Survey {
         &self.tasks
     }
 
+    pub(super) fn excluded(&self) -> &[Range<Offset>] {
+        &self.excluded
+    }
+
     pub(super) fn get(&self, offset: Offset) -> Option<&SurveyedTask> {
         let at = self.tasks.binary_search_by_key(&offset, |task| task.offset).ok()?;
         self.tasks.get(at)
@@ -147,6 +168,10 @@ impl Survey {
     /// Drops the finished tasks from the cache if they make up more than an eighth of it.
     /// `unfinished` is the number of the others.
     pub(super) fn prune(&mut self, progress: &Progress, unfinished: usize) {
+        if !self.excluded.is_empty() {
+            self.excluded.retain(|run| progress.first_unfinished(run.start) < run.end);
+            self.excluded.shrink_to_fit();
+        }
         if self.tasks.len() - unfinished > self.tasks.len() / 8 {
             self.tasks.retain(|task| !progress.is_finished(task.offset));
             self.tasks.shrink_to_fit();
@@ -214,6 +239,23 @@ mod tests {
     fn a_task_that_arrives_during_a_count_is_not_taken_for_ready() {
         let count = engine(Progress::default(), 5).depth(Tick(0), &mut due_next_week(3), Offset(3));
         assert_eq!(count.depth, Depth { delayed: 3, ..Depth::default() });
+    }
+
+    #[test]
+    fn messages_that_the_filter_excludes_are_not_ready() {
+        let mut survey = Survey::default();
+        for offset in (0..3_000).filter(|offset| offset % 1_000 != 500) {
+            survey.exclude(Offset(offset));
+        }
+        let count = engine(Progress::default(), 3_000).depth(Tick(0), &mut survey, Offset(3_000));
+        assert_eq!(count.depth, Depth { ready: 3, unattended: 3, ..Depth::default() });
+        assert_eq!((count.first_ready, survey.bytes()), (Some(Offset(500)), 4 * 16));
+
+        let mut progress = Progress::at(Offset(700));
+        progress.apply(&ProgressStep::Finished { first: Offset(1_400), end: Offset(1_600) });
+        let count = engine(progress, 3_000).depth(Tick(0), &mut survey, Offset(3_000));
+        assert_eq!((count.depth.total(), count.first_ready), (1, Some(Offset(2_500))));
+        assert_eq!(survey.bytes(), 3 * 16);
     }
 
     #[test]

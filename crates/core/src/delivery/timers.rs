@@ -12,6 +12,7 @@
 use super::slot::{NIL, SlotId, SlotState, Slots};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
+use crate::policy::SubscriptionType;
 use crate::small_map::SmallMap;
 
 /// Default number of messages that may wait for redelivery without counting against the limit on
@@ -95,7 +96,17 @@ impl DeliveryEngine {
         if self.config.keeps_order() {
             0
         } else {
-            self.slots.counts().delayed.min(self.config.delayed_max)
+            (self.slots.counts().delayed + self.blocked_keys()).min(self.config.delayed_max)
+        }
+    }
+
+    /// Returns the number of blocked messages that hold up only their own keys. The limits treat
+    /// them like messages that wait for redelivery.
+    fn blocked_keys(&self) -> u32 {
+        if self.config.kind == SubscriptionType::KeyShared {
+            self.slots.counts().blocked
+        } else {
+            0
         }
     }
 

@@ -121,8 +121,8 @@ pub enum WaitReason {
         /// Milliseconds until the ack timeout.
         in_ms: u64,
     },
-    /// In a `KeyShared` subscription, the key of the oldest pending message matches only the
-    /// filters of disconnected consumers.
+    /// In a `KeyShared` subscription, no connected consumer accepts the key of the oldest pending
+    /// message.
     NoConsumerForKey { key: Arc<str>, offset: Offset },
     /// Reading the log has failed and will be retried.
     ReadFailing {
@@ -283,7 +283,7 @@ impl fmt::Display for WaitReason {
             ),
             WaitReason::NoConsumerForKey { key, offset } => write!(
                 f,
-                "offset {offset} has key `{}`, which matches only disconnected consumers",
+                "offset {offset} has key `{}`, which waits for a consumer whose key filters match",
                 key.escape_debug()
             ),
             WaitReason::ReadFailing { in_ms } => {
@@ -499,8 +499,13 @@ impl DeliveryEngine {
             let mut held = self.slots.iter();
             held.find(|(id, slot)| !slot.is_ready() || !is_idle(*id, slot)).map(|(_, slot)| slot)
         };
-        if let Some(slot) = blocked.or(failing).or_else(holding) {
+        let unmatched = self.first_unmatched();
+        let is_older = |slot: &&Slot| unmatched.is_none_or(|(offset, _)| slot.offset < offset);
+        if let Some(slot) = blocked.or(failing).or_else(|| holding().filter(is_older)) {
             return self.slot_wait_reason(now, slot);
+        }
+        if let Some((offset, key)) = unmatched {
+            return WaitReason::NoConsumerForKey { key: Arc::clone(key), offset };
         }
         let reason = self.read_wait_reason(now).or_else(|| self.deferred_wait_reason(now));
         reason.unwrap_or(WaitReason::Stalled)

@@ -51,7 +51,7 @@ impl DiscardReason {
             DiscardReason::Purged => "its queue was purged",
             DiscardReason::Skipped => "a seek moved its subscription past it",
             DiscardReason::TooOld => "it reached the age of its queue's `expire_after`",
-            DiscardReason::Unmatched => "its key matched no consumer's key filter",
+            DiscardReason::Unmatched => "a filter of its subscription excluded it",
             DiscardReason::Deleted => "retention or a repair deleted its message",
             DiscardReason::Lost => {
                 "its offset was lost in a failover, a power loss or a restore; if a task had this \

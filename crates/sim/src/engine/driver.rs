@@ -84,7 +84,7 @@ impl Driver {
             config.many_waits = 1;
         }
         let ledger = Ledger::new(config.clone(), mode == Mode::Tasks);
-        if mutant == Some(Mutant::DelaysFillTheWindow) {
+        if matches!(mutant, Some(Mutant::DelaysFillTheWindow | Mutant::StuckKeysFillTheWindow)) {
             config.delayed_max = 0;
         }
         let with_ledger = if mode.has_ledger() { invariants::WITH_LEDGER } else { &[] };
@@ -145,6 +145,7 @@ impl Driver {
         }
         if has_ledger {
             self.ledger.end_step(&self.env, outcome);
+            self.ledger.note_left(|offset| self.engine.is_tracked(offset));
         }
         self.check(Observation::Stepped { is_timer, outcome, effects: &effects });
         outcome

@@ -77,11 +77,15 @@ pub enum Mutant {
     KeepsOfferedLeases,
     /// The engine's leases are not journaled.
     SkipsLeaseRecords,
+    /// Every consumer counts as an upstream client, so messages that match none are skipped.
+    SkipsUnmatched,
+    /// A key that is blocked or retried keeps its place in the window and the read-ahead.
+    StuckKeysFillTheWindow,
 }
 
 impl Mutant {
     /// Every mutant.
-    pub const ALL: [Mutant; 31] = [
+    pub const ALL: [Mutant; 33] = [
         Mutant::LosesAcks,
         Mutant::RepeatsDeliveries,
         Mutant::SwapsDeliveries,
@@ -113,6 +117,8 @@ impl Mutant {
         Mutant::ForgetsDeaths,
         Mutant::KeepsOfferedLeases,
         Mutant::SkipsLeaseRecords,
+        Mutant::SkipsUnmatched,
+        Mutant::StuckKeysFillTheWindow,
     ];
 
     /// Returns the name of the invariant that must detect this bug.
@@ -121,7 +127,8 @@ impl Mutant {
             Mutant::LosesAcks | Mutant::ForgetsAcks => "finished messages stay finished",
             Mutant::RepeatsDeliveries | Mutant::ForgetsLeases => "one holder per message",
             Mutant::SwapsDeliveries => "per-key order",
-            Mutant::FinishesMore => "no message is lost",
+            Mutant::FinishesMore | Mutant::SkipsUnmatched => "no message is lost",
+            Mutant::StuckKeysFillTheWindow => "a stuck key stops no other key",
             Mutant::LosesRecords | Mutant::KeepsOfferedLeases => "the cursor never skips",
             Mutant::SkipsLeaseRecords => "a lease is journaled first",
             Mutant::CountsTwice | Mutant::CountsReleases => "attempts rise by one",
@@ -161,6 +168,10 @@ impl Mutant {
                 EngineEvent::Opened { kind: kind @ ConsumerKind::ReadsAhead, .. },
             ) => {
                 *kind = ConsumerKind::Unbuffered;
+                Some(event)
+            }
+            (Mutant::SkipsUnmatched, EngineEvent::Opened { kind, .. }) => {
+                *kind = ConsumerKind::ReadsAhead;
                 Some(event)
             }
             (Mutant::KeepsOfferedLeases, EngineEvent::OfferEnded { .. }) => None,

@@ -192,7 +192,7 @@ fn key_shared_has_one_message_per_key_in_flight() {
 }
 
 #[test]
-fn key_shared_routes_by_filter_and_skips_unmatched_keys() {
+fn key_shared_routes_by_filter_and_keeps_unmatched_keys() {
     check(
         "keyshared
         join a filters=eu-*
@@ -204,10 +204,56 @@ fn key_shared_routes_by_filter_and_skips_unmatched_keys() {
         expect![[r#"
             join a filters=eu-*    |
             join b filters=us-*,xx |
-            publish eu-1 us-1 other other xx eu-1 | unmatched:2 unmatched:3 a<-0#1 b<-1#1 b<-4#1 done:2..4
+            publish eu-1 us-1 other other xx eu-1 | a<-0#1 b<-1#1 b<-4#1
             ack 0                  | done:0 a<-5#1
-            join c                 |
-            publish other eu-2     | c<-6#1 a<-7#1
+            join c                 | c<-2#1
+            publish other eu-2     | a<-7#1
+        "#]],
+    );
+}
+
+#[test]
+fn only_a_subscription_of_upstream_consumers_skips_unmatched_keys() {
+    check(
+        "keyshared
+        join a upstream filters=a
+        join b upstream filters=b
+        close b
+        publish b x
+        join c filters=c
+        close c
+        publish x
+        join c upstream filters=c
+        detach c
+        publish x",
+        expect![[r#"
+            join a upstream filters=a |
+            join b upstream filters=b |
+            close b                |
+            publish b x            | unmatched:1 done:1
+            join c filters=c       |
+            close c                |
+            publish x              |
+            join c upstream filters=c | unmatched:2 done:2
+            detach c               |
+            publish x              |
+        "#]],
+    );
+}
+
+#[test]
+fn blocked_keys_do_not_fill_the_window() {
+    check(
+        "keyshared 0,30000,1000,60000,block window=2 lookahead=4
+        join a
+        publish x y x*9 y*9 z
+        nack 0..2
+        holdup",
+        expect![[r#"
+            join a                 |
+            publish x y x*9 y*9 z  | a<-0#1 a<-1#1
+            nack 0..2              | blocked:0#1 blocked:1#1 a<-20#1
+            holdup                 | offset 0 holds back 9 later messages of key `x`: it failed at attempt 1, and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl topics set-failure-policy /default/t -s s --poison-policy dead_letter`
         "#]],
     );
 }
@@ -230,11 +276,11 @@ fn a_key_waits_for_an_attached_consumer_without_a_stream() {
             attach b filters=b*    |
             publish a1 b1 b2       | a<-0#1
             ack 0                  | done:0
-            why                    | offset 1 has key `b1`, which matches only disconnected consumers
+            why                    | offset 1 has key `b1`, which waits for a consumer whose key filters match
             open b                 | b<-1#1 b<-2#1
             kill b                 | failed:1#1(consumer gone) failed:2#1(consumer gone)
-            detach b               | unmatched:1 unmatched:2 done:1..3
-            why                    | drained: every message is finished
+            detach b               |
+            why                    | offset 1 has key `b1`, which waits for a consumer whose key filters match
         "#]],
     );
 }

@@ -43,7 +43,7 @@ fn an_ordered_key_shared_subscription_waits_for_the_owner_of_the_oldest_key() {
             join b filters=y       |
             close a                |
             publish x y x          |
-            why                    | offset 0 has key `x`, which matches only disconnected consumers
+            why                    | offset 0 has key `x`, which waits for a consumer whose key filters match
             open a                 | a<-0#1
             ack 0                  | done:0 b<-1#1
             ack 1                  | done:1 a<-2#1
@@ -241,7 +241,7 @@ fn key_filters_cannot_make_an_ordered_subscription_skip_a_message() {
         expect![[r#"
             join a filters=y       |
             publish x y            |
-            why                    | offset 0 has key `x`, which matches only disconnected consumers
+            why                    | offset 0 has key `x`, which waits for a consumer whose key filters match
             join b                 | b<-0#1
         "#]],
     );

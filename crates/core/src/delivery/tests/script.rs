@@ -6,7 +6,7 @@
 //! `Delivered` and `Delayed` records). The other lines are commands:
 //! - `join a [room=N] [filters=x*,y]`: subscribe and open a stream with a send queue of N messages;
 //!   without `room`, the queue drains automatically. With `silent` or `reports`, the consumer has a
-//!   buffer
+//!   buffer, and with `upstream` it is an upstream client
 //! - `attach`, `open`, `drain a N`, `kill a`, `close a` (graceful), `detach a`
 //! - `publish k1 k2*3`: publish one message per key; `@MS` is due then, and `excluded` is filtered
 //! - `gap N`: add offsets that are missing from the log; `promised N`: also report them to the
@@ -79,23 +79,6 @@ fn plain_deliveries_allocate_no_optional_state() {
     assert!(!engine.order.is_allocated() && !engine.blame.is_allocated());
 }
 
-#[test]
-fn absent_consumers_stall_others_only_if_their_messages_stop_the_reading() {
-    let stalls = |commands: &str| {
-        let mut runner = ScriptRunner::new("keyshared 5,30000,1000,60000,block lookahead=8");
-        let setup = "join a filters=a;join b filters=b;join c filters=c;close a;close c";
-        setup.split(';').chain(commands.split(';')).for_each(|command| runner.run(command));
-        runner.subscription.is_stalled_by(&[consumer("a")])
-    };
-    assert!(stalls("publish a*8 b"));
-    assert!(stalls("publish a*4 c*4 b"));
-    assert!(!stalls("publish a*8"), "nothing is unread");
-    assert!(!stalls("publish a*7 b"), "the other key still fits");
-    assert!(!stalls("publish a*8 b;close b"), "no consumer waits");
-    assert!(!stalls("publish a*4 b*20"), "the connected consumer is behind");
-    assert!(!stalls("publish a c*7 b*20"), "another absent consumer is the cause");
-}
-
 struct ScriptRunner {
     subscription: DeliveryEngine,
     now: Tick,
@@ -146,7 +129,10 @@ impl ScriptRunner {
                 let capacity = option(rest, "room=").map(|n| n.parse().expect("room"));
                 let reports_starts = rest.contains(&"reports");
                 if reports_starts || rest.contains(&"silent") {
-                    self.open_buffered(consumer(rest[0]), capacity, reports_starts);
+                    let kind = ConsumerKind::Buffers { reports_starts };
+                    self.open_buffered(consumer(rest[0]), capacity, kind);
+                } else if rest.contains(&"upstream") {
+                    self.open_buffered(consumer(rest[0]), capacity, ConsumerKind::ReadsAhead);
                 } else {
                     self.open(consumer(rest[0]), capacity);
                 }
@@ -313,9 +299,8 @@ impl ScriptRunner {
         });
     }
 
-    fn open_buffered(&mut self, consumer: ConsumerId, capacity: Option<u32>, reports_starts: bool) {
+    fn open_buffered(&mut self, consumer: ConsumerId, capacity: Option<u32>, kind: ConsumerKind) {
         self.eager.insert(consumer, capacity.is_none());
-        let kind = ConsumerKind::Buffers { reports_starts };
         let opened = EngineEvent::Opened { consumer, capacity: capacity.unwrap_or(1_000), kind };
         let mut effects = Vec::new();
         self.subscription.step_all(self.now, [opened], drop, &mut effects);

@@ -71,7 +71,11 @@ pub fn wait_reason(state: &State<'_>, observation: Observation<'_>) -> Verdict {
             }
         },
         WaitReason::WindowFull { max } => window_used(state, &stats()) >= u64::from(*max),
-        WaitReason::DelayedFull { max } => stats().waiting_redelivery > u64::from(*max),
+        WaitReason::DelayedFull { max } => {
+            let is_per_key = ledger.config.kind == SubscriptionType::KeyShared;
+            let blocked_keys = if is_per_key { stats().blocked } else { 0 };
+            stats().waiting_redelivery + blocked_keys > u64::from(*max)
+        }
         WaitReason::Fetching => env.is_reading(),
         WaitReason::ReadFailing { .. } | WaitReason::RateLimited { .. } => has_timer,
         WaitReason::AwaitingAck { offset, .. } | WaitReason::AwaitingDrain { offset, .. } => {
@@ -86,9 +90,10 @@ pub fn wait_reason(state: &State<'_>, observation: Observation<'_>) -> Verdict {
         WaitReason::AwaitingRetry { .. } | WaitReason::DeadLetterFailing { .. } => {
             has_timer || !env.dead_letters.is_empty()
         }
-        WaitReason::NoConsumerForKey { .. } => {
+        WaitReason::NoConsumerForKey { key, offset } => {
             ledger.config.kind == SubscriptionType::KeyShared
-                && (engine.members().len() > env.streams.len() || ledger.config.is_ordered)
+                && ledger.unfinished.contains(offset)
+                && (ledger.awaits_consumer(key) || ledger.config.is_ordered)
         }
     };
     ensure!(is_true, "{reason:?} with {:?}", stats());

@@ -57,17 +57,11 @@ pub fn makes_progress(state: &State<'_>, observation: Observation<'_>) -> Verdic
 }
 
 /// Checks that up to `delayed_max` messages can wait for a retry without blocking others. They may
-/// block their own key in KeyShared, and everything in an ordered subscription with one message in
-/// flight. For tasks, [`makes_progress`] covers this.
+/// block everything in an ordered subscription with one message in flight. For KeyShared,
+/// [`stuck_keys_do_not_block`] covers this, and for tasks [`makes_progress`].
 pub fn delays_do_not_block(state: &State<'_>, observation: Observation<'_>) -> Verdict {
-    let Observation::Stepped { .. } = observation else { return Ok(()) };
     let State { engine, env, ledger } = state;
-    let can_deliver = !ledger.config.is_paused
-        && !env.streams.is_empty()
-        && env.streams.values().all(Stream::has_capacity)
-        && !env.is_reading()
-        && env.unreadable_until <= env.wall;
-    if ledger.has_tasks || !can_deliver || !ledger.out.is_empty() || engine.config().keeps_order() {
+    if ledger.config.kind == SubscriptionType::KeyShared || !is_idle(state, observation) {
         return Ok(());
     }
     let is_delayed = |offset: &&Offset| {
@@ -79,26 +73,47 @@ pub fn delays_do_not_block(state: &State<'_>, observation: Observation<'_>) -> V
     if has_poison || delayed == 0 || delayed > ledger.config.delayed_max as usize {
         return Ok(());
     }
-    let blocked = if ledger.config.kind == SubscriptionType::KeyShared {
-        // Messages blocked behind their key can fill the look-ahead buffer, and the consumer that
-        // owns a key may be disconnected.
-        let others = ledger.unfinished.len() - delayed;
-        let lacks_consumer =
-            matches!(engine.wait_reason(env.now()), WaitReason::NoConsumerForKey { .. });
-        if lacks_consumer || others * 2 > engine.config().lookahead_max as usize {
-            return Ok(());
-        }
-        let mut keys = BTreeSet::new();
-        // The engine reports only why its first message is not delivered, so check the next message
-        // of every routing key here.
-        let is_next_of_served_key = |offset: &&Offset| {
-            let key = ledger.message(**offset).key();
-            key.is_some_and(|key| keys.insert(key) && !ledger.awaits_consumer(key))
-        };
-        ledger.unfinished.iter().filter(is_next_of_served_key).find(|offset| !is_delayed(offset))
-    } else {
-        ledger.unfinished.iter().find(|offset| !is_delayed(offset))
-    };
+    let blocked = ledger.unfinished.iter().find(|offset| !is_delayed(offset));
     ensure!(blocked.is_none(), "{blocked:?} is blocked by {delayed} delayed messages");
     Ok(())
+}
+
+/// Checks that in KeyShared, up to `delayed_max` keys that are blocked or retried, and any number
+/// of keys without a consumer, stop no other key, however many messages they have.
+pub fn stuck_keys_do_not_block(state: &State<'_>, observation: Observation<'_>) -> Verdict {
+    let State { engine, env, ledger } = state;
+    if ledger.config.kind != SubscriptionType::KeyShared || !is_idle(state, observation) {
+        return Ok(());
+    }
+    let has_failed = |offset: &&Offset| {
+        env.progress.attempts(**offset).is_some_and(|failed| failed.blocked || failed.delay_ms > 0)
+    };
+    let failed = ledger.unfinished.iter().filter(has_failed).count();
+    if engine.stats(env.now()).dead_lettering > 0 || failed > ledger.config.delayed_max as usize {
+        return Ok(());
+    }
+    let mut keys = BTreeSet::new();
+    let is_next_of_served_key = |offset: &&Offset| {
+        let message = ledger.message(**offset);
+        let key = message.key().filter(|_| !message.is_excluded());
+        key.is_some_and(|key| keys.insert(key) && !ledger.awaits_consumer(key))
+    };
+    let mut heads = ledger.unfinished.iter().filter(is_next_of_served_key);
+    let stopped = heads.find(|offset| !has_failed(offset));
+    ensure!(stopped.is_none(), "{stopped:?} is stopped: {}", engine.wait_reason(env.now()));
+    Ok(())
+}
+
+/// Returns whether a step has left plain consumers without any message, although all of them have
+/// capacity and the subscription is neither paused, ordered nor waiting for the log.
+fn is_idle(State { engine, env, ledger }: &State<'_>, observation: Observation<'_>) -> bool {
+    matches!(observation, Observation::Stepped { .. })
+        && !ledger.has_tasks
+        && !ledger.config.is_paused
+        && !engine.config().keeps_order()
+        && ledger.out.is_empty()
+        && !env.streams.is_empty()
+        && env.streams.values().all(Stream::has_capacity)
+        && !env.is_reading()
+        && env.unreadable_until <= env.wall
 }

@@ -90,5 +90,6 @@ pub(super) const WITH_LEDGER: &[Invariant] = &[
     ("the depth is true", depth::counts),
     ("the wait reason is true", diagnostics::wait_reason),
     ("delayed messages do not block others", liveness::delays_do_not_block),
+    ("a stuck key stops no other key", liveness::stuck_keys_do_not_block),
     ("liveness", liveness::makes_progress),
 ];

@@ -10,8 +10,9 @@ use danube_core::{Offset, PoisonPolicy, SubscriptionType};
 use std::borrow::Cow;
 
 /// A message is finished at most once, and only because it was acknowledged, dead-lettered,
-/// cancelled, dropped as poison or as a duplicate, excluded, matched by no key filter, or missing
-/// from the log. An ack of a message that a consumer may have always finishes it.
+/// cancelled, dropped as poison or as a duplicate, excluded, matched by no key filter of a
+/// subscription that has only upstream clients, or missing from the log.
+/// An ack of a message that a consumer may have always finishes it.
 pub fn no_loss(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     let step = &ledger.step;
     match observation {
@@ -36,6 +37,8 @@ pub fn no_loss(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -
             let has_filters =
                 ledger.config.kind == SubscriptionType::KeyShared && !ledger.config.is_ordered;
             ensure!(has_filters && !ledger.clients.is_empty(), "offset {offset} is skipped");
+            let may_skip = ledger.message(*offset).key().is_some_and(|key| ledger.may_skip(key));
+            ensure!(may_skip, "offset {offset} is skipped, but may be wanted");
         }
         Observation::Effect(EngineEffect::Record(ProgressStep::Task(record))) => {
             if let TaskStep::Ended(offset, EndReason::Duplicate) = **record {

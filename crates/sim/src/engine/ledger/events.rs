@@ -84,6 +84,8 @@ impl Ledger {
             }
             EngineEvent::Opened { consumer, kind, .. } => {
                 self.open(consumer);
+                self.filters.entry(consumer).or_default();
+                self.is_upstream.insert(consumer, kind == ConsumerKind::ReadsAhead);
                 let client = self.client(consumer);
                 client.prefetches = kind == ConsumerKind::ReadsAhead;
                 if let ConsumerKind::Worker { concurrency, isolates_suspects } = kind {
@@ -99,6 +101,7 @@ impl Ledger {
             EngineEvent::Closed { consumer, clean } => self.close(consumer, clean),
             EngineEvent::Attached { consumer, ref key_filters } => {
                 self.filters.insert(consumer, key_filters.clone());
+                self.is_upstream.entry(consumer).or_default();
             }
             EngineEvent::Detached { consumer } => {
                 self.close(consumer, false);

@@ -17,7 +17,7 @@ use danube_core::delivery::{
     PullDemand,
 };
 use danube_core::task::DiscardReason;
-use danube_core::{ConsumerId, Offset};
+use danube_core::{ConsumerId, Offset, SubscriptionType};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -53,6 +53,9 @@ pub(super) struct Ledger {
     cancelled: BTreeSet<Arc<str>>,
     /// The key filters of each attached consumer, with or without a stream.
     filters: BTreeMap<ConsumerId, Vec<String>>,
+    /// Whether each consumer that has attached since the last restart has shown itself to be an
+    /// upstream client.
+    is_upstream: BTreeMap<ConsumerId, bool>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -193,6 +196,7 @@ impl Ledger {
             last_death: None,
             cancelled: BTreeSet::new(),
             filters: BTreeMap::new(),
+            is_upstream: BTreeMap::new(),
         }
     }
 
@@ -256,12 +260,26 @@ impl Ledger {
         }
     }
 
+    /// Notes which messages a KeyShared subscription of plain consumers has left in the log. As
+    /// after a restart, it no longer knows of a delivery that used no attempt.
+    pub fn note_left(&mut self, is_tracked: impl Fn(Offset) -> bool) {
+        if self.has_tasks || self.config.kind != SubscriptionType::KeyShared {
+            return;
+        }
+        for offset in self.unfinished.iter().filter(|offset| !is_tracked(**offset)) {
+            self.evicted.remove(offset);
+            let message = &mut self.messages[offset.0 as usize];
+            message.was_dispatched = message.attempts > 0;
+        }
+    }
+
     /// Applies a crash, after which `env` has the journal that survived.
     pub fn restart(&mut self, env: &Environment, lookahead_max: u32) {
         self.set_time(env.wall);
         self.last_death = None;
         self.clients.clear();
         self.filters.clear();
+        self.is_upstream.clear();
         self.acked.retain(|_, journal_len| *journal_len <= env.journal.len());
         if self.has_tasks {
             // A task queue's state must survive a crash in full, so keep the model's state instead
@@ -269,9 +287,11 @@ impl Ledger {
             return self.disconnect_leases();
         }
         self.reload(&env.progress);
-        // Up to one look-ahead of messages may have been in flight.
+        // Up to one look-ahead of messages may have been in flight, or in KeyShared any message.
+        let is_per_key = self.config.kind == SubscriptionType::KeyShared;
         let delayed = env.progress.failures().filter(|(_, attempts)| attempts.delay_ms > 0).count();
-        for offset in self.unfinished.iter().take(lookahead_max as usize + delayed) {
+        let len = if is_per_key { usize::MAX } else { lookahead_max as usize + delayed };
+        for offset in self.unfinished.iter().take(len) {
             self.messages[offset.0 as usize].may_predate_crash = true;
         }
     }

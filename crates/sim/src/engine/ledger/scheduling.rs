@@ -94,16 +94,26 @@ impl Ledger {
         limit.is_none_or(|limit| running.count() < limit as usize)
     }
 
-    /// Returns whether some consumers accept `key`, but none of them has a stream.
-    pub fn awaits_consumer(&self, key: &str) -> bool {
+    /// Returns the attached consumers that accept `key`, with or without a stream.
+    fn accepting(&self, key: &str) -> impl Iterator<Item = ConsumerId> {
         // The keys and filters of the workload all have two characters.
-        let matches = |filter: &String| {
+        let matches = move |filter: &String| {
             filter.chars().zip(key.chars()).all(|(want, got)| want == got || "*?".contains(want))
         };
         let accepting =
-            self.filters.iter().filter(|(_, all)| all.is_empty() || all.iter().any(matches));
-        let accepting: Vec<_> = accepting.map(|(consumer, _)| consumer).collect();
-        !accepting.is_empty() && !accepting.iter().any(|id| self.clients.contains_key(id))
+            self.filters.iter().filter(move |(_, all)| all.is_empty() || all.iter().any(matches));
+        accepting.map(|(consumer, _)| *consumer)
+    }
+
+    /// Returns whether no consumer that has a stream accepts `key`.
+    pub fn awaits_consumer(&self, key: &str) -> bool {
+        !self.accepting(key).any(|consumer| self.clients.contains_key(&consumer))
+    }
+
+    /// Returns whether all consumers are upstream clients, and none of them accepts `key`.
+    pub fn may_skip(&self, key: &str) -> bool {
+        self.is_upstream.values().all(|is_upstream| *is_upstream)
+            && self.accepting(key).next().is_none()
     }
 
     /// Returns whether a worker, or the pull request of this step, has capacity for one more task.
