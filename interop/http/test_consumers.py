@@ -65,6 +65,19 @@ class Consumers(BrokerCase):
             self.assert_error(self.api.post(f"{self.path}:{verb}", json={"subscription": "workers"} | body), 400, text)
         self.assertNotIn("workers", self.broker.ctl("topics", "describe", self.topic))
 
+    def test_a_key_without_a_consumer_waits_and_is_named(self) -> None:
+        def take(region: str) -> list[str]:
+            handle = attach(self.api, self.topic, consumer=region, type="key_shared", key_filters=[f"{region}-*"])["handle"]
+            messages = receive(self.api, self.topic, handle, 2)
+            self.api.settle(ack=[message["receipt"] for message in messages])
+            return sorted(texts(messages))
+
+        for key in ("eu-1", "us-1", "eu-2", "us-2"):
+            self.api.publish(self.topic, key.encode(), {"Danube-Key": key})
+        self.assertEqual(take("eu"), ["eu-1", "eu-2"])
+        self.assertIn("offset 1 has key `us-1`", self.broker.ctl("topics", "why", self.topic))
+        self.assertEqual(take("us"), ["us-1", "us-2"])
+
     def test_a_block_is_reported_to_the_next_request(self) -> None:
         self.broker.ctl("topics", "create", self.topic, "--intent", "audit_log")
         check_block_recalls(self.api, self.topic)

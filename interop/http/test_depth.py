@@ -171,6 +171,23 @@ class Depth(BrokerCase):
         self.submit(5, other, parent_msg_id=parent)
         self.assertEqual(self.counts(other), {})
 
+    def test_a_filter_counts_only_what_it_matches(self) -> None:
+        def publish(kind: str, count: int) -> None:
+            self.api.call(f"/topics{self.topic}:batch", messages=[{"text": "", "attributes": {"type": kind}}] * count)
+
+        def set_filter(kinds: str) -> None:
+            self.broker.ctl("topics", "create-subscription", self.topic, "-s", "refunds", "--filter", f"type={kinds}")
+
+        self.broker.ctl("topics", "create", self.topic, "--intent", "event_stream")
+        set_filter("refunded")
+        for _ in range(3):
+            publish("paid", 999)
+            publish("refunded", 1)
+        self.assertEqual(self.depth(subscription="refunds")["demand"], 3)
+        self.assert_everywhere("refunds", ready=3)
+        set_filter("paid")
+        self.assertEqual(self.counts(subscription="refunds"), {"ready": 2_997})
+
     def test_patterns_partitions_and_subscriptions(self) -> None:
         self.broker.ctl("topics", "create", f"{self.topic}/a", "--intent", "task_queue", "--partitions", "3")
         for subscription in ("workers", "audit"):

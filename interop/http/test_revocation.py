@@ -214,7 +214,7 @@ class Revocation(unittest.TestCase):
         stayer.subscribe(topic, "regions", COMPATIBLE_KEY_SHARED, "us", "eu")
         self.assertIn(b"for eu", next(messages))
 
-    def test_key_filters_end_when_their_messages_stall_another_consumer(self) -> None:
+    def test_any_number_of_messages_for_a_revoked_consumer_wait_and_stall_no_other(self) -> None:
         leaver, stayer = self.leaver_and_stayer("stalled")
         topic = "/stalled/orders"
         leaver.create_exclusive_producer(topic, is_reliable=True)
@@ -229,6 +229,7 @@ class Revocation(unittest.TestCase):
         messages = stayer.channel.unary_stream("/danube.ConsumerService/ReceiveMessages")(consumer, TIMEOUT_S, stayer.metadata)
         self.addCleanup(messages.cancel)
         self.assertIn(b"for us", next(messages))
+        self.assertGreaterEqual(self.admin.depth(topic, subscription="regions")["ready"], 66_000)
 
 
 def connect(test: unittest.TestCase, broker: Broker, name: str, token: str) -> CompatibleClient:

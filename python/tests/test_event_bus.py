@@ -197,6 +197,16 @@ class Types(EventCase):
                 keys = ((await soon(european.get())).key, (await soon(american.receive())).key)
                 self.assertEqual(keys, (f"eu-{number}", f"us-{number}"))
 
+    async def test_a_key_waits_for_a_consumer_whose_filter_matches(self) -> None:
+        await self.stream(0, "key_shared")
+        keys = ["eu-1", "us-1", "eu-2", "us-2"]
+        for key in keys:
+            await self.client.publish("orders", key=key)
+        for region in ("eu", "us"):
+            handled = await self.handled(type="key_shared", key_filters=[f"{region}-*"])
+            received = {(await soon(handled.get())).key for _ in range(2)}
+            self.assertEqual(received, {key for key in keys if key.startswith(region)})
+
     async def test_a_pool_keeps_one_task_at_a_time_for_one_active_consumer(self) -> None:
         pool = Pool.__new__(Pool)
         pool.size, pool.slots = 4, Slots(0, is_pooled=True)

@@ -43,7 +43,9 @@ class Subscriptions(Case):
     async def key_filter(self) -> None:
         task = await self.client.submit("filtered", key="eu-1")
         await self.client.submit("filtered", key="us-1")
-        consumer = ("--subscription", "workers", "--subscription-type", "key-shared", "--key-filter", "us-*")
+        consumer: tuple[str, ...] = ("--subscription", "workers", "--subscription-type", "key-shared", "--key-filter", "us-*")
+        # Only a subscription of upstream clients skips a key.
+        consumer += ("--wire", "compatible")
         await soon(self.broker.ctl("consume", "--topic", "/default/filtered", *consumer, "--count", "1"))
         self.assertEqual(await self.discard_type(task), "Unmatched")
 

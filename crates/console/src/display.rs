@@ -117,8 +117,8 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         "no_consumer_for_key" => (
             StatusLevel::Warn,
             "Key without consumer",
-            "Only disconnected consumers have a filter that matches this key. If none \
-             reconnects within five minutes, the message is treated as matching no filter.",
+            "No connected consumer has a filter that matches this key. Its messages wait for one, \
+             and other keys go on.",
         ),
         "window_full" => (
             StatusLevel::Warn,

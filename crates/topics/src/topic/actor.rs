@@ -45,8 +45,7 @@ pub(super) const MEASURE_DELAY_MS: u64 = 1_000;
 /// The longest time for which requests wait while a newly loaded topic rebuilds the state of its
 /// tasks from their messages.
 const RELOAD_WAIT: Duration = Duration::from_secs(2);
-/// The least time between two searches for departed consumers. It exceeds the time for which the
-/// key filters of a disconnected consumer stay in effect.
+/// The least time between two searches for departed consumers.
 const DEPARTURE_MS: u64 = 600_000;
 /// A threshold on the memory of consumers that exist only in memory, and not in the catalog. Above
 /// it, long-disconnected ones are forgotten even if no new consumer attaches.
@@ -281,7 +280,6 @@ impl TopicActor {
     fn measure(&mut self, now: Tick) {
         match self.measure_at {
             Some(at) if at <= now => {
-                self.end_stalling_filters(now);
                 let totals = self.dispatch.measure(now);
                 self.shared.metrics.consumers(totals.consumers);
                 let span_ms = MEASURE_DELAY_MS + now.0.saturating_sub(at.0);
@@ -442,14 +440,6 @@ impl TopicActor {
         }
     }
 
-    fn end_stalling_filters(&mut self, now: Tick) {
-        let released = self.consumers.iter().filter(|(_, consumer)| consumer.is_released);
-        let revoked: Vec<ConsumerId> = released.map(|(id, _)| *id).collect();
-        if !revoked.is_empty() {
-            self.dispatch.end_stalling_filters(now, &revoked);
-        }
-    }
-
     /// Limits the number of attached producers if the namespace exceeds its memory share, or lifts
     /// that limit.
     fn limit_producers(&self, now: Tick) {
@@ -562,8 +552,16 @@ impl TopicActor {
         }
         let placed = || self.consumers.values().filter(|consumer| !consumer.is_released);
         let same_subscription = placed().filter(|other| other.subscription == *subscription);
-        check(Limit::MaxConsumersPerSubscription, same_subscription.count())?;
-        check(Limit::MaxConsumersPerTopic, placed().count())
+        // Count the consumers only for a limit that they may have reached.
+        let is_near =
+            |limit| (1..=self.consumers.len()).contains(&(settings.limit(limit).value as usize));
+        if is_near(Limit::MaxConsumersPerSubscription) {
+            check(Limit::MaxConsumersPerSubscription, same_subscription.count())?;
+        }
+        if is_near(Limit::MaxConsumersPerTopic) {
+            check(Limit::MaxConsumersPerTopic, placed().count())?;
+        }
+        Ok(())
     }
 
     fn attach(
@@ -689,7 +687,8 @@ impl TopicActor {
             if consumer.is_stored(topic) || self.dispatch.consumer(&consumer.subscription, *id).0 {
                 return true;
             }
-            !std::mem::replace(&mut consumer.is_absent, true)
+            !(std::mem::replace(&mut consumer.is_absent, true)
+                && self.dispatch.forget_consumer(now, &consumer.subscription, *id))
         });
     }
 

@@ -157,12 +157,8 @@ pub(super) trait Dispatch: Send {
         consumers: &HashSet<ConsumerId>,
     );
 
-    /// Removes the routing key filters of consumers whose tokens are revoked, if those filters
-    /// stall delivery to other consumers.
-    fn end_stalling_filters(&mut self, _now: Tick, _revoked: &[ConsumerId]) {}
-
-    /// Drops the state of a consumer whose token was revoked. Returns `false`, and changes nothing,
-    /// while it is connected or messages are kept for it.
+    /// Drops the state of a consumer that has departed. Returns `false`, and changes nothing, while
+    /// it is connected.
     fn forget_consumer(
         &mut self,
         _now: Tick,

@@ -38,6 +38,7 @@ mod ready_queue;
 mod receipts;
 mod reliable;
 mod schedule_marks;
+mod selection;
 mod sequenced;
 pub mod sessions;
 mod settlement;

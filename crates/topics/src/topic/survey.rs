@@ -5,6 +5,7 @@
 use super::TopicHandle;
 use super::feature_marks::FeatureMark;
 use super::message::{Reply, TopicMessage};
+use super::selection::excludes;
 use super::tasks::TaskCall;
 use danube_broker_access::shares::{Account, Permit};
 use danube_broker_node::CatalogClient;
@@ -12,7 +13,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::{TOMBSTONES_MAX, Tombstones};
 use danube_core::delivery::{DeliveryEngine, DepthCount, Progress, ProgressStep, Survey};
 use danube_core::task::TaskId;
-use danube_core::{Fault, Offset, SubscriptionName, Tick, TopicName, WallMs};
+use danube_core::{AttributeFilter, Fault, Offset, SubscriptionName, Tick, TopicName, WallMs};
 use danube_store::{ReadBatch, TopicLog};
 use danube_wire::record::Record;
 use danube_wire::record::header::POISON_POLICY;
@@ -26,6 +27,8 @@ pub(crate) struct SharedSurvey(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     survey: Survey,
+    /// The subscription's filter, with which `survey` was made.
+    filter: Option<Arc<AttributeFilter>>,
     /// The memory reservation for the backlog index in `survey`.
     memory: Option<Permit>,
     /// This partition and the partitions of its tasks' ancestors, each with the cancellations that
@@ -56,6 +59,18 @@ impl DepthCall {
 }
 
 impl SharedSurvey {
+    /// Starts the backlog index over if the subscription's filter has changed. Returns whether it
+    /// did.
+    pub(crate) fn set_filter(&self, filter: Option<&Arc<AttributeFilter>>) -> bool {
+        let state = &mut *self.0.lock();
+        let has_changed = state.filter.as_ref() != filter;
+        if has_changed {
+            state.filter = filter.cloned();
+            state.survey = Survey::default();
+        }
+        has_changed
+    }
+
     /// Applies the catalog's new task cancellations to the backlog index of the partition `queue`.
     pub(crate) fn cancel(&self, catalog: &CatalogClient, queue: &TopicName) {
         let state = &mut *self.0.lock();
@@ -119,26 +134,27 @@ impl SharedSurvey {
         &self,
         catalog: &CatalogClient,
         queue: &TopicName,
+        subscription: Option<&SubscriptionName>,
         log: &TopicLog,
         from: Offset,
         batch: ReadBatch,
     ) {
         let now = Clock::wall();
-        let mut tasks = Vec::new();
-        for (offset, bytes) in batch.records {
-            let Ok(record) = Record::parse(bytes) else { continue };
-            // The task options of a dead letter no longer apply.
-            if let Some(task) = record.task().filter(|_| record.attribute(POISON_POLICY).is_none())
-            {
-                tasks.push((offset, task, log.stored_at(offset, record.publish_time()).min(now)));
-            }
-        }
         let state = &mut *self.0.lock();
         if !state.survey.has_reached(from) {
             return;
         }
         let view = catalog.view();
-        for (offset, mut task, stored_at) in tasks {
+        for (offset, bytes) in batch.records {
+            let Ok(record) = Record::parse(bytes) else { continue };
+            if subscription.is_some_and(|name| excludes(&record, name, state.filter.as_deref())) {
+                state.survey.exclude(offset);
+                continue;
+            }
+            // The task options of a dead letter no longer apply.
+            let task = record.task().filter(|_| record.attribute(POISON_POLICY).is_none());
+            let Some(mut task) = task else { continue };
+            let stored_at = log.stored_at(offset, record.publish_time()).min(now);
             task.is_cancelled = view.cancellation(queue, task.lineage()).is_some();
             let ids = task.lineage().filter(|name| name.contains('@'));
             for id in ids.filter_map(|name| name.parse::<TaskId>().ok()) {

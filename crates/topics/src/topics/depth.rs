@@ -15,8 +15,8 @@ use danube_core::delivery::{
     DeliveryEngine, Depth, DepthCount, EngineConfig, Progress, ProgressStep,
 };
 use danube_core::{
-    Delivery, Epoch, FailurePolicy, Fault, NamespaceName, Offset, SubscriptionId, SubscriptionName,
-    SubscriptionType, Tick, TopicId, TopicName, WallMs,
+    AttributeFilter, Delivery, Epoch, FailurePolicy, Fault, NamespaceName, Offset, SubscriptionId,
+    SubscriptionName, SubscriptionType, Tick, TopicId, TopicName, WallMs,
 };
 use danube_store::{ReadBatch, ReadError, ReadLimit, TopicLog};
 use futures::StreamExt;
@@ -305,6 +305,9 @@ impl Measurement<'_> {
             reuse = reuse.max(COSTLY_REUSE);
         }
         let mut last = last.lock().await;
+        if self.survey.set_filter(self.filter()) {
+            *last = None;
+        }
         let start = self.reader.start;
         if let Some(count) = last.filter(|count| count.start == start && count.at.elapsed() < reuse)
         {
@@ -316,6 +319,11 @@ impl Measurement<'_> {
         let depth = self.run().await?;
         *last = Some(LastCount { at: Instant::now(), start, depth });
         Ok(depth)
+    }
+
+    fn filter(&self) -> Option<&Arc<AttributeFilter>> {
+        let (subscription, _) = self.reader.existing?;
+        self.topic.subscriptions.get(subscription)?.filter.as_ref()
     }
 
     /// Estimates the depth from the subscription's journaled progress, when an exact count has
@@ -347,7 +355,8 @@ impl Measurement<'_> {
     /// which attributes its messages use.
     fn needs_survey(&self) -> bool {
         let mark = FeatureMark::Reorders;
-        !self.topic.cancelled.is_empty()
+        self.filter().is_some()
+            || !self.topic.cancelled.is_empty()
             || self.topic.branch_of.is_some()
             || self
                 .query
@@ -378,7 +387,9 @@ impl Measurement<'_> {
             }
             let batch = self.read(from, limit).await;
             let Some(batch) = batch.filter(|batch| batch.next > from) else { return false };
-            self.survey.add(&self.query.topics.deps.catalog, self.name, self.log, from, batch);
+            let catalog = &self.query.topics.deps.catalog;
+            let subscription = self.reader.existing.map(|(name, _)| name);
+            self.survey.add(catalog, self.name, subscription, self.log, from, batch);
             has_read = true;
             // Yield to other tasks, because a log read that hits the cache never does.
             tokio::task::yield_now().await;

@@ -1,43 +1,26 @@
 """A KeyShared subscription whose consumers have key filters, and connect one at a time."""
 
-import time
 from fnmatch import fnmatchcase
 from typing import Any
 
-from ..side import Side, Stuck
-from ..story import Difference, Step, Story, operation
+from ..side import Side
+from ..story import Story, operation
 from .consumers import plain_stream
 from .topics import Subscription
-
-#: How long the filters of a disconnected consumer stay in effect.
-ABSENCE_S = 300
 
 
 class KeyFilters(Story):
     def begin(self) -> None:
         self.tool("create_namespace", namespace=self.name)
-        self.begin_topic()
-
-    def begin_topic(self) -> None:
         self.topic = f"/{self.name}/{self.word()}"
         self.filters = {"eu": ["eu-*"], "us": ["us-*"]}
-        self.connected_at = dict.fromkeys(self.filters, time.monotonic())
-        #: The keys of the messages that are neither consumed nor skipped.
+        #: The keys of the messages that are not consumed yet.
         self.pending: list[str] = []
         self.subscription = Subscription(self.topic, "regions", "key_shared")
         self.tool("create_topic", name=self.topic, intent=self.one_of("event_stream", "task_queue"))
         self.tool("create_subscription", **self.subscription.arguments, type="key_shared")
         for consumer in self.filters:
             self.drain(consumer)
-
-    def run(self, step: Step) -> None:
-        try:
-            super().run(step)
-        except (Difference, Stuck):
-            # Allowed.TIMERS: after so long, filters may have ended on the standalone broker only.
-            if step.operation == "begin" or time.monotonic() - min(self.connected_at.values()) < ABSENCE_S:
-                raise
-            self.begin_topic()
 
     def send(self, *keys: str) -> None:
         self.post(f"/topics{self.topic}:batch", messages=[{"text": self.word(), "key": key} for key in keys])
@@ -47,8 +30,7 @@ class KeyFilters(Story):
         return any(fnmatchcase(key, pattern) for pattern in self.filters[consumer])
 
     def drain(self, consumer: str) -> None:
-        """Takes the consumer's messages. Those of the absent one must stay, and the rest must be skipped."""
-        started = time.monotonic()
+        """Takes the consumer's messages. All others must stay, also if no consumer accepts them."""
         count = sum(self.matches(consumer, key) for key in self.pending)
 
         def call(side: Side) -> Any:
@@ -57,9 +39,7 @@ class KeyFilters(Story):
             return sorted(messages, key=lambda delivery: delivery["message"]["routing_key"])
 
         self.write(f"consume {count} as {consumer} with {self.filters[consumer]}", call, self.topic)
-        self.connected_at[consumer] = started
-        [other] = self.filters.keys() - {consumer}
-        self.pending = [key for key in self.pending if self.matches(other, key)]
+        self.pending = [key for key in self.pending if not self.matches(consumer, key)]
 
     @operation(6)
     def publish(self) -> None:
@@ -67,7 +47,7 @@ class KeyFilters(Story):
 
     @operation(4, "eu", "us")
     def consume(self, consumer: str) -> None:
-        # Once the last message has been delivered, the subscription has decided on all earlier ones.
+        # Once the last message has been delivered, the subscription has read all earlier ones.
         self.send(f"{consumer}-last")
         self.drain(consumer)
         self.get(f"/topics{self.topic}:depth")

@@ -23,7 +23,7 @@ use danube_core::{
 };
 use danube_wire::delivery::Envelope;
 use danube_wire::stream::Delivered;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// How long a subscription without consumers is kept.
@@ -52,6 +52,8 @@ pub(super) struct FanoutSubscription {
     pub(super) kind: SubscriptionType,
     members: ConsumerSet,
     consumers: HashMap<ConsumerId, Consumer>,
+    /// The consumers that have not opened their streams, by when they attached.
+    unopened: BTreeSet<(Tick, ConsumerId)>,
     idle_since: Tick,
     pub(super) envelope: Arc<Envelope>,
     generation: u64,
@@ -73,6 +75,7 @@ impl FanoutSubscription {
             kind: record.kind,
             members: ConsumerSet::default(),
             consumers: HashMap::new(),
+            unopened: BTreeSet::new(),
             idle_since: now,
             envelope: Arc::new(Envelope::new(&topic.name, deps.broker_url.as_str(), name)),
             generation: 0,
@@ -109,12 +112,9 @@ impl FanoutSubscription {
         account: Account,
     ) {
         self.kind = kind;
-        let gone: Vec<ConsumerId> = self
-            .consumers
-            .iter()
-            .filter(|(id, other)| **id != consumer && !other.is_live(now))
-            .map(|(id, _)| *id)
-            .collect();
+        let overdue = self.unopened.iter().take_while(|(at, _)| at.after_ms(OPENING_MAX_MS) <= now);
+        let gone: Vec<ConsumerId> =
+            overdue.map(|(_, id)| *id).filter(|id| *id != consumer).collect();
         for other in gone {
             self.remove(now, other);
         }
@@ -143,6 +143,7 @@ impl FanoutSubscription {
         let queue = ConsumerQueue::new(key, Arc::clone(signals), u32::MAX);
         self.consumers
             .insert(consumer, Consumer { queue, account, opened: false, attached_at: now });
+        self.unopened.insert((now, consumer));
     }
 
     /// Opens the consumer's stream, ending its previous stream if it has one.
@@ -165,6 +166,7 @@ impl FanoutSubscription {
         }
         let attached = self.consumers.get_mut(&consumer).expect("inserted above");
         attached.opened = true;
+        self.unopened.remove(&(attached.attached_at, consumer));
         attached.queue.reader()
     }
 
@@ -177,15 +179,16 @@ impl FanoutSubscription {
 
     /// Removes those of `consumers` that have not opened their streams, and frees their queues.
     pub(super) fn remove_unopened(&mut self, now: Tick, consumers: &HashSet<ConsumerId>) {
-        let unopened = self.consumers.iter().filter(|(_, attached)| !attached.opened);
-        let selected = unopened.map(|(id, _)| *id).filter(|id| consumers.contains(id));
+        let selected = self.unopened.iter().map(|(_, id)| *id).filter(|id| consumers.contains(id));
         for consumer in selected.collect::<Vec<_>>() {
             self.remove(now, consumer);
         }
     }
 
     fn remove(&mut self, now: Tick, consumer: ConsumerId) {
-        self.consumers.remove(&consumer);
+        if let Some(removed) = self.consumers.remove(&consumer) {
+            self.unopened.remove(&(removed.attached_at, consumer));
+        }
         self.members.detach(consumer);
         if self.consumers.is_empty() {
             self.idle_since = now;
@@ -194,6 +197,7 @@ impl FanoutSubscription {
 
     /// Ends all consumer streams of this subscription with the reason `end`.
     pub(super) fn end_streams(&mut self, end: &StreamEndReason) {
+        self.unopened.clear();
         for (_, consumer) in self.consumers.drain() {
             consumer.queue.end(end.clone());
         }
@@ -293,7 +297,7 @@ impl FanoutSubscription {
     }
 
     pub(super) fn connected(&self) -> u64 {
-        self.consumers.values().filter(|consumer| consumer.opened).count() as u64
+        (self.consumers.len() - self.unopened.len()) as u64
     }
 
     /// Updates the subscription's active consumers gauge.

@@ -234,10 +234,6 @@ impl Dispatch for ReliableTopic {
         self.on_task_call(now, call, name);
     }
 
-    fn end_stalling_filters(&mut self, now: Tick, revoked: &[ConsumerId]) {
-        self.with_each(now, |sub, turn| sub.end_stalling_filters(turn, revoked));
-    }
-
     fn forget_consumer(
         &mut self,
         now: Tick,
@@ -302,8 +298,10 @@ impl Dispatch for ReliableTopic {
         self.record_new_marks(now);
         self.on_tail(now);
         self.on_drained(now);
-        for key in self.signals.take_closed() {
-            self.with_id(now, key.subscription, |sub, turn| sub.closed(turn, key));
+        let mut closed = self.signals.take_closed();
+        closed.sort_by_key(|key| key.subscription);
+        for keys in closed.chunk_by(|a, b| a.subscription == b.subscription) {
+            self.with_id(now, keys[0].subscription, |sub, turn| sub.closed(turn, keys));
         }
         let time = wall_time::time();
         self.with_each(now, |sub, turn| sub.on_deadline(turn, &time));

@@ -166,8 +166,8 @@ impl ReliableTopic {
         self.log.set_retention(settings.retention(record, is_protected, has_trees));
     }
 
-    /// Reattaches the consumers recorded in the catalog, so that their key filters apply from the
-    /// first delivery after a restart, before they reconnect.
+    /// Reattaches the consumers recorded in the catalog, so that no message is skipped that one
+    /// of them may want when it reconnects.
     fn restore_consumers(&mut self, name: &SubscriptionName, record: &catalog::Subscription) {
         let now = self.deps.clock.now();
         let id = self.topic.id;

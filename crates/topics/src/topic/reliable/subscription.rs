@@ -108,8 +108,8 @@ pub(super) struct ReliableSubscription {
     /// subscription has an explicit limit.
     native_window: Option<u32>,
     streams: SmallMap<ConsumerId, ConsumerQueue>,
-    /// Attached consumers without an open stream, and the time at which each is detached.
-    absent: SmallMap<ConsumerId, Tick>,
+    /// Until when the topic stays loaded for a consumer that has no stream.
+    loaded_until: Option<Tick>,
     /// The names of the attached consumers, for the history.
     pub(super) names: SmallMap<ConsumerId, ConsumerName>,
     bodies: MessageBodies,
@@ -195,7 +195,7 @@ impl ReliableSubscription {
                 None => Some(deps.catalog.defaults().max_unacked_messages_native),
             },
             streams: SmallMap::default(),
-            absent: SmallMap::default(),
+            loaded_until: None,
             names: SmallMap::default(),
             bodies: MessageBodies::default(),
             summaries: LazyBox::default(),
@@ -407,9 +407,7 @@ impl ReliableSubscription {
         if let Some(stranded) = &self.stranded {
             next = Tick::earlier(next, Some(stranded.reassign_at));
         }
-        if !self.absent.is_empty() {
-            next = Tick::earlier(next, self.absent.values().copied().min());
-        }
+        next = Tick::earlier(next, self.loaded_until);
         if let Some(pulls) = &self.pulls {
             next = Tick::earlier(next, pulls.detach_at);
         }
@@ -429,14 +427,7 @@ impl ReliableSubscription {
             self.release_outlived(turn);
         }
         self.move_stranded(turn);
-        if !self.absent.is_empty() {
-            let expired = self.absent.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id);
-            for consumer in expired.collect::<Vec<_>>() {
-                self.absent.remove(&consumer);
-                self.step(turn, EngineEvent::Detached { consumer });
-                self.names.remove(&consumer);
-            }
-        }
+        self.loaded_until.take_if(|until| *until <= now);
         if self.engine.next_deadline().is_some_and(|deadline| deadline <= turn.now) {
             self.step(turn, EngineEvent::Deadline);
         }

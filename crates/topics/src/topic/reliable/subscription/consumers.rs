@@ -11,9 +11,9 @@ use danube_core::delivery::{ConsumerKind, DeliveryEngine, EngineConfig, EngineEv
 use danube_core::{ConsumerId, FailurePolicy, Fault, SubscriptionType, Tick};
 use std::sync::Arc;
 
-/// How long a disconnected consumer's key filters stay in effect. Until then, a KeyShared
-/// subscription holds back messages that match only that consumer; afterwards it skips them.
-const ABSENCE_MAX_MS: u64 = 300_000;
+/// How long a topic stays loaded after a consumer has disconnected. A consumer that restarts then
+/// finds what is not journaled, such as which messages are suspected of crashing it.
+const RETURN_WAIT_MS: u64 = 300_000;
 
 impl ReliableSubscription {
     /// Checks whether `consumer` may attach now with subscription type `kind`.
@@ -44,7 +44,7 @@ impl ReliableSubscription {
             self.change_kind(turn, kind);
         }
         if !self.streams.contains_key(&consumer) {
-            self.absent.insert(consumer, turn.now.after_ms(ABSENCE_MAX_MS));
+            self.loaded_until = Some(turn.now.after_ms(RETURN_WAIT_MS));
         }
         self.step(turn, EngineEvent::Attached { consumer, key_filters });
     }
@@ -107,7 +107,6 @@ impl ReliableSubscription {
         queue.set_terms(self.terms(&self.engine.config().policy));
         queue.set_ordered(self.engine.config().is_ordered);
         let reader = queue.reader();
-        self.absent.remove(&consumer);
         let kind = wire.kind();
         events.push(EngineEvent::Opened { consumer, capacity: wire.queue_len_max(), kind });
         queue.reports_starts = kind == ConsumerKind::Buffers { reports_starts: true };
@@ -116,6 +115,7 @@ impl ReliableSubscription {
         }
         self.streams.insert(consumer, queue);
         self.step_all(turn, events);
+        self.end_wait_for_return();
         if let (ConsumerProtocol::Native { in_flight_max, .. }, Some(window_max)) =
             (wire, self.native_window)
         {
@@ -146,14 +146,28 @@ impl ReliableSubscription {
         }
     }
 
-    pub(in crate::topic::reliable) fn closed(&mut self, turn: &mut Turn<'_>, key: StreamKey) {
-        self.drained(turn, key);
-        if let Some(clean) = self.stream(key).map(ConsumerQueue::is_clean) {
-            self.streams.remove(&key.consumer);
-            self.absent.insert(key.consumer, turn.now.after_ms(ABSENCE_MAX_MS));
-            let excuse = if clean { None } else { self.excuse_last_retry(key.consumer) };
-            let closed = EngineEvent::Closed { consumer: key.consumer, clean };
-            self.step_all(turn, excuse.into_iter().chain([closed]));
+    /// Ends the streams `keys` in one step, so that their messages do not go to each other.
+    pub(in crate::topic::reliable) fn closed(&mut self, turn: &mut Turn<'_>, keys: &[StreamKey]) {
+        let mut events = Vec::new();
+        for key in keys {
+            let Some(queue) = self.stream(*key) else { continue };
+            let consumer = key.consumer;
+            let clean = queue.is_clean();
+            events.push(EngineEvent::Drained { consumer, count: queue.take_drained() });
+            events.extend(if clean { None } else { self.excuse_last_retry(consumer) });
+            events.push(EngineEvent::Closed { consumer, clean });
+            self.streams.remove(&consumer);
+            self.loaded_until = Some(turn.now.after_ms(RETURN_WAIT_MS));
+        }
+        self.step_all(turn, events);
+    }
+
+    /// Lets the topic be unloaded if every attached consumer has a stream.
+    pub(super) fn end_wait_for_return(&mut self) {
+        let members = self.engine.members();
+        if members.len() <= self.streams.len() + usize::from(members.is_attached(ConsumerId::PULL))
+        {
+            self.loaded_until = None;
         }
     }
 

@@ -3,10 +3,6 @@
 //!
 //! The messages of a revoked token are released without counting an attempt, because no task has
 //! failed.
-//!
-//! The key filters of consumers with revoked tokens stay, as after any disconnection, because a
-//! consumer may return with a new token. The filters end early if the messages that they hold stall
-//! another consumer.
 
 use super::workers::is_pulled;
 use super::{ReliableSubscription, Turn};
@@ -14,7 +10,7 @@ use danube_broker_access::shares::Account;
 use danube_broker_access::token_ref::TokenRef;
 use danube_catalog::Catalog;
 use danube_core::delivery::{EngineEvent, Extension, LeaseToken, Settlement};
-use danube_core::{ConsumerId, Offset, SubscriptionType, WallMs};
+use danube_core::{ConsumerId, Offset, WallMs};
 use std::collections::{HashMap, HashSet};
 
 impl ReliableSubscription {
@@ -34,7 +30,10 @@ impl ReliableSubscription {
         for (_, queue) in self.streams.iter().filter(|(id, _)| consumers.contains(*id)) {
             queue.mark_clean();
         }
-        let unopened = self.absent.keys().copied().filter(|id| consumers.contains(id));
+        let is_unopened = |id: &ConsumerId| {
+            self.engine.members().is_attached(*id) && !self.streams.contains_key(id)
+        };
+        let unopened = consumers.iter().copied().filter(is_unopened);
         for consumer in unopened.collect::<Vec<_>>() {
             self.step(turn, EngineEvent::Abandoned { consumer });
         }
@@ -58,40 +57,13 @@ impl ReliableSubscription {
         turn: &mut Turn<'_>,
         consumer: ConsumerId,
     ) -> bool {
-        // A `KeyShared` subscription cannot forget a disconnected consumer. Even without key
-        // filters, it is assigned the messages that match no other consumer.
-        let keeps_messages =
-            self.kind == SubscriptionType::KeyShared && self.absent.contains_key(&consumer);
-        if keeps_messages || self.streams.contains_key(&consumer) {
+        if self.streams.contains_key(&consumer) {
             return false;
         }
-        if self.absent.remove(&consumer).is_some() {
-            self.step(turn, EngineEvent::Detached { consumer });
-        }
+        self.step(turn, EngineEvent::Detached { consumer });
         self.names.remove(&consumer);
+        self.end_wait_for_return();
         true
-    }
-
-    /// Times out the disconnected consumers among `revoked` at once, if messages held for their key
-    /// filters stall another consumer.
-    pub(in crate::topic::reliable) fn end_stalling_filters(
-        &mut self,
-        turn: &Turn<'_>,
-        revoked: &[ConsumerId],
-    ) {
-        let absent: Vec<_> =
-            revoked.iter().copied().filter(|id| self.absent.contains_key(id)).collect();
-        if absent.is_empty() || !self.engine.is_stalled_by(&absent) {
-            return;
-        }
-        tracing::warn!(
-            topic = %turn.topic.name,
-            subscription = %self.name,
-            "skipping the messages held for consumers with revoked tokens, which stall other keys"
-        );
-        for consumer in absent {
-            self.absent.insert(consumer, turn.now);
-        }
     }
 
     /// Releases the leases held under revoked access tokens, unless their consumer's stream is

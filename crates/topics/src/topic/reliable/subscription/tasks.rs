@@ -2,6 +2,7 @@
 //! options to the engine, and adds saved checkpoints to deliveries.
 
 use super::{ReliableSubscription, Turn};
+use crate::topic::selection::excludes;
 use crate::topic::{ClientSettlement, FeatureMark, TopicIdentity};
 use danube_catalog::{Catalog, Tombstones};
 use danube_core::delivery::records::SavedTaskState;
@@ -105,7 +106,7 @@ impl ReliableSubscription {
         turn: &Turn<'_>,
         view: &mut Option<Arc<Catalog>>,
     ) -> Option<Box<TaskOptions>> {
-        if self.excludes(record) {
+        if excludes(record, &self.name, self.filter.as_deref()) {
             return Some(Box::new(TaskOptions { is_excluded: true, ..TaskOptions::default() }));
         }
         let mut task = record.task().filter(|_| record.attribute(POISON_POLICY).is_none())?;
@@ -120,16 +121,6 @@ impl ReliableSubscription {
             task.dedup_key = task.dedup_key.filter(|_| record.attribute(REPLAY_COUNT).is_none());
         }
         Some(task)
-    }
-
-    /// Returns whether the message was replayed for another subscription, or fails the filter.
-    #[inline]
-    fn excludes(&self, record: &Record) -> bool {
-        match (record.only_for(), &self.filter) {
-            (Some(only), _) => only != self.name.as_str(),
-            (None, Some(filter)) => !filter.accepts(|name| record.attribute(name)),
-            (None, None) => false,
-        }
     }
 
     /// Starts the timer for reassigning tasks that are queued for a busy worker while another is
