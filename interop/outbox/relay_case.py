@@ -6,11 +6,13 @@ import logging
 import unittest
 from collections.abc import Callable, Iterable
 from typing import Any
+from unittest import mock
 
 import psycopg
 import support
 from brokers import Broker, wait_until
 from danube_tasks import SyncClient, outbox
+from danube_tasks.outbox import _loop
 from danube_tasks.outbox._postgres import PostgresStore
 from danube_tasks.outbox._psycopg import store_at
 
@@ -68,6 +70,8 @@ class RelayCase(unittest.TestCase):
         logger.setLevel(logging.DEBUG)
         logger.addHandler(handler)
         self.log = handler.lines
+        # A refused row would briefly lose its error while the relay tries it again.
+        self.enterContext(mock.patch.object(_loop, "_REQUEUE_S", LONG))
 
     def connect(self, **options: Any) -> psycopg.Connection[Any]:
         return psycopg.connect(self.url, prepare_threshold=None, **options)

@@ -31,7 +31,7 @@ await assert.rejects(outbox.submit(db, "jobs", NaN), TypeError);
 await assert.rejects(outbox.submit(db, "jobs", 1, { trak: true }), /not an option.*track/);
 await assert.rejects(outbox.submit(db, new Queue("jobs", { dataType: (data) => data.to.trim() }), 1), InvalidPayload);
 await assert.rejects(outbox.taskId(db, "jobs@1"), /not a ticket/);
-await assert.rejects(outbox.taskId(db, crypto.randomUUID(), { strict: true }), { name: "ResultExpired" });
+await assert.rejects(outbox.taskId(db, crypto.randomUUID()), { name: "ResultExpired" });
 await assert.rejects(outbox.submit(db, "jobs", 1, { taskName: "a\0" }), /control characters/);
 const named = [];
 for (const data of [1, 2]) named.push(await outbox.submit(db, "ts-named", data, { taskName: "ann", track: true }));

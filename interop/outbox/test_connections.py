@@ -15,7 +15,7 @@ import psycopg2
 import psycopg2.extras
 import psycopg2.pool
 import support
-from danube_tasks import DanubeError, Refused, outbox
+from danube_tasks import DanubeError, Refused, ResultExpired, outbox
 from danube_tasks.outbox import _wake
 from psycopg.rows import dict_row
 from sqlalchemy import create_engine, orm
@@ -156,7 +156,8 @@ class Connections(unittest.TestCase):
                 await opened.task_id(tracked)
             other.execute("UPDATE danube_outbox SET error = NULL, task = '/default/jobs@7'")
             self.assertEqual(await opened.task_id(uuid.UUID(tracked)), "/default/jobs@7")
-            self.assertIsNone(await opened.task_id(uuid.uuid4()))
+            with self.assertRaises(ResultExpired):
+                await opened.task_id(uuid.uuid4())
 
         self.on_each(url, check)
 

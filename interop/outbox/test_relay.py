@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 import threading
+import time
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any
@@ -12,7 +13,7 @@ from unittest import mock
 import support
 from brokers import TIMEOUT_S, Broker, wait_until
 from danube_tasks import Client, ResultExpired, SyncClient, named, outbox, worker
-from danube_tasks.outbox import _loop, _plan, _store, _store_thread
+from danube_tasks.outbox import _loop, _plan, _store, _store_thread, _tracking
 from danube_tasks.outbox._principal import principal_of
 from danube_tasks.outbox._progress import Failure, Progress
 from danube_tasks.outbox._psycopg import store_at
@@ -44,7 +45,7 @@ class Names(Case):
     def test_a_name_starts_one_task_and_outlives_its_ticket(self) -> None:
         with self.connect(autocommit=True) as connection, SyncClient(self.broker.url) as client:
             tickets = [outbox.submit(connection, self.topic, value, task_name="order-42", track=True) for value in (1, 2)]
-            self.assertIsNone(outbox.task_id(connection, tickets[0], strict=True))
+            self.assertIsNone(outbox.task_id(connection, tickets[0]))
             for member in ("order-42", {"name": 42}, {"name": ""}, {"name": "a", "restart": "no"}):
                 self.insert([3], attributes=json.dumps({"x-danube-named-task": member}))
             self.relay()
@@ -52,9 +53,7 @@ class Names(Case):
             self.assertEqual((self.values(), len(self.errors())), ([1], 4))
             (task,) = {outbox.task_id(connection, ticket) for ticket in tickets}
             self.sql("DELETE FROM danube_outbox")
-            self.assertRaises(ResultExpired, outbox.task_id, connection, tickets[0], strict=True)
-            self.assertIsNone(outbox.task_id(connection, tickets[0]))
-            self.logged("it has expired")
+            self.assertRaises(ResultExpired, outbox.task_id, connection, tickets[0])
             self.assertEqual(client.get(named(self.topic, "order-42")).id, task)
 
     def test_a_takeover_stores_no_row_twice_among_many_named_ones(self) -> None:
@@ -111,19 +110,51 @@ class Rows(Case):
         self.drained()
         self.assertEqual([message.attributes["outbox-id"] for message in self.broker.messages(self.topic)], [ticket, ticket])
 
-    def test_a_tracked_row_stays_for_a_day_after_its_task_is_due(self) -> None:
+    def test_a_tracked_row_stays_for_a_day_after_its_task_has_ended(self) -> None:
+        topics = [self.topic, self.topic, self.topic, f"{self.topic}-deleted", f"{self.topic}-shared"]
         with self.connect(autocommit=True) as connection:
-            tickets = [outbox.submit(connection, self.topic, 1, track=True, delay=delay) for delay in (None, "7 d")]
+            delays = [None, None, "7 d", None, None]
+            tickets = [
+                outbox.submit(connection, topic, 1, track=True, delay=delay) for topic, delay in zip(topics, delays, strict=True)
+            ]
             relay = self.relay()
             self.drained()
             relay.stop()
-            self.assertEqual([outbox.task_id(connection, ticket) for ticket in tickets], [f"{self.topic}@0", f"{self.topic}@1"])
-        kept = "SELECT payload, round(extract(epoch FROM kept_until - now()) / 86400) FROM danube_outbox ORDER BY id"
-        self.assertEqual(self.sql(kept), [(b"", 1), (b"", 8)])
-        self.sql("UPDATE danube_outbox SET kept_until = kept_until - interval '25 hours'")
+            self.assertEqual(
+                [outbox.task_id(connection, ticket) for ticket in tickets[:2]], [f"{self.topic}@0", f"{self.topic}@1"]
+            )
+        kept = "SELECT round(extract(epoch FROM kept_until - now()) / 86400) FROM danube_outbox WHERE payload = '' ORDER BY id"
+        self.assertEqual(self.sql(kept), [(1,), (1,), (8,), (1,), (1,)])
+        with SyncClient(self.broker.url) as client, client.working(worker(self.topic, concurrency=1)(lambda ctx: None)):
+            client.result(f"{self.topic}@0", timeout=TIMEOUT_S)
+        self.broker.ctl("topics", "delete", topics[3], "--yes")
+        for subscription in "a", "b":
+            self.broker.ctl("topics", "create-subscription", topics[4], "-s", subscription, "--start", "earliest")
+
+        def purged() -> list[str]:
+            self.sql("UPDATE danube_outbox SET kept_until = now()")
+            relay = self.relay()
+            wait_until(lambda: not self.count("kept_until < now() + interval '23 hours'"))
+            relay.stop()
+            return [ticket for ticket in tickets if not self.count(f"ticket = '{ticket}'")]
+
+        self.assertLessEqual(set(purged()), {tickets[3]})
+        # Two days later, the tasks that have run are forgotten, and those that wait are not.
+        with mock.patch.object(_tracking, "time", mock.Mock(time=lambda: time.time() + 2 * 86_400)):
+            self.assertEqual(set(purged()) - {tickets[1]}, {tickets[0], tickets[3]})
+
+    def test_a_refused_row_is_tried_again_after_a_backoff(self) -> None:
+        self.enterContext(mock.patch.object(_loop, "_REQUEUE_S", 0.02))
+        namespace = f"{self.topic.rpartition('/')[2]}-late"
+        self.insert([1], f"/{namespace}/jobs", created_at="2001-01-01")
         self.relay()
-        wait_until(lambda: self.count() == 1)
-        self.assertEqual(self.sql("SELECT ticket::text FROM danube_outbox"), [(tickets[1],)])
+        self.drained()
+        backoff = "SELECT ceil(extract(epoch FROM claimed_until - now()) / 600) FROM danube_outbox WHERE error IS NOT NULL"
+        self.assertEqual(self.sql(backoff), [(1,)])
+        self.broker.ctl("namespaces", "create", namespace)
+        self.sql("UPDATE danube_outbox SET claimed_until = now()")
+        wait_until(lambda: not self.count())
+        self.assertEqual(self.values(f"/{namespace}/jobs"), [1])
 
     def test_each_bad_row_keeps_its_reason_and_blocks_no_other(self) -> None:
         volatile = f"{self.topic}-volatile"

@@ -99,5 +99,5 @@ class WithoutBroker(unittest.IsolatedAsyncioTestCase):
         ):
             result = mock.Mock(HasField=lambda _: False, code=3, error=text, reason_code=code)
             with self.assertRaises(Refused) as raised:
-                _task_of("ticket", (None, printable(_answer_of(result, None).error)), strict=True)
+                _task_of("ticket", (None, printable(_answer_of(result, None).error)))
             self.assertEqual(raised.exception.reason, reason)

@@ -43,10 +43,6 @@ const NAMED_TASK = `${PREFIX}named-task`;
 /** The attribute that chooses a version of the schema. Its value is an object for the same reason. */
 const SCHEMA_VERSION = `${PREFIX}schema-version`;
 
-const WARNED_MAX = 1_024;
-/** The tickets for which this process has already warned that the outbox has no row. */
-const warned = new Set<string>();
-
 /**
  * Inserts a task in the connection's transaction, and returns its ticket. A relay publishes it after the commit.
  * It takes what `Client.submit` takes, and never commits. A bad task throws before the insert.
@@ -92,16 +88,10 @@ async function insert(db: Database, topic: string, data: unknown, given: Options
 }
 
 /**
- * Returns the id of a task that was submitted with `track`, or `null` until it is relayed and after its row is deleted.
- * Throws `Refused` with the reason while its row is refused. For a ticket without a row, it logs a warning, or with
- * `strict` throws `ResultExpired`.
+ * Returns the id of a task that was submitted with `track`, or `null` while its row waits for the relay. Throws
+ * `Refused` with the reason while its row is refused, and `ResultExpired` for a ticket without a row.
  */
-export async function taskId(
-  db: Database,
-  ticket: string,
-  options: Optional<{ strict: boolean }> = {},
-): Promise<string | null> {
-  checkNames(options, ["strict"]);
+export async function taskId(db: Database, ticket: string): Promise<string | null> {
   checkDatabase(db);
   // Check the ticket here, because a malformed UUID would make PostgreSQL abort the caller's transaction.
   if (typeof ticket !== "string" || !/^[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}$/i.test(ticket))
@@ -109,27 +99,19 @@ export async function taskId(
   const result = await run(db, LOOKUP, [ticket]);
   const rows = Array.isArray(result) ? result : (result as { rows?: unknown } | undefined)?.rows;
   if (!Array.isArray(rows)) throw new TypeError("`db.query` must resolve to `{ rows }`, or to an array of rows");
-  if (!rows.length) reportMissingRow(ticket, !!options.strict);
+  if (!rows.length)
+    throw new ResultExpired(
+      `the outbox has no tracked row for ticket ${ticket}: it has expired, is not committed, or lacks \`track\``,
+    );
   const { task = null, error = null } = (rows[0] ?? {}) as { task?: string | null; error?: string | null };
   if (error !== null)
     throw new Refused(
-      `the task with ticket ${ticket} was refused, and waits for \`danube-tasks outbox retry\`: ${error}`,
+      `the task with ticket ${ticket} was refused, and the relay will try it again: ${error}`,
       "invalid",
       // The relay appends the reason code to the error text, because the table has no column for it.
       / \[reason: ([a-z0-9_]+)\]$/.exec(error)?.[1],
     );
   return task;
-}
-
-function reportMissingRow(ticket: string, isStrict: boolean): void {
-  const message =
-    `the outbox has no tracked row for ticket ${ticket}: it has expired, is not committed, or lacks \`track\`; ` +
-    "to address a task for as long as it lives, give it a `taskName`";
-  if (isStrict) throw new ResultExpired(message);
-  if (warned.has(ticket)) return;
-  if (warned.size >= WARNED_MAX) warned.clear();
-  warned.add(ticket);
-  console.warn(`danube-tasks: ${message}`);
 }
 
 function checkDatabase(db: unknown): void {

@@ -105,8 +105,9 @@ def progress_of_attempts(history: Sequence[Attempt]) -> Progress:
 
 
 def refused(reason: str) -> Progress:
-    error = TaskError(exception_class_path="danube_tasks.Refused", traceback=f"the task was not stored: {reason}")
-    return Progress(status=TaskResultStatus.FAILED, errors=[error])
+    """Describes a task whose row the broker has refused. It has not failed, because the relay tries it again."""
+    error = TaskError(exception_class_path="danube_tasks.Refused", traceback=f"the task is not stored yet: {reason}")
+    return Progress(errors=[error])
 
 
 def worker_id(consumer_name: str) -> str:

@@ -6,7 +6,7 @@ that tries to write after reading fails at once.
 
 import json
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -18,7 +18,7 @@ from django.utils import timezone
 from .._errors import DanubeError
 from ..outbox._connections import is_missing_table
 from ..outbox._naming import NAMED_ROW_COST, NAMED_TASK
-from ..outbox._store import KEPT_S, Batch, Ending, Refusal, Row, Stamp, Status, Want
+from ..outbox._store import KEPT_S, RETRY_S_MAX, RETRY_S_MIN, Batch, Ending, Refusal, Requeued, Row, Stamp, Status, Want
 from ..outbox._table import WAITING
 from ._call import TASK_ATTRIBUTE
 
@@ -142,20 +142,38 @@ class SqliteStore:
                 if ending.needs_first_claim and self._query_batch(taken, ending.stamp):
                     left.append(ending.stamp)
                 else:
+                    retries = self._retry_times(ending)
                     _end(database, ending)
+                    database.executemany("UPDATE danube_outbox SET claimed_until = ? WHERE id = ?", retries)
         return left
 
-    def purge(self, limit: int) -> int:
-        old = "SELECT id FROM danube_outbox WHERE kept_until < ? LIMIT ?"
-        if not self._query(old, _time(), 1):
-            return 0
+    def overdue(self, limit: int) -> dict[int, str]:
+        return dict(self._query("SELECT id, coalesce(task, '') FROM danube_outbox WHERE kept_until < ? LIMIT ?", _time(), limit))
+
+    def purge(self, kept_s: Mapping[int, float]) -> None:
+        if not kept_s:
+            return
+        deleted = [(row_id,) for row_id, seconds in kept_s.items() if not seconds]
+        kept = [(_time(seconds), row_id) for row_id, seconds in kept_s.items() if seconds]
         with self._writing() as database:
-            return database.execute(f"DELETE FROM danube_outbox WHERE id IN ({old})", (_time(), limit)).rowcount
+            database.executemany("DELETE FROM danube_outbox WHERE id = ?", deleted)
+            database.executemany("UPDATE danube_outbox SET kept_until = ? WHERE id = ?", kept)
+
+    def requeue(self, after_id: int, limit: int) -> Requeued:
+        query = (
+            "SELECT id, coalesce(claimed_until < ?, 1) FROM danube_outbox WHERE error IS NOT NULL AND id > ? ORDER BY id LIMIT ?"
+        )
+        refused = self._query(query, _time(), after_id, limit)
+        if due := [(row_id,) for row_id, is_due in refused if is_due]:
+            statement = "UPDATE danube_outbox SET error = NULL, claimed_until = NULL WHERE id = ? AND error IS NOT NULL"
+            with self._writing() as database:
+                database.executemany(statement, due)
+        return Requeued(len(due), refused[-1][0] if len(refused) == limit else 0)
 
     def status(self) -> Status:
         ((waiting, claimed, oldest),) = self._query(
-            "SELECT count(*) - count(producer), count(producer), min(created_at) FROM danube_outbox "
-            "WHERE task IS NULL AND error IS NULL"
+            "SELECT count(*) - count(producer) - count(error), count(producer), min(created_at) FROM danube_outbox "
+            "WHERE task IS NULL"
         )
         # With `max`, SQLite takes `error` from the row that has the maximum.
         found = self._query("SELECT topic, count(*), error, max(id) FROM danube_outbox WHERE error IS NOT NULL GROUP BY topic")
@@ -163,7 +181,7 @@ class SqliteStore:
         return Status(waiting, claimed, sum(refusal.rows for refusal in refusals), self._age_s(oldest), refusals)
 
     def retry(self, topics: Sequence[str] = (), tickets: Sequence[str] = ()) -> int:
-        statement = "UPDATE danube_outbox SET error = NULL, created_at = ? WHERE error IS NOT NULL"
+        statement = "UPDATE danube_outbox SET error = NULL, claimed_until = NULL, created_at = ? WHERE error IS NOT NULL"
         statement += f" AND topic IN ({_marks(topics)})" if topics else ""
         statement += f" AND ticket IN ({_marks(tickets)})" if tickets else ""
         with self._writing() as database:
@@ -178,6 +196,22 @@ class SqliteStore:
         if wrapper:
             # The driver's connection is closed directly, because Django's `close` keeps an in-memory database open.
             wrapper.connection.close()
+
+    def _retry_times(self, ending: Ending) -> list[tuple[str, int]]:
+        """Returns when each refused row of a batch is tried again, with the row's id."""
+        if not ending.refused:
+            return []
+        rows = self._query_batch(f"SELECT id, sequence, CAST(created_at AS text) FROM danube_outbox WHERE {_BATCH}", ending.stamp)
+        return [
+            (_time(self._backoff_s(created_at)), row_id) for row_id, sequence, created_at in rows if sequence in ending.refused
+        ]
+
+    def _backoff_s(self, created_at: str) -> float:
+        try:
+            return min(max(self._age_s(created_at) or 0, RETRY_S_MIN), RETRY_S_MAX)
+        except ValueError:
+            # SQLite does not enforce the type of a column.
+            return RETRY_S_MAX
 
     def _age_s(self, created_at: str | None) -> float | None:
         """Returns the age of a timestamp that Django has stored in the connection's time zone, or else in local time."""

@@ -29,9 +29,9 @@ def _ticket(text: str) -> str:
 def add_inspection_commands(commands: Any) -> list[argparse.ArgumentParser]:
     """Adds `status` and `retry` to a parser's subcommands, and returns their parsers."""
     status = commands.add_parser("status", help="show the backlog, its age and the refused rows")
-    status.add_argument("--max-age", metavar="DURATION", help="exit with 1 if a row has waited for longer")
+    status.add_argument("--max-age", metavar="DURATION", help="exit with 1 if a waiting or refused row is older")
     status.add_argument("--json", action="store_true", help="print JSON")
-    retry = commands.add_parser("retry", help="queue refused rows again")
+    retry = commands.add_parser("retry", help="queue refused rows again now")
     retry.add_argument("tickets", nargs="*", type=_ticket, metavar="TICKET", help="only these rows")
     retry.add_argument("--topic", help="only the rows of this topic")
     return [status, retry]
@@ -51,7 +51,8 @@ def show_status(new_store: Callable[[], Store], max_age_s: float | None, as_json
     status = call_store(new_store, lambda store: store.status())
     print(json.dumps(dataclasses.asdict(status)) if as_json else _text_of(status))
     if max_age_s is not None and status.oldest_s is not None and status.oldest_s > max_age_s:
-        print(f"error: a row has waited for over {max_age_s:g} s; check that a relay runs, and read its log", file=sys.stderr)
+        remedy = "correct the cause of the refusals, check" if status.refused else "check"
+        print(f"error: a row has waited for over {max_age_s:g} s; {remedy} that a relay runs, and read its log", file=sys.stderr)
         return 1
     return 0
 

@@ -19,6 +19,7 @@ from ._progress import Progress, printable
 from ._sender import Choices, Sender
 from ._store import Batch, Ending, Row, Store
 from ._store_thread import StoreThread
+from ._tracking import remaining_s
 
 # The most batches that a relay has claimed at a time. A batch that waits for its next try has no payloads in memory.
 HELD_MAX = 4_096
@@ -29,6 +30,9 @@ _LISTED_TOPICS = 256
 # The most topics that can be in a backoff after the broker has refused their rows for now. Further topics are tried at each poll.
 _PAUSED_TOPICS = 65_536
 _PURGE_S = 10.0
+# The interval between searches for refused rows to try again, and between the pages of one search, in seconds.
+_REQUEUE_S = 5.0
+_REQUEUE_PAGE_S = 1.0
 # The least time for the last writes of a stopping relay, in seconds.
 _RELEASE_S = 2.0
 # The interval between warnings of one kind, in seconds.
@@ -94,6 +98,12 @@ class RelayLoop:
         # Where the listing of topics continues. It is empty between polls.
         self._next_topic = ""
         self._renew_at = self._take_over_at = self._purge_at = 0.0
+        self._requeue_at = time.monotonic() + _REQUEUE_S
+        # The id of the row after which the search for refused rows continues.
+        self._requeue_after = 0
+        # Asks the broker about the tasks of overdue rows. The next purge writes its result.
+        self._checking: asyncio.Task[None] | None = None
+        self._remaining_s: dict[int, float] = {}
         self._warned_at: dict[str, float] = {}
         self._has_work = asyncio.Event()
         self._is_stopping = False
@@ -118,7 +128,7 @@ class RelayLoop:
         self._has_work.set()
         try:
             await asyncio.wait([self._running], timeout=self._settings.grace_s)
-            await cancel(self._running, *(held.sending for held in self._held.values() if held.sending))
+            await cancel(self._running, *filter(None, (self._checking, *(held.sending for held in self._held.values()))))
             async with asyncio.timeout(max(_RELEASE_S, self._settings.grace_s)):
                 await self._release()
         except Exception as error:
@@ -177,7 +187,7 @@ class RelayLoop:
         renew_at = self._renew_at if self._held else math.inf
         if self._is_stopping:
             return renew_at
-        moments = [renew_at, self._take_over_at, self._purge_at]
+        moments = [renew_at, self._take_over_at, self._purge_at, self._requeue_at]
         if self._may_claim():
             moments.append(0.0 if self._next_topic else self._polls.due)
         if self._has_capacity():
@@ -196,13 +206,36 @@ class RelayLoop:
         if (self._next_topic or time.monotonic() >= self._polls.due) and self._may_claim():
             await self._claim()
         await self._start_sending()
+        if time.monotonic() >= self._requeue_at:
+            await self._requeue()
         if time.monotonic() >= self._purge_at:
-            self._purge_at = time.monotonic() + _PURGE_S
-            self._paused = {topic: pause for topic, pause in self._paused.items() if time.monotonic() < pause.until + _FORGET_S}
-            self._has_purged = False
-            if await self._thread.call(self._store.purge, CLAIM_ROWS) == CLAIM_ROWS:
-                self._purge_at = 0.0
-            self._has_purged = True
+            await self._purge()
+
+    async def _requeue(self) -> None:
+        requeued = await self._thread.call(self._store.requeue, self._requeue_after, CLAIM_ROWS)
+        self._requeue_after = requeued.last_id
+        self._requeue_at = time.monotonic() + (_REQUEUE_PAGE_S if requeued.last_id else _REQUEUE_S)
+        if requeued.rows:
+            self._polls.hurry(time.monotonic())
+
+    async def _purge(self) -> None:
+        self._purge_at = time.monotonic() + _PURGE_S
+        self._paused = {topic: pause for topic, pause in self._paused.items() if time.monotonic() < pause.until + _FORGET_S}
+        remaining, self._remaining_s = self._remaining_s, {}
+        is_checking = self._checking and not self._checking.done()
+        self._has_purged = False
+        await self._thread.call(self._store.purge, remaining)
+        self._has_purged = True
+        # After a short list, further rows wait for the next purge, so that they are looked up together.
+        if is_checking or 0 < len(remaining) < CLAIM_ROWS:
+            return
+        if overdue := await self._thread.call(self._store.overdue, CLAIM_ROWS):
+            self._checking = spawn(self._check(overdue))
+
+    async def _check(self, overdue: dict[int, str]) -> None:
+        self._remaining_s = await remaining_s(self._backend.cluster, overdue)
+        self._purge_at = 0.0
+        self._has_work.set()
 
     def _take_reports(self) -> None:
         self._is_report_posted = False
@@ -374,7 +407,7 @@ class RelayLoop:
         if ending.stored and self._settings.allows_quick_polls and self._store.allows_quick_polls:
             self._polls.relayed(now)
         if ending.refused:
-            text = "the outbox keeps %d refused rows for %r: %s; see `danube-tasks outbox status`"
+            text = "the outbox keeps %d refused rows for %r, and will try them again: %s; see `danube-tasks outbox status`"
             self._warn("refused", text, len(ending.refused), stamp.topic, next(iter(ending.refused.values())))
         earlier = self._paused.pop(stamp.topic, None)
         if held.progress.defers_rows and len(self._paused) < _PAUSED_TOPICS:

@@ -8,7 +8,7 @@ import json
 import socket
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from operator import itemgetter
 from typing import Any
@@ -16,7 +16,7 @@ from typing import Any
 from .._errors import DanubeError
 from .._transport.fork import private_files
 from ._naming import NAMED_ROW_COST, NAMED_TASK
-from ._store import KEPT_S, Batch, Connection, Ending, Refusal, Row, Stamp, Status, Want
+from ._store import KEPT_S, RETRY_S_MAX, RETRY_S_MIN, Batch, Connection, Ending, Refusal, Requeued, Row, Stamp, Status, Want
 from ._table import WAITING
 
 # The timeouts keep a frozen relay from holding locks, and a locked row from freezing a relay.
@@ -30,6 +30,9 @@ _BEGIN_DURABLE = f"""{_BEGIN};
 SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"""
 _SIZE = "(octet_length(payload)::bigint + octet_length(attributes::text) + coalesce(octet_length(key), 0))"
 _UNTIL = "clock_timestamp() + make_interval(secs => %s::float8)"
+# The age is computed in seconds, because an application may have written an infinite `created_at`.
+_AGE_S = "extract(epoch FROM now())::float8 - extract(epoch FROM created_at)::float8"
+_RETRY_AT = f"now() + make_interval(secs => least(greatest({_AGE_S}, {RETRY_S_MIN}), {RETRY_S_MAX}))"
 _BY_ID = "id = ANY (%s::bigint[])"
 _UNDEFINED_TABLE = "42P01"
 # The most topics whose refused rows `status` describes.
@@ -82,26 +85,34 @@ LATERAL (
 # arguments.
 _UNSTAMP = f"""
 UPDATE danube_outbox SET
-    producer = NULL, sequence = NULL, principal = NULL, claimed_until = NULL, taken_over = NULL,
+    producer = NULL, sequence = NULL, principal = NULL, taken_over = NULL,
     schema_id = NULL, schema_version = NULL,
-    (task, error, kept_until, payload) = (
-        SELECT ending ->> 'task', ending ->> 'error',
+    (task, error, claimed_until, kept_until, payload) = (
+        SELECT ending ->> 'task', ending ->> 'error', CASE WHEN ending ->> 'error' IS NOT NULL THEN {_RETRY_AT} END,
             CASE WHEN ending ? 'task' THEN greatest(now(), to_timestamp((ending ->> 'due')::float8)) + interval '{KEPT_S} s' END,
             CASE WHEN ending ? 'task' AND NOT attributes ? 'django-task' THEN '' ELSE payload END
         FROM (SELECT %s::jsonb -> id::text AS ending) AS given
     )
 WHERE {_BY_ID}"""
 
-_PURGE = """
-DELETE FROM danube_outbox WHERE id = ANY (ARRAY (
-    SELECT id FROM danube_outbox WHERE kept_until <= now() ORDER BY kept_until LIMIT %s FOR UPDATE SKIP LOCKED
-)) RETURNING 1"""
+_OVERDUE = "SELECT id, coalesce(task, '') FROM danube_outbox WHERE kept_until <= now() ORDER BY kept_until LIMIT %s"
+
+# Locked rows are skipped, so that relays cannot deadlock. They stay as they are until the next round.
+_UNLOCKED = f"id = ANY (ARRAY (SELECT id FROM danube_outbox WHERE {_BY_ID} FOR UPDATE SKIP LOCKED))"
+
+_KEEP = f"UPDATE danube_outbox SET kept_until = now() + make_interval(secs => (%s::jsonb ->> id::text)::float8) WHERE {_UNLOCKED}"
+
+_NEXT_REFUSED = """
+SELECT id, coalesce(claimed_until <= now(), true) FROM danube_outbox WHERE error IS NOT NULL AND id > %s ORDER BY id LIMIT %s"""
+
+_REQUEUE = f"UPDATE danube_outbox SET error = NULL, claimed_until = NULL WHERE {_UNLOCKED} AND error IS NOT NULL"
 
 _STATUS = f"""
-SELECT waiting.rows, claimed.rows, (SELECT count(*) FROM danube_outbox WHERE error IS NOT NULL),
-    extract(epoch FROM clock_timestamp()) - extract(epoch FROM least(waiting.oldest, claimed.oldest))
+SELECT waiting.rows, claimed.rows, refused.rows,
+    extract(epoch FROM clock_timestamp()) - extract(epoch FROM least(waiting.oldest, claimed.oldest, refused.oldest))
 FROM (SELECT count(*) AS rows, min(created_at) AS oldest FROM danube_outbox WHERE {WAITING}) AS waiting,
-    (SELECT count(*) AS rows, min(created_at) AS oldest FROM danube_outbox WHERE producer IS NOT NULL) AS claimed"""
+    (SELECT count(*) AS rows, min(created_at) AS oldest FROM danube_outbox WHERE producer IS NOT NULL) AS claimed,
+    (SELECT count(*) AS rows, min(created_at) AS oldest FROM danube_outbox WHERE error IS NOT NULL) AS refused"""
 
 _REFUSALS = f"""
 SELECT topic, rows, (SELECT error FROM danube_outbox WHERE id = latest) FROM (
@@ -111,7 +122,7 @@ SELECT topic, rows, (SELECT error FROM danube_outbox WHERE id = latest) FROM (
 
 _RETRY = """
 WITH given AS (SELECT %s::jsonb AS topics, %s::jsonb AS tickets), retried AS (
-    UPDATE danube_outbox SET error = NULL, created_at = statement_timestamp() FROM given
+    UPDATE danube_outbox SET error = NULL, claimed_until = NULL, created_at = statement_timestamp() FROM given
     WHERE error IS NOT NULL AND (topics = '[]' OR topics ? topic) AND (tickets = '[]' OR tickets ? ticket::text) RETURNING 1
 ) SELECT count(*) FROM retried"""
 
@@ -141,7 +152,8 @@ class PostgresStore:
                 want, count, total = wants[n], 0, 0
                 if len(want.topic.encode()) > _STAMPED_TOPIC_LEN:
                     ids = _array(row_id for row_id, _ in rows)
-                    self._execute(f"UPDATE danube_outbox SET error = %s WHERE {_BY_ID}", "the topic's name is too long", ids)
+                    refuse = f"UPDATE danube_outbox SET error = %s, claimed_until = {_RETRY_AT} WHERE {_BY_ID}"
+                    self._execute(refuse, "the topic's name is too long", ids)
                     continue
                 for _, row_size in rows:
                     if count and total + row_size > size:
@@ -217,9 +229,22 @@ class PostgresStore:
                 self._execute(_UNSTAMP, _json(changes), _array(changes))
         return left
 
-    def purge(self, limit: int) -> int:
+    def overdue(self, limit: int) -> dict[int, str]:
+        return dict(self._select(_OVERDUE, limit))
+
+    def purge(self, kept_s: Mapping[int, float]) -> None:
+        kept = {row_id: seconds for row_id, seconds in kept_s.items() if seconds}
         with self._transaction():
-            return len(self._execute(_PURGE, limit))
+            self._execute(f"DELETE FROM danube_outbox WHERE {_UNLOCKED}", _array(kept_s.keys() - kept.keys()))
+            if kept:
+                self._execute(_KEEP, _json(kept), _array(kept))
+
+    def requeue(self, after_id: int, limit: int) -> Requeued:
+        refused = self._select(_NEXT_REFUSED, after_id, limit)
+        if due := [row_id for row_id, is_due in refused if is_due]:
+            with self._transaction():
+                self._execute(_REQUEUE, _array(due))
+        return Requeued(len(due), refused[-1][0] if len(refused) == limit else 0)
 
     def status(self) -> Status:
         with self._transaction():

@@ -3,15 +3,18 @@
 A relay claims a batch of rows by *stamping* them: it writes a producer name and sequence numbers, by which the broker
 deduplicates. A row is waiting, stamped (`producer` is set), relayed (`task`) or refused (`error`). Only a stamped row has
 `producer`, `sequence`, `principal`, `claimed_until`, `taken_over`, `schema_id` and `schema_version`. A row's *ticket* is the UUID
-that `submit` returns.
+that `submit` returns. As an exception, a refused row has `claimed_until` too: the time at which it is tried again.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-# How long a row that was submitted with `track` stays after its task is due, in seconds.
+# How long a row that was submitted with `track` stays after its task has ended, in seconds.
 KEPT_S = 24 * 3600
+# A refused row is tried again after as long as it has existed, but within these bounds, in seconds.
+RETRY_S_MIN = 5
+RETRY_S_MAX = 600
 # The most rows of a batch that share a producer name. The broker remembers 64 contiguous ranges of a producer's stored messages,
 # so it recognizes all duplicates in a retry even if every other row is refused.
 PART_ROWS = 128
@@ -94,7 +97,7 @@ class Ending:
 
     stamp: Stamp
     # The rows whose messages the broker has stored. They are deleted, unless `track` is set. A tracked row gets its task id, and
-    # is kept for `KEPT_S` from now or from its due time. Its payload is cleared, except for a Django task.
+    # is `overdue` `KEPT_S` from now or from its due time. Its payload is cleared, except for a Django task.
     stored: dict[int, Stored] = field(default_factory=dict)
     refused: dict[int, str] = field(default_factory=dict)
     # If true, the outcomes are not written if another relay has taken the batch over meanwhile.
@@ -115,9 +118,16 @@ class Status:
     waiting: int
     claimed: int
     refused: int
-    # The age of the oldest row that is waiting or claimed.
+    # The age of the oldest row that is waiting, claimed or refused.
     oldest_s: float | None
     refusals: list[Refusal]
+
+
+@dataclass(frozen=True, slots=True)
+class Requeued:
+    rows: int
+    # The id of the last row that was examined, or 0 if no more refused rows follow.
+    last_id: int
 
 
 class Store(Protocol):
@@ -154,8 +164,14 @@ class Store(Protocol):
     def finish(self, endings: Sequence[Ending]) -> list[Stamp]:
         """Writes the outcomes of batches. Skips and returns those with `needs_first_claim` that another relay has taken over."""
 
-    def purge(self, limit: int) -> int:
-        """Deletes rows whose `kept_until` has passed, and returns their number."""
+    def overdue(self, limit: int) -> dict[int, str]:
+        """Returns the task id of each relayed row whose `kept_until` has passed, by the row's id."""
+
+    def purge(self, kept_s: Mapping[int, float]) -> None:
+        """Keeps each of these relayed rows for so many more seconds, or deletes it if that is 0."""
+
+    def requeue(self, after_id: int, limit: int) -> Requeued:
+        """Examines the next `limit` refused rows, and queues those again whose backoff has ended. They keep their age."""
 
     def status(self) -> Status: ...
 

@@ -1,7 +1,6 @@
 """Submits a task as a row in the application's transaction, and finds the id that the broker has given it."""
 
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import lru_cache
 from typing import Any, NoReturn, Unpack, cast, overload
 from uuid import UUID
 
@@ -11,15 +10,9 @@ from .._messaging.sending import sending
 from .._messaging.signatures import D
 from .._queue import Data, Target, resolve
 from .._task_name import SubmitOptions
-from .._transport.io import log
 from ._connections import Found, adapter_of, async_adapter_of, is_missing_table
 from ._row import NewRow, checked_ticket, new_row
 from ._row_error import stored_reason
-
-_NO_ROW = (
-    "the outbox has no tracked row for ticket %s: it has expired, is not committed, or lacks `track`; "
-    "to address a task for as long as it lives, give it a `task_name`"
-)
 
 
 @overload
@@ -84,47 +77,40 @@ def _submit(insert: Callable[[NewRow], Awaitable[None]], target: Any, data: Any,
     return sending("submit", topic, data, options, send, may_grow=False)
 
 
-def task_id(connection: object, ticket: str | UUID, *, strict: bool = False) -> str | None:
-    """Returns the id of a task that was submitted with `track`, or None until it is relayed and after its row is deleted.
+def task_id(connection: object, ticket: str | UUID) -> str | None:
+    """Returns the id of a task that was submitted with `track`, or None while its row waits for the relay.
 
-    Raises `Refused` with the reason while its row is refused. For a ticket without a row, it logs a warning, or with `strict`
-    raises `ResultExpired`, so that None only means that the row waits for the relay.
+    Raises `Refused` with the reason while its row is refused, and `ResultExpired` for a ticket without a row.
     """
     adapter = adapter_of(connection)
     try:
         found = adapter.find(checked_ticket(ticket))
     except Exception as error:
         _raise_explained(error)
-    return _task_of(ticket, found, strict)
+    return _task_of(ticket, found)
 
 
-async def atask_id(connection: object, ticket: str | UUID, *, strict: bool = False) -> str | None:
+async def atask_id(connection: object, ticket: str | UUID) -> str | None:
     """Does what `task_id` does, on an asynchronous connection or session."""
     adapter = async_adapter_of(connection)
     try:
         found = await adapter.find(checked_ticket(ticket))
     except Exception as error:
         _raise_explained(error)
-    return _task_of(ticket, found, strict)
+    return _task_of(ticket, found)
 
 
-def _task_of(ticket: str | UUID, found: Found, strict: bool) -> str | None:
+def _task_of(ticket: str | UUID, found: Found) -> str | None:
     if found is None:
-        if strict:
-            raise ResultExpired(_NO_ROW % ticket)
-        _warn_once(str(ticket))
-        return None
+        raise ResultExpired(
+            f"the outbox has no tracked row for ticket {ticket}: it has expired, is not committed, or lacks `track`"
+        )
     task: str | None = found[0]
     error = found[1]
     if error is not None:
-        message = f"the task with ticket {ticket} was refused, and waits for `danube-tasks outbox retry`: {error}"
+        message = f"the task with ticket {ticket} was refused, and the relay will try it again: {error}"
         raise Refused(message, reason=stored_reason(error))
     return task
-
-
-@lru_cache(maxsize=1_024)
-def _warn_once(ticket: str) -> None:
-    log.warning(_NO_ROW, ticket)
 
 
 def _raise_explained(error: Exception) -> NoReturn:
