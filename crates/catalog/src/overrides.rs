@@ -178,7 +178,8 @@ impl TopicOverrides {
         Ok(())
     }
 
-    /// Validates the limits, task queue settings, schedules and labels.
+    /// Validates the limits, task queue settings, schedules and labels. It runs when a change is
+    /// applied, and so leaves out cron expressions.
     ///
     /// # Errors
     /// [`Invalid`](crate::FaultKind::Invalid), naming the setting.
@@ -190,7 +191,7 @@ impl TopicOverrides {
                 "a topic can have at most {SCHEDULES_MAX} schedules; remove one"
             )));
         }
-        self.schedules.iter().try_for_each(|(name, schedule)| schedule.check(name))?;
+        self.schedules.iter().try_for_each(|(name, schedule)| schedule.check_stored(name))?;
         if self.labels.len() > LABELS_MAX {
             return Err(Fault::invalid(format!(
                 "too many labels: {} given, but a topic can have at most {LABELS_MAX}",

@@ -3,6 +3,9 @@
 //!
 //! Invariant: firing times depend only on the schedule, so every broker identifies a firing by the
 //! same timestamp.
+//!
+//! Invariant: applying a catalog change reads no cron expression and no time zone, because their
+//! libraries change from release to release. They are checked before a change is proposed.
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
@@ -28,8 +31,8 @@ const SETBACK_MS_MAX: u64 = 3 * 3_600_000;
 /// How cron expressions fire across a daylight saving change: lists and ranges count as fixed times
 /// of day, like single values. Only `*` and `/` count as intervals.
 const FIRING_RULE: FixedTimeRule = FixedTimeRule::NoWildcard;
-/// The daylight saving rule used to validate cron expressions. It must never change, because
-/// validation runs again when stored catalog logs are replayed.
+/// The daylight saving rule used to validate cron expressions. Brokers of 0.4.0 use it when they
+/// apply a change, so in a mixed cluster no other expression may be proposed.
 const VALIDATION_RULE: FixedTimeRule = FixedTimeRule::SingleValue;
 
 /// A message that the broker publishes to a topic repeatedly, and its timing.
@@ -77,8 +80,15 @@ impl Schedule {
     /// # Errors
     /// [`Invalid`](crate::FaultKind::Invalid), describing the expected form.
     pub fn check(&self, name: &str) -> Result<(), Fault> {
-        let refuse =
-            |why: String| Fault::invalid(format!("schedule `{}`: {why}", name.escape_debug()));
+        self.check_stored(name)?;
+        let timing = self.timing(VALIDATION_RULE).map_err(|why| refusal(name, &why))?;
+        let first = timing.after(WallMs(0));
+        first.map(drop).ok_or_else(|| refusal(name, "the cron expression matches no date"))
+    }
+
+    /// Validates all but the cron expression and its time zone.
+    pub(crate) fn check_stored(&self, name: &str) -> Result<(), Fault> {
+        let refuse = |why: String| refusal(name, &why);
         let is_word =
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
         if !is_word || !(1..=NAME_LEN_MAX).contains(&name.len()) {
@@ -99,8 +109,15 @@ impl Schedule {
                 .apply_attribute(name, value)
                 .map_err(|fault| refuse(fault.message))?;
         }
-        let first = self.timing(VALIDATION_RULE).map_err(refuse)?.after(WallMs(0));
-        first.map(drop).ok_or_else(|| refuse("the cron expression matches no date".to_owned()))
+        if self.cron.is_some() && self.every.is_none() {
+            return Ok(());
+        }
+        self.timing(VALIDATION_RULE).map(drop).map_err(refuse)
+    }
+
+    /// Returns why this version cannot tell when the stored schedule fires, if it cannot.
+    pub fn unreadable(&self) -> Option<String> {
+        self.stored_timing().err()
     }
 
     /// Returns the schedule's timing as text. When this text changes, the schedule starts afresh.
@@ -113,7 +130,7 @@ impl Schedule {
 
     /// Returns the first scheduled firing time after `at`.
     pub fn after(&self, at: WallMs) -> Option<WallMs> {
-        self.timing(FIRING_RULE).ok()?.after(at)
+        self.stored_timing().ok()?.after(at)
     }
 
     /// Returns whether the schedule must continue from `now`, because a clock that was ahead has
@@ -126,7 +143,7 @@ impl Schedule {
     /// Returns the firing time that is due at `now`, given that all firings up to `last` are done.
     /// If several were missed, returns only the latest.
     pub fn due(&self, last: WallMs, now: WallMs) -> Option<WallMs> {
-        let timing = self.timing(FIRING_RULE).ok()?;
+        let timing = self.stored_timing().ok()?;
         let is_due = |after: u64| timing.after(WallMs(after)).is_some_and(|next| next <= now);
         // Binary search for the latest firing, so that `Timing::after` remains the only definition
         // of firing times.
@@ -137,6 +154,15 @@ impl Schedule {
             *(if is_due(middle) { &mut low } else { &mut high }) = middle;
         }
         timing.after(WallMs(low))
+    }
+
+    fn stored_timing(&self) -> Result<Timing, String> {
+        self.timing(FIRING_RULE).or_else(|why| {
+            let Some(cron) = &self.cron else { return Err(why) };
+            let cron = Some(as_read_before_0_4(cron));
+            let earlier = Schedule { cron, timezone: self.timezone.clone(), ..Schedule::default() };
+            earlier.timing(FIRING_RULE).or(Err(why))
+        })
     }
 
     fn timing(&self, rule: FixedTimeRule) -> Result<Timing, String> {
@@ -164,6 +190,25 @@ impl Schedule {
             _ => Err("set either `every`, or `cron` with an optional `timezone`".to_owned()),
         }
     }
+}
+
+fn refusal(name: &str, why: &str) -> Fault {
+    Fault::invalid(format!("schedule `{}`: {why}", name.escape_debug()))
+}
+
+/// Rewrites a cron expression to what it meant to releases before 0.4.0. They ignored any text
+/// between a weekday and a final `L`, so that `5#2L` and `5LL` were the month's last Friday.
+fn as_read_before_0_4(cron: &str) -> String {
+    let mut fields = Vec::from_iter(cron.split_whitespace().map(str::to_ascii_uppercase));
+    let index = if fields.len() == 5 { 4 } else { 5 };
+    if let Some(weekdays) = fields.get_mut(index) {
+        let entries = weekdays.split(',').map(|entry| match entry.split_once(['#', 'L']) {
+            Some((weekday, _)) if entry.ends_with('L') => format!("{weekday}#L"),
+            _ => entry.to_owned(),
+        });
+        *weekdays = Vec::from_iter(entries).join(",");
+    }
+    fields.join(" ")
 }
 
 impl Timing {
@@ -293,6 +338,26 @@ mod tests {
             .assert_eq(
                 &wrong.map(|schedule| schedule.check("s").expect_err("wrong").message).join("\n")
             );
+    }
+
+    #[test]
+    fn a_stored_expression_that_is_now_refused_keeps_its_meaning() {
+        let now = time("2027-01-04T00:00:00Z");
+        for pattern in ["0 0 * * 5#2L", "0 0 * * 5LL", "0 0 0 * * fri#2l"] {
+            let stored = cron(pattern);
+            assert!(stored.check("s").is_err(), "{pattern}");
+            assert_eq!((stored.check_stored("s"), stored.unreadable()), (Ok(()), None));
+            assert_eq!(stored.after(now), Some(time("2027-01-28T23:00:00Z")), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_stored_schedule_that_cannot_be_read_says_why() {
+        let elsewhere = Schedule { timezone: Some("Mars/Gale".into()), ..cron("* * * * *") };
+        for (stored, why) in [(cron("every day"), "cron expression"), (elsewhere, "time zone")] {
+            assert_eq!(stored.check_stored("s"), Ok(()));
+            assert!(stored.unreadable().is_some_and(|text| text.contains(why)), "{why}");
+        }
     }
 
     #[test]

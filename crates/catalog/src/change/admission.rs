@@ -103,6 +103,16 @@ impl Catalog {
         }
         self.admit_overrides(set)?;
         let Some(topic) = self.first_partition(name) else { return Ok(()) };
+        if !self.has_safe_defaults() {
+            // A broker of 0.4.0 refuses to apply the change if it cannot read a remaining schedule.
+            for (name, schedule) in &topic.overrides.schedules {
+                let is_cleared =
+                    |setting: &String| setting.strip_prefix("schedules.") == Some(name);
+                if !set.schedules.contains_key(name) && !clear.iter().any(is_cleared) {
+                    schedule.check(name)?;
+                }
+            }
+        }
         let Some(target) = topic.overrides.dead_letter_topic.clone() else { return Ok(()) };
         let mut after = TopicOverrides { dead_letter_topic: Some(target), ..Default::default() };
         // An unknown name is refused when the change is applied.
@@ -127,7 +137,8 @@ impl Catalog {
         ] {
             check_duration(name, ms)?;
         }
-        for schedule in set.schedules.values() {
+        for (name, schedule) in &set.schedules {
+            schedule.check(name)?;
             check_duration("every", schedule.every.as_deref().map_or(Ok(0), duration_ms)?)?;
             let mut task = TaskOptions::default();
             schedule

@@ -113,7 +113,7 @@ impl ConfigureTopic {
             for name in &self.clear {
                 topic.overrides.clear(name, stamp.authority)?;
             }
-            // Parsing the same schedules for each partition would hold up all other changes.
+            // Checking the same schedules for each partition would hold up all other changes.
             if checked.as_ref() != Some(&*topic.overrides) {
                 topic.overrides.check()?;
                 checked = Some((*topic.overrides).clone());

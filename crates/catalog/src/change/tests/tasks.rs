@@ -141,3 +141,24 @@ fn a_tombstone_expires_after_the_topics_retention_time() {
     expect_test::expect![[r#"[{"number":2,"root":"b","at":50,"reason":"its user left"},{"number":3,"root":"c","at":150,"reason":"its user left"}]"#]].assert_eq(&stored);
     assert_eq!(&serde_json::from_str::<Tombstones>(&stored).expect("as stored"), cancelled);
 }
+
+#[test]
+fn a_cron_expression_is_checked_when_it_is_proposed_and_not_when_it_is_applied() {
+    let configure = |set, clear| Change::from(ConfigureTopic { topic: topic(T), set, clear });
+    let schedule = Schedule { cron: Some("of another release".into()), ..Schedule::default() };
+    let set = TopicOverrides { schedules: [("s".into(), schedule)].into(), ..Default::default() };
+    let stored = configure(set, vec![]);
+    let fault = after(vec![queue(T).into()]).admit(&stored).expect_err("not an expression");
+    assert!(fault.message.contains("not a valid cron expression"), "{fault}");
+
+    let mut catalog = after(vec![queue(T).into(), stored]);
+    let retention = TopicOverrides { retention_time_ms: Some(60_000), ..Default::default() };
+    let other = configure(retention, vec![]);
+    // A broker of 0.4.0 could apply only the schedule's removal.
+    assert!(catalog.admit(&other).is_err());
+    let removal = configure(TopicOverrides::default(), vec!["schedules.s".into()]);
+    assert_eq!(catalog.admit(&removal), Ok(()));
+    catalog.raise_level(crate::level::DEFAULTS_LEVEL);
+    assert_eq!(catalog.admit(&other), Ok(()));
+    catalog.apply(&Command::new(other, WallMs(2))).expect("the schedule is not read");
+}
