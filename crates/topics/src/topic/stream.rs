@@ -442,6 +442,8 @@ pub(super) struct ConsumerQueue {
     staged: VecDeque<(u64, Option<Delivered>)>,
     /// The consumer's connection, if it uses the compatible API.
     pub(super) connection: Option<Connection>,
+    /// Whether the consumer uses the compatible API, whose clients limit a message's size.
+    pub(super) is_compatible: bool,
     pub(super) reports_starts: bool,
 }
 
@@ -482,7 +484,13 @@ impl ConsumerQueue {
             is_clean,
             listener: OnceLock::new(),
         });
-        ConsumerQueue { shared, staged: VecDeque::new(), connection: None, reports_starts: false }
+        ConsumerQueue {
+            shared,
+            staged: VecDeque::new(),
+            connection: None,
+            is_compatible: false,
+            reports_starts: false,
+        }
     }
 
     /// Returns the cache lines, apart from `self`, to prefetch before pushing a delivery.

@@ -379,6 +379,13 @@ impl ReliableTopic {
                 .subscriptions
                 .get(subscription)
                 .ok_or_else(|| self.topic.no_subscription(subscription))?;
+            if len > 0 {
+                let is_checkpoint = matches!(
+                    settlement.disposition,
+                    ClientDisposition::Settle(Settlement::Extend(_), _)
+                );
+                sub.check_deliverable(&self.topic, settlement.first, len, is_checkpoint)?;
+            }
             let empty = SavedTaskState::default().bytes();
             let growth = match (
                 &settlement.disposition,

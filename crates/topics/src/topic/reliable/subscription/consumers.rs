@@ -112,6 +112,7 @@ impl ReliableSubscription {
         queue.reports_starts = kind == ConsumerKind::Buffers { reports_starts: true };
         if let ConsumerProtocol::Compatible(connection) = wire {
             queue.connection = connection;
+            queue.is_compatible = true;
         }
         self.streams.insert(consumer, queue);
         self.step_all(turn, events);

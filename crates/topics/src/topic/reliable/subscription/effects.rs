@@ -144,10 +144,13 @@ impl ReliableSubscription {
             if awaits_steps { continued.with_steps(1) } else { continued }
         });
         let body = continued.as_ref().unwrap_or(body);
-        let mut record = saved.map_or_else(
-            || body.clone(),
-            |saved| tasks::with_saved(turn.topic, offset, body, saved),
-        );
+        let mut record = match saved {
+            None => body.clone(),
+            Some(saved) if queue.as_ref().is_some_and(|queue| queue.is_compatible) => {
+                tasks::with_saved_for_compatible(turn.topic, offset, body, saved)
+            }
+            Some(saved) => body.with_saved(saved),
+        };
         if let Some(steps) = self.engine.task_log(offset).and_then(|log| log.steps) {
             record = record.with_steps(steps.len);
         }
