@@ -220,7 +220,9 @@ class Chains(OutputCase):
         self.broker.ctl("topics", "purge", self.topic, "--yes")
         self.api.call(f"/topics{self.topic}:start", task_name="other", message={"text": ""})
         self.broker.ctl("topics", "configure", self.topic, "--queue", "keep_finished=1s")
-        assert_becomes(lambda: self.api.call(f"/tasks{middle['id']}:cancel").get("is_incomplete"), True)
+        assert_becomes(
+            lambda: self.api.post(f"/tasks{middle['id']}:cancel").json().get("error", {}).get("reason"), "cancel_incomplete"
+        )
 
     def test_a_subtree_is_paged_after_its_messages_are_gone(self) -> None:
         lease = self.start()

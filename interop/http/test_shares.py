@@ -175,6 +175,7 @@ class Shares(unittest.TestCase):
         api = self.enterContext(Api(broker))
         refused = api.post("/topics/default/jobs:publish", data=bytes(90_000))
         self.assertEqual(refused.status_code, 429)
+        self.assertEqual((refused.json()["error"]["reason"], refused.headers.get("Retry-After")), ("limit_reached", None))
         self.assertIn("this request alone exceeds the share", refused.text)
         logged = r"refused a request at a shared limit: the client at 127\..*limits\.request_bytes"
         wait_until(lambda: re.search(logged, broker.output()))

@@ -59,7 +59,8 @@ class Tenants(unittest.TestCase):
             (self.globex, self.child(self.globex, foreign, task)),
         ]
         self.assertEqual(self.globex.post(f"/topics{own}:cancel", json={"root": task}).status_code, 403)
-        self.assertTrue(self.guest.call(f"/topics{own}:cancel", root=task)["is_incomplete"])
+        refusal = self.guest.post(f"/topics{own}:cancel", json={"root": task}).json()["error"]
+        self.assertEqual((refusal["reason"], inbox in refusal["message"]), ("cancel_incomplete", True))
         self.assertEqual([api.task(child)["state"] for api, child in children], ["cancelled", "waiting", "waiting"])
         self.shop.call(f"/topics{own}:cancel", root=task)
         self.assertEqual([api.task(child)["state"] for api, child in children], ["cancelled", "cancelled", "waiting"])
@@ -94,7 +95,7 @@ class Tenants(unittest.TestCase):
         subtask = {"text": "", "attributes": {"x-danube-root-msg-id": task}}
         for _ in range(8):
             self.globex.call(f"/topics{flooded}:batch", messages=[subtask] * 512)
-        self.assertTrue(partner.call(f"/tasks{task}:cancel")["is_incomplete"])
+        self.assertEqual(partner.post(f"/tasks{task}:cancel").json()["error"]["reason"], "cancel_incomplete")
         self.assertEqual(self.shop.task(child)["state"], "cancelled")
 
     def test_a_task_is_not_cancelled_through_another_queue(self) -> None:

@@ -761,6 +761,7 @@ async fn start_offsets(
     position: Option<Position>,
 ) -> Result<BTreeMap<TopicName, Offset>, Fault> {
     let view = deps.catalog.view();
+    position.map_or(Ok(()), |position| view.check_position(topic, position))?;
     let mut starts = BTreeMap::new();
     for partition in deps.catalog.partitions(topic)? {
         let entry = view.topic(&partition).filter(|entry| entry.delivery == Delivery::Reliable);

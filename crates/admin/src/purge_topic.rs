@@ -16,6 +16,7 @@ pub(super) async fn call(
     let name = TopicName::parse(&request.name)?;
     let position = request.position.as_deref().map(Position::parse).transpose()?;
     let position = position.unwrap_or(Position::Latest);
+    deps.catalog.view().check_position(&name, position)?;
     // Ignore a failure of this count, because the purge itself reports unresponsive partitions.
     let deferring_tasks = deps.partitions.count_deferring(&name, None).await.unwrap_or(0);
     let mut partitions = Vec::new();

@@ -16,6 +16,7 @@ pub(super) async fn call(
     let name = TopicName::parse(&request.name)?;
     let subscription = SubscriptionName::parse(&request.subscription)?;
     let position = Position::parse(&request.position)?;
+    deps.catalog.view().check_position(&name, position)?;
     let moves = plan(deps, &name, &subscription, position, request.clamp).await?;
     let mut partitions = Vec::with_capacity(moves.len());
     for CursorMove { partition, old, new } in moves {

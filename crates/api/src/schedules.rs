@@ -117,11 +117,12 @@ pub fn suspension(
     view: &Catalog,
     topic: &TopicName,
     name: &str,
+    schedule: &Schedule,
 ) -> Option<String> {
-    security
-        .tokens
-        .as_ref()
-        .and_then(|_| view.schedule_suspension(topic, name, &security.super_admins))
+    schedule.unreadable().or_else(|| {
+        security.tokens.as_ref()?;
+        view.schedule_suspension(topic, name, &security.super_admins)
+    })
 }
 
 /// Fires the topic's due schedules. Returns when the next one is due, or `None` if this broker has
@@ -175,7 +176,7 @@ async fn fire(
         }
         let restored = topic.fired_before_restore(schedule_name);
         let last = last.max(restored.filter(|at| !schedule.restarts(*at, now)).unwrap_or(last));
-        if let Some(why) = suspension(access.security(), &view, name, schedule_name) {
+        if let Some(why) = suspension(access.security(), &view, name, schedule_name, schedule) {
             if !logged.contains(schedule_name) {
                 tracing::warn!(
                     topic = %name,

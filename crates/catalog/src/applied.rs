@@ -268,7 +268,7 @@ impl Catalog {
                 )));
             }
             if owners.size() >= OWNERS_MAX {
-                return Err(Fault::exhausted(format!(
+                return Err(Fault::at_limit(format!(
                     "the limit of {OWNERS_MAX} manifest owners is reached; use an existing \
                      owner"
                 )));
@@ -277,7 +277,7 @@ impl Catalog {
         }
         let objects = owners.get_mut(owner).expect("the owner was inserted above");
         if !objects.contains_key(key) && objects.size() >= OBJECTS_MAX {
-            return Err(Fault::exhausted(format!(
+            return Err(Fault::at_limit(format!(
                 "manifest owner `{owner}` has reached the limit of {OBJECTS_MAX} objects; \
                  split its manifest"
             )));

@@ -52,12 +52,14 @@ mod pattern_records;
 mod pattern_start;
 mod pause;
 mod placement;
+mod positions;
 mod purge_warnings;
 mod recent_deletions;
 mod redundancy;
 mod replication;
 mod restore_plan;
 mod restored_ids;
+mod result_subscription;
 mod retained_limits;
 mod schedule;
 mod snapshot;
@@ -134,7 +136,7 @@ pub use webhook::{ReplacedSecret, WEBHOOK_LEVEL, WEBHOOK_STATE_LEVEL, Webhook, W
 pub use write_buffer::{OnWaitTimeout, WriteBuffer};
 
 use applied::Applied;
-use danube_core::fault::{Fault, FaultKind};
+use danube_core::fault::Fault;
 use danube_core::ids::{Incarnation, NodeId, Offset, SchemaId, TopicId, WallMs};
 use danube_core::name::{NamespaceName, SubscriptionName, TopicName};
 use danube_core::pattern::TopicPattern;
@@ -598,10 +600,9 @@ impl Catalog {
         self.check_not_restoring(name)?;
         let id = self.next_topic;
         self.next_topic = TopicId(id.0.checked_add(1).ok_or_else(|| {
-            Fault::new(
-                FaultKind::Exhausted,
-                format!("topic `{name}` cannot be created: all topic IDs have been used"),
-            )
+            Fault::at_limit(format!(
+                "topic `{name}` cannot be created: all topic IDs have been used"
+            ))
         })?);
         let mut topic = Topic { owner, ..make(id) };
         if let Some(settings) = &mut topic.settings {
@@ -674,14 +675,14 @@ impl Catalog {
     /// Adds a schema subject with the next free ID.
     pub(crate) fn insert_subject(&mut self, name: &SubjectName) -> Result<(), Fault> {
         if self.subjects.size() >= SUBJECTS_MAX && !self.evict_oldest_empty_subject() {
-            return Err(Fault::exhausted(format!(
+            return Err(Fault::at_limit(format!(
                 "schema subject `{name}` cannot be added: the limit of {SUBJECTS_MAX} \
                  subjects is reached; delete an unused subject"
             )));
         }
         let id = self.next_schema;
         self.next_schema = SchemaId(
-            id.0.checked_add(1).ok_or_else(|| Fault::exhausted("all schema ids have been used"))?,
+            id.0.checked_add(1).ok_or_else(|| Fault::at_limit("all schema ids have been used"))?,
         );
         self.subjects.insert_mut(name.clone(), Subject::new(id));
         self.schema_names.insert_mut(id, name.clone());
@@ -709,7 +710,7 @@ impl Catalog {
     pub(crate) fn add_definition(&mut self, len: usize) -> Result<(), Fault> {
         let total = self.definitions_len.saturating_add(len as u64);
         if total > DEFINITIONS_LEN_MAX {
-            return Err(Fault::exhausted(format!(
+            return Err(Fault::at_limit(format!(
                 "the schema registry is full: it holds {} bytes of definitions and the limit \
                  is {DEFINITIONS_LEN_MAX}; delete unused schema versions",
                 self.definitions_len
@@ -728,9 +729,11 @@ impl Catalog {
     }
 
     pub(crate) fn start_incarnation(&mut self) -> Result<Incarnation, Fault> {
-        let next = self.incarnation.0.checked_add(1).ok_or_else(|| {
-            Fault::new(FaultKind::Exhausted, "all broker incarnation numbers have been used")
-        })?;
+        let next = self
+            .incarnation
+            .0
+            .checked_add(1)
+            .ok_or_else(|| Fault::at_limit("all broker incarnation numbers have been used"))?;
         self.incarnation = Incarnation(next);
         Ok(self.incarnation)
     }

@@ -48,7 +48,7 @@ fn advance(value: u64, clock: u64, period: u64) -> u64 {
 fn advance_u32(value: u64, now: WallMs, period: u64) -> Result<u32, Fault> {
     let next = u32::try_from(advance(value, clock_ms(now) % period, period)).ok();
     next.filter(|next| *next < u32::MAX - 2 * LOST_LOG_ID_GAP).ok_or_else(|| {
-        Fault::exhausted(
+        Fault::at_limit(
             "no ids are left after so many restores of restored brokers; use an earlier backup",
         )
     })
@@ -104,7 +104,7 @@ impl Catalog {
     /// further offsets and ids.
     ///
     /// # Errors
-    /// `Exhausted` if a counter has no room left. The catalog must then be discarded.
+    /// `Precondition` if a counter has no room left. The catalog must then be discarded.
     pub fn skip_ids_of_other_restores(&mut self, now: WallMs) -> Result<(), Fault> {
         self.level = self.level.max(RESTORED_IDS_LEVEL);
         self.skip_ids_of_lost_objects(now);
@@ -128,7 +128,7 @@ impl Catalog {
     /// [`skip_ids_of_other_restores`](Self::skip_ids_of_other_restores).
     ///
     /// # Errors
-    /// `Exhausted` if a subject has no versions left.
+    /// `Precondition` if a subject has no versions left.
     pub fn skip_predictable_numbers(&mut self, now: WallMs) -> Result<(), Fault> {
         self.deleted_queues.restored_at = Some(now);
         // Clients cache a schema under its subject's id and its version.

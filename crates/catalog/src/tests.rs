@@ -200,7 +200,7 @@ fn an_empty_subject_keeps_its_history_until_it_is_evicted() {
         apply(&mut catalog, at, register(&format!("s{at}"), "true", 0));
     }
     let full = catalog.apply(&Command::new(register("one more", "true", 0), WallMs(1)));
-    assert_eq!(full.expect_err("full").kind, FaultKind::Exhausted);
+    assert_eq!(full.expect_err("full").kind, FaultKind::Precondition);
     for name in ["s7", "s3"] {
         let delete = DeleteSchema { subject: subject(name), version: None, by: "bob".into() };
         apply(&mut catalog, if name == "s3" { 20_000 } else { 20_001 }, delete.into());

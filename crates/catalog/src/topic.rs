@@ -6,7 +6,7 @@
 
 use super::subject::push_history;
 use super::{Catalog, IssuedToken, Map, Tombstones, TopicOverrides, Webhook};
-use danube_core::fault::{Fault, FaultKind};
+use danube_core::fault::Fault;
 use danube_core::filter::AttributeFilter;
 use danube_core::ids::{Epoch, NodeId, Offset, SubscriptionId, TopicId, WallMs};
 use danube_core::intent::{Delivery, Persistence, StreamSettings, WalSyncMode};
@@ -492,9 +492,10 @@ impl Topic {
     /// Allocates the ID for a new subscription.
     fn take_subscription_id(&mut self) -> Result<SubscriptionId, Fault> {
         let id = self.next_subscription;
-        self.next_subscription = SubscriptionId(id.0.checked_add(1).ok_or_else(|| {
-            Fault::new(FaultKind::Exhausted, "all subscription IDs of the topic have been used")
-        })?);
+        self.next_subscription =
+            SubscriptionId(id.0.checked_add(1).ok_or_else(|| {
+                Fault::at_limit("all subscription IDs of the topic have been used")
+            })?);
         Ok(id)
     }
 }

@@ -34,7 +34,9 @@ pub fn failure(context: &str, error: &danube_sdk::Error) -> Failure {
         Error::Refused { kind: FaultKind::Retry, reason, .. } => {
             Failure::refused(format!("{context}: {reason}")).help("try again in a moment")
         }
-        Error::Refused { kind: FaultKind::Exhausted, reason, .. } => {
+        Error::Refused { kind: FaultKind::Exhausted, reason, .. }
+            if error.reason_code() != danube_core::Reason::LimitReached =>
+        {
             Failure::refused(format!("{context}: {reason}"))
                 .help("the broker is at a limit; try again later")
         }

@@ -15,7 +15,8 @@ pub enum FaultKind {
     /// A transient failure, such as a topic that is moving or loading, a broker shutdown or an
     /// internal timeout. Retry on this or another broker.
     Retry,
-    /// A resource such as memory, disk space or a quota is exhausted. Retry later.
+    /// A resource such as memory, disk space or a quota is exhausted. Retry later, unless the
+    /// reason is [`Reason::LimitReached`]: then an operator must make room first.
     Exhausted,
     /// The request is invalid, for example a malformed name, a missing field, or an oversized or
     /// rejected message. Retrying it unchanged will fail again.
@@ -89,6 +90,17 @@ impl Fault {
 
     pub fn exhausted(message: impl Into<String>) -> Fault {
         Fault::new(FaultKind::Exhausted, message)
+    }
+
+    /// Creates the error for a built-in limit, which neither waiting nor a setting lifts.
+    pub fn at_limit(message: impl Into<String>) -> Fault {
+        Fault::precondition(message).because(Reason::LimitReached)
+    }
+
+    /// Returns whether the same request may succeed later, although nobody intervenes.
+    pub fn advises_retry(&self) -> bool {
+        matches!(self.kind, FaultKind::Retry | FaultKind::Exhausted)
+            && self.reason != Reason::LimitReached
     }
 
     pub fn internal(message: impl Into<String>) -> Fault {

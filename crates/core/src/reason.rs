@@ -15,6 +15,10 @@ pub enum Reason {
     ResponseDropped,
     /// Writing earlier acks to the journal has failed, and the topic is retrying that write.
     JournalBehind,
+    /// A limit is reached that waiting does not lift.
+    LimitReached,
+    /// A cancellation has taken effect, but some of the tasks may go on.
+    CancelIncomplete,
     /// A limit on the publish rate is reached.
     RateLimited,
     /// A partition's tasks have saved as much state as they may.
@@ -49,6 +53,17 @@ const REASONS: &[(Reason, &str, &str); Reason::Other as usize] = &[
         "journal_behind",
         "The topic is writing earlier acks to its journal again. Repeat the request after a \
          second.",
+    ),
+    (
+        Reason::LimitReached,
+        "limit_reached",
+        "A limit is reached that waiting does not lift, such as the number of topics or of a \
+         subject's versions. Delete something, or raise the limit.",
+    ),
+    (
+        Reason::CancelIncomplete,
+        "cancel_incomplete",
+        "A cancellation has taken effect, but the tasks that the message describes may go on.",
     ),
     (
         Reason::RateLimited,

@@ -157,7 +157,8 @@ impl Forwarder {
         if bytes < self.options.max_bytes {
             return Ok(());
         }
-        Err(Fault::exhausted(format!("topic `{name}` has reached edge.max_bytes; purge it")))
+        let why = format!("topic `{name}` has reached edge.max_bytes; purge it");
+        Err(Fault::exhausted(why).because(danube_core::Reason::LimitReached))
     }
 
     /// Validates a payload against the latest cached version of `subject`, if there is one.

@@ -129,7 +129,9 @@ pub fn error(context: &str, status: &Status) -> OpError {
     error.is_denied = status.code() == Code::PermissionDenied;
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded => error.help("try again in a moment"),
-        Code::ResourceExhausted => error.help("the broker is at a limit; try again later"),
+        Code::ResourceExhausted if danube_wire::status::from_status(status).advises_retry() => {
+            error.help("the broker is at a limit; try again later")
+        }
         Code::Unauthenticated => error.help(TOKEN_HELP),
         _ => error,
     }

@@ -15,6 +15,7 @@
 
 #[doc(hidden)]
 pub mod brokers;
+mod cancellation;
 pub mod connect;
 pub mod convert;
 pub mod delivery;

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 /// The metadata key of the reason code in a gRPC error status.
 const REASON_HEADER: &str = "x-danube-reason";
-/// Backoff advice that is appended to the message of every [`FaultKind::Exhausted`] error.
+/// Backoff advice that is appended to the message of a [`FaultKind::Exhausted`] error.
 /// [`from_status`] removes it again by exact match.
 const RETRY_HINT: &str = "; try again in about 200 ms, and more slowly each time";
 
@@ -41,9 +41,10 @@ pub fn code_of(kind: FaultKind) -> Code {
 }
 
 /// Converts `fault` to a gRPC status. The message of an [`Exhausted`](FaultKind::Exhausted) error
-/// gets a hint on when to retry.
+/// gets a hint on when to retry, if a retry can help.
 pub fn to_status(fault: &Fault) -> Status {
-    let hint = if fault.kind == FaultKind::Exhausted { RETRY_HINT } else { "" };
+    let has_hint = fault.kind == FaultKind::Exhausted && fault.advises_retry();
+    let hint = if has_hint { RETRY_HINT } else { "" };
     let message = format!("{}{hint}", fault.message);
     let mut status = Status::new(code_of(fault.kind), fit_header(&message));
     status.metadata_mut().insert(REASON_HEADER, MetadataValue::from_static(fault.reason.code()));
@@ -160,6 +161,16 @@ mod tests {
             "publishes of topic `/default/t` wait for disk; \
              try again in about 200 ms, and more slowly each time"
         );
+    }
+
+    #[test]
+    fn a_limit_that_waiting_does_not_lift_has_no_retry_hint() {
+        let configured = Fault::exhausted("it is full").because(Reason::LimitReached);
+        for fault in [Fault::at_limit("it is full"), configured] {
+            let status = to_status(&fault);
+            assert_eq!(status.message(), "it is full");
+            assert_eq!(from_status(&status), fault);
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ import http.client
 import itertools
 import json
 import queue
+import re
 import subprocess
 import threading
 import time
@@ -207,7 +208,10 @@ class Client:
 
     def http(self, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Any:
         status, response = self.exchange(method, f"/v1{path}", body, dict(self.metadata) | (headers or {}))
-        if status != 200:
+        if status == 409 and (cancelled := re.search(r"incomplete \(interrupted: (\d+)\)", response["error"]["message"])):
+            # The cancellation has taken effect. See `is_incomplete` in `differences`.
+            response = {"interrupted": int(cancelled[1]), "is_incomplete": True}
+        elif status != 200:
             raise Refused(response["error"]["kind"], response["error"]["message"])
         if path == "/settle" and is_all_busy(body, response):
             raise Unavailable(str(response))
@@ -248,7 +252,8 @@ class Client:
         with self.mcp_lock:
             self.mcp = self.mcp or Mcp(self.broker, self.token)
         result = self.mcp.request("tools/call", name=name, arguments=arguments)
-        if result.get("isError"):
+        # A tool that has partly failed returns its data too, and the sides are compared by that.
+        if result.get("isError") and "\nnote: " not in result["content"][0]["text"]:
             message = result["content"][0]["text"]
             # The connection has timed out, so the request was not sent.
             if message.startswith("no broker answers at") and "TLS handshake timeout" in message:

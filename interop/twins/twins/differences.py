@@ -37,7 +37,7 @@ CIRCUMSTANCES = {
     *("persistence", "replication_warning", "order_note", "summary", "survives"),
     *("now", "waited_ms", "ran_ms"),
     "Message",  # The text of an SQS error, which quotes a receipt. Its code is compared.
-    "is_incomplete",  # A cancellation has run out of time in the namespaces of the other stories.
+    *("is_incomplete", "left"),  # A cancellation has run out of time in the namespaces of the other stories.
 }
 #: The start of the warning that corresponds to `order_note`. A standalone broker has no failover.
 FAILOVER_ORDER_WARNING = "a failover can break the order"

@@ -5,7 +5,7 @@ use super::followers::FollowerLimits;
 use super::reads::ReadTurns;
 use super::rule::{HolderClass, Usage};
 use super::{Holder, Resource, Unit};
-use danube_core::Fault;
+use danube_core::{Fault, Reason};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -232,7 +232,16 @@ impl AccountState {
 
     /// Counts a refusal, and returns its error.
     fn refuse(&self) -> Fault {
-        self.refuse_with("try again later")
+        match self.pool.limited {
+            // These are stored objects, which no call gives back by ending.
+            Limited::Resource(
+                Resource::Topics
+                | Resource::SubscriptionBytes
+                | Resource::SchemaSubjects
+                | Resource::SchemaBytes,
+            ) => self.refuse_with("delete some").because(Reason::LimitReached),
+            _ => self.refuse_with("try again later"),
+        }
     }
 
     /// Like [`refuse`](Self::refuse), for a request that needs `amount` in all.
@@ -240,6 +249,7 @@ impl AccountState {
         let largest_share = self.pool.ledger.lock().usage.largest_share(self.class);
         if amount > largest_share {
             self.refuse_with("this request alone exceeds the share, so make it smaller")
+                .because(Reason::LimitReached)
         } else {
             self.refuse()
         }

@@ -73,7 +73,7 @@ impl Patterns {
         awaits_record: bool,
     ) -> Result<(), Fault> {
         if self.subscriptions.len() >= PATTERNS_MAX {
-            return Err(Fault::exhausted(format!(
+            return Err(Fault::at_limit(format!(
                 "one session can have {PATTERNS_MAX} patterns; open another, or use a wider one \
                  than `{pattern}`"
             )));

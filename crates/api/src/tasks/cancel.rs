@@ -13,9 +13,10 @@ use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::CancelTree;
-use danube_catalog::{Tombstone, Topic};
-use danube_core::task::{NamedTask, TaskId, TaskName};
-use danube_core::{Fault, NamespaceName, Position, TopicName, WallMs};
+use danube_catalog::{DEFAULT_NAMESPACE, Tombstone, Topic};
+use danube_core::input::qualified_topic;
+use danube_core::task::{NamedTask, TaskId, TaskName, TaskRef};
+use danube_core::{Fault, NamespaceName, Position, Reason, TopicName, WallMs};
 use danube_wire::proto::task as proto;
 
 pub(super) const METHOD: Method = Method::of("Tasks", "cancel_tasks");
@@ -23,6 +24,20 @@ pub(super) const METHOD: Method = Method::of("Tasks", "cancel_tasks");
 const REASON_LEN_MAX: usize = 256;
 /// Minimum tombstone lifetime for a topic without a retention time, in milliseconds.
 const TOMBSTONE_TTL_MS_MIN: u64 = 3_600_000;
+
+/// Returns the task name that the root of a tree spells, such as `jobs@name:order-42`.
+pub(super) fn spelled_name(root: &str) -> Option<NamedTask> {
+    let (queue, rest) = root.split_once('@')?;
+    match format!("{}@{rest}", qualified_topic(queue, DEFAULT_NAMESPACE)).parse().ok()? {
+        TaskRef::Name(named) => Some(named),
+        TaskRef::Id(_) => None,
+    }
+}
+
+/// Returns the error for a task name that is given where the broker cannot resolve it.
+pub(super) fn name_as_root(named: &NamedTask) -> Fault {
+    Fault::invalid(format!("`{named}` is the name of a task; give that task's id as `root`"))
+}
 
 /// Points a request that cancels by task name at the partition that holds the name.
 ///
@@ -33,7 +48,12 @@ pub(super) async fn route(
     request: &mut proto::CancelTasksRequest,
 ) -> Result<(), Fault> {
     if request.task_name.is_empty() {
-        return Ok(());
+        let Some(named) = spelled_name(&request.root) else { return Ok(()) };
+        if TopicName::parse(&request.topic)?.base() != named.queue.base() {
+            return Err(name_as_root(&named));
+        }
+        request.root.clear();
+        request.task_name = named.name.to_string();
     }
     if !request.root.is_empty() {
         return Err(Fault::invalid("give either `root` or `task_name`"));
@@ -75,7 +95,9 @@ pub(crate) async fn call(
     if let Some(task) = &task {
         let first = token::known_first(deps, &caller, task).await?;
         // If the first task of the chain is unknown, the task's successors cannot be found.
-        response.is_incomplete = first.is_none();
+        if first.is_none() {
+            response.note_left("the task's successors, because its own records have expired");
+        }
         let offset = first.unwrap_or(task.offset);
         first_link = (offset != task.offset).then(|| TaskId { offset, ..task.clone() });
     }
@@ -186,7 +208,8 @@ async fn needs_expired_tombstones(
              the oldest, `{}`; process its backlog, shorten its retention time, or cancel \
              many tasks by one root",
             oldest.root.escape_debug()
-        )));
+        ))
+        .because(Reason::LimitReached));
     }
     let Some(kept_ms) = kept_ms else { return Ok(false) };
     // The catalog measures a tombstone's age by the change's time, which includes any jump.

@@ -10,11 +10,12 @@
 //! Invariant: only queues from which the caller may consume get a tombstone.
 
 use super::cancel::Cancellation;
+use super::retries;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_cluster::DescendantScope;
 use danube_core::task::TaskId;
-use danube_core::{Fault, FaultKind, NamespaceName, TopicName};
+use danube_core::{Fault, FaultKind, NamespaceName, Position, Reason, TopicName, WallMs};
 use danube_wire::peer::Descendant;
 use danube_wire::proto::task::CancelTasksResponse;
 use futures::{StreamExt, stream};
@@ -32,6 +33,8 @@ const PRECAUTIONS_MAX: usize = 100;
 const TOMBSTONES_ELSEWHERE_MAX: usize = 256;
 /// How long other namespaces may delay a cancellation. It outlasts one search that times out.
 const ELSEWHERE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The difference between two clocks that a search allows for, in milliseconds.
+const CLOCK_SKEW_MS: u64 = 10_000;
 /// Number of tombstones that one cancellation commits at a time.
 const CONCURRENT_COMMITS: usize = 16;
 
@@ -81,7 +84,7 @@ impl Plan {
         if self.precautions > 0 {
             return Err(gap);
         }
-        response.is_incomplete = true;
+        response.note_left(format!("descendants that were not found ({gap})"));
         Ok(())
     }
 }
@@ -90,7 +93,7 @@ impl Plan {
 /// interrupted deliveries to `response`, and notes there whether descendants may have been missed.
 ///
 /// # Errors
-/// `Retry` or `Exhausted` if the search of the task's namespace is incomplete, and has found
+/// `Retry` or `Precondition` if the search of the task's namespace is incomplete, and has found
 /// descendants whose children only a search can reach. Otherwise a busy namespace would make every
 /// cancellation fail.
 pub(super) async fn cancel(
@@ -100,12 +103,25 @@ pub(super) async fn cancel(
     cancellation: &Cancellation,
     response: &mut CancelTasksResponse,
 ) -> Result<(), Fault> {
-    let mut search =
-        Search { deps, caller, task, cancellation, response, plan: Plan::default(), count: 0 };
+    let since = earliest_descendant(deps, caller, task).await.unwrap_or_default();
+    let plan = Plan::default();
+    let mut search = Search { deps, caller, task, since, cancellation, response, plan, count: 0 };
     search.follow(&DescendantScope::Namespace).await?;
     let followed = timeout(ELSEWHERE_TIMEOUT, search.follow_elsewhere()).await;
-    response.is_incomplete |= !matches!(followed, Ok(Ok(())));
+    if !matches!(followed, Ok(Ok(()))) {
+        response.note_left("descendants in other namespaces, whose search has not finished");
+    }
     Ok(())
+}
+
+/// Returns a time before which no descendant of `task` was published, if one is known.
+async fn earliest_descendant(deps: &TaskDeps, caller: &Caller, task: &TaskId) -> Option<WallMs> {
+    let message = retries::read_message(deps, caller, task).await.ok()??;
+    let claimed = WallMs(message.publish_time().0.saturating_sub(CLOCK_SKEW_MS));
+    // That time is by the producer's clock, so check that the task has not arrived earlier.
+    let located = deps.partitions.locate(&task.topic, Position::Time(claimed)).await.ok()?;
+    let is_confirmed = located.iter().all(|(_, offsets)| offsets.located <= task.offset.0);
+    is_confirmed.then(|| WallMs(claimed.0.saturating_sub(CLOCK_SKEW_MS)))
 }
 
 /// The search for the descendants of one task.
@@ -113,6 +129,8 @@ struct Search<'a> {
     deps: &'a TaskDeps,
     caller: &'a Caller,
     task: &'a TaskId,
+    /// No descendant was published before this time.
+    since: WallMs,
     cancellation: &'a Cancellation,
     response: &'a mut CancelTasksResponse,
     plan: Plan,
@@ -140,31 +158,42 @@ impl Search<'_> {
         let task = self.task;
         while self.count < SEARCHES_MAX {
             self.count += 1;
-            let found = self.deps.partitions.find_descendants(task, scope, &self.plan.known).await;
+            let known = &self.plan.known;
+            let found = self.deps.partitions.find_descendants(task, self.since, scope, known).await;
             if found.tasks.is_empty() {
-                self.response.is_incomplete |= found.is_partial;
+                if found.is_partial {
+                    self.response.note_left(
+                        "descendants that are too far back in a long queue to be found; cancel \
+                         the task on that queue",
+                    );
+                }
                 return found.gap.map_or(Ok(()), |gap| self.plan.give_up(gap, self.response));
             }
             let targets = self.permitted_targets(found.tasks);
             self.commit(targets).await?;
         }
-        let gap = Fault::exhausted(format!(
+        let gap = Fault::precondition(format!(
             "task `{task}` is cancelled, but {SEARCHES_MAX} searches did not find all its \
              descendants; cancel its tree by the root"
         ));
-        self.plan.give_up(gap, self.response)
+        self.plan.give_up(gap.because(Reason::CancelIncomplete), self.response)
     }
 
     fn permitted_targets(&mut self, found: Vec<Descendant>) -> Vec<Target> {
         let view = self.deps.catalog.view();
         let own = self.task.topic.namespace();
         let mut targets = self.plan.add(found);
-        let wanted = targets.len();
         targets.retain(|Target { queue, .. }| {
-            self.caller.may_consume(&self.deps.access, &view, queue)
-                && (queue.namespace() == own || self.plan.admit_elsewhere(queue.namespace()))
+            let obstacle = if !self.caller.may_consume(&self.deps.access, &view, queue) {
+                "from which the caller may not consume"
+            } else if queue.namespace() != own && !self.plan.admit_elsewhere(queue.namespace()) {
+                "whose namespace has too many"
+            } else {
+                return true;
+            };
+            self.response.note_left(format!("descendants on `{}`, {obstacle}", queue.base()));
+            false
         });
-        self.response.is_incomplete |= targets.len() < wanted;
         targets
     }
 
@@ -186,7 +215,7 @@ impl Search<'_> {
                         task = %self.task, %fault,
                         "cannot cancel descendants of a task in another namespace; they go on"
                     );
-                    self.response.is_incomplete = true;
+                    self.response.note_left(format!("descendants in the namespace `{namespace}`"));
                 }
             }
         }

@@ -337,8 +337,14 @@ async fn find_results(
     caller: Caller,
     request: proto::GetResultsRequest,
 ) -> Result<proto::GetResultsResponse, Fault> {
+    let topic = danube_core::TopicName::parse(&request.topic)?;
+    let is_named = !request.subscription.is_empty();
+    results::check_unambiguous(deps, &topic, is_named)?;
     let results = move |request| retries::results(deps, caller, request);
-    deleted::results_or(deps, request, results).await
+    let found = deleted::results_or(deps, request, results).await?;
+    // A second subscription may have been created during the wait.
+    results::check_unambiguous(deps, &topic, is_named)?;
+    Ok(found)
 }
 
 /// Waits for tasks to end, like `GetResults` at the partition's owner. A blocked task does

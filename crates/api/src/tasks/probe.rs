@@ -6,7 +6,7 @@ use danube_broker_access::guard::{self, Caller};
 use danube_broker_topics::topic::{InspectedTask, TaskSelector};
 use danube_core::delivery::TaskPhase;
 use danube_core::task::TaskId;
-use danube_core::{Fault, Offset, TopicName};
+use danube_core::{Delivery, Fault, Offset, TopicName};
 use danube_wire::proto::task as proto;
 
 pub(super) async fn call(
@@ -18,7 +18,11 @@ pub(super) async fn call(
     if let Some(offset) = request.offset.map(Offset)
         && super::deleted::is_expired(deps, &TaskId { topic: named.clone(), offset }).await
     {
-        return Ok(proto::ProbeTaskResponse { is_lost: true, ..Default::default() });
+        return Ok(proto::ProbeTaskResponse {
+            is_lost: true,
+            is_finished: true,
+            ..Default::default()
+        });
     }
     let routed = guard::topic_of(&request, &deps.catalog.view()).unwrap_or(named);
     let Some(first) = deps.catalog.view().partitions(&routed).into_iter().next() else {
@@ -26,6 +30,7 @@ pub(super) async fn call(
             has_consumers: false,
             is_lost: true,
             enforces_expires: true,
+            ..Default::default()
         });
     };
     // Count dormant consumers first, because they reattach when the topic is loaded.
@@ -39,14 +44,19 @@ pub(super) async fn call(
     if is_lost {
         is_lost = !has_live_successor(deps, caller, &first, inspected.tasks[0].offset).await?;
     }
-    let has_puller = || {
-        let coverage = deps.access.workers().coverage();
-        !coverage.counts(&deps.catalog.view(), &first).is_empty()
-    };
+    let has_ended = |task: &InspectedTask| matches!(task.status.phase, TaskPhase::Finished(_));
+    let view = deps.catalog.view();
+    let has_puller = || !deps.access.workers().coverage().counts(&view, &first).is_empty();
+    let topic = view.topic(&first);
+    let chosen = topic.map_or(Ok(None), |topic| topic.result_subscription(&first));
     Ok(proto::ProbeTaskResponse {
         has_consumers: dormant + inspected.consumers > 0 || has_puller(),
         is_lost,
         enforces_expires: true,
+        needs_subscription: chosen.is_err(),
+        result_subscription: chosen.ok().flatten().map(ToString::to_string).unwrap_or_default(),
+        stores_tasks: topic.is_some_and(|topic| topic.delivery == Delivery::Reliable),
+        is_finished: is_lost && inspected.tasks.iter().all(has_ended),
     })
 }
 

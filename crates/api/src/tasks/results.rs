@@ -173,7 +173,7 @@ async fn add_missing_summaries(
 }
 
 /// A task has a state in each subscription. Keeps only the state in the requested subscription or,
-/// by default, in the subscription that runs the task.
+/// by default, in the first by [`sort_by_runner`].
 fn select<'a>(
     topic: &Topic,
     named: impl Fn(Offset) -> Option<&'a SubscriptionName>,
@@ -188,12 +188,28 @@ fn select<'a>(
     }
 }
 
-/// Sorts each task's per-subscription states by how likely the subscription is to run the task, and
-/// then by the subscription's age.
+/// Checks that a client's request for the results, steps or output of a task of `topic` means one
+/// subscription.
+///
+/// # Errors
+/// `Precondition` if it names none, and the topic has several but not `workers`.
+pub(super) fn check_unambiguous(
+    deps: &TaskDeps,
+    topic: &TopicName,
+    is_named: bool,
+) -> Result<(), Fault> {
+    match deps.catalog.view().topic(topic) {
+        Some(record) if !is_named => record.result_subscription(topic).map(drop),
+        _ => Ok(()),
+    }
+}
+
+/// Sorts each task's per-subscription states: first that of `workers`, then by how likely the
+/// subscription is to run the task, and then by the subscription's age.
 pub(super) fn sort_by_runner(topic: &Topic, tasks: &mut [InspectedTask]) {
     tasks.sort_by_cached_key(|task| {
         let record = task.subscription.as_ref().and_then(|name| topic.subscriptions.get(name));
-        (task.offset, task.status.rank, record.map(|record| record.id))
+        (task.offset, task.runner_order(), record.map(|record| record.id))
     });
 }
 

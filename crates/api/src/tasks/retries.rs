@@ -28,6 +28,20 @@ use tokio::time::Instant;
 /// same large result.
 const RESPONSE_BYTES: usize = 2 << 20;
 
+/// Reads a task's message from its partition's owner, unless it has been deleted.
+pub(super) async fn read_message(
+    deps: &TaskDeps,
+    caller: &Caller,
+    task: &TaskId,
+) -> Result<Option<Record>, Fault> {
+    let _memory = deps.access.shares().read_budget(caller.holder()).reserve().await?;
+    let start = Start::Position(Position::Offset(task.offset).to_string());
+    let read = ReadPartition { start: Some(start), records_max: 1, bytes_max: 1 };
+    let partition = deps.partitions.read_each(&task.topic, read)?.try_next().await?;
+    let stored = partition.and_then(|(_, mut read)| read.records.remove(&task.offset.0));
+    Ok(stored.and_then(|stored| Record::parse(stored).ok()))
+}
+
 /// If `task` is a retry, returns the id of the task that failed first. Returns `None` if that is in
 /// another partition, or if the retry's message has been deleted.
 pub(super) async fn first_failed_task(
@@ -35,12 +49,7 @@ pub(super) async fn first_failed_task(
     caller: &Caller,
     task: &TaskId,
 ) -> Result<Option<TaskId>, Fault> {
-    let _memory = deps.access.shares().read_budget(caller.holder()).reserve().await?;
-    let start = Start::Position(Position::Offset(task.offset).to_string());
-    let read = ReadPartition { start: Some(start), records_max: 1, bytes_max: 1 };
-    let partition = deps.partitions.read_each(&task.topic, read)?.try_next().await?;
-    let stored = partition.and_then(|(_, mut read)| read.records.remove(&task.offset.0));
-    let first = stored.and_then(|stored| Record::parse(stored).ok()?.first_failed_task());
+    let first = read_message(deps, caller, task).await?.and_then(|task| task.first_failed_task());
     let view = deps.catalog.view();
     let is_own = |id: &TaskId| {
         id.topic == task.topic || view.topic(&task.topic).is_some_and(|topic| topic.had_id(id))

@@ -55,10 +55,11 @@ pub(super) async fn list(
     let topic = TopicName::parse(&request.topic)?;
     let view = deps.catalog.view();
     let listed = schedules(deps, &topic)?.into_iter().map(|(name, schedule)| {
-        let is_suspended =
-            crate::schedules::suspension(deps.access.security(), &view, &topic, &name).is_some();
-        let next = if is_suspended { 0 } else { next(&schedule) };
-        proto::ListedSchedule { name, when: schedule.timing_text(), next }
+        let security = deps.access.security();
+        let suspension = crate::schedules::suspension(security, &view, &topic, &name, &schedule);
+        let next = if suspension.is_some() { 0 } else { next(&schedule) };
+        let suspension = suspension.unwrap_or_default();
+        proto::ListedSchedule { name, when: schedule.timing_text(), next, suspension }
     });
     Ok(proto::ListSchedulesResponse { schedules: listed.collect() })
 }

@@ -1,6 +1,6 @@
 //! Reads the step log of a task.
 
-use super::{chain, deleted};
+use super::{chain, deleted, results};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
@@ -18,6 +18,7 @@ pub(super) async fn read(
 ) -> Result<ReadStepsResponse, Fault> {
     let task = chain::resolve(deps, &caller, &request.task).await?;
     let subscription = parse_subscription(&request.subscription)?;
+    results::check_unambiguous(deps, &task.topic, subscription.is_some())?;
     // Read the clock before the step log, so that the reader gets every entry that was durable at
     // the reported time.
     let empty = ReadStepsResponse { now: Clock::wall().0, ..ReadStepsResponse::default() };

@@ -5,6 +5,7 @@ use crate::change::Change;
 use crate::limits::{Authority, Limit, Limits, ScopedLimit, exceeds};
 use crate::settings::{BrokerDefaults, TopicSettings, resolve_limit};
 use crate::{Catalog, ObjectKey};
+use danube_core::Reason;
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::name::{SubscriptionName, TopicName};
 
@@ -95,7 +96,8 @@ impl Catalog {
                 return Err(Fault::exhausted(format!(
                     "topic `{name}` is at its max_subscriptions_per_topic of {max}; remove a \
                      subscription first"
-                )));
+                ))
+                .because(Reason::LimitReached));
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 use super::{Outcome, Stamp};
 use crate::Catalog;
 use crate::restored_ids::{LOST_LOG_ID_GAP, LOST_LOG_OFFSET_GAP, RESTORED_IDS_LEVEL};
-use danube_core::fault::{Fault, FaultKind};
+use danube_core::fault::Fault;
 use danube_core::ids::{Incarnation, Offset};
 use danube_core::intent::Delivery;
 use danube_core::name::{SubscriptionName, TopicName};
@@ -48,7 +48,7 @@ impl AcceptLog {
         catalog.logs_lost = catalog.logs_lost.saturating_add(1);
         if catalog.logs_lost > LOSSES_MAX {
             let why = "too many logs were lost: no offsets are left; begin a new data directory";
-            return Err(Fault::new(FaultKind::Exhausted, why));
+            return Err(Fault::at_limit(why));
         }
         let first = Offset(catalog.logs_lost * LOST_LOG_OFFSET_GAP);
         catalog.incarnation = catalog.incarnation.max(self.last_start);

@@ -17,7 +17,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "concurrent change: retry",
     "reference gone: retry",
     "text too long: invalid",
-    "too many versions: exhausted",
+    "too many versions: precondition",
 ];
 
 /// Longest description, in bytes.
@@ -108,13 +108,13 @@ impl RegisterSchema {
         }
         let subject = catalog.subject_mut(name.as_str()).expect("the subject exists by now");
         if subject.versions.size() >= VERSIONS_MAX {
-            return Err(Fault::exhausted(format!(
+            return Err(Fault::at_limit(format!(
                 "schema subject `{name}` has {VERSIONS_MAX} versions; delete unused versions"
             )));
         }
         let version = subject.next_version;
         subject.next_version = version.checked_add(1).ok_or_else(|| {
-            Fault::exhausted(format!("all versions of schema subject `{name}` have been used"))
+            Fault::at_limit(format!("all versions of schema subject `{name}` have been used"))
         })?;
         let registered = self.version(stamp);
         subject.versions.insert_mut(version, registered.clone());

@@ -90,7 +90,7 @@ fn check_accepts_topics(catalog: &Catalog, node: NodeId) -> Result<(), Fault> {
 /// Advances the topic id counter by `count`, and returns its new value.
 fn skip_ids(catalog: &mut Catalog, count: u32) -> Result<TopicId, Fault> {
     let next = catalog.next_topic.0.checked_add(count);
-    catalog.next_topic.0 = next.ok_or_else(|| Fault::exhausted("all topic IDs have been used"))?;
+    catalog.next_topic.0 = next.ok_or_else(|| Fault::at_limit("all topic IDs have been used"))?;
     Ok(catalog.next_topic)
 }
 
@@ -180,7 +180,7 @@ fn add_versions(
     catalog.check_same_subject(name, stored)?;
     if catalog.subject_record(name.as_str()).is_none() {
         if catalog.subjects.size() >= SUBJECTS_MAX {
-            return Err(Fault::exhausted(format!(
+            return Err(Fault::at_limit(format!(
                 "schema subject `{name}` cannot be added: there are {SUBJECTS_MAX} subjects"
             )));
         }

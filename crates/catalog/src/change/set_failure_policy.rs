@@ -2,7 +2,7 @@
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::{Catalog, POLICIES_AHEAD_MAX};
-use danube_core::fault::{Fault, FaultKind};
+use danube_core::fault::Fault;
 use danube_core::intent::{Delivery, PoisonPolicy};
 use danube_core::name::{SubscriptionName, TopicName};
 use danube_core::policy::FailurePolicy;
@@ -20,7 +20,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "no dead-letter topic: precondition",
     "dead letters partitioned: precondition",
     "dead letters not reliable: precondition",
-    "too many pending policies: exhausted",
+    "too many pending policies: precondition",
 ];
 
 /// Sets a subscription's failure policy on a topic or all its partitions. If the subscription does
@@ -87,13 +87,10 @@ impl SetFailurePolicy {
         {
             topic.pending_policies.insert_mut(subscription, policy);
         } else {
-            return Err(Fault::new(
-                FaultKind::Exhausted,
-                format!(
-                    "topic `{name}` has {POLICIES_AHEAD_MAX} failure policies for subscriptions \
+            return Err(Fault::at_limit(format!(
+                "topic `{name}` has {POLICIES_AHEAD_MAX} failure policies for subscriptions \
                      that do not exist; create subscription `{subscription}` first"
-                ),
-            ));
+            )));
         }
         Ok(TopicRef { name, id: topic.id })
     }

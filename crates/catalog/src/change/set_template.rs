@@ -16,7 +16,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "not reliable: precondition",
     "bad dead-letter topic: precondition",
     "zero expiry: invalid",
-    "too many templates: exhausted",
+    "too many templates: precondition",
 ];
 
 /// Creates or replaces a topic template. Existing topics keep their settings.
@@ -54,7 +54,7 @@ impl SetTemplate {
         template.check(pattern, catalog)?;
         let templates = catalog.templates_mut();
         if !templates.contains_key(pattern) && templates.size() >= TEMPLATES_MAX {
-            return Err(Fault::exhausted(format!(
+            return Err(Fault::at_limit(format!(
                 "template `{pattern}` cannot be added: the limit of {TEMPLATES_MAX} templates is \
                  reached; delete one, or combine several under a wider pattern"
             )));

@@ -410,7 +410,7 @@ fn policy_rows() -> Vec<Row> {
             set(t, dead_letter_to(d)).into(),
         ),
         (
-            "too many pending policies: exhausted",
+            "too many pending policies: precondition",
             std::iter::once(create(t).into()).chain(pending).collect(),
             set(t, policy()).into(),
         ),
@@ -469,7 +469,7 @@ fn register_rows() -> Vec<Row> {
             vec![],
             RegisterSchema { tags: vec!["t".into(); TAGS_MAX + 1], ..register("a", "1", 0) }.into(),
         ),
-        ("too many versions: exhausted", many.collect(), register("a", "more", 1000).into()),
+        ("too many versions: precondition", many.collect(), register("a", "more", 1000).into()),
     ]
 }
 
@@ -634,7 +634,7 @@ fn template_rows() -> Vec<Row> {
             }),
         ),
         ("zero expiry: invalid", vec![], with(queue(), |new| new.expires_after_idle_ms = Some(0))),
-        ("too many templates: exhausted", full(()).collect(), queue().into()),
+        ("too many templates: precondition", full(()).collect(), queue().into()),
         ("expired", setup.clone(), expire(&setup, &[t])),
         (
             "kept, subscribed to concurrently",

@@ -314,7 +314,7 @@ impl Security {
             )));
         }
         if !self.roles.contains_key(name) && self.roles.size() >= ROLES_MAX {
-            return Err(Fault::exhausted(format!(
+            return Err(Fault::at_limit(format!(
                 "role `{name}` cannot be created: the limit of {ROLES_MAX} roles is reached; \
                  delete an unused role"
             )));
@@ -376,7 +376,7 @@ impl Security {
                  principal; delete it first, or choose another id",
                 binding.id, binding.scope, existing.principal
             ))),
-            None if self.bindings.size() >= BINDINGS_MAX => Err(Fault::exhausted(format!(
+            None if self.bindings.size() >= BINDINGS_MAX => Err(Fault::at_limit(format!(
                 "binding `{}` cannot be created: the limit of {BINDINGS_MAX} bindings is \
                  reached; use a pattern such as `/a/**` to cover many topics with one \
                  binding",
@@ -406,7 +406,7 @@ impl Security {
 
     pub(crate) fn revoke(&mut self, subject: &PrincipalName, at: WallMs) -> Result<(), Fault> {
         if !self.revoked.contains_key(subject) && self.revoked.size() >= REVOKED_MAX {
-            return Err(Fault::exhausted(format!(
+            return Err(Fault::at_limit(format!(
                 "`{subject}` cannot be revoked: the limit of {REVOKED_MAX} revoked subjects \
                  is reached; restart the brokers with a new token secret, which invalidates \
                  all tokens"

@@ -14,7 +14,7 @@ use danube_catalog::access::Permission;
 use danube_catalog::security::{Principal, Target};
 use danube_catalog::{Catalog, Topic};
 use danube_core::task::{TaskId, attribute, lineage};
-use danube_core::{Fault, NamespaceName, TopicName};
+use danube_core::{Fault, NamespaceName, Position, Reason, TopicName, WallMs};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::peer::partition_call::Operation;
 use danube_wire::peer::{Descendant, Descendants, FindDescendants};
@@ -96,16 +96,18 @@ pub struct FoundDescendants {
     pub tasks: Vec<Descendant>,
     /// The reason why the search may have missed descendants.
     pub gap: Option<Fault>,
-    /// Whether a queue has more messages than were searched.
+    /// Whether a queue has messages that may be descendants, and were not searched.
     pub is_partial: bool,
 }
 
 impl Partitions {
     /// Returns descendants of `task` within `scope` that are not `known`. The queues of a broker
-    /// that does not respond are left out, so that it cannot hold up a cancellation.
+    /// that does not respond are left out, so that it cannot hold up a cancellation. No descendant
+    /// was published before `since`.
     pub fn find_descendants<'a>(
         &'a self,
         task: &'a TaskId,
+        since: WallMs,
         scope: &'a DescendantScope,
         known: &'a BTreeSet<String>,
     ) -> BoxFuture<'a, FoundDescendants> {
@@ -119,6 +121,7 @@ impl Partitions {
             }
             let request = FindDescendants {
                 task: task.to_string(),
+                since: since.0,
                 known: known.iter().cloned().collect(),
                 is_elsewhere: matches!(scope, DescendantScope::Elsewhere(_)),
                 principal: scope.principal().map(ToString::to_string).unwrap_or_default(),
@@ -142,10 +145,11 @@ impl Partitions {
             let answers = join_all(searches).await;
             let room = DESCENDANTS_MAX.saturating_sub(known.len());
             let gap = if room == 0 {
-                Some(Fault::exhausted(format!(
+                let why = format!(
                     "task `{task}` is cancelled, but only {DESCENDANTS_MAX} of its descendants \
                      were followed; cancel its tree by the root"
-                )))
+                );
+                Some(Fault::precondition(why).because(Reason::CancelIncomplete))
             } else if answers.iter().any(Option::is_none) {
                 Some(Fault::retry(format!(
                     "task `{task}` is cancelled, but a broker did not finish the search for its \
@@ -171,6 +175,7 @@ impl Partitions {
         let view = self.catalog.view();
         let mut search = DescendantSearch {
             task: &request.task,
+            since: WallMs(request.since),
             known: request.known.iter().cloned().collect(),
             found: Vec::new(),
             is_partial: false,
@@ -233,6 +238,8 @@ impl Budget {
 
 struct DescendantSearch<'a> {
     task: &'a str,
+    /// No descendant was published before this time.
+    since: WallMs,
     known: BTreeSet<String>,
     found: Vec<Descendant>,
     is_partial: bool,
@@ -247,7 +254,9 @@ impl DescendantSearch<'_> {
     ) -> Result<(), Fault> {
         let bounds = log.bounds();
         let mut next = log.last(budget.messages).max(bounds.start);
-        self.is_partial |= bounds.start < next;
+        if bounds.start < next {
+            self.is_partial |= scan::locate(log, Position::Time(self.since)).await? < next;
+        }
         while next < bounds.next && budget.bytes > 0 && self.may_find_more(budget) {
             tokio::task::yield_now().await;
             let batch = scan::read(log, next, READ_LIMIT).await?;

@@ -151,6 +151,7 @@ impl Server {
                 }
                 let mut result = CallToolResult::success(vec![ContentBlock::text(text)]);
                 result.structured_content = Some(data);
+                result.is_error = Some(reply.partial.is_some());
                 Ok(Ok(result))
             }
             Err(error) => {

@@ -218,4 +218,5 @@ pub(crate) struct Schedule {
     pub(crate) name: String,
     pub(crate) when: String,
     pub(crate) next: u64,
+    pub(crate) suspension: Option<String>,
 }

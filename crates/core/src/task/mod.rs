@@ -34,6 +34,11 @@ use std::sync::Arc;
 /// Maximum size, in bytes, of a task's checkpoint, and of the value with which a parked task is
 /// resumed.
 pub const CHECKPOINT_LEN_MAX: usize = 64 << 10;
+/// The default subscription of workers. If a topic has it, its results and replies count.
+pub const WORKER_SUBSCRIPTION: &str = "workers";
+/// Attribute with the subscription that replies to a request. To every other subscription, the
+/// request is a plain task. Only client libraries read it.
+pub const REPLY_FROM: &str = "x-reply-from";
 /// Maximum size of the result of a task, in bytes.
 pub const RESULT_LEN_MAX: usize = 1 << 20;
 /// The raised size limit, in bytes, for a result, a step's value or a signal with `allow_large`. It

@@ -239,16 +239,20 @@ fn order_in_a_cluster_gets_a_warning_until_the_topic_is_replicated() {
 }
 
 #[test]
-fn a_seek_to_one_offset_in_all_partitions_gets_a_warning() {
+fn an_offset_needs_the_name_of_its_partition() {
     let node = Node::start();
     ctl(&node, "topics create orders --intent event_stream --partitions 2");
     ctl(&node, "topics create-subscription orders -s a");
-    for (target, warns) in [
-        ("orders --to offset:0", true),
-        ("orders --to earliest", false),
-        ("orders-part-1 --to offset:0", false),
+    for (command, is_refused) in [
+        ("seek orders -s a --yes --to offset:0", true),
+        ("seek orders -s a --yes --to earliest", false),
+        ("seek orders-part-1 -s a --yes --to offset:0", false),
+        ("purge orders --yes --up-to offset:0", true),
+        ("purge orders-part-1 --yes --up-to offset:0", false),
+        ("create-subscription orders -s b --start offset:0", true),
     ] {
-        let run = run(&node, &format!("topics seek {target} -s a --yes"));
-        assert_eq!((run.code, run.stderr.contains("orders-part-N")), (0, warns), "{run:?}");
+        let run = run(&node, &format!("topics {command}"));
+        let explains = run.stderr.contains("each with its own offsets");
+        assert_eq!((run.code != 0, explains), (is_refused, is_refused), "{run:?}");
     }
 }

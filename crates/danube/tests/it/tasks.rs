@@ -3,6 +3,7 @@
 
 mod admin;
 mod commands;
+mod defaults;
 mod reload;
 mod results;
 mod session_output;

@@ -18,8 +18,8 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use tonic::Code;
 
-const INCOMPLETE: &str = "not all descendants could be found, or the caller may not consume from \
-                          their queues; cancel the tree by its root, or the task on those queues";
+/// Number of tasks in one page of a search.
+const PAGE_LEN: u32 = 1_000;
 
 /// Cancel a task with its descendants, or a whole tree: running tasks are interrupted and the rest
 /// never start
@@ -52,7 +52,7 @@ impl Operation for Cancel {
     }
 
     async fn run(mut self, admin: &AdminClient) -> Result<Cancelled, OpError> {
-        self.root = resolve_named_root(admin, Self::SPEC.access, &self.root, &self.within).await?;
+        self.root = resolve_named_root(admin, Self::SPEC.access, &self.root).await?;
         if let Some(id) = self.unreadable_task(admin).await? {
             self.root = id.to_string();
             self.within.topic = Some(id.topic.base().to_string());
@@ -75,19 +75,19 @@ impl Operation for Cancel {
         }
         // Search until no new topic turns up: before it is interrupted, a task may submit a child
         // to a topic that had no task of this tree.
-        loop {
+        let is_partial = loop {
             let found = find(admin, search.clone()).await?;
-            let before = done.topics.len();
-            done.add_gaps(found.gaps);
-            for partition in found.topics {
-                self.cancel_on(admin, TopicName::parse(&partition)?.base().to_string(), &mut done)
-                    .await?;
+            if !self.cancel_on_all(admin, &found.topics, &mut done).await? {
+                break !found.gaps.is_empty();
             }
-            match done.topics.len() {
-                0 => return Err(self.nothing_found(&done.gaps)),
-                now if now == before => break,
-                _ => {}
-            }
+        };
+        // The broker finds the descendants of a task, and reports those that may go on.
+        let task = self.root.parse::<TaskId>();
+        if is_partial && !task.is_ok_and(|id| done.topics.contains(id.topic.base().as_str())) {
+            while self.cancel_by_pages(admin, &search, &mut done).await? {}
+        }
+        if done.topics.is_empty() {
+            return Err(self.nothing_found(&done.gaps));
         }
         if let Some(first) = first {
             done.add_queues_below(admin, first).await;
@@ -140,6 +140,46 @@ impl Cancel {
         OpError::refused(format!("{event}, but the search was incomplete: {gaps}; {remedy}"))
     }
 
+    /// Reads the queues to their ends, whereas a search without a cursor reads only the newest
+    /// tasks of those that respond. Returns whether it has found a further topic of the tree.
+    async fn cancel_by_pages(
+        &self,
+        admin: &AdminClient,
+        search: &ListTasksRequest,
+        done: &mut Cancelled,
+    ) -> Result<bool, OpError> {
+        let mut has_found = false;
+        let mut cursor = "start".to_owned();
+        while !cursor.is_empty() {
+            match find(admin, ListTasksRequest { cursor, limit: PAGE_LEN, ..search.clone() }).await
+            {
+                Ok(page) => {
+                    has_found |= self.cancel_on_all(admin, &page.topics, done).await?;
+                    cursor = page.next_cursor;
+                }
+                Err(error) => {
+                    done.add_gap(error.message);
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(has_found)
+    }
+
+    /// Cancels the tree on the topics of `partitions`. Returns whether any of them was new.
+    async fn cancel_on_all(
+        &self,
+        admin: &AdminClient,
+        partitions: &[String],
+        done: &mut Cancelled,
+    ) -> Result<bool, OpError> {
+        let before = done.topics.len();
+        for partition in partitions {
+            self.cancel_on(admin, TopicName::parse(partition)?.base().to_string(), done).await?;
+        }
+        Ok(done.topics.len() > before)
+    }
+
     async fn cancel_on(
         &self,
         admin: &AdminClient,
@@ -157,8 +197,8 @@ impl Cancel {
             let response = call(admin.tasks().await?.cancel_tasks(admin.request(request))).await;
             let response = response.map_err(|status| channel::error(&context, &status))?;
             done.interrupted += response.interrupted;
-            if response.is_incomplete {
-                done.add_gaps(vec![INCOMPLETE.to_owned()]);
+            if let Some(left) = response.describe_left() {
+                done.add_gap(left);
             }
         }
         Ok(())
@@ -176,7 +216,7 @@ pub struct Cancelled {
     is_truncated: bool,
     /// Number of running tasks that were interrupted.
     interrupted: u32,
-    /// Topics or brokers that could not be searched; tasks of the tree may still run there.
+    /// What the cancellation has not reached; these tasks may go on.
     gaps: Vec<String>,
 }
 
@@ -186,7 +226,7 @@ impl Cancelled {
         let search = ListTasksRequest {
             root,
             state: TaskState::Cancelled.as_str().to_owned(),
-            limit: 1_000,
+            limit: PAGE_LEN,
             ..ListTasksRequest::default()
         };
         // Do not fail if the caller may not list tasks, because the cancellation itself has
@@ -200,11 +240,9 @@ impl Cancelled {
         self.topics.extend(ids.map(|id| id.topic.base().to_string()));
     }
 
-    fn add_gaps(&mut self, gaps: Vec<String>) {
-        for gap in gaps {
-            if !self.gaps.contains(&gap) {
-                self.gaps.push(gap);
-            }
+    fn add_gap(&mut self, gap: String) {
+        if !self.gaps.contains(&gap) {
+            self.gaps.push(gap);
         }
     }
 }
@@ -214,10 +252,13 @@ impl Output for Cancelled {
         let mut lines: Vec<_> =
             self.topics.iter().map(|topic| format!("cancelled {} on {topic}", self.root)).collect();
         lines.push(format!("interrupted: {}", self.interrupted));
-        lines.extend(
-            self.gaps.iter().map(|gap| format!("tasks may still be running elsewhere: {gap}")),
-        );
         view::lines(&lines)
+    }
+
+    fn partial(&self) -> Option<String> {
+        let left = self.gaps.join("; ");
+        let why = format!("the cancellation is incomplete, and tasks may go on: {left}");
+        (!self.gaps.is_empty()).then_some(why)
     }
 
     fn notes(&self) -> Vec<String> {

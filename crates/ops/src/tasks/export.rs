@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 pub struct Export {
     #[command(flatten)]
     task: TaskArg,
-    /// Subscription whose log to export [default: the one that runs the task]
+    /// Subscription whose log to export [default: workers, or the one that runs the task]
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
 }

@@ -30,7 +30,7 @@ pub struct GetResult {
     task: TaskArg,
     #[command(flatten)]
     wait: WaitArg,
-    /// Subscription whose result to get [default: the one that runs the task]
+    /// Subscription whose result to get [default: workers, or the only one]
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
 }

@@ -57,11 +57,12 @@ impl Operation for Schedules {
             });
             let requests: JoinSet<_> = requests.collect();
             for (topic, response) in requests.join_all().await {
-                let row = |ListedSchedule { name, when, next }| ScheduleRow {
+                let row = |ListedSchedule { name, when, next, suspension }| ScheduleRow {
                     topic: topic.clone(),
                     name,
                     when,
                     next,
+                    suspension: Some(suspension).filter(|why| !why.is_empty()),
                 };
                 let context = format!("schedules of `{topic}` cannot be listed");
                 match response {
@@ -120,12 +121,15 @@ struct ScheduleRow {
     when: String,
     /// When the schedule fires next, in milliseconds since the Unix epoch; 0 means never.
     next: u64,
+    /// Why the schedule does not fire, if it is suspended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    suspension: Option<String>,
 }
 
 impl Output for ScheduleList {
     fn text(&self) -> String {
         let mut table = Table::new(&["NAME", "WHEN", "NEXT", "TOPIC"]);
-        for ScheduleRow { topic, name, when, next } in &self.schedules {
+        for ScheduleRow { topic, name, when, next, .. } in &self.schedules {
             table.row([
                 name.clone(),
                 when.clone(),
@@ -137,6 +141,11 @@ impl Output for ScheduleList {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.gaps.clone()
+        let suspended =
+            self.schedules.iter().filter_map(|ScheduleRow { topic, name, suspension, .. }| {
+                let why = suspension.as_ref()?;
+                Some(format!("schedule `{name}` of `{topic}` is suspended: {why}; set it again"))
+            });
+        suspended.chain(self.gaps.iter().cloned()).collect()
     }
 }

@@ -31,7 +31,7 @@ pub struct GetStep {
     /// Begin at this byte: the `next_offset` of the previous part
     #[arg(long, value_name = "N")]
     offset: Option<u32>,
-    /// Subscription whose log to read [default: the one that runs the task]
+    /// Subscription whose log to read [default: workers, or the only one]
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
 }

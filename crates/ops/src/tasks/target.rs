@@ -46,23 +46,17 @@ impl TaskArg {
 }
 
 /// Resolves a task tree's root that is given as a task name, such as `jobs@name:order-42`, to the
-/// task's ID. A root may also be free text, so it is returned unchanged if it matches a tree but no
-/// task.
+/// task's ID.
 pub(super) async fn resolve_named_root(
     admin: &AdminClient,
     access: Access,
     root: &str,
-    within: &TopicScopeArg,
 ) -> Result<String, OpError> {
     let task = TaskArg { task: root.to_owned() };
     if !matches!(task.parse(), Ok(TaskRef::Name(_))) {
         return Ok(root.to_owned());
     }
-    match task.id(admin, access).await {
-        Ok(id) => Ok(id.to_string()),
-        Err(_) if is_tree(admin, root, within).await.unwrap_or(false) => Ok(root.to_owned()),
-        Err(error) => Err(error),
-    }
+    Ok(task.id(admin, access).await?.to_string())
 }
 
 /// Expands a root such as `jobs@17` to the ID of that task, unless a tree has that very name.

@@ -34,7 +34,7 @@ impl Operation for Tree {
     };
 
     async fn run(self, admin: &AdminClient) -> Result<TaskList, OpError> {
-        let root = resolve_named_root(admin, Self::SPEC.access, &self.root, &self.within).await?;
+        let root = resolve_named_root(admin, Self::SPEC.access, &self.root).await?;
         let root = resolve_root(admin, &root, &self.within).await?;
         let request = ListTasksRequest { root, limit: u32::MAX, ..self.within.request()? };
         let mut found = find(admin, request.clone()).await?;

@@ -67,9 +67,6 @@ pub struct SeekReport {
     subscription: String,
     dry_run: bool,
     partitions: Vec<PartitionSeek>,
-    /// Present if one offset was applied to several partitions.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -114,13 +111,6 @@ impl Operation for Seek {
         let response = call(control.seek_subscription(request))
             .await
             .map_err(|status| channel::error(&context, &status))?;
-        let count = response.partitions.len();
-        let warning = (count > 1 && matches!(position, Position::Offset(_))).then(|| {
-            format!(
-                "{position} applies to each of the {count} partitions, although each has its own \
-                 offsets; to move only one, name it: {topic}-part-N"
-            )
-        });
         let partitions = response.partitions.into_iter().map(|wire| PartitionSeek {
             topic: wire.topic,
             old_offset: wire.old_offset,
@@ -131,7 +121,6 @@ impl Operation for Seek {
             subscription: subscription.to_string(),
             dry_run: self.dry_run,
             partitions: partitions.collect(),
-            warning,
         };
         match report.failed().first() {
             Some(first) if report.failed().len() == report.partitions.len() => {
@@ -164,10 +153,6 @@ impl Output for SeekReport {
             ]);
         }
         table.render()
-    }
-
-    fn notes(&self) -> Vec<String> {
-        self.warning.iter().cloned().collect()
     }
 
     fn partial(&self) -> Option<String> {
@@ -208,7 +193,6 @@ mod tests {
             subscription: "workers".into(),
             dry_run: false,
             partitions: vec![partition(0, None), partition(1, Some("it is being unloaded"))],
-            warning: None,
         };
         expect![[r#"
             SUBSCRIPTION  TOPIC              OLD OFFSET  NEW OFFSET

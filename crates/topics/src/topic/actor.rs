@@ -545,7 +545,9 @@ impl TopicActor {
         };
         if !self.dispatch.has_subscription(subscription) {
             let count = self.dispatch.subscription_count();
-            check(Limit::MaxSubscriptionsPerTopic, count)?;
+            // Unlike a consumer, a subscription does not leave by itself.
+            check(Limit::MaxSubscriptionsPerTopic, count)
+                .map_err(|fault| fault.because(danube_core::Reason::LimitReached))?;
         }
         if self.consumers.get(&consumer).is_some_and(|known| !known.is_released) {
             return Ok(());

@@ -111,6 +111,15 @@ pub struct InspectedTask {
     pub handover: Option<PendingHandover>,
 }
 
+impl InspectedTask {
+    /// Returns the key that sorts a task's states in several subscriptions: first that of
+    /// `workers`, and then by how likely each subscription is to run the task.
+    pub fn runner_order(&self) -> (bool, danube_core::delivery::RunnerRank) {
+        let name = self.subscription.as_ref().map(SubscriptionName::as_str);
+        (name != Some(danube_core::task::WORKER_SUBSCRIPTION), self.status.rank)
+    }
+}
+
 /// The unfinished work of passing on a finished task's signals and publishing its successor.
 pub struct PendingHandover {
     /// Whether the finished task gets a successor.

@@ -46,7 +46,7 @@ impl Topics {
         let found = tasks
             .into_iter()
             .filter(|found| wanted.is_none() || found.subscription == wanted)
-            .min_by_key(|found| found.status.rank);
+            .min_by_key(InspectedTask::runner_order);
         let Some(InspectedTask { subscription, status, .. }) = found else {
             Box::pin(self.confirm_ownership(name)).await?;
             let wanted = wanted.map(|wanted| wanted.to_string()).unwrap_or_default();

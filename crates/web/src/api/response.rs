@@ -37,7 +37,7 @@ pub(super) fn is_transient(fault: &Fault) -> bool {
 pub(crate) fn error_response(fault: Fault) -> Response {
     let advice = match fault.kind {
         FaultKind::Unauthenticated => Some((header::WWW_AUTHENTICATE, "Bearer")),
-        _ => is_transient(&fault).then_some((header::RETRY_AFTER, "1")),
+        _ => fault.advises_retry().then_some((header::RETRY_AFTER, "1")),
     };
     let status = status_of(fault.kind);
     let body = ErrorResponse { error: fault.into() };

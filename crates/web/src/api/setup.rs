@@ -45,6 +45,14 @@ pub(super) struct ProbeResponse {
     /// every subscription. Absent if the request has no `offset`.
     #[serde(skip_serializing_if = "Option::is_none")]
     is_lost: Option<bool>,
+    /// The subscription that replies and has the results, unless a caller names another:
+    /// `workers`, or else the only one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result_subscription: Option<String>,
+    /// Whether the topic has several subscriptions, and none is `workers`.
+    needs_subscription: bool,
+    /// Whether the topic stores messages. Only then can a task expire.
+    stores_tasks: bool,
 }
 
 pub(super) async fn create(call: Call) -> Result<Response, Fault> {
@@ -85,5 +93,11 @@ pub(super) async fn probe(call: Call) -> Result<Response, Fault> {
     let request = ProbeTaskRequest { topic: call.name, offset };
     let probe = call.backend.tasks.probe_task(&call.credentials, request).await?;
     let is_lost = offset.map(|_| probe.is_lost);
-    Ok(json_response(&ProbeResponse { has_consumers: probe.has_consumers, is_lost }))
+    Ok(json_response(&ProbeResponse {
+        has_consumers: probe.has_consumers,
+        is_lost,
+        result_subscription: Some(probe.result_subscription).filter(|name| !name.is_empty()),
+        needs_subscription: probe.needs_subscription,
+        stores_tasks: probe.stores_tasks,
+    }))
 }

@@ -143,9 +143,8 @@ pub(super) async fn cancel_one(call: Call) -> Result<Response, Fault> {
 }
 
 async fn cancel_tree(call: &Call, request: proto::CancelTasksRequest) -> Result<Response, Fault> {
-    let proto::CancelTasksResponse { interrupted, is_incomplete } =
-        call.backend.tasks.cancel_tasks(&call.credentials, request).await?;
-    Ok(json_response(&json::CancelResponse { interrupted, is_incomplete }))
+    let cancelled = call.backend.tasks.cancel_tasks(&call.credentials, request).await?;
+    Ok(json_response(&json::CancelResponse { interrupted: cancelled.require_complete()? }))
 }
 
 pub(super) async fn resume(call: Call) -> Result<Response, Fault> {
@@ -190,10 +189,9 @@ pub(super) async fn list_schedules(call: Call) -> Result<Response, Fault> {
     let request = proto::ListSchedulesRequest { topic: call.name };
     let listed =
         call.backend.tasks.list_schedules(&call.credentials, request).await?.schedules.into_iter();
-    let schedules = listed.map(|proto::ListedSchedule { name, when, next }| json::ListedSchedule {
-        name,
-        when,
-        next,
+    let schedules = listed.map(|proto::ListedSchedule { name, when, next, suspension }| {
+        let suspension = Some(suspension).filter(|why| !why.is_empty());
+        json::ListedSchedule { name, when, next, suspension }
     });
     Ok(json_response(&json::ScheduleList { schedules: schedules.collect() }))
 }

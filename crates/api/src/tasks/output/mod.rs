@@ -67,6 +67,7 @@ pub(super) async fn read(
         return Ok(after_end());
     }
     let task = token::resolve(deps, &caller, &METHOD, &task).await?;
+    results::check_unambiguous(deps, &task.topic, subscription.is_some())?;
     let read = Read {
         deps,
         context,

@@ -1,5 +1,6 @@
 //! The filters of a listing, as they apply to the row of a task.
 
+use crate::tasks::cancel;
 use crate::tasks::row::Row;
 use danube_catalog::Catalog;
 use danube_core::Fault;
@@ -62,6 +63,9 @@ impl TaskQuery {
         }
         if request.needs_answer && !request.signal.is_empty() {
             return Err(Fault::invalid("`needs_answer` excludes `signal`"));
+        }
+        if let Some(named) = cancel::spelled_name(&request.root) {
+            return Err(cancel::name_as_root(&named));
         }
         let name = Some(&request.task_name).filter(|name| !name.is_empty());
         if name.is_some() && !request.task.is_empty() {

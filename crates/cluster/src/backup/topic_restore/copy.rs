@@ -90,7 +90,7 @@ impl Restore {
         if bytes.saturating_add(spare) <= free {
             return Ok(());
         }
-        Err(Fault::exhausted(format!(
+        Err(Fault::precondition(format!(
             "it needs {bytes} more bytes and leaves {spare} to other topics, but the broker's \
              disk has {free} free; free some space, or enlarge the disk"
         )))

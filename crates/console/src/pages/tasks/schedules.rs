@@ -44,6 +44,7 @@ pub(in crate::pages) async fn show(shared: &ConsoleState) -> Result<ConsolePage,
                         td data-label="When" { code { (schedule.when) } }
                         td data-label="Next run" {
                             @if schedule.next > 0 { (table_time(schedule.next)) } @else { "never" }
+                            @if let Some(why) = &schedule.suspension { ": " (why) }
                         }
                         td.doing data-label="Actions" {
                             (form::link(

@@ -123,19 +123,16 @@ async fn seek_applies_a_position_to_all_partitions() {
         assert_eq!(seek(&["latest"]), [(0, 20), (0, 5)]);
         assert_eq!(seek(&[&early]), [(20, 3), (5, 3)]);
         assert_eq!(seek(&[&late]), [(3, 10), (3, 5)]);
-        let beyond = topics(&node, &["seek", base, "-s", "s", "--to", "offset:9"]);
-        refused(&beyond, 1, "/default/parts-part-1");
-        assert_eq!(
-            seek(&["offset:9", "--clamp"]),
-            [(10, 9), (5, 5)],
-            "the rejected seek moved no cursor"
-        );
-        assert_eq!(seek(&["earliest"]), [(9, 0), (5, 0)]);
+        let ambiguous = topics(&node, &["seek", base, "-s", "s", "--to", "offset:4"]);
+        refused(&ambiguous, 1, "each with its own offsets");
+        assert_eq!(seek(&["earliest"]), [(10, 0), (5, 0)], "the rejected seek moved no cursor");
     });
     // A seek survives a crash, as an ack does.
     let mut node = node;
     block_in_place(|| {
-        topics_ok(&node, &["seek", base, "-s", "s", "--to", "offset:4"]);
+        for partition in [format!("{base}-part-0"), format!("{base}-part-1")] {
+            topics_ok(&node, &["seek", &partition, "-s", "s", "--to", "offset:4"]);
+        }
         node.kill();
         node.restart();
         let described = topics_json(&node, &["describe", base]);

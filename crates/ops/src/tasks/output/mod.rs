@@ -59,7 +59,7 @@ pub struct GetOutput {
         value_parser = flags::quantity(Unit::Bytes, clap::value_parser!(u32).range(1..))
     )]
     tail: Option<u32>,
-    /// Subscription whose output to show [default: the one that runs the task]
+    /// Subscription whose output to show [default: workers, or the only one]
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
 }

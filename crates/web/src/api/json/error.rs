@@ -14,7 +14,7 @@ pub(crate) struct ErrorResponse {
 pub(crate) struct Error {
     /// The kind of error: `invalid`, `unauthenticated`, `denied`, `not_found`, `already_exists`,
     /// `precondition`, `exhausted`, `internal`, `unsupported` or `retry`. Send the request again
-    /// after `exhausted` or `retry`.
+    /// after `exhausted` or `retry`, unless the reason is `limit_reached`.
     #[schemars(with = "String")]
     kind: FaultKind,
     message: String,

@@ -326,9 +326,6 @@ pub(crate) struct CancelTaskRequest {
 pub(crate) struct CancelResponse {
     /// The number of in-flight deliveries that the cancellation revoked from consumers.
     pub interrupted: u32,
-    /// Whether descendants of the task may go on, because not all could be found or cancelled.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_incomplete: bool,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -396,4 +393,7 @@ pub(crate) struct ListedSchedule {
     pub when: String,
     /// The time at which the schedule next fires, in Unix milliseconds; 0 if it is suspended.
     pub next: u64,
+    /// Why the schedule is suspended, if it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub suspension: Option<String>,
 }

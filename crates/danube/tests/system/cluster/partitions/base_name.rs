@@ -45,7 +45,7 @@ async fn administration_covers_all_partitions_in_a_secured_cluster() {
         assert_eq!(overview["found"], 2, "{overview}");
         assert_eq!(overview["rows"][0]["figures"]["subscriptions"], 1, "{overview}");
 
-        for (to, backlog) in [("latest", 0), ("offset:1", 6), ("earliest", 12)] {
+        for (to, backlog) in [("latest", 0), ("earliest", 12)] {
             cluster.ok(&format!("topics seek {JOBS} -s workers --to {to}"));
             assert_eq!(cluster.jobs_backlog(), backlog);
         }
@@ -54,9 +54,11 @@ async fn administration_covers_all_partitions_in_a_secured_cluster() {
         cluster.ok(&format!("topics delete /default/branch{at}"));
     }
     publish(&producer, 12..13).await;
-    cluster.refused(&format!("topics seek {JOBS} -s workers --to offset:3"), "does not exist yet");
-    assert_eq!(cluster.jobs_backlog(), 13, "no cursor moves if one partition refuses");
-    cluster.ok(&format!("topics purge {JOBS} --up-to offset:1"));
+    cluster.refused(&format!("topics seek {JOBS} -s workers --to offset:1"), "its own offsets");
+    assert_eq!(cluster.jobs_backlog(), 13, "no cursor has moved");
+    for partition in 0..6 {
+        cluster.ok(&format!("topics purge {JOBS}-part-{partition} --up-to offset:1"));
+    }
     assert_eq!(cluster.numbers(JOBS), Vec::from_iter(6..13));
     cluster.ok(&format!("topics unsubscribe {JOBS} -s workers"));
     assert_eq!(cluster.jobs_backlog(), 0);
