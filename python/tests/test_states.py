@@ -27,8 +27,9 @@ class Subscriptions(Case):
         waiting = asyncio.create_task(self.client.result(task, timeout=PATIENCE_S))
         (await puppet.next()).then(done)
         self.assertEqual(await waiting, "done")
-        self.assertEqual([(await self.client.get(one)).subscription for one in (taken, task)], ["my-service", "workers"])
-        self.assertEqual(await self.discard_type(taken, "workers"), "NotSubscribed")
+        self.assertEqual([(await self.client.get(one)).subscription for one in (taken, task)], ["workers", "workers"])
+        self.assertIsNone(await self.client.result(taken, timeout=PATIENCE_S, subscription="my-service"))
+        self.assertEqual(await self.discard_type(taken), "NotSubscribed")
 
     async def deleted_subscription(self) -> None:
         puppet = await self.puppet(topic="deleted")
@@ -77,6 +78,6 @@ class Doubts(Case):
             response = await call(method, **fields)
             return type(response)(gaps=["a broker did not respond"]) if method == "ListTasks" else response
 
-        with mock.patch.object(self.client, "_call", with_gap), self.assertLogs("danube_tasks", "WARNING"):
+        with mock.patch.object(self.client, "_call", with_gap):
             await self.client.cancel(task)
         self.assertEqual((await self.client.get(task)).state, "cancelled")

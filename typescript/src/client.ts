@@ -25,7 +25,7 @@ import {
   type OutputUrlOptions,
 } from "./messaging/task-output.js";
 import { readSteps, sendSignal, signalOf, type SignalOptions, type StepEntry } from "./messaging/task-steps.js";
-import { cancelNamed, cancelTree, fullRoot, listTasks } from "./messaging/trees.js";
+import { Cancellation, listTasks } from "./messaging/trees.js";
 import {
   type DataAnd,
   type Given,
@@ -33,6 +33,7 @@ import {
   nameOf,
   type Queue,
   resolve,
+  subscriptionOf,
   Subscriptions,
   type Target,
   type TaskId,
@@ -87,6 +88,7 @@ export type ResultOptions<R = unknown> = Optional<{
   /** The default is no limit, and 0 checks once. */
   timeout: Duration;
   resultType: DataType<R>;
+  /** The default is that of the submit's worker or `Queue`, or else `workers` or the only one. */
   subscription: string;
   signal: AbortSignal;
 }>;
@@ -174,9 +176,9 @@ export class Client implements AsyncDisposable {
   request<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, RequestOptions<R>>): Promise<R>;
   async request<R>(target: Named, data?: unknown, options: RequestOptions<R> = {}): Promise<R> {
     const topic = topicName(resolve(target, data, options));
-    const { timeout, replyTopic, resultType, signal, ...given } = options;
+    const { timeout, replyTopic, subscription = subscriptionOf(target), resultType, signal, ...given } = options;
     const send = (final: Options) =>
-      request(this.#backend, topic, data, { ...final, timeout, replyTopic, resultType, signal });
+      request(this.#backend, topic, data, { ...final, timeout, replyTopic, subscription, resultType, signal });
     return waitForTask(topic, sending("request", topic, data, given, send));
   }
 
@@ -207,19 +209,16 @@ export class Client implements AsyncDisposable {
 
   /**
    * Cancels a task with its descendants, or a task tree, on `topics` or else on every topic where it has tasks. Returns
-   * the number of tasks that were interrupted.
+   * the number of tasks that were interrupted. If some tasks may go on, it cancels the others, and throws `Refused`
+   * with the reason `cancel_incomplete`.
    */
   async cancel(
     root: string | TaskName,
     options: Optional<{ topics: readonly string[]; reason: string }> = {},
   ): Promise<number> {
     checkNames(options, ["topics", "reason"]);
-    const { transport } = this.#backend;
     const topics = [options.topics ?? []].flat().map(topicName);
-    const reason = options.reason ?? "";
-    if (!(root instanceof TaskName)) return cancelTree(transport, root, topics, reason);
-    if (!topics.length) return cancelNamed(transport, root, reason);
-    return cancelTree(transport, await fullRoot(transport, root, "Consume"), topics, reason);
+    return new Cancellation(this.#backend.transport, options.reason ?? "").run(root, topics);
   }
 
   /**
@@ -296,9 +295,9 @@ export class Client implements AsyncDisposable {
     return infoOf(tasks[0], this.#backend.transport.readInteger);
   }
 
-  /** Lists unfinished tasks, or those that the options select. Logs a warning if more may match than it returns. */
+  /** Lists unfinished tasks, or those that the options select. Without `limit`, it returns all of them. */
   async tasks(topic = "", options: ListOptions = {}): Promise<TaskInfo[]> {
-    return (await Listing.of(this.#backend.transport, topic, options)).first();
+    return (await Listing.of(this.#backend.transport, topic, options)).all();
   }
 
   /**

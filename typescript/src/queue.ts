@@ -130,7 +130,7 @@ const REMEMBERED_IDS_MAX = 10_000;
 
 /**
  * Remembers the subscription that runs each of a client's latest tasks, because a task id does not include it. For
- * other tasks, the broker chooses the subscription.
+ * other tasks, the broker takes `workers` or the only subscription.
  */
 export class Subscriptions {
   readonly #byTask = new Map<string, string>();
@@ -147,7 +147,8 @@ export class Subscriptions {
   }
 }
 
-function subscriptionOf(target: Named): string {
+/** Returns the subscription that a worker or a `Queue` names, or an empty string if the broker should choose. */
+export function subscriptionOf(target: Named): string {
   if (typeof target === "string") return "";
   // Ignore the default subscription of a `Queue`, because its workers may be defined elsewhere with a different
   // subscription.

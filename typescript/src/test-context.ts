@@ -294,6 +294,7 @@ export class TestContext<T = unknown> extends Context<T> {
     const { resultType, signal = ctx.signal, ...options } = given;
     delete options.timeout;
     delete options.replyTopic;
+    delete options.subscription;
     checkUnnamed(options);
     signal.throwIfAborted();
     await ctx.submit<unknown, unknown>(target, data, options);

@@ -25,8 +25,14 @@ pub(crate) struct TopicCache {
 #[derive(Debug)]
 pub(crate) struct CachedProducer {
     pub(crate) producer: Producer,
-    /// When the last reply to a request on this topic arrived.
-    pub(crate) last_reply: Mutex<Option<Instant>>,
+    pub(crate) last_reply: Mutex<Option<LastReply>>,
+}
+
+/// When the last reply to a request on a topic arrived, and the probe on which it was based.
+#[derive(Debug)]
+pub(crate) struct LastReply {
+    pub(crate) at: Instant,
+    pub(crate) probe: Arc<danube_wire::proto::task::ProbeTaskResponse>,
 }
 
 /// A size-limited cache from topic name to a producer or subscription that is opened on first use.

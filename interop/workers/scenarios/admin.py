@@ -10,7 +10,7 @@ from lab import PATIENCE_S, POLL_S
 
 async def an_application_administers_its_tasks(lab):
     worker = await lab.worker("admin")
-    await _a_long_listing_is_whole_or_warns(lab, worker)
+    await _a_long_listing_is_whole(lab)
     await _tasks_are_found_by_their_signals(lab)
     await _a_task_is_retried_in_a_paused_queue(lab, worker)
     await _schedules_are_listed(lab)
@@ -26,14 +26,12 @@ def _ids(tasks):
     return [task["id"] for task in tasks]
 
 
-async def _a_long_listing_is_whole_or_warns(lab, worker):
+async def _a_long_listing_is_whole(lab):
     queue = f"{lab.queue}-backlog"
     submitted = await asyncio.gather(*(lab.client.submit(queue) for _ in range(1_005)))
-    lab.test.assertCountEqual(_ids(await _call(lab, "tasks", queue, limit=5_000)), submitted)
-    lab.test.assertNotIn("was cut", worker.output)
+    lab.test.assertCountEqual(_ids(await _call(lab, "tasks", queue)), submitted)
     for limit in (3, 1_001):
         lab.test.assertEqual(len(await _call(lab, "tasks", queue, limit=limit)), limit)
-        await worker.prints(f"the listing was cut after {limit} tasks")
 
 
 async def _tasks_are_found_by_their_signals(lab):

@@ -5,7 +5,6 @@ Invariant: every call ends within its time limit; only workers and calls without
 
 import os
 import secrets
-import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -23,7 +22,6 @@ from ._errors import Refused, ResultExpired
 from ._workers.group import running
 from ._transport.io import Mailbox, Promise, io_thread, log, on_io
 from ._message import (
-    PREFIX,
     Options,
     attributes_of,
     choice,
@@ -39,6 +37,7 @@ from ._messaging.publisher import new_entry, new_message
 from ._messaging.names import Start
 from ._messaging.output import OutputReader
 from ._queue import Data, NamedTarget, Target, expected_from, name_of, resolve
+from ._messaging.requests import Call
 from ._messaging.results import Source
 from ._messaging.sending import send_encoded, sending
 from ._messaging.signatures import D, R, RequestOptions, ScheduleOptions, StartOptions, TaskRef
@@ -143,6 +142,7 @@ class Client:
 
         Raises `TaskFailed`, `ResultExpired` or `TimeoutError`. With `timeout=0` it checks once, and with None it has no limit.
         A task that was retried or continued has the result of its last retry or successor.
+        The result is that of `subscription`, or of the submit's `Worker` or `Queue`, or else of `workers` or the only one.
         """
         task = await self._id_of(task, "Produce", None if timeout is None else seconds(timeout) or self._timeout_s)
         return await waiting_for_task(split_task_id(task)[0], partial(self._result, task, timeout, result_type, subscription))
@@ -214,6 +214,7 @@ class Client:
         *,
         timeout: Duration = 30,
         reply_topic: str | None = None,
+        subscription: str = "",
         result_type: Any = Any,
         **options: Unpack[Options],
     ) -> Any:
@@ -221,20 +222,22 @@ class Client:
 
         Raises `NoResponder`, `ResponderLost`, `RequestFailed` or `TimeoutError`. Replies come by `reply_topic`, which is the
         topic's name with `-replies` unless it is given; all who may read it see all replies.
+        The reply comes from `subscription`, or that of the `Worker` or `Queue`, or else from `workers` or the only one.
+        Unless `expires` says otherwise, the request is discarded if it has not started within `timeout`.
         """
         topic, expected = resolve(topic, data, options)
         result_type = expected.result_type() if result_type is Any else result_type
         topic = topic_name(topic)
-        return await sending("request", topic, data, options, partial(self._request, topic, data, timeout, reply_topic, result_type))
+        call = Call(seconds(timeout), topic_name(reply_topic or f"{topic}-replies"), subscription or expected.subscription)
+        return await sending("request", topic, data, options, partial(self._request, topic, data, call, result_type))
 
-    async def _request(self, topic: str, data: Any, timeout: Duration, reply_topic: str | None, result_type: Any, options: Options) -> Any:
-        attributes = attributes_of(options)
-        attributes[PREFIX + "reply-to"] = topic_name(reply_topic or f"{topic}-replies")
-        attributes[PREFIX + "deadline-ms"] = str(millis(time.time()) + millis(timeout))
+    async def _request(self, topic: str, data: Any, call: Call, result_type: Any, options: Options) -> Any:
+        attributes = {**attributes_of(options), **call.attributes()}
+        timeout = call.timeout_s
 
         async def send(payload: bytes, labelled: dict[str, str]) -> Any:
-            exchange = self._backend().exchange(topic, schema_choice(options), data, payload, labelled)
-            return await waiting_for_task(topic, lambda: self._within(f"a request on {topic}", on_io(exchange, seconds(timeout)), timeout))
+            exchange = self._backend().exchange(topic, call, schema_choice(options), data, payload, labelled)
+            return await waiting_for_task(topic, lambda: self._within(f"a request on {topic}", on_io(exchange, timeout), timeout))
 
         reply = await send_encoded(data, attributes, send)
         return decode(reply.payload, content_type_of(reply.attributes), result_type)
@@ -243,12 +246,13 @@ class Client:
         """Cancels the task with this id or `TaskName` and its descendants, or a tree: on `topics`, or wherever it has tasks.
 
         From the return on nothing of it starts there. Tells how many tasks were taken from their workers.
+        If some tasks may go on, it cancels the others, and raises `Refused` with the reason `cancel_incomplete`.
         """
-        if isinstance(root, TaskName):
+        if name := as_name(root):
             if not topics:
-                return await Trees(self._call).cancel_named(root, reason)
-            root = await self._root(root, "Consume")
-        return await Trees(self._call).cancel(root, topics, reason)
+                return await Trees(self._call).cancel_named(name, reason)
+            root = await self._root(name, "Consume")
+        return await Trees(self._call).cancel(str(root), topics, reason)
 
     async def resume(self, task: TaskRef, answer: Any = None, *, wait_id: str | None = None) -> None:
         """Has a parked task go on. The first answer to a wait counts. A yes-or-no question takes a `bool`.
@@ -356,17 +360,17 @@ class Client:
         state: str = "",
         signal: str = "",
         needs_input: bool = False,
-        limit: int = 100,
+        limit: int | None = None,
     ) -> list[TaskInfo]:
-        """Unfinished tasks, all of a tree, or the latest with a fairness, routing or deduplication `key`.
+        """Unfinished tasks, all of a tree, or those with a fairness, routing or deduplication `key`.
 
         `state` may also be a finished state, or "failed". `signal` selects the tasks that wait for it, and `needs_input` those
         that wait for any signal or answer. `task_name` selects the task of each queue that has this name, even if it is
-        finished. Logs a warning if more tasks may match than it returns.
+        finished. Without `limit`, it returns all that match.
         """
         task_name = task_name and check_task_name(task_name)
         filters = Filters(topic and topic_name(topic), await self._root(root), key, choice(state or ""), signal, needs_input, task_name)
-        return await Listing(self._call, filters).first(whole(limit))
+        return await Listing(self._call, filters).up_to(whole(limit))
 
     async def task_page(
         self,
@@ -387,7 +391,7 @@ class Client:
         return await Listing(self._call, filters).page(whole(limit), cursor)
 
     async def get(self, task: TaskRef) -> TaskInfo:
-        """How a task stands; of several subscriptions, with the one that runs it."""
+        """How a task stands; of several subscriptions, with `workers`, or else the one that runs it."""
         found = await self._call("ListTasks", task=address_of(task))
         if not found.tasks:
             raise Refused("; ".join(found.gaps) or f"there is no task {task}")
@@ -495,10 +499,10 @@ class Client:
         return typed
 
     async def _root(self, root: TaskRef, permission: str = "ReadPayload") -> str:
-        if isinstance(root, TaskName):
-            lookup = self._backend().names.first_task(str(root), permission)
+        if name := as_name(root):
+            lookup = self._backend().names.first_task(str(name), permission)
             return await self._within("ResolveTask", on_io(lookup, self._timeout_s))
-        return await Trees(self._call).full_root(root)
+        return await Trees(self._call).full_root(str(root))
 
     def _backend(self) -> Backend:
         io = io_thread()

@@ -82,8 +82,8 @@ _OWN_ATTRIBUTES = (
     *(PREFIX + name for name in ("parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64")),
     *(PREFIX + name for name in ("replayed-from-dlq", "replayed-subscription")),
     *("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt"),
-    "x-delivery-steps",
     *(PREFIX + name for name in ("deferred-by", "parent-end", "allow-large-result", "clock-jump")),
+    *("x-delivery-steps", "x-reply-from"),
 )
 # A task with both of these attributes is a request. If it has only one, that attribute belongs to the application.
 _REPLY_ADDRESS = (PREFIX + "reply-to", PREFIX + "correlation-id")
@@ -290,12 +290,13 @@ class Context(MessageFields, Generic[T]):
         *,
         timeout: Duration = 30,
         reply_topic: str | None = None,
+        subscription: str = "",
         result_type: Any = Any,
         **options: Unpack[Options],
     ) -> Any:
         """The same, and waits for its result."""
         request = partial(self.client.request, topic, data, timeout=timeout, reply_topic=reply_topic, result_type=result_type)
-        return await self._send_below(data, options, lambda below: request(**below))
+        return await self._send_below(data, options, lambda below: request(subscription=subscription, **below))
 
     async def step(self, name: str, fn: Callable[P, "Returned[R]"], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls `fn` and records its value, unless an earlier run of the handler has recorded it.

@@ -103,7 +103,7 @@ class Queue(Declaration[T_co, R_co]):
         return self._types["result"]
 
     def _expected(self) -> Expected:
-        # Omit the default subscription's name, so that the broker finds whichever subscription runs the task.
+        # Omit the default subscription's name, so that the broker takes the only subscription if there is no `workers`.
         return Expected("" if self.subscription == DEFAULT_SUBSCRIPTION else self.subscription, self._result_type)
 
 

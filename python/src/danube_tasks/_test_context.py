@@ -255,6 +255,7 @@ class TestContext(Context[Any]):
         *,
         timeout: Duration = 30,
         reply_topic: str | None = None,
+        subscription: str = "",
         result_type: Any = Any,
         **options: Unpack[Options],
     ) -> Any:

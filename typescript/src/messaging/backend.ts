@@ -3,10 +3,10 @@
 import { Refused } from "../errors.js";
 import { concernsSchema } from "../transport/reasons.js";
 import { type Limits, type Settings, Transport } from "../transport/transport.js";
-import type { NewSignal } from "../transport/wire.js";
+import type { NewSignal, Probe } from "../transport/wire.js";
 import { randomHex, topicName, topicPath } from "../values/names.js";
 import { namingOf } from "../values/naming.js";
-import type { ChildOptions, SubmitOptions } from "../values/options.js";
+import type { Attributes, ChildOptions, SubmitOptions } from "../values/options.js";
 import { Settler } from "../workers/settler.js";
 import { draftOfTask, Encoder } from "./encoder.js";
 import { Publisher } from "./publisher.js";
@@ -24,7 +24,7 @@ export class Backend {
   /** The running workers and open subscriptions. */
   readonly consumers = new Set<{ close(): Promise<void> }>();
   /** The pending calls that ask whether a topic has consumers, by topic. Concurrent requests share one call. */
-  readonly probes = new Map<string, Promise<{ has_consumers: boolean }>>();
+  readonly probes = new Map<string, Promise<Probe>>();
   readonly #starter: Starter;
 
   constructor(settings: Settings) {
@@ -63,11 +63,19 @@ export class Backend {
     }
   }
 
-  /** Checks and encodes a task. Returns the function that submits it. */
-  prepare(topic: string, data: unknown, options: ChildOptions, mustStore = true): (limits?: Limits) => Promise<string> {
+  /** Checks and encodes a task. Returns the function that submits it, with any further attributes. */
+  prepare(
+    topic: string,
+    data: unknown,
+    options: ChildOptions,
+    mustStore = true,
+  ): (limits?: Limits, added?: Attributes) => Promise<string> {
     const name = topicName(topic);
     const draft = draftOfTask(data, options);
-    return (limits) => this.encoder.send(name, draft, { must_store: mustStore }, limits);
+    return (limits, added) => {
+      if (added) draft.message.attributes = { ...draft.message.attributes, ...added };
+      return this.encoder.send(name, draft, { must_store: mustStore }, limits);
+    };
   }
 
   /** Posts to a route that needs its topic to exist, and creates a missing topic as a task queue. */

@@ -17,7 +17,7 @@ const OWN_ATTRIBUTES = [
 ]
   .map((name) => PREFIX + name)
   .concat("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt")
-  .concat(TASK_NAME, FIRST_TASK);
+  .concat("x-reply-from", TASK_NAME, FIRST_TASK);
 /** The two attributes that together make a task a request. If only one is set, it is the application's own. */
 const REPLY_ADDRESS = [`${PREFIX}reply-to`, `${PREFIX}correlation-id`];
 

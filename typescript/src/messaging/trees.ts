@@ -1,107 +1,147 @@
 // Finds and cancels the tasks of a tree, on whichever topics they are.
 
-import { Refused } from "../errors.js";
-import { TaskName } from "../queue.js";
+import { Refused, TimeoutError } from "../errors.js";
+import type { TaskName } from "../queue.js";
+import { CANCEL_INCOMPLETE, hasReason } from "../transport/reasons.js";
 import type { Transport } from "../transport/transport.js";
 import type { TaskList } from "../transport/wire.js";
-import { baseName, isSpelledName, namedTask, parseTaskId, topicPath } from "../values/names.js";
+import { baseName, isSpelledName, type NamedTask, parseTask, parseTaskId, topicPath } from "../values/names.js";
 import { holderOf, type Permission } from "./sessions.js";
 
 const SHORT_ID = /^[^/].*@\d{1,15}$/;
 const FULL_ID = /^\/[^/]+\/.+@\d{1,15}$/;
+
+interface Cancelled {
+  interrupted: number;
+  /** A broker of the previous release sets this, where a later one responds with an error. */
+  is_incomplete?: boolean;
+}
 
 export function listTasks(transport: Transport, query: Record<string, string>): Promise<TaskList> {
   const given = Object.entries(query).filter(([, value]) => value);
   return transport.call(`/v1/tasks?${new URLSearchParams(given).toString()}`);
 }
 
-/** Expands a short task id. A tree may have any name, so an existing tree that is called `jobs@7` wins. */
+/** Returns the name that `root` is or spells, if any. */
+function asName(root: string | TaskName): NamedTask | undefined {
+  return isSpelledName(String(root)) ? (parseTask(root) as NamedTask) : undefined;
+}
+
+/** Resolves a name, or expands a short task id. An existing tree that is called `jobs@7` wins over that task. */
 export async function fullRoot(
   transport: Transport,
-  root: string | TaskName,
+  given: string | TaskName,
   permission: Permission,
   topics: string[] = [],
 ): Promise<string> {
-  if (root instanceof TaskName)
-    return (await holderOf(transport, namedTask(root.topic, root.text), permission)).first_task;
-  if (isSpelledName(root))
-    transport.logger.warn(`${JSON.stringify(root)} stands for a tree here; for a name, pass named(queue, text)`);
+  const name = asName(given);
+  if (name) return (await holderOf(transport, name, permission)).first_task;
+  const root = String(given);
   if (!SHORT_ID.test(root)) return root;
   const { id, partition } = parseTaskId(root);
   try {
-    for (const name of [root, id]) if ((await topicsOf(transport, name)).length) return name;
+    for (const text of [root, id]) if ((await find(transport, text)).topics.length) return text;
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
   }
   return topics.includes(baseName(partition)) ? id : root;
 }
 
-export async function cancelTree(
-  transport: Transport,
-  given: string,
-  topics: string[],
-  reason: string,
-): Promise<number> {
-  if (!given) throw new Refused("name the task or the tree to cancel");
-  const root = await fullRoot(transport, given, "Consume", topics);
-  const cancelled = new Set<string>();
-  let interrupted = 0;
-  // Until it is interrupted, a task may submit another to a topic that had none.
-  for (let before = -1; before < cancelled.size;) {
-    before = cancelled.size;
-    for (const topic of topics.length ? topics : await topicsOf(transport, root)) {
-      if (cancelled.has(topic)) continue;
-      cancelled.add(topic);
-      interrupted += await cancelOn(transport, topic, root, reason);
-    }
+/** One call of `Client.cancel`. */
+export class Cancellation {
+  /** The topics on which the tree is cancelled. */
+  readonly #topics = new Set<string>();
+  /** The errors that describe the tasks that may go on. */
+  readonly #left: string[] = [];
+  #interrupted = 0;
+
+  constructor(
+    private readonly transport: Transport,
+    private readonly reason: string,
+  ) {}
+
+  /** Returns the number of interrupted tasks. If some tasks may go on, it cancels the others first, and then throws. */
+  async run(root: string | TaskName, topics: string[]): Promise<number> {
+    if (!root) throw new Refused("name the task or the tree to cancel");
+    const name = asName(root);
+    if (topics.length) await this.#cancelOn(topics, await fullRoot(this.transport, root, "Consume", topics));
+    else if (name) await this.#send(name.topic, { task_name: name.text });
+    else await this.#cancelEverywhere(await fullRoot(this.transport, root, "Consume"));
+    if (this.#left.length) throw new Refused(this.#left.join("; "), "precondition", CANCEL_INCOMPLETE);
+    return this.#interrupted;
   }
-  // The client may have permission to cancel tasks but not to list them. So also cancel the root task in its own queue,
-  // and let the broker find its descendants.
-  const isTask = !topics.length && (FULL_ID.test(root) || (SHORT_ID.test(root) && !cancelled.size));
-  if (isTask && !cancelled.has(queueOf(root))) {
+
+  async #cancelEverywhere(root: string): Promise<void> {
+    let found = await find(this.transport, root);
+    // Until it is interrupted, a task may submit another to a topic that had none.
+    while (await this.#cancelOn(found.topics.map(baseName), root)) found = await find(this.transport, root);
+    // A client may cancel a task that it may not list. The broker finds a task's descendants, and reports those that
+    // go on.
+    const isTask = FULL_ID.test(root) || (SHORT_ID.test(root) && !this.#topics.size);
+    if (isTask) await this.#cancelTask(parseTaskId(root).id);
+    if (found.gaps.length && !(isTask && this.#topics.has(queueOf(root)))) await this.#cancelByPages(root);
+    if (!this.#topics.size && !this.#left.length)
+      throw new Refused(`no task of "${root}" was found where this client may read; name its topics`, "not_found");
+  }
+
+  async #cancelTask(task: string): Promise<void> {
     try {
-      return interrupted + (await cancelOn(transport, queueOf(root), parseTaskId(root).id, reason));
+      await this.#cancelOn([queueOf(task)], task);
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
-      if (error.kind !== "not_found") {
-        if (!cancelled.size) throw error;
-        transport.logger.warn(`task ${root} itself may go on: ${error.message}`);
-      }
+      if (error.kind === "not_found") return;
+      if (!this.#topics.size) throw error;
+      this.#left.push(`task ${task} itself may go on: ${error.message}`);
     }
   }
-  if (cancelled.size) return interrupted;
-  throw new Refused(`no task of "${root}" was found where this client may read; name its topics`, "not_found");
-}
 
-/** Cancels the task with this name. One request is enough, because the broker finds the task's descendants. */
-export function cancelNamed(transport: Transport, name: TaskName, reason: string): Promise<number> {
-  return cancelOn(transport, name.topic, name, reason);
-}
-
-async function cancelOn(transport: Transport, topic: string, root: string | TaskName, reason: string): Promise<number> {
-  const path = topicPath(topic, "cancel");
-  const body = root instanceof TaskName ? { task_name: root.text, reason } : { root, reason };
-  const answer = await transport.call<{ interrupted: number; is_incomplete?: boolean }>(path, body);
-  if (answer.is_incomplete) {
-    const cause = "not all could be found, or this client may not cancel them";
-    transport.logger.warn(`descendants of ${JSON.stringify(root)} may go on: ${cause}`);
+  /** Reads the queues to their ends, whereas `find` reads only the newest tasks of those that respond. */
+  async #cancelByPages(root: string): Promise<void> {
+    let hasFound = false;
+    for (let cursor: string | undefined = "start"; cursor;) {
+      let page: TaskList;
+      try {
+        page = await listTasks(this.transport, { root, cursor, limit: "1000" });
+      } catch (error) {
+        if (!(error instanceof TimeoutError)) throw error;
+        this.#left.push(`tasks of "${root}" may go on, on queues that cannot be searched: ${error.message}`);
+        return;
+      }
+      if (await this.#cancelOn(page.topics.map(baseName), root)) hasFound = true;
+      cursor = page.next_cursor;
+    }
+    if (hasFound) await this.#cancelByPages(root);
   }
-  return answer.interrupted;
+
+  /** Cancels the tree on those of the topics where it is not cancelled yet. Returns whether there were any. */
+  async #cancelOn(topics: string[], root: string): Promise<boolean> {
+    const before = this.#topics.size;
+    for (const topic of topics) if (!this.#topics.has(topic)) await this.#send(topic, { root });
+    return this.#topics.size > before;
+  }
+
+  async #send(topic: string, what: { root: string } | { task_name: string }): Promise<void> {
+    const path = topicPath(topic, "cancel");
+    try {
+      const answer = await this.transport.call<Cancelled>(path, { ...what, reason: this.reason });
+      this.#interrupted += answer.interrupted;
+      if (answer.is_incomplete) this.#left.push("descendants may go on: not all could be found or cancelled");
+    } catch (error) {
+      if (!hasReason(error, CANCEL_INCOMPLETE)) throw error;
+      this.#left.push((error as Refused).message);
+    }
+    this.#topics.add(topic);
+  }
 }
 
-async function topicsOf(transport: Transport, root: string): Promise<string[]> {
-  let found: TaskList;
+async function find(transport: Transport, root: string): Promise<Pick<TaskList, "topics" | "gaps">> {
   try {
-    found = await listTasks(transport, { root, limit: "1" });
+    return await listTasks(transport, { root, limit: "1" });
   } catch (error) {
-    if (error instanceof Refused && error.kind === "denied" && (FULL_ID.test(root) || SHORT_ID.test(root))) return [];
+    const isDenied = error instanceof Refused && error.kind === "denied";
+    if (isDenied && (FULL_ID.test(root) || SHORT_ID.test(root))) return { topics: [], gaps: [] };
     throw error;
   }
-  for (const gap of found.gaps) transport.logger.warn(`${JSON.stringify(root)} may have more tasks: ${gap}`);
-  const topics = found.topics.map(baseName);
-  // If a broker did not respond to the listing, it may own the root task, so add that task's queue.
-  if (found.gaps.length && FULL_ID.test(root)) topics.push(queueOf(root));
-  return topics;
 }
 
 function queueOf(task: string): string {

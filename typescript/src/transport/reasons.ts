@@ -2,6 +2,7 @@
 
 import { Refused, type StepRefused } from "../errors.js";
 
+export const CANCEL_INCOMPLETE = "cancel_incomplete";
 export const MESSAGE_TOO_LARGE = "message_too_large";
 export const TOO_MANY_ATTRIBUTES = "too_many_attributes";
 

@@ -217,6 +217,13 @@ export interface Task {
   is_expired: boolean;
 }
 
+export interface Probe {
+  has_consumers: boolean;
+  result_subscription?: string;
+  needs_subscription?: boolean;
+  stores_tasks?: boolean;
+}
+
 export interface TaskList {
   tasks: Task[];
   topics: string[];

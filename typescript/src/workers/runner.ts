@@ -9,7 +9,7 @@ import { asError, Refused, StepRefused, TimeoutError } from "../errors.js";
 import type { Backend } from "../messaging/backend.js";
 import { Consumer } from "../messaging/consumer.js";
 import { Decoder } from "../messaging/decoder.js";
-import { isRequest, reply, REPLY_AS_RESULT } from "../messaging/requests.js";
+import { dropForeignReplyAddress, isRequest, reply, REPLY_AS_RESULT } from "../messaging/requests.js";
 import { TooLarge } from "../transport/answers.js";
 import { after } from "../transport/async.js";
 import type { Log } from "../transport/log.js";
@@ -142,6 +142,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
 
   deliver(lease: Lease): void {
     const { message } = lease;
+    dropForeignReplyAddress(message.attributes, this.worker.subscription);
     message.is_last_attempt ||= isRequest(message.attributes) || !message.receipt;
     const task = new ScheduledTask(new Context(this.client, lease), lease, this.#runSuspect);
     if (update().admit(this, task, !!message.runs_alone)) void this.#run(task);

@@ -1,8 +1,10 @@
 //! Lists tasks in pages.
 
+use super::named::parse_task;
 use super::{TaskInfo, proto};
 use crate::names::qualified;
-use crate::{Client, Error};
+use crate::{Client, Error, FaultKind};
+use danube_core::task::TaskRef;
 
 /// Selects the tasks of [`Client::task_page`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +36,8 @@ impl TaskFilter {
         self
     }
 
-    /// Selects the tasks of a tree, also finished ones. A task id must be given in full.
+    /// Selects the tasks of a tree, also finished ones. A task id must be given in full, and
+    /// `jobs@name:order-42` means the task with that name.
     pub fn root(mut self, root: impl Into<String>) -> TaskFilter {
         self.0.root = root.into();
         self
@@ -67,16 +70,14 @@ pub struct TaskPage {
     pub tasks: Vec<TaskInfo>,
     /// The cursor of the next page, or `None` after the last.
     pub next_cursor: Option<String>,
-    /// Describes the parts of the listing that the broker could not examine, and why.
-    pub gaps: Vec<String>,
 }
 
 impl Client {
     /// Returns the first page of a listing, or the one at the previous page's `next_cursor`.
     ///
     /// # Errors
-    /// Fails without the permission `ReadPayload`, or if a partition is unavailable for the call
-    /// timeout.
+    /// Fails without the permission `ReadPayload`, if a partition is unavailable for the call
+    /// timeout, or if the broker cannot tell whether a task matches.
     pub async fn task_page(
         &self,
         filter: &TaskFilter,
@@ -84,21 +85,27 @@ impl Client {
     ) -> Result<TaskPage, Error> {
         let topic = &filter.0.topic;
         let mut cursor = cursor.filter(|cursor| !cursor.is_empty()).unwrap_or("start").to_owned();
-        let mut gaps = Vec::new();
+        let mut filter = filter.0.clone();
+        if let Ok(TaskRef::Name(_)) = parse_task(&filter.root) {
+            filter.root = self.resolve(filter.root, "ReadPayload").await?.to_string();
+        }
         loop {
-            let request = proto::ListTasksRequest { cursor, ..filter.0.clone() };
+            let request = proto::ListTasksRequest { cursor, ..filter.clone() };
             let found = self
                 .call_with_retry(topic, request, |mut tasks, request| async move {
                     tasks.list_tasks(request).await
                 })
                 .await?;
-            gaps.extend(found.gaps);
+            if !found.gaps.is_empty() {
+                let why = format!("it is incomplete: {}", found.gaps.join("; "));
+                return Err(Error::refused(FaultKind::Precondition, "task listing", why));
+            }
             cursor = found.next_cursor;
             // The broker bounds the work of a page, so it may return an empty one before the end.
             if !found.tasks.is_empty() || cursor.is_empty() {
                 let tasks = found.tasks.into_iter().map(TaskInfo::from_proto).collect();
                 let next_cursor = Some(cursor).filter(|cursor| !cursor.is_empty());
-                return Ok(TaskPage { tasks, next_cursor, gaps });
+                return Ok(TaskPage { tasks, next_cursor });
             }
         }
     }

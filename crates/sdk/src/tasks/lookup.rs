@@ -193,10 +193,16 @@ impl Client {
     /// [`submit`](Self::submit) returned, or its text such as `/default/jobs@17`.
     ///
     /// # Errors
-    /// Fails if there is no such task, or if the caller may not produce to its topic.
+    /// Fails if there is no such task, if the caller may not produce to its topic, or if that has
+    /// several subscriptions but not `workers`.
     pub async fn task(&self, id: impl Display) -> Result<TaskInfo, Error> {
+        self.task_in(id, "").await
+    }
+
+    /// Like [`task`](Self::task), in `subscription` instead of `workers` or the only one.
+    pub async fn task_in(&self, id: impl Display, subscription: &str) -> Result<TaskInfo, Error> {
         let id = self.resolve(id.to_string(), "Produce").await?;
-        self.fetch_task(&id, Duration::ZERO).await?.ok_or_else(|| no_such_task(&id))
+        self.fetch_task(&id, subscription, Duration::ZERO).await?.ok_or_else(|| no_such_task(&id))
     }
 
     /// Waits up to `timeout` for a task to finish, and returns its result, or `None` if it
@@ -211,12 +217,25 @@ impl Client {
         id: impl Display,
         timeout: Duration,
     ) -> Result<Option<TaskResult>, Error> {
+        self.result_in(id, "", timeout).await
+    }
+
+    /// Like [`result`](Self::result), in `subscription` instead of `workers` or the only one.
+    pub async fn result_in(
+        &self,
+        id: impl Display,
+        subscription: &str,
+        timeout: Duration,
+    ) -> Result<Option<TaskResult>, Error> {
         let id = self.resolve(id.to_string(), "Produce").await?;
         let ended = if timeout.is_zero() {
-            self.fetch_task(&id, Duration::from_millis(1)).await?
+            self.fetch_task(&id, subscription, Duration::from_millis(1)).await?
         } else {
             let _waiting = Waiting::begin();
-            tokio::time::timeout(timeout, self.until_ended(&id)).await.ok().transpose()?
+            tokio::time::timeout(timeout, self.until_ended(&id, subscription))
+                .await
+                .ok()
+                .transpose()?
         };
         match ended {
             Some(info) => info.into_result(id.to_string()),
@@ -224,11 +243,11 @@ impl Client {
         }
     }
 
-    async fn until_ended(&self, id: &TaskId) -> Result<TaskInfo, Error> {
+    async fn until_ended(&self, id: &TaskId, subscription: &str) -> Result<TaskInfo, Error> {
         let options = &self.cluster.options;
         let poll = (options.call_timeout / 2).max(Duration::from_millis(1));
         loop {
-            match self.fetch_task(id, poll).await {
+            match self.fetch_task(id, subscription, poll).await {
                 Ok(Some(info)) => return Ok(info),
                 Ok(None) => {}
                 Err(error) if error.is_retryable() => {
@@ -242,10 +261,16 @@ impl Client {
 
     /// Fetches a task. With a `wait`, the broker returns it only if it has ended by then, and
     /// follows its retries.
-    async fn fetch_task(&self, id: &TaskId, wait: Duration) -> Result<Option<TaskInfo>, Error> {
+    async fn fetch_task(
+        &self,
+        id: &TaskId,
+        subscription: &str,
+        wait: Duration,
+    ) -> Result<Option<TaskInfo>, Error> {
         let request = proto::GetResultsRequest {
             topic: id.topic.to_string(),
             offsets: vec![id.offset.0],
+            subscription: subscription.to_owned(),
             wait_ms: millis(wait),
             ignores_retries: wait.is_zero(),
             ..Default::default()

@@ -34,7 +34,7 @@ use crate::names::qualified;
 use crate::stream::cluster::is_pattern;
 use crate::topic_cache::CachedProducer;
 use crate::{Client, Error, FaultKind, MessageId, NewMessage};
-use danube_core::task::TaskId;
+use danube_core::task::TaskRef;
 use danube_wire::connect::Channel;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::task as proto;
@@ -110,11 +110,15 @@ impl Client {
 
     /// Cancels the tasks on `topic` that belong to the task tree `root`. A tree is the set of tasks
     /// that share a root name. If `root` is a task id, cancels that task, and its descendants on
-    /// the task queues from which this client may consume. For a task's name, use
-    /// [`cancel_named`](Self::cancel_named).
+    /// the task queues from which this client may consume. The same holds for a task's name
+    /// such as `jobs@name:order-42`.
     ///
     /// Once this returns, no task of the tree starts on that topic. Returns the number of running
     /// tasks that were interrupted.
+    ///
+    /// # Errors
+    /// If descendants may go on, it cancels the rest, and fails with the reason
+    /// [`CancelIncomplete`](crate::Reason::CancelIncomplete).
     pub async fn cancel_task_tree(
         &self,
         topic: &str,
@@ -122,21 +126,29 @@ impl Client {
         reason: Option<&str>,
     ) -> Result<u32, Error> {
         let topic = &*qualified(topic);
-        // A root name may look like a short id, so only an id on this topic is completed.
-        let id = qualified(root).parse::<TaskId>().ok();
-        let id = id.filter(|id| id.topic.as_str() == topic || id.topic.base().as_str() == topic);
+        let id = match named::parse_task(root) {
+            // A name is cancelled by its id, because a resend must not cancel the name's next task.
+            Ok(TaskRef::Name(_)) => Some(self.resolve(root.to_owned(), "Consume").await?),
+            // A root name may look like a short id, so only an id on this topic is completed.
+            Ok(TaskRef::Id(id)) => Some(id)
+                .filter(|id| id.topic.as_str() == topic || id.topic.base().as_str() == topic),
+            Err(_) => None,
+        };
         let request = proto::CancelTasksRequest {
             topic: topic.into(),
             root: id.map_or_else(|| root.to_owned(), |id| id.to_string()),
             task_name: String::new(),
             reason: reason.unwrap_or_default().into(),
         };
-        Ok(self
+        let cancelled = self
             .call_with_retry(topic, request, |mut tasks, request| async move {
                 tasks.cancel_tasks(request).await
             })
-            .await?
-            .interrupted)
+            .await?;
+        cancelled.require_complete().map_err(|mut fault| {
+            crate::reason::attach(&mut fault.message, fault.reason);
+            Error::refused(fault.kind, &format!("task tree `{root}`"), fault.message)
+        })
     }
 
     /// Resumes a parked (suspended) task, given by an id such as `/default/jobs@17`. The worker

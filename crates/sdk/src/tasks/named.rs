@@ -93,9 +93,7 @@ impl Client {
 
     /// Cancels the task that has `name`, like [`cancel_task_tree`](Self::cancel_task_tree).
     pub async fn cancel_named(&self, name: &TaskName, reason: Option<&str>) -> Result<u32, Error> {
-        // Cancel the task by its id, because a resend must not cancel the next task of that name.
-        let id = self.resolve(name.to_string(), "Consume").await?;
-        self.cancel_task_tree(&name.queue, &id.to_string(), reason).await
+        self.cancel_task_tree(&name.queue, &name.to_string(), reason).await
     }
 
     async fn start_task(&self, request: proto::StartTaskRequest) -> Result<Started, Error> {
@@ -130,7 +128,12 @@ impl Client {
 }
 
 pub(super) fn parse_task(text: &str) -> Result<TaskRef, Error> {
-    qualified(text).parse().map_err(bad_id)
+    // Only the queue is completed, because a name may have slashes.
+    let task = match text.split_once('@') {
+        Some((queue, rest)) => format!("{}@{rest}", qualified(queue)),
+        None => qualified(text).into_owned(),
+    };
+    task.parse().map_err(bad_id)
 }
 
 fn bad_id(fault: Fault) -> Error {

@@ -94,6 +94,13 @@ impl NewMessage {
         self.attribute(attribute::DEDUP_WINDOW, millis(window).to_string())
     }
 
+    /// Names the subscription that replies to this [request](crate::Client::request). The default
+    /// is `workers`, or else the only one. To the others, the request is a plain task.
+    #[must_use]
+    pub fn reply_from(self, subscription: impl Into<String>) -> NewMessage {
+        self.attribute(danube_core::task::REPLY_FROM, subscription)
+    }
+
     /// Adds the task to the task tree named `root`: a group of related tasks that can be cancelled
     /// together.
     #[must_use]

@@ -5,7 +5,7 @@ use danube_core::task::attribute;
 use std::collections::BTreeMap;
 
 /// The attributes that describe one task's own state and history.
-const STATE: [&str; 11] = [
+const STATE: [&str; 12] = [
     attribute::PARENT,
     attribute::ANCESTORS,
     attribute::CHECKPOINT,
@@ -17,6 +17,7 @@ const STATE: [&str; 11] = [
     "x-replayed-from",
     "x-replay-count",
     "x-reply-as-result",
+    danube_core::task::REPLY_FROM,
 ];
 /// The two attributes that mark a task as the request of a request-reply call. Either one alone is
 /// an ordinary application attribute.

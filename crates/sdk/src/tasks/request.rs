@@ -8,10 +8,10 @@ use super::proto;
 use crate::message::{millis, now_ms};
 use crate::names::{qualified, unique_name};
 use crate::stream::consumer::Waiting;
-use crate::topic_cache::ReplySubscription;
+use crate::topic_cache::{CachedProducer, LastReply, ReplySubscription};
 use crate::{Attributes, Client, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
-use danube_core::task::{REPLY_SUBSCRIPTION, attribute};
+use danube_core::task::{REPLY_FROM, REPLY_SUBSCRIPTION, attribute};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,6 +22,8 @@ use tokio::sync::oneshot;
 /// For the same time after a reply, new requests on that topic skip the check that it has a
 /// consumer.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// A request with a longer timeout does not expire. The broker refuses durations of over 100 years.
+const EXPIRY_MAX: Duration = Duration::from_hours(365 * 24);
 
 /// Registration of a pending request under its correlation id. Dropping it unregisters the request.
 struct ReplyWaiter(Arc<ReplySubscription>, String);
@@ -38,6 +40,10 @@ impl Client {
     ///
     /// `reply_topic` should be a non-reliable topic (one that stores no messages). If it does not
     /// exist, it is created as one.
+    ///
+    /// The reply comes from the subscription `workers`, or else from the only one, unless the
+    /// request [names another](NewMessage::reply_from). The request [expires](NewMessage::expires)
+    /// if it has not started within `timeout`, unless it has an expiry of its own.
     ///
     /// # Errors
     /// Returns [`Error::NoResponder`], [`Error::ResponderLost`], [`Error::Failed`],
@@ -80,7 +86,7 @@ impl Client {
         let timed_out =
             |_| Error::Timeout { doing: format!("a request on topic `{topic}`"), after: timeout };
         let _waiting = Waiting::begin();
-        tokio::time::timeout(timeout, self.exchange(topic, reply_topic, request))
+        tokio::time::timeout(timeout, self.exchange(topic, reply_topic, request, timeout))
             .await
             .map_err(timed_out)?
     }
@@ -90,13 +96,11 @@ impl Client {
         topic: &str,
         reply_topic: &str,
         request: NewMessage,
+        timeout: Duration,
     ) -> Result<Message, Error> {
         let cached = self.task_producer(topic).await?;
-        let has_recent_reply =
-            cached.last_reply.lock().is_some_and(|at| at.elapsed() < PROBE_INTERVAL);
-        if !has_recent_reply && !Box::pin(self.probe(topic, None)).await?.has_consumers {
-            return Err(Error::NoResponder { topic: topic.to_owned() });
-        }
+        let probe = self.require_responder(topic, &cached).await?;
+        let request = complete(request, topic, &probe, timeout)?;
         let replies = self
             .topic_cache
             .replies
@@ -124,11 +128,29 @@ impl Client {
                 Error::ResponderLost { task: id.to_string() }
             ),
         };
-        *cached.last_reply.lock() = Some(Instant::now());
+        *cached.last_reply.lock() = Some(LastReply { at: Instant::now(), probe });
         match reply.attribute(attribute::ERROR) {
             Some(reason) => Err(Error::Failed { task: id.to_string(), reason: reason.to_owned() }),
             None => Ok(reply),
         }
+    }
+
+    /// Returns the topic's probe, or the previous one if the topic has just replied.
+    async fn require_responder(
+        &self,
+        topic: &str,
+        cached: &CachedProducer,
+    ) -> Result<Arc<proto::ProbeTaskResponse>, Error> {
+        if let Some(last) = &*cached.last_reply.lock()
+            && last.at.elapsed() < PROBE_INTERVAL
+        {
+            return Ok(Arc::clone(&last.probe));
+        }
+        let probe = Box::pin(self.probe(topic, None)).await?;
+        if !probe.has_consumers {
+            return Err(Error::NoResponder { topic: topic.to_owned() });
+        }
+        Ok(Arc::new(probe))
     }
 
     /// Polls the status of the request `id`, and returns once the broker has reported twice that no
@@ -180,4 +202,31 @@ impl Client {
         });
         Ok(ReplySubscription { waiters: waiting, reader: reading.abort_handle() })
     }
+}
+
+/// Adds the subscription that replies and the expiry to a request that lacks them.
+fn complete(
+    mut request: NewMessage,
+    topic: &str,
+    probe: &proto::ProbeTaskResponse,
+    timeout: Duration,
+) -> Result<NewMessage, Error> {
+    let attributes = request.attributes_mut();
+    let has_subscription = attributes.iter().any(|(name, _)| name == REPLY_FROM);
+    let has_expiry = attributes.iter().any(|(name, _)| name.starts_with("x-danube-expires-"));
+    if !has_subscription && probe.needs_subscription {
+        return Err(Error::refused(
+            FaultKind::Precondition,
+            &format!("a request on topic `{topic}`"),
+            "it has several subscriptions, and none is `workers`; name the one that should reply \
+             with `NewMessage::reply_from`",
+        ));
+    }
+    if !has_subscription && !probe.result_subscription.is_empty() {
+        request = request.reply_from(&probe.result_subscription);
+    }
+    if probe.stores_tasks && !has_expiry && timeout <= EXPIRY_MAX {
+        request = request.expires(timeout);
+    }
+    Ok(request)
 }

@@ -16,7 +16,7 @@ use crate::{Client, Consumer, ConsumerBuilder, Error, FaultKind, Message, Messag
 use bytes::Bytes;
 use danube_core::Offset;
 use danube_core::task::{
-    CHECKPOINT_LEN_MAX, LARGE_VALUE_LEN_MAX, RESULT_LEN_MAX, answer, attribute, lineage,
+    CHECKPOINT_LEN_MAX, LARGE_VALUE_LEN_MAX, REPLY_FROM, RESULT_LEN_MAX, answer, attribute, lineage,
 };
 use danube_core::text::truncate;
 use danube_wire::proto::stream as proto;
@@ -160,9 +160,13 @@ impl Task {
         self.lease.is_last_attempt || self.caller().is_some()
     }
 
-    /// Returns the reply topic and the correlation id, if the task is a request.
+    /// Returns the reply topic and the correlation id, if the task is a request to which this
+    /// subscription replies.
     fn caller(&self) -> Option<(&str, &str)> {
-        self.attribute(attribute::REPLY_TO).zip(self.attribute(attribute::CORRELATION_ID))
+        let topic = self.attribute(attribute::REPLY_TO)?;
+        let is_own =
+            self.attribute(REPLY_FROM).is_none_or(|name| name == &*self.state.subscription);
+        self.attribute(attribute::CORRELATION_ID).filter(|_| is_own).map(|id| (topic, id))
     }
 
     /// Reports the task's progress, and optionally saves a checkpoint of up to 64 KiB that the next

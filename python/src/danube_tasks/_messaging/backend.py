@@ -1,10 +1,9 @@
 """The part of a client that lives on the I/O thread. A forked child builds its own."""
 
 import asyncio
-import math
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._cluster import Cluster, cancel
 from .._errors import NoResponder, RequestFailed, ResponderLost
@@ -16,11 +15,19 @@ from .._values.versions import SchemaChoice
 from .names import Names
 from .publisher import Publisher, new_entry
 from .registry import Registry
+from .requests import Call
 from .results import Results
 
 TASKS = "/danube.task.v1.Tasks/"
 # How long a reply counts as a sign of a responder, and the interval between probes of a request, in seconds.
 PROBE_S = 0.25
+
+
+class _Answered(NamedTuple):
+    """The time of a topic's last reply, and the probe on which its request was based."""
+
+    at: float
+    probe: Any
 
 
 class Backend:
@@ -32,7 +39,7 @@ class Backend:
         self.names = Names(self.cluster, self.registry)
         self.results = Results(self.cluster)
         self._replies: dict[str, Replies] = {}
-        self._answered: dict[str, float] = {}
+        self._answered: dict[str, _Answered] = {}
 
     async def close(self) -> None:
         while self._replies:
@@ -42,13 +49,13 @@ class Backend:
         await self.publisher.close()
         await self.cluster.close()
 
-    async def exchange(self, topic: str, choice: SchemaChoice, value: Any, payload: bytes, attributes: dict[str, str]) -> Any:
+    async def exchange(
+        self, topic: str, call: Call, choice: SchemaChoice, value: Any, payload: bytes, attributes: dict[str, str]
+    ) -> Any:
         """Publishes a request, and returns the message that replies to it."""
-        if time.monotonic() - self._answered.get(topic, -math.inf) > PROBE_S:
-            self._answered.pop(topic, None)
-            if not (await self.cluster.call(TASKS + "ProbeTask", topic=topic)).has_consumers:
-                raise NoResponder(f"nobody answers on {topic}; start a worker there, or submit the task instead")
-        replies = await self._listen(attributes[PREFIX + "reply-to"])
+        probe = await self._require_responder(topic)
+        call.complete(attributes, topic, probe)
+        replies = await self._listen(call.reply_topic)
         with replies.expect() as (attributes[PREFIX + "correlation-id"], reply):
             entry = new_entry(Purpose.REQUEST, value, payload, attributes)
             self.publisher.send(topic, choice, entry)
@@ -60,10 +67,20 @@ class Backend:
                 if times_lost == 2 and not reply.done():
                     causes = "its lease ended, it was cancelled or discarded, or the reply was lost"
                     raise ResponderLost(f"request {task} has no reply: {causes}")
-        self._answered[topic] = time.monotonic()
+        self._answered[topic] = _Answered(time.monotonic(), probe)
         if reason := reply.result().attributes.get(PREFIX + "error"):
             raise RequestFailed(f"request {task} failed: {reason}")
         return reply.result()
+
+    async def _require_responder(self, topic: str) -> Any:
+        """Returns the topic's `ProbeTaskResponse`, or the previous one if the topic has just replied."""
+        if (answered := self._answered.get(topic)) and time.monotonic() - answered.at <= PROBE_S:
+            return answered.probe
+        self._answered.pop(topic, None)
+        probe = await self.cluster.call(TASKS + "ProbeTask", topic=topic)
+        if not probe.has_consumers:
+            raise NoResponder(f"nobody answers on {topic}; start a worker there, or submit the task instead")
+        return probe
 
     async def _listen(self, topic: str) -> Replies:
         if topic not in self._replies or self._replies[topic].has_ended():

@@ -22,6 +22,7 @@ TaskRef: TypeAlias = str | TaskName[Any, Any]
 class RequestOptions(Options, total=False):
     timeout: Duration
     reply_topic: str | None
+    subscription: str
 
 
 Ending = Literal["done", "failed", "cancelled", "expired", "purged"]

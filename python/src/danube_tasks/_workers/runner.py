@@ -19,6 +19,7 @@ from .._message import PREFIX
 from .._messaging.backend import Backend
 from .._messaging.publisher import new_entry
 from .._messaging.reading import ReaderSchemas
+from .._messaging.requests import REPLY_FROM
 from .._processes.pool import Pool
 from .._producer import Purpose
 from .._step_errors import StepRefused
@@ -148,6 +149,11 @@ class Runner:
 
     def _delivered(self, lease: Lease) -> None:
         ctx: Context[Any] = Context(self._client, lease)
+        if ctx.attributes.get(REPLY_FROM, self._worker.subscription) != self._worker.subscription:
+            # Another subscription replies, so this worker gets a plain task.
+            for name in (_REPLY_TO, _CORRELATION_ID):
+                lease.message.attributes.pop(name, None)
+            ctx = Context(self._client, lease)
         as_result = _REPLY_AS_RESULT in ctx.attributes
         is_request = ctx._is_request = as_result or _has_reply_topic(ctx)
         ctx.is_last_attempt = is_request or lease.is_last_attempt()
