@@ -54,9 +54,9 @@ class Clients(unittest.TestCase):
             ({"topic": "unmapped"}, ["ack", 0x10], acked),
             ({"payload": "text", "qos": 2}, ["ack", 0x99], acked),
             ({"topic": "failing"}, ["closed", 0x97], closed),
-            ({"payload": TOO_LARGE}, ["unsent", None], closed),
+            ({"payload": TOO_LARGE}, ["unsent", None], acked),
             ({"payload": TOO_LARGE, "qos": 2}, ["unsent", None], acked),
-            ({"topic": "null\0"}, ["closed", 0x81], closed),
+            ({"topic": "null\0"}, ["closed", 0x81], acked),
             ({"topic": "foreign"}, ["ack", 0x87], closed),
             ({"topic": "foreign"}, ["ack", 0x87], closed),
             ({"filters": ["a", "b/#"]}, refused, refused),
@@ -69,7 +69,7 @@ class Clients(unittest.TestCase):
             done = run(os.environ["NODE"], Path(__file__).with_name("client.cjs"), json.dumps(test))
             self.assertEqual(done.returncode, 0, done.stderr)
             self.assertEqual(json.loads(done.stdout), [case[column] for case in cases])
-            self.expect_stored(f"js{version}", ["1", "2"], [] if version == V5 else ["text"])
+            self.expect_stored(f"js{version}", ["1", "2"], [] if version == V5 else ["text", TOO_LARGE, TOO_LARGE])
 
     def test_mosquitto_pub(self) -> None:
         acked = ["PUBACK (Mid: 1, RC:0)"]
@@ -80,7 +80,7 @@ class Clients(unittest.TestCase):
             ("counts", "text", [f"PUBACK (Mid: 1, RC:{0x99})"], acked),
             ("failing", "1", [f"DISCONNECT ({0x97})"], []),
             # In version 5 the client heeds the announced limit, and does not send it.
-            ("large", TOO_LARGE, [], []),
+            ("counts", TOO_LARGE, [], acked),
             ("foreign/2", "1", [f"PUBACK (Mid: 1, RC:{0x87})"], []),
         ]
         counts = [str(count) for count in range(50)]
@@ -92,7 +92,7 @@ class Clients(unittest.TestCase):
             for topic, payload, *answers in cases:
                 log = mosquitto_pub(self.broker, *login, "-d", "-q", "1", "-t", topic, "-m", payload).stdout
                 self.assertEqual(re.findall(r"(?i)received (.*)", log), ["CONNACK (0)", *answers[column]])
-            self.expect_stored(version, [*counts * 3, "-1"], ["text"] * column)
+            self.expect_stored(version, [*counts * 3, "-1"], ["text", TOO_LARGE] * column)
 
     def test_version_3_1_is_refused(self) -> None:
         done = mosquitto_pub(self.broker, "-V", "mqttv31", "--cafile", str(self.broker.ca), "-t", "counts", "-m", "1")

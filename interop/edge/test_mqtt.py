@@ -20,7 +20,10 @@ from paho.mqtt.properties import Properties
 ACKED = ("ack", 0)
 SCHEMA = {"type": "object", "required": ["celsius"]}
 VALID = b'{"celsius":21}'
-PACKET_LEN_MAX = 327_680
+PAYLOAD_LEN_MAX = 3 << 20
+PACKET_LEN_MAX = PAYLOAD_LEN_MAX + (64 << 10)
+#: A payload that no topic can hold.
+UNSTORABLE = bytes(4 << 20)
 INGEST = "/default/ingest"
 
 
@@ -97,6 +100,9 @@ class Listener:
 
     def farewell(self, reason: int) -> bytes:
         return self.either(bytes([0xE0, 2, reason, 0]), b"")
+
+    def refused_or_kept(self, reason: int) -> bytes:
+        return self.either(self.farewell(reason), ack(PUBACK, 1))
 
     def dropped(self) -> bytes:
         return self.either(bytes([PUBACK, 4, 0, 1, 0x83, 0]), ack(PUBACK, 1))
@@ -223,11 +229,11 @@ class Listener:
         self.assertEqual(self.device().publish(self.name, b"x"), self.closed(0x97))
 
     def test_the_announced_size_limit_is_the_enforced_one(self) -> None:
-        overhead = len(self.packet(bytes(300_000))) - 300_000
-        sent = [bytes(262_144), bytes(262_145), bytes(PACKET_LEN_MAX - overhead)]
+        overhead = len(self.packet(bytes(PAYLOAD_LEN_MAX))) - PAYLOAD_LEN_MAX
+        sent = [bytes(400_000), bytes(PACKET_LEN_MAX - overhead)]
         connection = self.raw()
-        self.assertEqual([connection.ask(self.packet(payload)) for payload in sent], [ack(PUBACK, 1)] * 3)
-        self.assertEqual(connection.ask(self.packet(sent[-1] + b"x")), self.farewell(0x95))
+        self.assertEqual([connection.ask(self.packet(payload)) for payload in sent], [ack(PUBACK, 1)] * 2)
+        self.assertEqual(connection.ask(self.packet(sent[-1] + b"x")), self.refused_or_kept(0x95))
         self.assertEqual(self.raw().ask(b"\x82\xff\xff\xff\x7f"), self.farewell(0x95))
         self.assertEqual(self.broker.payloads(self.topic), sent)
 
@@ -238,23 +244,29 @@ class Listener:
         connection = self.raw(broker)
         self.assertEqual(connection.ask(self.packet(largest)), ack(PUBACK, 1))
         self.assertEqual(connection.ask(packets.publish(self.version, "long/" * 400, bytes(64))), ack(PUBACK, 1))
-        self.assertEqual(connection.ask(self.packet(largest + b"x")), self.farewell(0x95))
+        self.assertEqual(connection.ask(self.packet(largest + b"x")), self.refused_or_kept(0x95))
+        self.assertEqual(self.raw(broker).ask(self.packet(bytes(400_000))), self.dropped())
+        if self.version == V3:
+            self.assertEqual(broker.payloads(f"{INGEST}-dlq"), [largest + b"x", bytes(400_000)])
         self.assertEqual(broker.payloads(INGEST), [largest, bytes(64)])
 
-    def test_a_message_too_large_for_its_topic_closes_one_connection(self) -> None:
+    def test_a_message_too_large_for_its_topic_is_refused_or_kept(self) -> None:
         self.broker.ctl("topics", "configure", self.topic, "--limit", "max_message_size=2000")
         self.assertEqual(self.raw().ask(self.packet(b"first")), ack(PUBACK, 1))
         large, small = self.packet(bytes(2000)), self.packet(b"behind it", 1, 2)
-        self.assertEqual(self.raw().ask(large, small), self.farewell(0x95))
+        if self.version == V5:
+            self.assertEqual(self.raw().ask(large, small), self.farewell(0x95))
         again = self.raw(client_id="another id")
         self.assertEqual([again.ask(large, small), again.next()], [self.dropped(), ack(PUBACK, 2)])
-        self.assertEqual(again.ask(self.packet(bytes(2000), 0), small), ack(PUBACK, 2))
+        self.assertEqual(again.ask(self.packet(bytes(2001), 0), small), ack(PUBACK, 2))
         self.assertEqual(self.broker.payloads(self.topic), [b"first", b"behind it", b"behind it"])
-        self.assertEqual(self.raw().ask(self.packet(bytes(400_000))), self.farewell(0x95), "another limit closes once more")
+        self.assertEqual(self.broker.payloads(f"{self.topic}-dlq"), [*self.either([], [bytes(2000)]), bytes(2001)])
+        self.assertEqual(self.raw().ask(self.packet(UNSTORABLE)), self.farewell(0x95), "another limit closes once more")
 
-    def test_a_message_with_an_invalid_topic_closes_one_connection(self) -> None:
+    def test_a_message_with_an_invalid_topic_is_refused_or_kept(self) -> None:
         name = self.name.encode()
-        invalid = [(publish_bytes(self.version, topic), 0x81) for topic in (name + b"/+49", b"", name + b"\0", name + b"\xff")]
+        topics = (name + b"/+49", b"", name + b"/\0", name + b"/\xff")
+        invalid = [(publish_bytes(self.version, topic), 0x81) for topic in topics]
         if self.version == V5:
             cases = [
                 (b"empty response topic", b"\x08\0\0", 0x81),
@@ -267,16 +279,20 @@ class Listener:
             invalid += [(publish_bytes(V5, name + b"/" + what, given), reason) for what, given, reason in cases]
         valid, before = self.packet(b"behind it", 1, 2), counted(self.broker, "invalid")
         for packet, reason in invalid:
-            self.assertEqual(self.raw().ask(packet, valid), self.farewell(reason))
+            if self.version == V5:
+                self.assertEqual(self.raw().ask(packet, valid), self.farewell(reason))
             again = self.raw()
             self.assertEqual([again.ask(packet, valid), again.next()], [self.dropped(), ack(PUBACK, 2)])
         self.assertEqual(self.broker.payloads(self.topic), [b"behind it"] * len(invalid))
-        self.assertEqual(counted(self.broker, "invalid"), before + 2 * len(invalid))
+        self.assertEqual(counted(self.broker, "invalid"), before + self.either(2 * len(invalid), 0))
+        if self.version == V3:
+            kept = [each.attributes["mqtt.topic"] for each in self.broker.messages(f"{self.topic}-dlq")]
+            self.assertEqual(kept, [topic.decode(errors="replace") for topic in topics if topic], "no mapping has the empty one")
 
     def test_an_oversized_message_does_not_block_its_device(self) -> None:
         broker = self.enterContext(Broker(mqtt=True))
         for qos in (1, 2):
-            device, sent = Device(broker, self.version, reconnects=True), [bytes(400_000), *numbers(10)]
+            device, sent = Device(broker, self.version, reconnects=True), [UNSTORABLE, *numbers(10)]
             # Queued before it connects: paho sends a message that is published during a reconnect ahead of earlier ones.
             for payload in sent:
                 device.client.publish(f"qos{qos}", payload, qos)

@@ -58,12 +58,6 @@ pub(crate) fn announced_len_max(payload_len_max: usize) -> usize {
     payload_len_max + (payload_len_max / 4).clamp(HEADERS_LEN_MIN, HEADERS_LEN_MAX)
 }
 
-/// Returns the length of the longest packet that is read whole. It is accepted if its payload is
-/// within `payload_len_max`.
-pub(crate) fn buffered_len_max(payload_len_max: usize) -> usize {
-    payload_len_max + HEADERS_LEN_MAX
-}
-
 /// How much of a packet to read, and how much to discard after that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Extent {
@@ -200,7 +194,7 @@ pub(crate) fn decode(
     // a valid packet with an empty payload.
     let form = if is_cut { Version::V3 } else { version };
     let Ok(decoded) = decode_body(&header, &mut body, form) else {
-        return malformed_publish(packet).ok_or(Reason::Malformed);
+        return malformed_publish(packet, version, len).ok_or(Reason::Malformed);
     };
     ensure(body.is_empty(), Reason::Malformed)?;
     let check_v3_len =
@@ -214,10 +208,14 @@ pub(crate) fn decode(
                 Some(given) if publish.qos == QoS::AtLeastOnce => Qos::One(id(given)?),
                 Some(given) => Qos::Two(id(given)?),
             };
-            let is_too_long = is_cut
+            let is_too_long = len > payload_len_max + HEADERS_LEN_MAX
                 || (len > announced_len_max(payload_len_max)
                     && publish.payload.len() > payload_len_max);
-            let defect = is_too_long.then_some(Defect::PacketLen(len as u32));
+            let defect = if is_cut {
+                Some(Defect::Truncated(len as u32))
+            } else {
+                is_too_long.then_some(Defect::PacketLen(len as u32))
+            };
             Request::Publish(qos, message(publish, defect)?)
         }
         Packet::PubRel(release) => {
@@ -254,26 +252,31 @@ pub(crate) fn decode(
 }
 
 /// Reads the topic and packet id of a PUBLISH that the library refuses, for example for a NUL or
-/// invalid UTF-8 in a string, so that it can be answered. Returns `None` if it has no packet id.
-fn malformed_publish(packet: &[u8]) -> Option<Request> {
+/// invalid UTF-8 in a string, so that it can be answered. In MQTT 3.1.1, the rest is its payload.
+/// `len` is the packet's length before any truncation. Returns `None` if it has no packet id.
+fn malformed_publish(packet: &[u8], version: Version, len: usize) -> Option<Request> {
     let (_, mut body) = split(packet).ok()?;
     let topic = decode_binary(&mut body).ok()?;
-    let id = u16::from_be_bytes(*body.first_chunk()?);
+    let (id, rest) = body.split_first_chunk()?;
+    let id = u16::from_be_bytes(*id);
     let qos = match (packet[0] & 0xF0, (packet[0] & QOS_FLAGS) >> 1, id) {
         (PUBLISH, 1, 1..) => Qos::One(id),
         (PUBLISH, 2, 1..) => Qos::Two(id),
         _ => return None,
     };
     let topic = String::from_utf8_lossy(&topic).into_owned();
-    let defect = Some(Defect::Malformed);
-    Some(Request::Publish(qos, Publish { topic, defect, ..Publish::default() }))
+    let defect = if packet.len() < len { Defect::Truncated(len as u32) } else { Defect::Malformed };
+    let payload = if version == Version::V3 { Bytes::copy_from_slice(rest) } else { Bytes::new() };
+    let publish = Publish { topic, payload, defect: Some(defect), ..Publish::default() };
+    Some(Request::Publish(qos, publish))
 }
 
-/// Converts a decoded PUBLISH, and keeps only its topic if it has a defect. A malformed one is an
+/// Converts a decoded PUBLISH, without its properties if they have a defect. A malformed one is an
 /// error only at QoS 0. At a higher QoS it must be answered, or its client would keep resending it.
 fn message(publish: PublishPacket, defect: Option<Defect>) -> Result<Publish, Reason> {
     let topic = publish.topic_name;
     let (properties, defect) = match message_properties(&publish.properties, false) {
+        _ if matches!(defect, Some(Defect::Truncated(_))) => (None, defect),
         Err(Reason::InvalidTopicAlias) => (None, Some(Defect::TopicAlias)),
         _ if !is_topic_name(&topic) => (None, Some(Defect::Malformed)),
         Ok(properties) => (properties, defect),
@@ -284,11 +287,8 @@ fn message(publish: PublishPacket, defect: Option<Defect>) -> Result<Publish, Re
         ensure(defect != Some(Defect::Malformed), Reason::Malformed)?;
         ensure(defect != Some(Defect::TopicAlias), Reason::InvalidTopicAlias)?;
     }
-    if defect.is_some() {
-        return Ok(Publish { topic, defect, ..Publish::default() });
-    }
     let payload = publish.payload;
-    Ok(Publish { topic, payload, retain: publish.retain, properties, ..Publish::default() })
+    Ok(Publish { topic, payload, retain: publish.retain, is_will: false, properties, defect })
 }
 
 /// Checks the properties and options of `request`, which was decoded from `packet`.

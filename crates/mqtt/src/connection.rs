@@ -21,6 +21,7 @@ use danube_broker_access::shares::{Account, Holder, Permit, Resource};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::MqttClose;
 use danube_core::Fault;
+use danube_wire::limit::MESSAGE_LEN_MAX;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::future::{pending, poll_fn};
@@ -252,7 +253,8 @@ impl Client {
             }
             let reads = self.session.wants_input() && !framed.is_congested();
             let version = framed.version;
-            let len_max = codec::buffered_len_max(shared.payload_len_max);
+            // Read whatever a topic can hold, because a refused message may become a dead letter.
+            let len_max = MESSAGE_LEN_MAX as usize;
             let packet = if reads { framed.next_packet(len_max) } else { Ok(None) };
             let Some(packet) = packet.transpose() else {
                 poll_fn(|context| self.poll_event(context, framed, reads, timer.as_mut(), shared))

@@ -45,7 +45,7 @@ pub(crate) fn connection(mut input: &[u8]) -> usize {
         accepted += 1;
         match session.receive(request) {
             Some(Effect::Store(submission)) => {
-                assert!(submission.publish.payload.len() <= codec::announced_len_max(PAYLOAD_LEN));
+                assert!(submission.publish.payload.len() <= BUFFERED_LEN);
                 outcomes.push((submission.ticket, OUTCOMES[packet.len() % OUTCOMES.len()]));
             }
             Some(Effect::Send(reply)) => replies.push(reply),

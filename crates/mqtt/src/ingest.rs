@@ -7,7 +7,7 @@
 use crate::batcher::Batcher;
 use crate::credentials::Credentials;
 use crate::mailbox::{Mailbox, Sender};
-use crate::packet::Publish;
+use crate::packet::{Defect, Publish};
 use crate::session::{Outcome, Submission};
 use crate::store::{Queued, Route, Store};
 use danube_broker_access::guard::StreamAuthorization;
@@ -56,8 +56,8 @@ struct Admitted {
     route: Route,
     /// The index of the publish's destination topic in [`Publisher::allowed`].
     allowed: usize,
-    /// The schema violation that an edge broker has found.
-    mismatch: Option<Fault>,
+    /// Why the message cannot go to its topic, if that is known already.
+    refusal: Option<Fault>,
 }
 
 impl Publisher {
@@ -154,7 +154,11 @@ impl Ingest {
     ) -> Result<Admitted, Outcome> {
         let store = &self.store;
         let publish = &submission.publish;
-        if let Some(defect) = publish.defect {
+        // A client that cannot be sent an error code takes any answer for success, so its refused
+        // message becomes a dead letter, if a topic can hold it.
+        if let Some(defect) = publish.defect
+            && (submission.is_refusable || matches!(defect, Defect::Truncated(_)))
+        {
             let fault = store.explain(defect);
             return Err(store.reject_unstorable(&publisher.mailbox.sender, publish, &fault));
         }
@@ -165,18 +169,24 @@ impl Ingest {
         let sender = &publisher.mailbox.sender;
         let allowed =
             allowed.map_err(|fault| self.refuse(sender, submission, Outcome::Denied, &fault))?;
-        store
-            .check_len(route, publish, &sender.client_id)
-            .map_err(|fault| store.reject_unstorable(sender, publish, &fault))?;
-        let mismatch = store.check_payload(route, &publish.payload).err();
-        // A message that violates its schema skips the broker's publish path, so charge it to the
-        // client's publish quota here.
-        if let (Some(_), Some(rights)) = (&mismatch, &publisher.rights) {
+        let checked = match publish.defect {
+            Some(defect) => Err(store.explain(defect)),
+            None => store.check_len(route, publish, &sender.client_id),
+        };
+        if let Err(fault) = &checked
+            && (submission.is_refusable || !store.fits_dead_letter(route, publish, sender))
+        {
+            return Err(store.reject_unstorable(sender, publish, fault));
+        }
+        let refusal = checked.and_then(|()| store.check_payload(route, &publish.payload)).err();
+        // A refused message skips the broker's publish path, so charge it to the client's publish
+        // quota here.
+        if let (Some(_), Some(rights)) = (&refusal, &publisher.rights) {
             rights
                 .publish(&store.backend.access, 1)
                 .map_err(|fault| self.refuse(sender, submission, Outcome::Failed, &fault))?;
         }
-        Ok(Admitted { route, allowed, mismatch })
+        Ok(Admitted { route, allowed, refusal })
     }
 
     /// Waits for memory and queues a publish for storage. `reserved` is the memory with which its
@@ -192,12 +202,12 @@ impl Ingest {
         reserved: Option<Permit>,
         mut interrupt: impl FnMut(&mut Context<'_>, &Mailbox) -> Poll<Fault>,
     ) -> Option<Outcome> {
-        let Admitted { route, allowed, mismatch } = match self.admit(publisher, &submission) {
+        let Admitted { route, allowed, refusal } = match self.admit(publisher, &submission) {
             Ok(admitted) => admitted,
             Err(outcome) => return Some(outcome),
         };
         let mailbox = Arc::clone(&publisher.mailbox);
-        let reason_len = mismatch.as_ref().map_or(0, |fault| fault.message.len());
+        let reason_len = refusal.as_ref().map_or(0, |fault| fault.message.len());
         let bytes =
             (submission.publish.memory() + mailbox.sender.client_id.len() + reason_len) as u64;
         let taking = async {
@@ -212,7 +222,7 @@ impl Ingest {
         };
         match taking.await {
             Ok((memory, _topic_memory)) => {
-                let queued = Queued { submission, route, mailbox, mismatch, memory, _topic_memory };
+                let queued = Queued { submission, route, mailbox, refusal, memory, _topic_memory };
                 publisher.batcher.push(&self.store, queued);
                 None
             }

@@ -5,7 +5,7 @@ use danube_core::{Fault, NamespaceName, TopicName};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// The highest allowed `max_payload_size`, in bytes. It leaves space for attributes within the
+/// The default and highest `max_payload_size`, in bytes. It leaves space for attributes within the
 /// broker's message size limit.
 const PAYLOAD_LEN_MAX: usize = 3 << 20;
 
@@ -33,7 +33,7 @@ impl Default for MqttOptions {
         MqttOptions {
             listener: (Ipv4Addr::LOCALHOST, 1883).into(),
             edge_name: None,
-            max_payload_size: 262_144,
+            max_payload_size: PAYLOAD_LEN_MAX,
             max_connections: 10_000,
             grant_subscriptions: false,
             topic_mappings: Vec::new(),

@@ -99,14 +99,17 @@ pub(crate) struct Publish {
     pub(crate) retain: bool,
     pub(crate) is_will: bool,
     pub(crate) properties: Option<Box<MessageProperties>>,
-    /// Why the listener can never store the message. It then has no payload or properties.
+    /// Why the message cannot go to its mapped topic. It then lacks the parts that were not read.
     pub(crate) defect: Option<Defect>,
 }
 
 /// The limit of the listener, or the rule of MQTT, that a PUBLISH packet breaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Defect {
+    /// The packet, of this length, is above the listener's limit.
     PacketLen(u32),
+    /// The packet, of this length, fits no topic, so its payload was discarded.
+    Truncated(u32),
     UserProperties,
     /// The topic name or a property is invalid.
     Malformed,

@@ -20,7 +20,9 @@ use danube_broker_api::queues::{self, Message, MissingTopic, Published};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::{MqttResult, MqttStats};
 use danube_core::{Fault, FaultKind, ProducerId, Reason, TopicName, ValidationPolicy};
-use danube_wire::limit::{check_message_len, truncate_reason};
+use danube_wire::limit::{
+    MESSAGE_LEN_MAX, ROUTING_KEY_LEN_MAX, check_message_len, truncate_reason,
+};
 use danube_wire::peer::Copies;
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::{self, header};
@@ -46,8 +48,8 @@ pub(crate) struct Queued {
     pub(crate) submission: Submission,
     pub(crate) route: Route,
     pub(crate) mailbox: Arc<Mailbox>,
-    /// The schema violation that an edge broker found in this message's payload, if any.
-    pub(crate) mismatch: Option<Fault>,
+    /// Why the message cannot go to its topic, if that is known already.
+    pub(crate) refusal: Option<Fault>,
     /// The message's part of the broker's memory for MQTT packets.
     pub(crate) memory: Permit,
     /// The message's reservation in its destination topic's memory budget. It has the same size as
@@ -138,7 +140,7 @@ impl Store {
         let mut valid = Vec::with_capacity(batch.len());
         let mut refused = Vec::new();
         for mut queued in batch {
-            match queued.mismatch.take() {
+            match queued.refusal.take() {
                 None => valid.push(queued),
                 Some(fault) => refused.push((queued, Fault { kind: FaultKind::Invalid, ..fault })),
             }
@@ -201,12 +203,24 @@ impl Store {
         )
     }
 
+    /// Returns whether a dead-letter topic can hold a refused publish.
+    pub(crate) fn fits_dead_letter(
+        &self,
+        route: Route,
+        publish: &Publish,
+        sender: &Sender,
+    ) -> bool {
+        let (mapping, _) = &self.mappings[route.mapping];
+        let dead_letter =
+            to_dead_letter(mapping.message(publish, &sender.client_id, &self.node_id));
+        check_message_len(mapping.topic(), &dead_letter, MESSAGE_LEN_MAX).is_ok()
+    }
+
     /// Returns the error for a publish that has `defect`.
     pub(crate) fn explain(&self, defect: Defect) -> Fault {
         Fault::invalid(match defect {
-            Defect::PacketLen(len) => format!(
-                "the packet has {len} bytes and the limit is {}; send less, or raise \
-                 mqtt.max_payload_size",
+            Defect::PacketLen(len) | Defect::Truncated(len) => format!(
+                "the packet has {len} bytes and mqtt.max_payload_size allows {}; send less",
                 codec::announced_len_max(self.payload_len_max)
             ),
             Defect::UserProperties => {
@@ -289,8 +303,9 @@ impl Store {
                 self.fail(queued, &fault);
                 continue;
             }
-            let mut dead_letter = to_stored(self.message(&queued));
+            let mut dead_letter = to_dead_letter(self.message(&queued));
             let (partition, len_max) = topic.partition(&queued.submission.publish.topic);
+            let len_max = if queued.submission.is_refusable { len_max } else { MESSAGE_LEN_MAX };
             if queued.follows_failure() {
                 self.finish(queued, Outcome::Failed);
             } else if check_message_len(&partition, &dead_letter, len_max).is_err() {
@@ -370,7 +385,7 @@ impl Store {
             version: sender.version,
             mqtt_topic: &publish.topic,
             kind: match publish.defect {
-                Some(Defect::PacketLen(_)) => RefusalKind::PacketLen,
+                Some(Defect::PacketLen(_) | Defect::Truncated(_)) => RefusalKind::PacketLen,
                 Some(Defect::UserProperties) => RefusalKind::UserProperties,
                 Some(Defect::Malformed) => RefusalKind::Malformed,
                 Some(Defect::TopicAlias) => RefusalKind::TopicAlias,
@@ -460,4 +475,11 @@ impl Store {
 fn to_stored(Message { payload, attributes, routing_key, .. }: Message) -> StreamMessage {
     let publish_time = Clock::wall().0;
     StreamMessage { payload, attributes, routing_key, publish_time, ..Default::default() }
+}
+
+/// Converts a refused message. An MQTT topic that is too long for a routing key remains in the
+/// attribute `mqtt.topic`.
+fn to_dead_letter(mut message: Message) -> StreamMessage {
+    message.routing_key.take_if(|key| key.len() > ROUTING_KEY_LEN_MAX);
+    to_stored(message)
 }

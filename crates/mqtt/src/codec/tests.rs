@@ -101,36 +101,22 @@ fn an_oversized_publish_is_read_up_to_its_packet_id() {
     let head = b"\x32\x81\x01\0\x01t\0\x07";
     assert_eq!(extent(&head[..4], 131), Ok(None));
     assert_eq!(extent(&head[..5], 131), Ok(Some(Extent { kept: 8, discarded: 124 })));
-    let defect = Some(Defect::PacketLen(132));
+    let defect = Some(Defect::Truncated(132));
     let publish = Publish { topic: "t".to_owned(), defect, ..Publish::default() };
     assert_eq!(decode(head, V5, 100), Ok(Request::Publish(Qos::One(7), publish)));
 }
 
 #[test]
-fn the_announced_length_is_read_whole() {
-    for payload_len_max in (1..5_000).chain([256 << 10, 3 << 20]) {
-        assert!(announced_len_max(payload_len_max) <= buffered_len_max(payload_len_max));
-    }
-}
-
-#[test]
 fn an_undecodable_publish_is_answered_if_it_has_a_packet_id() {
-    let defect = Some(Defect::Malformed);
-    let publish = Publish { topic: "\u{FFFD}".to_owned(), defect, ..Publish::default() };
-    let expected = Ok(Request::Publish(Qos::Two(7), publish));
-    assert_eq!(decode(b"\x3D\x05\0\x01\xFF\0\x07", V3, 100), expected);
-    assert_eq!(decode(b"\x34\x81\x01\0\x01\xFF\0\x07", V5, 100), expected, "cut");
-    let cases: [(&str, u8, &[u8]); 6] = [
-        ("QoS 0", 0x30, b"\0\x01\xFF\0\x07"),
-        ("QoS 3", 0x36, b"\0\x01\xFF\0\x07"),
-        ("packet id 0", 0x32, b"\0\x01\xFF\0\0"),
-        ("half a packet id", 0x32, b"\0\x01\xFF\x07"),
-        ("half a topic", 0x32, b"\0\x09\xFF\0\x07"),
-        ("SUBSCRIBE", 0x82, b"\0\x01\xFF\0\x07"),
-    ];
-    for (what, first, body) in cases {
-        assert_eq!(decode(&packet(first, body), V3, 100), Err(Reason::Malformed), "{what}");
-    }
+    let expected = |payload: &'static [u8], defect| {
+        let topic = "\u{FFFD}".to_owned();
+        let publish =
+            Publish { topic, payload: payload.into(), defect: Some(defect), ..Publish::default() };
+        Ok(Request::Publish(Qos::Two(7), publish))
+    };
+    assert_eq!(decode(b"\x3D\x06\0\x01\xFF\0\x07x", V3, 100), expected(b"x", Defect::Malformed));
+    let cut = b"\x34\x81\x01\0\x01\xFF\0\x07";
+    assert_eq!(decode(cut, V5, 100), expected(b"", Defect::Truncated(132)));
 }
 
 #[test]
@@ -174,12 +160,9 @@ proptest! {
         let version = if is_v5 { V5 } else { V3 };
         let fits =
             payload.len() <= payload_len_max || bytes.len() <= announced_len_max(payload_len_max);
-        let publish = if fits {
-            Publish { topic, payload: payload.into(), retain, ..Publish::default() }
-        } else {
-            let defect = Some(Defect::PacketLen(bytes.len() as u32));
-            Publish { topic, defect, ..Publish::default() }
-        };
+        let defect = (!fits).then_some(Defect::PacketLen(bytes.len() as u32));
+        let publish =
+            Publish { topic, payload: payload.into(), retain, defect, ..Publish::default() };
         let expected = Request::Publish(Qos::Two(id), publish);
         prop_assert_eq!(decode(&bytes, version, payload_len_max), Ok(expected));
     }
