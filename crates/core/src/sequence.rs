@@ -13,6 +13,7 @@ use crate::prefetch::CacheLines;
 use crate::small_map::SmallMap;
 use std::collections::VecDeque;
 use std::fmt;
+use std::num::NonZeroU32;
 
 /// Maximum number of producers tracked per topic. Beyond it, the least recently used producer is
 /// evicted and must be opened again.
@@ -38,6 +39,9 @@ pub struct BatchOrigin {
     pub after: u64,
     /// Sequence number of the batch's first message.
     pub first_sequence: u64,
+    /// Identifies the content of the request that has the batch. A producer without a stream needs
+    /// one, because nothing tells it which sequence numbers it has used.
+    pub checksum: Option<NonZeroU32>,
 }
 
 /// The result of checking a batch's sequence numbers.
@@ -71,6 +75,11 @@ pub enum SequenceRefusal {
         /// The producer's last stored sequence number.
         last: u64,
     },
+    /// The batch has the sequence numbers of a stored one, but another checksum.
+    OtherContent {
+        /// The producer's last stored sequence number.
+        last: u64,
+    },
 }
 
 impl fmt::Display for SequenceRefusal {
@@ -92,6 +101,11 @@ impl fmt::Display for SequenceRefusal {
                 "duplicate batch: it was stored long before sequence number {last} and its \
                  offsets are no longer known; do not send it again"
             ),
+            SequenceRefusal::OtherContent { last } => write!(
+                f,
+                "the producer has used these sequence numbers for other messages; continue after \
+                 {last}, or use a new producer name"
+            ),
         }
     }
 }
@@ -112,6 +126,8 @@ pub struct SequenceRun {
     pub first_sequence: u64,
     pub first_offset: Offset,
     pub count: u64,
+    /// See [`BatchOrigin::checksum`]. A run without one is compared by its numbers alone.
+    pub checksum: Option<NonZeroU32>,
 }
 
 impl SequenceRun {
@@ -142,10 +158,10 @@ impl ProducerState {
         capacity * size_of::<SequenceRun>()
     }
 
-    fn offset_of(&self, first: u64, count: u64) -> Option<Offset> {
-        let end = first.saturating_add(count);
+    /// Returns the run that has all `count` sequence numbers from `first` on.
+    fn run_of(&self, first: u64, count: u64) -> Option<&SequenceRun> {
         let run = self.runs.iter().rev().find(|run| run.first_sequence <= first)?;
-        (end <= run.end()).then(|| run.first_offset.plus(first - run.first_sequence))
+        (first.saturating_add(count) <= run.end()).then_some(run)
     }
 
     fn push_run(&mut self, run: SequenceRun) {
@@ -158,7 +174,8 @@ impl ProducerState {
         match self.runs.back_mut() {
             Some(back)
                 if back.end() == run.first_sequence
-                    && back.first_offset.plus(back.count) == run.first_offset =>
+                    && back.first_offset.plus(back.count) == run.first_offset
+                    && back.checksum == run.checksum =>
             {
                 back.count = back.count.saturating_add(run.count);
             }
@@ -212,7 +229,7 @@ impl ProducerSequences {
     /// Checks the sequence numbers of a batch of `count` messages, and decides whether to append
     /// it, report it as a duplicate or reject it.
     pub fn admit(&mut self, origin: &BatchOrigin, count: u32) -> SequenceAdmission {
-        use SequenceRefusal::{Fenced, Forgotten, OutOfOrder, Unknown};
+        use SequenceRefusal::{Fenced, Forgotten, OtherContent, OutOfOrder, Unknown};
         let Some(state) = self.producers.get_mut(&origin.producer) else {
             return SequenceAdmission::Refused(Unknown);
         };
@@ -232,10 +249,14 @@ impl ProducerSequences {
         if count == 0 || batch_last > last {
             return SequenceAdmission::Refused(OutOfOrder { last });
         }
-        match state.offset_of(origin.first_sequence, count.into()) {
-            Some(first) => SequenceAdmission::Duplicate(first),
-            None => SequenceAdmission::Refused(Forgotten { last }),
+        let Some(run) = state.run_of(origin.first_sequence, count.into()) else {
+            return SequenceAdmission::Refused(Forgotten { last });
+        };
+        if run.checksum.is_some() && run.checksum != origin.checksum {
+            return SequenceAdmission::Refused(OtherContent { last });
         }
+        let skipped = origin.first_sequence - run.first_sequence;
+        SequenceAdmission::Duplicate(run.first_offset.plus(skipped))
     }
 
     /// Records that an admitted batch is stored starting at offset `first`. Recovery also calls
@@ -248,6 +269,7 @@ impl ProducerSequences {
             first_sequence: origin.first_sequence,
             first_offset: first,
             count: count.into(),
+            checksum: origin.checksum,
         });
         let added = state.run_bytes() - before;
         self.run_bytes += added;

@@ -76,7 +76,12 @@ async fn at_owner(
     }
     let principal = caller.token().map(|claims| claims.principal.to_string());
     let principal = principal.unwrap_or_default();
-    let sequence = request.sequence.map(|sequence| Sequence::of(&sequence, &principal));
+    let mut sequence = request.sequence.map(|sequence| Sequence::of(&sequence, &principal));
+    if let Some(sequence) = &mut sequence
+        && deps.catalog.view().has_safe_defaults()
+    {
+        sequence.bind_to(&request.messages);
+    }
     let latest = RequestedSchemaVersion::Latest;
     let choose = |subject| schema::choose(&deps.schemas, caller.token(), &name, subject, latest);
     let choice = request.schema_subject.as_deref().map(choose).transpose()?;

@@ -3,12 +3,16 @@
 //! Invariant: a message's number in its partition depends only on the request. A refused message
 //! uses up its number, so a repeat never returns another message's id, even if a limit has changed.
 
-use super::ProducerSequence;
+use super::{Message, ProducerSequence};
 use bytes::Bytes;
 use danube_broker_access::shares::Holder;
 use danube_broker_topics::topic::TopicHandle;
+use danube_core::sequence::BatchOrigin;
+use danube_core::task::attribute::PREFIX;
 use danube_core::{Fault, Offset, ProducerId};
+use danube_wire::trace_context::{TRACEPARENT, TRACESTATE};
 use futures::future::join_all;
+use std::num::NonZeroU32;
 
 /// Maximum length in bytes of the producer name of a publish.
 const PRODUCER_LEN_MAX: usize = 255;
@@ -55,19 +59,32 @@ pub(super) struct Sequence<'a> {
     /// the namespace's memory limit, because parent tasks free their memory only after their
     /// children have run.
     is_broker: bool,
+    checksum: Option<NonZeroU32>,
 }
 
 impl<'a> Sequence<'a> {
     pub(super) fn of(sequence: &ProducerSequence, principal: &str) -> Sequence<'a> {
         let producer = ProducerId::streamless(principal, &sequence.producer);
-        Sequence { producer, first: sequence.first, positions: &[], is_broker: false }
+        Sequence {
+            producer,
+            first: sequence.first,
+            positions: &[],
+            is_broker: false,
+            checksum: None,
+        }
+    }
+
+    /// Makes the log refuse a later request that has these numbers, but other `messages`. It needs
+    /// catalog level 23.
+    pub(super) fn bind_to(&mut self, messages: &[Message]) {
+        self.checksum = Some(checksum(self.first, messages));
     }
 
     /// Creates the `Sequence` for a publish by a broker itself. `numbers` are the messages'
     /// sequence numbers, in ascending order.
     pub(super) fn of_broker(producer: &str, numbers: &'a [u64]) -> Sequence<'a> {
         let producer = ProducerId::of_broker(producer);
-        Sequence { producer, first: 0, positions: numbers, is_broker: true }
+        Sequence { producer, first: 0, positions: numbers, is_broker: true, checksum: None }
     }
 
     pub(super) fn position(&self, index: usize) -> u64 {
@@ -96,14 +113,14 @@ impl<'a> Sequence<'a> {
             let first = self.first + run[0];
             let count = run.len() as u64;
             let (batch, rest) = records.split_at(run.len());
-            appends.push(topic.publish_sequenced(
-                holder,
-                self.producer,
+            let origin = BatchOrigin {
+                producer: self.producer,
+                epoch: 0,
                 after,
-                first,
-                batch,
-                self.is_broker,
-            ));
+                first_sequence: first,
+                checksum: self.checksum,
+            };
+            appends.push(topic.publish_sequenced(holder, origin, batch, self.is_broker));
             counts.push(count);
             records = rest;
             after = first + count - 1;
@@ -123,5 +140,60 @@ impl<'a> Sequence<'a> {
             results.extend((0..count).map(|index| first.clone().map(|first| first.plus(index))));
         }
         results
+    }
+}
+
+/// Returns the checksum of a request whose `messages` are numbered from `first` on. It is stored,
+/// so its definition in `docs/formats/journal.md` must not change.
+fn checksum(first: u64, messages: &[Message]) -> NonZeroU32 {
+    let add_number = |crc, number: u64| crc32c::crc32c_append(crc, &number.to_le_bytes());
+    let add = |crc, field: &[u8]| crc32c::crc32c_append(add_number(crc, field.len() as u64), field);
+    let mut crc = add_number(0, first);
+    for message in messages {
+        crc = add(crc, &message.payload);
+        crc = add(crc, message.routing_key.as_deref().unwrap_or_default().as_bytes());
+        for (name, value) in message.attributes.iter().filter(|(name, _)| !varies_by_try(name)) {
+            crc = add(add(crc, name.as_bytes()), value.as_bytes());
+        }
+        crc = add_number(crc, u64::MAX);
+    }
+    NonZeroU32::new(crc).unwrap_or(NonZeroU32::MAX)
+}
+
+/// Returns whether an attribute can differ in a repeat of a request. Each try may have a trace of
+/// its own, and the times of a task are computed from the moment of the try.
+fn varies_by_try(attribute: &str) -> bool {
+    let is_time = attribute.starts_with(PREFIX) && attribute.ends_with("-ms");
+    is_time || attribute == TRACEPARENT || attribute == TRACESTATE
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_core::task::attribute::DELIVER_AT;
+
+    fn of(payload: &'static str, key: Option<&str>, attribute: Option<&str>) -> u32 {
+        let message = Message {
+            payload: payload.into(),
+            routing_key: key.map(str::to_owned),
+            attributes: attribute
+                .map(|name| (name.to_owned(), "1".to_owned()))
+                .into_iter()
+                .collect(),
+            ..Message::default()
+        };
+        checksum(1, &[message]).get()
+    }
+
+    #[test]
+    fn the_checksum_covers_all_but_times_and_traces() {
+        let plain = of("ab", None, None);
+        assert_eq!(plain, 0xd77d_c49e, "stored checksums must stay valid");
+        for other in [of("ac", None, None), of("a", Some("b"), None), of("ab", None, Some("to"))] {
+            assert_ne!(other, plain);
+        }
+        for attribute in [DELIVER_AT, TRACEPARENT, TRACESTATE] {
+            assert_eq!(of("ab", None, Some(attribute)), plain);
+        }
     }
 }

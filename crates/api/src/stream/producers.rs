@@ -503,7 +503,13 @@ pub(super) async fn open(
         framing,
         id,
         name,
-        origin: BatchOrigin { producer, epoch: opened.epoch, after: 0, first_sequence: 0 },
+        origin: BatchOrigin {
+            producer,
+            epoch: opened.epoch,
+            after: 0,
+            first_sequence: 0,
+            checksum: None,
+        },
         pending,
         rejected: RejectedSequences::default(),
     };

@@ -57,7 +57,9 @@ impl From<BatchFault> for Refused {
                     SequenceRefusal::Fenced { .. } => Refusal::Fenced,
                     SequenceRefusal::Unknown => Refusal::Moved,
                     SequenceRefusal::OutOfOrder { .. } => Refusal::OutOfOrder,
-                    SequenceRefusal::Forgotten { .. } => Refusal::Invalid,
+                    SequenceRefusal::Forgotten { .. } | SequenceRefusal::OtherContent { .. } => {
+                        Refusal::Invalid
+                    }
                 };
                 Refused::new(refusal, why.to_string())
             }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 const P: ProducerId = ProducerId(7);
 
 fn origin(epoch: u32, first_sequence: u64) -> BatchOrigin {
-    BatchOrigin { producer: P, epoch, after: first_sequence - 1, first_sequence }
+    BatchOrigin { producer: P, epoch, after: first_sequence - 1, first_sequence, checksum: None }
 }
 
 #[test]
@@ -77,7 +77,8 @@ fn permanently_rejected_messages_leave_a_sequence_gap() {
     sequences.open(P);
     assert_eq!(sequences.admit(&origin(1, 1), 2), SequenceAdmission::Append);
     sequences.mark_stored(&origin(1, 1), 2, Offset(0));
-    let after_gap = BatchOrigin { producer: P, epoch: 1, after: 2, first_sequence: 5 };
+    let after_gap =
+        BatchOrigin { producer: P, epoch: 1, after: 2, first_sequence: 5, checksum: None };
     assert_eq!(sequences.admit(&after_gap, 1), SequenceAdmission::Append);
     sequences.mark_stored(&after_gap, 1, Offset(2));
     assert_eq!(sequences.admit(&after_gap, 1), SequenceAdmission::Duplicate(Offset(2)));
@@ -273,4 +274,23 @@ proptest! {
         let sent: Vec<u64> = (0..sim.next_message).collect();
         prop_assert_eq!(sim.log, sent);
     }
+}
+
+#[test]
+fn used_numbers_are_refused_for_other_content() {
+    let with = |sequence, checksum| BatchOrigin {
+        checksum: NonZeroU32::new(checksum),
+        ..origin(1, sequence)
+    };
+    let mut sequences = ProducerSequences::default();
+    sequences.open(P);
+    for (sequence, checksum) in [(1, 0), (2, 17), (3, 18)] {
+        sequences.mark_stored(&with(sequence, checksum), 1, Offset(sequence));
+    }
+    let refused = SequenceAdmission::Refused(SequenceRefusal::OtherContent { last: 3 });
+    assert_eq!(sequences.admit(&with(2, 17), 1), SequenceAdmission::Duplicate(Offset(2)));
+    assert_eq!(sequences.admit(&with(2, 18), 1), refused);
+    assert_eq!(sequences.admit(&with(3, 17), 1), refused);
+    let by_number = SequenceAdmission::Duplicate(Offset(1));
+    assert_eq!(sequences.admit(&with(1, 17), 1), by_number, "it was stored without a checksum");
 }

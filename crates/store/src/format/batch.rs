@@ -271,7 +271,13 @@ mod tests {
 
     #[test]
     fn records_round_trip_with_and_without_extras() {
-        let origin = BatchOrigin { producer: ProducerId(7), epoch: 1, after: 8, first_sequence: 9 };
+        let origin = BatchOrigin {
+            producer: ProducerId(7),
+            epoch: 1,
+            after: 8,
+            first_sequence: 9,
+            checksum: None,
+        };
         let records: [&[u8]; 3] = [b"one", b"", b"three"];
         let plain = batch(RecordBatchBuilder::with_capacity(3, 8), &records);
         assert_eq!((plain.len(), plain.byte_len()), (3, 8 + 3 * RECORD_LEN_BYTES));

@@ -14,6 +14,10 @@ use danube_core::delivery::{Progress, ProgressStep};
 use danube_core::sequence::{ProducerSequences, SequenceRun};
 use danube_core::{Offset, ProducerId, SubscriptionId, TopicId};
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+/// Set in the message count of a producer's run if a checksum follows it.
+const RUN_HAS_CHECKSUM: u64 = 1 << 63;
 
 const TAIL_LOST: u8 = 1;
 const SYNCED_MODE: u8 = 2;
@@ -154,8 +158,12 @@ fn encode_topic(out: &mut Vec<u8>, id: TopicId, snapshot: &TopicSnapshot) {
         let runs: Vec<SequenceRun> = runs.collect();
         let numbers = [producer.0, epoch.into(), last, runs.len() as u64];
         out.extend(numbers.map(u64::to_le_bytes).concat());
-        for SequenceRun { first_sequence, first_offset, count } in runs {
+        for SequenceRun { first_sequence, first_offset, count, checksum } in runs {
+            let count = if checksum.is_some() { count | RUN_HAS_CHECKSUM } else { count };
             out.extend([first_sequence, first_offset.0, count].map(u64::to_le_bytes).concat());
+            if let Some(checksum) = checksum {
+                out.extend(checksum.get().to_le_bytes());
+            }
         }
     }
 }
@@ -289,7 +297,11 @@ pub(crate) fn decode_sequences(input: &mut ByteReader<'_>) -> Option<ProducerSeq
         for _ in 0..input.u64()? {
             let first_sequence = input.u64()?;
             let first_offset = Offset(input.u64()?);
-            runs.push(SequenceRun { first_sequence, first_offset, count: input.u64()? });
+            let flagged = input.u64()?;
+            let count = flagged & !RUN_HAS_CHECKSUM;
+            let checksum =
+                if count == flagged { None } else { Some(NonZeroU32::new(input.u32()?)?) };
+            runs.push(SequenceRun { first_sequence, first_offset, count, checksum });
         }
         sequences.import(producer, epoch, last, runs);
     }

@@ -10,12 +10,14 @@ use bytes::{BufMut, BytesMut};
 use danube_core::delivery::progress::ProgressRecord;
 use danube_core::sequence::BatchOrigin;
 use danube_core::{ProducerId, TopicId};
+use std::num::NonZeroU32;
 
 /// Size in bytes of the length prefix of the frame extras (optional metadata before a frame's
 /// messages).
 const LEN_BYTES: usize = 4;
 const ORIGIN: u8 = 1;
 const PROGRESS: u8 = 2;
+const ORIGIN_WITH_CHECKSUM: u8 = 3;
 
 /// Subscription progress (such as acks) that is committed atomically with a batch of messages. It
 /// may belong to a different topic than the messages.
@@ -37,9 +39,9 @@ pub(crate) struct FrameExtras {
 }
 
 impl FrameExtras {
-    /// Encoded size in bytes of frame metadata that holds only the identity of an idempotent
+    /// Maximum size in bytes of frame metadata that holds only the identity of an idempotent
     /// producer, including the length prefix.
-    pub(crate) const ORIGIN_LEN: usize = LEN_BYTES + 1 + 3 * size_of::<u64>();
+    pub(crate) const ORIGIN_LEN: usize = LEN_BYTES + 1 + 3 * size_of::<u64>() + size_of::<u32>();
 
     /// Appends the length-prefixed extras to `out`. Writes nothing if they are empty.
     pub(crate) fn encode(&self, out: &mut BytesMut) {
@@ -48,11 +50,14 @@ impl FrameExtras {
         }
         let begin = out.len();
         out.put_u32_le(0);
-        if let Some(BatchOrigin { producer, epoch, first_sequence, .. }) = self.origin {
-            out.put_u8(ORIGIN);
+        if let Some(BatchOrigin { producer, epoch, first_sequence, checksum, .. }) = self.origin {
+            out.put_u8(if checksum.is_some() { ORIGIN_WITH_CHECKSUM } else { ORIGIN });
             [producer.0, epoch.into(), first_sequence]
                 .into_iter()
                 .for_each(|number| out.put_u64_le(number));
+            if let Some(checksum) = checksum {
+                out.put_u32_le(checksum.get());
+            }
         }
         for AttachedProgress { topic, epoch, records } in &self.attached {
             let payload = step::encode(records);
@@ -74,14 +79,17 @@ impl FrameExtras {
         let mut extras = FrameExtras::default();
         while !input.0.is_empty() {
             match input.u8()? {
-                ORIGIN if extras == FrameExtras::default() => {
+                kind @ (ORIGIN | ORIGIN_WITH_CHECKSUM) if extras == FrameExtras::default() => {
                     let producer = ProducerId(input.u64()?);
                     let epoch = u32::try_from(input.u64()?).ok()?;
                     let first_sequence = input.u64()?;
+                    let checksum =
+                        if kind == ORIGIN { None } else { Some(NonZeroU32::new(input.u32()?)?) };
                     // `after` is not stored, because only the sequence check at append time needs
                     // it.
                     let after = first_sequence.saturating_sub(1);
-                    extras.origin = Some(BatchOrigin { producer, epoch, after, first_sequence });
+                    extras.origin =
+                        Some(BatchOrigin { producer, epoch, after, first_sequence, checksum });
                 }
                 PROGRESS => {
                     let topic = TopicId(input.u32()?);
@@ -119,9 +127,10 @@ mod tests {
     use proptest::prelude::*;
 
     fn extras() -> impl Strategy<Value = FrameExtras> {
-        let origin = any::<(u64, u32, u64)>().prop_map(|(producer, epoch, first_sequence)| {
+        let origin = any::<(u64, u32, u64, Option<NonZeroU32>)>();
+        let origin = origin.prop_map(|(producer, epoch, first_sequence, checksum)| {
             let after = first_sequence.saturating_sub(1);
-            BatchOrigin { producer: ProducerId(producer), epoch, after, first_sequence }
+            BatchOrigin { producer: ProducerId(producer), epoch, after, first_sequence, checksum }
         });
         let record = any::<(u32, u64)>().prop_map(|(subscription, cursor)| ProgressRecord {
             subscription: SubscriptionId(subscription),

@@ -29,7 +29,8 @@ fn append_with(
 
 fn append_numbered(log: &TopicLog, texts: &[&str], first_sequence: u64) -> Appended {
     let (tx, rx) = mpsc::sync_channel(1);
-    let origin = BatchOrigin { producer: PRODUCER, epoch: 1, after: 0, first_sequence };
+    let origin =
+        BatchOrigin { producer: PRODUCER, epoch: 1, after: 0, first_sequence, checksum: None };
     let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
     texts.iter().for_each(|text| batch.push(|out| out.extend_from_slice(text.as_bytes())));
     let batch = batch.build().expect("has a record");
@@ -181,7 +182,13 @@ fn conditional_progress_is_stored_only_with_a_new_batch_at_its_offset_that_claim
     // Each append tries to record a delivery of offset 0 for a subscription of its own.
     let append = |subscription: u32, sequence: u64, first: u64, is_claimed: bool| {
         let after = sequence - 1;
-        let origin = BatchOrigin { producer: PRODUCER, epoch: 1, after, first_sequence: sequence };
+        let origin = BatchOrigin {
+            producer: PRODUCER,
+            epoch: 1,
+            after,
+            first_sequence: sequence,
+            checksum: None,
+        };
         let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
         batch.push(|out| out.extend_from_slice(subscription.to_string().as_bytes()));
         let step = ProgressStep::Delivered { offset: Offset(0), attempt: 1 };

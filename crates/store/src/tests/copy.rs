@@ -41,7 +41,13 @@ pub(super) fn import_all(from: &TopicLog, to: &TopicLog, bytes_max: usize) {
 
 /// Appends one message with a producer sequence number and returns its offset.
 fn put_numbered(log: &TopicLog, producer: ProducerId, epoch: u32, sequence: u64) -> Offset {
-    let origin = BatchOrigin { producer, epoch, after: sequence - 1, first_sequence: sequence };
+    let origin = BatchOrigin {
+        producer,
+        epoch,
+        after: sequence - 1,
+        first_sequence: sequence,
+        checksum: None,
+    };
     let mut builder = crate::RecordBatchBuilder::with_origin(origin, 1, 8);
     builder.push(|out| out.put_slice(format!("numbered {sequence}").as_bytes()));
     let (tx, rx) = mpsc::sync_channel(1);

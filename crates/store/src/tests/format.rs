@@ -44,7 +44,7 @@ fn journal_bytes_match_the_golden_file() {
     let records = vec![Bytes::from_static(b"mine")];
     let producer = ProducerId(77);
     open_producer(&log, producer);
-    let origin = BatchOrigin { producer, epoch: 1, after: 0, first_sequence: 500 };
+    let origin = BatchOrigin { producer, epoch: 1, after: 0, first_sequence: 500, checksum: None };
     let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
     batch.push(|out| out.extend_from_slice(b"mine"));
     let batch = batch.build().expect("has a record");

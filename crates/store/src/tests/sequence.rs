@@ -26,8 +26,13 @@ fn send_with(
     texts: &[&str],
     sync: WalSyncMode,
 ) -> Receiver<Result<Appended, AppendError>> {
-    let origin =
-        BatchOrigin { producer: PRODUCER, epoch, after: first_sequence - 1, first_sequence };
+    let origin = BatchOrigin {
+        producer: PRODUCER,
+        epoch,
+        after: first_sequence - 1,
+        first_sequence,
+        checksum: None,
+    };
     let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
     texts.iter().for_each(|text| batch.push(|out| out.put_slice(text.as_bytes())));
     let batch = batch.build().expect("has a record");

@@ -72,8 +72,13 @@ impl Fixture {
     }
 
     fn send(&self, number: u64, sync: WalSyncMode) {
-        let origin =
-            BatchOrigin { producer: PRODUCER, epoch: 1, after: number, first_sequence: number + 1 };
+        let origin = BatchOrigin {
+            producer: PRODUCER,
+            epoch: 1,
+            after: number,
+            first_sequence: number + 1,
+            checksum: None,
+        };
         let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
         batch.push(|out| out.put_bytes(number as u8 + 1, MESSAGE_BYTES));
         let batch = batch.build().expect("has a record");

@@ -10,7 +10,7 @@ use super::publish::append_fault;
 use bytes::Bytes;
 use danube_broker_access::shares::Holder;
 use danube_core::sequence::{BatchOrigin, SequenceRefusal};
-use danube_core::{Fault, Offset, ProducerId};
+use danube_core::{Fault, Offset};
 use danube_store::WritePurpose;
 use tokio::sync::oneshot;
 
@@ -19,20 +19,19 @@ const TRIES: usize = 3;
 
 impl TopicHandle {
     /// Like [`publish_anonymously`](Self::publish_anonymously), but a repeated batch is not stored
-    /// again and returns its original offset. The arguments are those of a [`BatchOrigin`]. A
-    /// non-reliable topic ignores them. A filling disk accepts the records for longer if they
+    /// again and returns its original offset. The epoch of `origin` is ignored, and a
+    /// non-reliable topic ignores all of it. A filling disk accepts the records for longer if they
     /// `are_spawned` by a task.
     pub async fn publish_sequenced(
         &self,
         holder: &Holder,
-        producer: ProducerId,
-        after: u64,
-        first_sequence: u64,
+        origin: BatchOrigin,
         records: &[Bytes],
         are_spawned: bool,
     ) -> Result<Offset, Fault> {
         let Some(log) = &self.0.log else { return self.publish_anonymously(holder, records).await };
         let topic = &self.0.topic;
+        let BatchOrigin { producer, first_sequence, .. } = origin;
         let mut epoch = log.producer_epoch(producer);
         for _ in 0..TRIES {
             let current = match epoch {
@@ -47,7 +46,7 @@ impl TopicHandle {
                     opened.map_err(|error| append_fault(topic, &error))?.epoch
                 }
             };
-            let origin = Some(BatchOrigin { producer, epoch: current, after, first_sequence });
+            let origin = Some(BatchOrigin { epoch: current, ..origin });
             let purpose = are_spawned.then_some(WritePurpose::Spawned);
             let published =
                 self.publish_from(holder, ANONYMOUS, &ANONYMOUS_NAME, origin, records, purpose);
@@ -58,6 +57,9 @@ impl TopicHandle {
             epoch = match refusal {
                 SequenceRefusal::Unknown => None,
                 SequenceRefusal::Fenced { epoch } => Some(epoch),
+                SequenceRefusal::OtherContent { .. } => {
+                    return Err(Fault::precondition(format!("topic `{}`: {refusal}", topic.name)));
+                }
                 SequenceRefusal::OutOfOrder { last } if last < first_sequence => break,
                 SequenceRefusal::OutOfOrder { last } | SequenceRefusal::Forgotten { last } => {
                     return Err(Fault::precondition(format!(

@@ -34,8 +34,13 @@ fn sample() -> Checkpoint {
     };
     let large = Extent { file: 5, base: 8, end: 20, index: 9000, entries: 2, ..extent };
     let mut sequences = ProducerSequences::default();
-    let mut origin =
-        BatchOrigin { producer: ProducerId(77), epoch: 2, after: 0, first_sequence: 500 };
+    let mut origin = BatchOrigin {
+        producer: ProducerId(77),
+        epoch: 2,
+        after: 0,
+        first_sequence: 500,
+        checksum: None,
+    };
     sequences.mark_stored(&origin, 2, Offset(3));
     origin.first_sequence = 502;
     sequences.mark_stored(&origin, 2, Offset(6));

@@ -75,7 +75,8 @@ impl History {
             Some(epoch) => epoch,
             None => call(|done| log.open_producer(producer, done))?.epoch,
         };
-        let origin = BatchOrigin { producer, epoch, after, first_sequence: after + 1 };
+        let origin =
+            BatchOrigin { producer, epoch, after, first_sequence: after + 1, checksum: None };
         let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
         payloads.iter().for_each(|payload| batch.push(|out| out.extend_from_slice(payload)));
         let batch = batch.build().expect("the batch has messages");

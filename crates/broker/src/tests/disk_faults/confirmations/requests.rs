@@ -114,7 +114,18 @@ async fn publish(parts: &Parts, topic: &TopicName, sequence: u64) -> Response {
     let producer = ProducerId::derive(handle.identity().id, PRODUCER);
     let records = [record::encode(producer, &StreamMessage::default())];
     handle
-        .publish_sequenced(&Holder::Operator, producer, 0, sequence, &records, false)
+        .publish_sequenced(
+            &Holder::Operator,
+            danube_core::sequence::BatchOrigin {
+                producer,
+                epoch: 0,
+                after: 0,
+                first_sequence: sequence,
+                checksum: None,
+            },
+            &records,
+            false,
+        )
         .await
         .ok()
         .map(Claim::Stored)

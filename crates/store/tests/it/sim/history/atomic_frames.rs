@@ -97,7 +97,13 @@ impl History {
                 // check has its own tests.
                 let epoch = self.open_producer(store, topic, ProducerId(producer));
                 let producer_id = ProducerId(producer);
-                let origin = BatchOrigin { producer: producer_id, epoch, after: 0, first_sequence };
+                let origin = BatchOrigin {
+                    producer: producer_id,
+                    epoch,
+                    after: 0,
+                    first_sequence,
+                    checksum: None,
+                };
                 let records = self.draw_records(topic);
                 self.topics[topic].sequences[producer as usize] += records.len() as u64;
                 let marked = (first_sequence..).zip(records).map(|(sequence, record)| {
