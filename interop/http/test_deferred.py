@@ -294,6 +294,12 @@ class ChildrenOfWorkflows(WorkflowCase):
         self.assertNotEqual(child["idempotency_key"], "chosen")
         self.assertFalse(self.api.task(child["id"]).get("key"))
 
+    def test_both_keys_need_a_scope_on_a_partitioned_queue(self) -> None:
+        self.broker.ctl("topics", "create", self.target, "--intent", "task_queue", "--partitions", "2")
+        entry = self.entry(Parent(self.api, self.topic), {"text": "p", "key": "eu", "attributes": {DEDUP_KEY: "job"}})
+        for each in (entry, {**entry, "tag": "defer", "spawn": {**entry["spawn"], "on": ANY}}):
+            self.assertIn("dedup_scope=routing_key", self.refusal(each))
+
     def test_one_dedup_key_for_several_is_refused(self) -> None:
         children = [{"text": text, "attributes": {DEDUP_KEY: "job"}} for text in "pq"]
         self.assertIn("same dedup key", self.refusal(self.entry(Parent(self.api, self.topic), *children)))

@@ -15,7 +15,7 @@ SETTING = "limits.state_bytes"
 #: How many unfinished messages a subscription takes past the share.
 LIMITED_MESSAGES = 16
 #: What a producer with one range of sequence numbers counts as.
-PRODUCER_BYTES = 152
+PRODUCER_BYTES = 160
 
 
 class StateShare(unittest.TestCase):
@@ -124,6 +124,21 @@ class StateShare(unittest.TestCase):
         self.assertNotIn("defect of the broker", self.broker.output())
         self.broker.ctl("topics", "delete", large)
         self.assertTrue(api.pull(topic))
+
+
+class WithoutTokens(unittest.TestCase):
+    def test_deduplication_keys_are_refused_past_the_limit(self) -> None:
+        broker = self.enterContext(Broker(config={"limits": {"state_bytes": 16 << 10}}))
+        url, numbers = f"{broker.http_url}/v1/topics/default/jobs", itertools.count()
+
+        def submit(count: int) -> requests.Response:
+            messages = [{"text": "job", "attributes": {"x-danube-dedup-key": str(next(numbers))}} for _ in range(count)]
+            return requests.post(f"{url}:batch", json={"messages": messages}, timeout=TIMEOUT_S)
+
+        ok(submit(300))
+        ok(requests.post(f"{url}:pull", json={"subscription": "workers", "max": 300, "wait_ms": 5000}, timeout=TIMEOUT_S))
+        wait_until(lambda: SETTING in submit(1).text, "a new key is refused")
+        ok(requests.post(f"{url}:publish", b"no key", timeout=TIMEOUT_S))
 
 
 class AttachedProducers(unittest.TestCase):

@@ -1,6 +1,7 @@
 //! Converts and checks a client's message without its topic, for a publish or a spawn.
 
 use danube_broker_topics::topic::parse_task;
+use danube_core::task::partition_key;
 use danube_core::{Fault, TopicName};
 use danube_wire::limit::check_message_len;
 use danube_wire::proto::danube::StreamMessage;
@@ -45,4 +46,11 @@ pub(crate) fn check_message(
     check_message_len(name, message, len_max)?;
     let attributes = message.attributes.iter();
     parse_task(name, attributes.map(|(name, value)| (name.as_str(), value.as_str()))).map(drop)
+}
+
+/// Returns the key that selects the partition of `message`.
+pub(crate) fn key_of(message: &Message) -> Option<&str> {
+    partition_key(message.routing_key.as_deref(), |name| {
+        message.attributes.get(name).map(String::as_str)
+    })
 }

@@ -138,11 +138,11 @@ async fn fire(
         topic.owner == catalog.node() && !name.as_str().starts_with(AUDIT_TOPIC)
     });
     let Some((name, topic)) = owned else { return Ok(None) };
-    // Every partition has all schedules, and fires those whose routing key maps to it.
+    // Every partition has all schedules, and fires those whose key maps to it.
     let partitions = view.partitions(&name.base());
     let is_for_this_partition = |schedule: &Schedule| {
-        partitions.get(schedule.key.as_ref().map_or(0, |key| partition_of(key, partitions.len())))
-            == Some(name)
+        let key = view.schedule_partition_key(schedule);
+        partitions.get(key.map_or(0, |key| partition_of(key, partitions.len()))) == Some(name)
     };
     let schedules =
         topic.overrides.schedules.iter().filter(|(_, schedule)| is_for_this_partition(schedule));

@@ -31,7 +31,9 @@ impl Catalog {
     }
 
     /// Migrates the records that were stored below [`DEFAULTS_LEVEL`].
-    fn adopt_safe_defaults(&mut self) {}
+    fn adopt_safe_defaults(&mut self) {
+        self.scope_existing_dedup_keys();
+    }
 }
 
 /// Returns the error for a command or snapshot whose format `level` is newer than this version

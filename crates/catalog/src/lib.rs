@@ -29,6 +29,7 @@ mod broker;
 mod companions;
 mod dead_letter_persistence;
 mod dead_letter_sources;
+mod dedup_scope;
 mod deleted_queues;
 mod diagnosis;
 mod document;

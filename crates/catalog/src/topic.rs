@@ -125,6 +125,10 @@ pub struct Topic {
     /// format level 22.
     #[serde(default = "no_offset", skip_serializing_if = "is_no_offset")]
     pub chains_end: Offset,
+    /// Whether this partition's `dedup_scope` defaults to `routing_key`, because its topic is older
+    /// than format level 23.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dedups_by_routing_key: bool,
     /// The ID that the next new subscription will get.
     pub(crate) next_subscription: SubscriptionId,
 }
@@ -324,6 +328,7 @@ impl Topic {
             has_names: false,
             names_released: false,
             had_names: false,
+            dedups_by_routing_key: false,
             chains_end: no_offset(),
             next_subscription: SubscriptionId(1),
         }

@@ -5,11 +5,22 @@ use bytes::Bytes;
 use danube_core::WallMs;
 use danube_core::input::attribute_value;
 use danube_core::task::attribute;
+use danube_core::task::partition_key;
 use danube_wire::stream;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Returns the key that selects a message's partition. Of equal attribute names, the last counts.
+pub(crate) fn key_of<'a>(
+    routing_key: Option<&'a str>,
+    attributes: &'a [(String, String)],
+) -> Option<&'a str> {
+    partition_key(routing_key, |wanted| {
+        attributes.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+    })
+}
 
 /// A message to publish: a payload with optional attributes, routing key and publish time.
 ///
@@ -138,6 +149,11 @@ impl NewMessage {
 
     pub(crate) fn key_ref(&self) -> Option<&str> {
         self.key.as_deref()
+    }
+
+    /// Returns the key that selects the message's partition.
+    pub(crate) fn partition_key(&self) -> Option<&str> {
+        key_of(self.key_ref(), &self.attributes)
     }
 
     /// Returns the wire form of the message. The publish time defaults to now.

@@ -49,7 +49,7 @@ use crate::spawn_board::SpawnBoard;
 use crate::step_retry::DeadCopy;
 use crate::topic::{
     AttachedClients, CompletionTasks, KeptMemory, ReadyQueue, TopicDeps, TopicHandle,
-    TopicIdentity, TopicRouter, VolatileOffsets, last_firings,
+    TopicIdentity, TopicRouter, VolatileOffsets, dedup_memory, last_firings,
 };
 pub use archive_backlog::ArchiveBacklog;
 pub use attach::{key_filters, type_change_warning};
@@ -263,6 +263,7 @@ impl Topics {
                 incarnation: config.incarnation,
                 broker_url: config.broker_url,
                 kept: KeptMemory::new(&config.access),
+                dedup_memory: dedup_memory(&config.access),
                 access: config.access,
                 pacing: Default::default(),
                 publish_limit: Default::default(),
@@ -728,6 +729,7 @@ impl Topics {
     pub fn notify_moved(&self, id: TopicId) {
         self.deps.spawn_board.forget_deferrals(id);
         self.deps.kept.iter().for_each(|kept| kept.state.forget(id));
+        self.deps.dedup_memory.iter().for_each(|memory| memory.forget(id));
         self.history_indexes.lock().remove(&id);
         self.dormant.wake(id);
     }

@@ -9,6 +9,7 @@ use danube_catalog::security::Target;
 use danube_catalog::{Catalog, is_audit_topic};
 use danube_core::delivery::LeaseReceipt;
 use danube_core::name::{PrincipalName, RoleName};
+use danube_core::task::partition_key;
 use danube_core::task::{NamedTask, TaskId, TaskName, TaskRef};
 use danube_core::{
     ConsumerId, Fault, FaultKind, NamespaceName, ProducerId, SchemaId, SubjectName,
@@ -389,7 +390,10 @@ impl AuthorizableRequest for danube::StreamMessage {
     /// Returns the partition for a message that names a partitioned topic.
     fn routing_topic(&self, view: &Catalog) -> Option<TopicName> {
         let named = TopicName::parse(&self.msg_id.as_ref()?.topic_name).ok()?;
-        view.partition_for(&named, self.routing_key.as_deref(), self.request_id)
+        let key = partition_key(self.routing_key.as_deref(), |name| {
+            self.attributes.get(name).map(String::as_str)
+        });
+        view.partition_for(&named, key, self.request_id)
     }
 }
 

@@ -11,6 +11,7 @@ use danube_catalog::access::Permission;
 use danube_core::failure_cause;
 use danube_core::ids::partition_of;
 use danube_core::task::attribute::{ANCESTORS, ROOT};
+use danube_core::task::partition_key;
 use danube_core::task::{TaskId, lineage};
 use danube_core::{
     Delivery, Fault, Offset, ProducerId, SubscriptionName, TopicId, TopicName, WallMs,
@@ -82,8 +83,8 @@ impl ReplayPlan {
                 // Route as clients do: by key, or round-robin for messages without a key.
                 let count = partitions.len();
                 let round_robin = usize::try_from(offset.0 % count as u64).unwrap_or(0);
-                let index =
-                    record.routing_key().map_or(round_robin, |key| partition_of(key, count));
+                let key = partition_key(record.routing_key(), |name| record.attribute(name));
+                let index = key.map_or(round_robin, |key| partition_of(key, count));
                 // Prefer the failed task's own partition, because only there can the task be linked
                 // to its retry.
                 let own = record.failed_task().map(|task| task.topic);

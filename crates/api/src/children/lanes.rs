@@ -8,10 +8,10 @@
 //! offsets of every batch that is sent again.
 
 use super::watches::ParentId;
+use crate::new_message::key_of;
 use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
 use danube_core::ids::partition_of;
 use danube_core::sequence::RUNS_MAX;
-use danube_core::task::attribute::DEDUP_KEY;
 use danube_core::{SubscriptionId, TopicName};
 use danube_wire::proto::stream::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -141,9 +141,7 @@ pub(super) struct Placement {
 pub(super) fn place(id: SpawnId, children: &[Message], partitions: usize) -> Vec<Placement> {
     let mut next = vec![id.first_published(); partitions.max(1)];
     let place_one = |(turn, child): (u64, &Message)| {
-        // Duplicates are recognised only within a partition.
-        let partition = match child.routing_key.as_ref().or_else(|| child.attributes.get(DEDUP_KEY))
-        {
+        let partition = match key_of(child) {
             Some(key) => partition_of(key, next.len()),
             None => (id.producer.wrapping_add(turn) % next.len() as u64) as usize,
         };
@@ -214,7 +212,13 @@ mod tests {
                 let first_sequence = first.sequence;
                 let sequences = &mut partition.sequences;
                 let epoch = sequences.open(PRODUCER).epoch;
-                let origin = BatchOrigin { producer: PRODUCER, epoch, after: 0, first_sequence };
+                let origin = BatchOrigin {
+                    producer: PRODUCER,
+                    epoch,
+                    after: 0,
+                    first_sequence,
+                    checksum: None,
+                };
                 let offset = match sequences.admit(&origin, batch.len() as u32) {
                     SequenceAdmission::Append => {
                         let offset = Offset(partition.stored);

@@ -10,6 +10,8 @@ use danube_broker_telemetry::Clock;
 use danube_broker_topics::topic::resolve_durations;
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
+use danube_core::task::attribute::DEDUP_KEY;
+use danube_core::task::check_routed_by_dedup_key;
 use danube_core::{Delivery, Fault, Intent, TopicName};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::proto::stream::{Message, Spawn};
@@ -67,6 +69,10 @@ impl EntryAdmission<'_> {
                     payload: &message.payload,
                 };
                 schema.check(self.schemas, name, tagged)?;
+            }
+            if settings.dedups_across_partitions {
+                let dedup_key = message.attributes.get(DEDUP_KEY).map(String::as_str);
+                check_routed_by_dedup_key(name, message.routing_key.as_deref(), dedup_key)?;
             }
             check(name, message, len_max)
         })

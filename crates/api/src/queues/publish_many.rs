@@ -6,12 +6,11 @@
 use super::{MissingTopic, Publish, Published, QueueService, publish};
 use crate::CallError;
 use crate::dispatch::CallFuture;
-use crate::new_message::PUBLISHED_MAX;
+use crate::new_message::{PUBLISHED_MAX, key_of};
 use danube_broker_access::guard::{CallContext, may_forward};
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_core::ids::partition_of;
-use danube_core::task::attribute::DEDUP_KEY;
 use danube_core::{Fault, TopicName};
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -123,8 +122,7 @@ fn group(
     });
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (position, message) in request.messages.iter().enumerate() {
-        // Duplicates are recognised only within a partition.
-        let key = message.routing_key.as_ref().or_else(|| message.attributes.get(DEDUP_KEY));
+        let key = key_of(message);
         let partition = match (key, start) {
             (Some(key), _) => &partitions[partition_of(key, partitions.len())],
             (None, Some(start)) => &partitions[(start + position) % partitions.len()],

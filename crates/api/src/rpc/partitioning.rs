@@ -1,8 +1,8 @@
 //! Broker-side partitioning, for producers that address a partitioned topic by its base name.
 //!
-//! A message with a routing key goes to the partition that a partition-aware client would choose.
-//! Other messages are distributed round-robin. The producer attaches to each partition under the
-//! same name; its ID and health check are those of the first partition.
+//! A message with a routing or deduplication key goes to the partition that a partition-aware
+//! client would choose. Other messages are distributed round-robin. The producer attaches to each
+//! partition under the same name; its ID and health check are those of the first partition.
 
 use danube_catalog::Catalog;
 use danube_core::{Fault, ProducerId, ProducerName, TopicName};

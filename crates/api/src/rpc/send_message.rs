@@ -13,6 +13,7 @@ use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::retry_if_not_found;
 use danube_broker_topics::topic::{Candidate, TopicHandle, resolve_durations};
 use danube_core::name::ProducerName;
+use danube_core::task::partition_key;
 use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName};
 use danube_wire::proto::danube as proto;
 use danube_wire::trace_context::{TRACEPARENT, TRACESTATE};
@@ -35,7 +36,9 @@ pub(super) async fn call(
     let topic = TopicName::parse(&id.topic_name)?;
     let name = super::producer_name(&request.producer_name)?;
     let request_id = request.request_id;
-    let key = request.routing_key.as_deref();
+    let key = partition_key(request.routing_key.as_deref(), |name| {
+        request.attributes.get(name).map(String::as_str)
+    });
     let (topic, producer) =
         partitioning::route(&deps.catalog.view(), &topic, producer, &name, key, request_id);
     let handle = deps.topics.get(&topic).await.map_err(retry_if_not_found)?;

@@ -118,6 +118,7 @@ fn new_partition_like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp
         template: first.template.clone(),
         overrides: first.overrides.clone(),
         cancelled: first.cancelled.clone(),
+        dedups_by_routing_key: first.dedups_by_routing_key,
         subscriptions: first
             .subscriptions
             .iter()

@@ -6,6 +6,7 @@ use crate::{Catalog, TopicOverrides};
 use danube_core::fault::Fault;
 use danube_core::intent::Delivery;
 use danube_core::name::TopicName;
+use danube_core::task::DEDUP_SCOPE;
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
@@ -121,6 +122,9 @@ impl ConfigureTopic {
             let id = topic.id;
             let after = topic.overrides.bytes();
             catalog.footprints.resize_overrides(&name, before, after);
+            if !self.set.schedules.is_empty() || self.affects_queue_setting(DEDUP_SCOPE) {
+                catalog.check_schedule_keys(&name)?;
+            }
             topics.push(TopicRef { id, name });
         }
         let created_dlq = match &self.set.dead_letter_topic {

@@ -160,7 +160,7 @@ use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::intent::Persistence;
 use danube_core::name::{SubscriptionName, TopicName};
-use danube_core::task::{EXPIRE_AFTER, KEEP_OUTPUT, READ_AHEAD};
+use danube_core::task::{DEDUP_SCOPE, EXPIRE_AFTER, KEEP_OUTPUT, READ_AHEAD};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -342,10 +342,29 @@ pub enum Change {
 impl Change {
     /// Returns the catalog format level that a broker must support to apply this change.
     pub fn level(&self) -> u32 {
+        if self.names_dedup_scope() {
+            return crate::DEFAULTS_LEVEL;
+        }
         if self.needs_order_level() {
             return crate::ORDER_LEVEL;
         }
         if self.introduces_extended_name() { self.own_level().max(6) } else { self.own_level() }
+    }
+
+    /// Returns whether a change of an earlier level carries the queue setting `dedup_scope`.
+    fn names_dedup_scope(&self) -> bool {
+        match self {
+            Change::ConfigureTopic(change) => change.affects_queue_setting(DEDUP_SCOPE),
+            Change::SetTemplate(change) => {
+                change.template.overrides.queue.contains_key(DEDUP_SCOPE)
+            }
+            Change::RestoreTopics(RestoreTopics::Finish { content, .. }) => {
+                content.topics.values().any(|topic| {
+                    topic.dedups_by_routing_key || topic.overrides.queue.contains_key(DEDUP_SCOPE)
+                })
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether a change of an earlier level carries `ordered` or a filter.

@@ -6,6 +6,7 @@ use crate::{Catalog, Subscription, Topic};
 use danube_core::intent::{Delivery, PoisonPolicy};
 use danube_core::name::{SubscriptionName, TopicName};
 use danube_core::policy::{Backoff, FailurePolicy, PolicySource};
+use danube_core::task::DEDUP_SCOPE;
 
 /// One effective setting, with its value and origin, formatted for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,6 +117,9 @@ fn topic_lines(
     for (name, ..) in danube_core::task::QUEUE_SETTINGS {
         let set = topic.overrides.queue.get(name);
         lines.extend(set.map(|value| line(name, value.clone(), "", Origin::Override)));
+    }
+    if topic.dedups_by_routing_key && !topic.overrides.queue.contains_key(DEDUP_SCOPE) {
+        lines.push(line(DEDUP_SCOPE, "routing_key".to_owned(), "", Origin::BrokerDefault));
     }
     for limit in LIMITS {
         let Setting { value, origin } = settings.limit(limit);

@@ -123,6 +123,9 @@ pub struct TopicSettings {
     pub drop_finished: Setting<bool>,
     /// The task queue settings, which control how tasks are dispatched to workers.
     pub queue: Arc<QueuePolicy>,
+    /// Whether a deduplication key covers the topic's other partitions too, and so must select the
+    /// partition.
+    pub dedups_across_partitions: bool,
     /// What an operator has paused, if anything.
     pub pause: Option<Box<Pause>>,
     /// Whether all subscriptions are ordered.
@@ -159,7 +162,8 @@ impl TopicSettings {
             Retention::by_default(name, topic.settings.as_ref())
         };
         // The queue settings were validated when they were set.
-        let queue = QueuePolicy::parse(&own.queue).unwrap_or_default();
+        let mut queue = QueuePolicy::parse(&own.queue).unwrap_or_default();
+        queue.dedup_scope = topic.dedup_scope(&queue);
         // `keep_finished_ms` must not shorten retention on a topic that already keeps finished
         // messages.
         let finished_ms = queue.keep_finished_ms.filter(|_| default_retention.drop_finished);
@@ -199,6 +203,7 @@ impl TopicSettings {
                 .as_ref()
                 .is_some_and(|settings| settings.intent.waits_for_subscription()),
             is_audit_log,
+            dedups_across_partitions: catalog.dedups_across_partitions(name, topic, &queue),
             queue: Arc::new(queue),
             pause: catalog.pause(name).cloned().map(Box::new),
             is_ordered: topic.overrides.ordered == Some(true),

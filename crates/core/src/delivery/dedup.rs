@@ -16,10 +16,6 @@ use crate::lazy_box::LazyBox;
 use crate::task::{Keep, KeyHash, TaskOptions};
 use std::collections::BTreeSet;
 
-/// Maximum number of deduplication keys per subscription. Beyond it, the keys whose windows end
-/// first are evicted.
-pub const DEDUP_KEYS_MAX: usize = 100_000;
-
 /// The deduplication keys, ordered by the earliest time at which they can expire.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DedupExpiries(LazyBox<BTreeSet<(WallMs, KeyHash)>>);
@@ -39,13 +35,9 @@ impl DedupExpiries {
         self.0.insert((until, key));
     }
 
-    fn is_full(&self) -> bool {
-        self.0.len() >= DEDUP_KEYS_MAX
-    }
-
-    /// Removes the deduplication key that expires first, if it is due or there are too many keys.
+    /// Removes the deduplication key that expires first, if it is due.
     fn pop_due(&mut self, now: WallMs) -> Option<KeyHash> {
-        self.0.first().filter(|(at, _)| self.is_full() || *at <= now)?;
+        self.0.first().filter(|(at, _)| *at <= now)?;
         self.0.pop_first().map(|(_, key)| key)
     }
 }
@@ -60,7 +52,7 @@ impl DeliveryEngine {
         task: &TaskOptions,
         out: &mut Vec<EngineEffect>,
     ) -> bool {
-        let Some(key) = task.dedup_key else { return false };
+        let Some(key) = self.dedup_key(task) else { return false };
         let predecessor = match self.progress.tasks().keys.get(&key).copied() {
             Some(existing) if offset < existing.offset => None,
             Some(existing) if offset == existing.offset => existing.after,
@@ -85,6 +77,14 @@ impl DeliveryEngine {
             predecessor.filter(|predecessor| !self.progress.is_finished(*predecessor));
         self.deferred.followers.extend(predecessor.map(|predecessor| (predecessor, offset)));
         predecessor.is_some()
+    }
+
+    /// Returns the key under which `task` is deduplicated. A job that began before the queue had
+    /// its scope keeps the unscoped key, so that its duplicates are still recognised.
+    fn dedup_key(&self, task: &TaskOptions) -> Option<KeyHash> {
+        let unscoped = task.dedup_key?;
+        let is_new = |_: &KeyHash| self.needed_until(unscoped, self.published(task)).is_none();
+        Some(task.scoped_dedup_key.filter(is_new).unwrap_or(unscoped))
     }
 
     /// Decides whether the task at `offset` runs. Returns the entry to store for its deduplication
@@ -159,9 +159,8 @@ impl DeliveryEngine {
     /// longer needed. It is called for each new key, so cleanup outpaces insertion.
     fn expire_dedup_keys(&mut self, now: WallMs, out: &mut Vec<EngineEffect>) {
         for _ in 0..2 {
-            let is_full = self.dedup_expiries.is_full();
             let Some(key) = self.dedup_expiries.pop_due(now) else { return };
-            match self.needed_until(key, now).filter(|_| !is_full) {
+            match self.needed_until(key, now) {
                 Some(until) => self.dedup_expiries.insert(key, until),
                 None => self.record(TaskStep::Dedup(key, None).into(), out),
             }

@@ -112,7 +112,6 @@ pub use attempt_notice::AttemptNotice;
 pub use blame::ISOLATION_MS_MAX;
 pub use bodies::SHORT_MEMORY_BYTES;
 pub use consumer_kind::ConsumerKind;
-pub use dedup::DEDUP_KEYS_MAX;
 pub use depth::{Depth, DepthCount};
 pub use effect::{DeliveryNotice, EngineEffect};
 pub use event::{AttemptId, EngineEvent, EventOutcome, FetchedMessage};

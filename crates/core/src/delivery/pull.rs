@@ -112,7 +112,8 @@ impl DeliveryEngine {
     /// Returns the limit of a pulled lease and of each of its extensions.
     pub(super) fn pulled_lease_ms_max(&self) -> u64 {
         let queue = &self.config.queue;
-        queue.lease_ms_max.min(queue.lease_total_ms_max).max(self.config.policy.ack_timeout_ms)
+        let ms_max = if self.config.is_sqs { queue.sqs_lease_ms_max } else { queue.lease_ms_max };
+        ms_max.min(queue.lease_total_ms_max).max(self.config.policy.ack_timeout_ms)
     }
 
     /// Returns the lease duration for a pull request, in milliseconds.

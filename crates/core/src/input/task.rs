@@ -54,6 +54,7 @@ pub fn queue_setting(name: &str, text: &str) -> Result<String, Fault> {
     match name {
         "priorities" => Ok(choice::canonical(text, &["strict", "weighted"]).to_owned()),
         "read_ahead" => Ok(choice::canonical(text, &["with_workers", "always"]).to_owned()),
+        "dedup_scope" => Ok(choice::canonical(text, &["topic", "routing_key"]).to_owned()),
         "dedup_keep" => Ok(stored_keep(text)),
         EXPIRE_AFTER => stored_expiries(text),
         "rate_per_key" => stored_rate(text),

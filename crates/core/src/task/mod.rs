@@ -6,6 +6,7 @@
 
 pub mod answer;
 pub mod attribute;
+mod dedup_scope;
 mod discard;
 pub mod history_index;
 pub mod lineage;
@@ -15,6 +16,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+pub use dedup_scope::{DEDUP_SCOPE, DedupScope, check_routed_by_dedup_key, partition_key};
 pub use discard::DiscardReason;
 pub use name::{NamedTask, TASK_NAME_LEN_MAX, TaskName, TaskRef};
 pub use policy::{
@@ -192,6 +194,8 @@ pub struct TaskOptions {
     pub limits: KeyLimits,
     /// Hash of the message's deduplication key.
     pub dedup_key: Option<KeyHash>,
+    /// Replaces `dedup_key` under [`DedupScope::RoutingKey`].
+    pub scoped_dedup_key: Option<KeyHash>,
     /// Which task to keep among duplicates. `None` uses the topic's default.
     pub keep: Option<Keep>,
     /// How long the message suppresses duplicates, in milliseconds.

@@ -3,7 +3,7 @@
 //! Invariant: the topic's limits for a fairness key override those in a message, so a producer
 //! cannot raise them.
 
-use super::{Keep, invalid_value, parse_positive};
+use super::{DEDUP_SCOPE, DedupScope, Keep, invalid_value, parse_positive};
 use crate::fault::Fault;
 use crate::name::SubscriptionName;
 use crate::quantity::stored_duration_ms;
@@ -21,7 +21,7 @@ pub const READ_AHEAD: &str = "read_ahead";
 pub const RETIRED_QUEUE_SETTING: &str = "blame";
 
 /// The name, default value and help text of each queue setting.
-pub const QUEUE_SETTINGS: [(&str, &str, &str); 13] = [
+pub const QUEUE_SETTINGS: [(&str, &str, &str); 14] = [
     (
         "priorities",
         "strict",
@@ -51,6 +51,12 @@ pub const QUEUE_SETTINGS: [(&str, &str, &str); 13] = [
         "Which duplicate task runs, unless the message specifies it: first, latest or once_more",
     ),
     ("dedup_window", "10m", "How long the first submission of a job suppresses duplicates"),
+    (
+        DEDUP_SCOPE,
+        "topic",
+        "Whether a deduplication key covers the whole topic, or one routing key: topic or \
+         routing_key",
+    ),
     (
         "overdue_per_second",
         "1000",
@@ -151,11 +157,16 @@ pub struct QueuePolicy {
     pub dedup_keep: Keep,
     /// The deduplication window for messages that do not specify one, in milliseconds.
     pub dedup_window_ms: u64,
+    /// Replaces `dedup_window_ms` for the messages of an SQS FIFO queue. Only its default differs.
+    pub sqs_dedup_window_ms: u64,
+    pub dedup_scope: DedupScope,
     /// Maximum deliveries per second of delayed tasks that became due while the topic was not
     /// loaded.
     pub overdue_per_second: u32,
     /// Maximum lease extension per request, in milliseconds.
     pub lease_ms_max: u64,
+    /// Replaces `lease_ms_max` for an SQS queue's receives. Only its default differs.
+    pub sqs_lease_ms_max: u64,
     /// Maximum total lease time of one delivery, including extensions, in milliseconds. The failure
     /// policy's `ack_timeout_ms` applies instead if it is longer.
     pub lease_total_ms_max: u64,
@@ -177,8 +188,11 @@ impl Default for QueuePolicy {
             keep_output_ms: 3_600_000,
             dedup_keep: Keep::First,
             dedup_window_ms: 600_000,
+            sqs_dedup_window_ms: 300_000,
+            dedup_scope: DedupScope::Topic,
             overdue_per_second: 1_000,
             lease_ms_max: 600_000,
+            sqs_lease_ms_max: 43_200_000,
             lease_total_ms_max: 43_200_000,
             uses_leases: false,
             always_reads_ahead: false,
@@ -235,13 +249,18 @@ impl QueuePolicy {
             ("keep_finished", _) => self.keep_finished_ms = Some(parse_duration_ms(value)?),
             (KEEP_OUTPUT, _) => self.keep_output_ms = parse_duration_ms(value)?,
             ("dedup_keep", _) => self.dedup_keep = Keep::parse(value)?,
-            ("dedup_window", _) => self.dedup_window_ms = parse_duration_ms(value)?,
+            ("dedup_window", _) => {
+                self.dedup_window_ms = parse_duration_ms(value)?;
+                self.sqs_dedup_window_ms = self.dedup_window_ms;
+            }
+            (DEDUP_SCOPE, _) => self.dedup_scope = DedupScope::parse(value)?,
             ("overdue_per_second", _) => self.overdue_per_second = parse_positive(value)?,
             (READ_AHEAD, "with_workers") => self.always_reads_ahead = false,
             (READ_AHEAD, "always") => self.always_reads_ahead = true,
             (READ_AHEAD, _) => return Err(invalid_value(value, "with_workers or always")),
             ("lease_max", _) => {
-                (self.lease_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true)
+                (self.lease_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true);
+                self.sqs_lease_ms_max = self.lease_ms_max;
             }
             ("lease_total_max", _) => {
                 (self.lease_total_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true)

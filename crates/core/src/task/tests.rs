@@ -34,7 +34,13 @@ fn documented_defaults_match_the_actual_defaults() {
     for (name, default, _) in &QUEUE_SETTINGS[6..] {
         policy.set(name, default).expect(name);
     }
-    assert_eq!(policy, QueuePolicy { uses_leases: true, ..QueuePolicy::default() });
+    let expected = QueuePolicy {
+        uses_leases: true,
+        sqs_dedup_window_ms: policy.dedup_window_ms,
+        sqs_lease_ms_max: policy.lease_ms_max,
+        ..QueuePolicy::default()
+    };
+    assert_eq!(policy, expected);
 }
 
 #[test]

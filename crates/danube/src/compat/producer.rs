@@ -7,6 +7,7 @@ use crate::retries::RetryBudget;
 use danube_commands::channel::{self, call};
 use danube_commands::failure::Failure;
 use danube_core::ids::partition_of;
+use danube_core::task::partition_key;
 use danube_wire::proto::danube as proto;
 use proto::producer_service_client::ProducerServiceClient;
 use proto::schema_reference::VersionRef;
@@ -84,7 +85,10 @@ impl Producer {
             self.partitions.extend(added);
             self.checked_at = Instant::now();
         }
-        let index = match &message.key {
+        let key = partition_key(message.key.as_deref(), |name| {
+            message.attributes.get(name).map(String::as_str)
+        });
+        let index = match key {
             Some(key) => partition_of(key, self.partitions.len()),
             None => {
                 let index = self.next_partition;

@@ -18,6 +18,7 @@ mod ctl;
 mod demo;
 mod deploy;
 mod doctor;
+mod duplicates;
 mod edge;
 mod export;
 #[cfg(target_os = "linux")]

@@ -11,9 +11,10 @@ use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::{attributes, choices, flags, topic_subject};
 use danube_catalog::access::{self, Effect, Permission};
+use danube_core::ids::partition_of;
 use danube_core::quantity::finite_duration_ms;
-use danube_core::task::TaskId;
 use danube_core::task::attribute::{DELAY, DELIVER_AT};
+use danube_core::task::{TaskId, partition_key};
 use danube_core::{Offset, SubjectName, TopicName};
 use danube_wire::proto::control::DescribeTopicRequest;
 use danube_wire::proto::danube::discovery_client::DiscoveryClient;
@@ -186,8 +187,11 @@ impl Publish {
     ) -> Result<Published, OpError> {
         let topic = self.topic.name()?;
         let context = error_context(&topic);
-        let partition = choose_partition(&topic, &destination.partitions, self.key.as_deref())?;
         let Encoded { message: encoded, warnings } = self.encode(&destination).await?;
+        let key = partition_key(encoded.routing_key.as_deref(), |name| {
+            encoded.attributes.get(name).map(String::as_str)
+        });
+        let partition = choose_partition(&topic, &destination.partitions, key)?;
         let Destination { port, survives, .. } = destination;
         let ClientPort { channel, address } = port;
         let mut producers = ProducerServiceClient::new(channel);
@@ -327,10 +331,7 @@ fn choose_partition(
     names: &[String],
     key: Option<&str>,
 ) -> Result<TopicName, OpError> {
-    let hash = key.map_or(0, |key| {
-        danube_core::ids::fnv1a_64(danube_core::ids::FNV_OFFSET_BASIS, key.as_bytes())
-    });
-    let index = usize::try_from(hash % names.len().max(1) as u64).unwrap_or(0);
+    let index = key.map_or(0, |key| partition_of(key, names.len()));
     let name = names.get(index).ok_or_else(|| {
         OpError::refused(format!("topic `{topic}` has no partition to publish to"))
     })?;

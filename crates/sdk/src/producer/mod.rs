@@ -10,6 +10,7 @@ mod partitions;
 pub use builder::{ProducerBuilder, SchemaChoice};
 
 use crate::error::Error;
+use crate::message::key_of;
 use crate::message::{Attributes, MessageId, NewMessage, now_ms};
 use crate::schema::Schema;
 use crate::stream::cluster::ClusterConnections;
@@ -80,7 +81,7 @@ impl Producer {
             attributes: &attributes,
             ..Message::default()
         };
-        self.partition_for(None).put(&message).await?.await
+        self.partition_for(|| key_of(None, &attributes)).put(&message).await?.await
     }
 
     /// Publishes a [`NewMessage`], which can carry a key and other metadata, and waits like
@@ -128,7 +129,7 @@ impl Producer {
         }
         message.join_current_trace();
         let message = message.to_wire();
-        self.partition_for(message.routing_key).put(&message).await
+        self.partition_for(|| key_of(message.routing_key, message.attributes)).put(&message).await
     }
 
     /// Adds several messages to the next batches and returns [`Receipts`] that resolve to their
@@ -170,10 +171,10 @@ impl Producer {
         messages.iter_mut().for_each(NewMessage::join_current_trace);
         let mut receipts = Receipts::default();
         let now = now_ms();
-        let keyless_partition = self.partition_for(None);
-        let partition = |message: &NewMessage| match message.key_ref() {
+        let keyless_partition = self.partition_for(|| None);
+        let partition = |message: &NewMessage| match message.partition_key() {
             None => keyless_partition,
-            key => self.partition_for(key),
+            key => self.partition_for(|| key),
         };
         let mut rest = &messages[..];
         while let Some(target) = rest.first().map(partition) {
@@ -320,11 +321,13 @@ impl Producer {
     }
 
     /// Chooses a partition: by hash for a message with a key, otherwise round-robin.
-    fn partition_for(&self, key: Option<&str>) -> &Arc<PartitionProducer> {
+    fn partition_for<'a>(&self, key: impl FnOnce() -> Option<&'a str>) -> &Arc<PartitionProducer> {
         let partitions = self.partitions.current();
         let count = partitions.len();
-        let index = match key {
-            _ if count == 1 => 0,
+        if count == 1 {
+            return &partitions[0];
+        }
+        let index = match key() {
             Some(key) => partition_of(key, count),
             None => self.round_robin.fetch_add(1, Ordering::Relaxed) % count,
         };

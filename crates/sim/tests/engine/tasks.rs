@@ -1,8 +1,7 @@
 //! Tests of each task queue feature in isolation, at its documented scale.
 
 use danube_core::delivery::{
-    ConsumerKind, DEDUP_KEYS_MAX, EngineEvent, EventOutcome, Extension, ParkOptions, Settlement,
-    TaskHeartbeat,
+    ConsumerKind, EngineEvent, EventOutcome, Extension, ParkOptions, Settlement, TaskHeartbeat,
 };
 use danube_core::{ConsumerId, Offset, SubscriptionType};
 use danube_sim::engine::{Driver, LEASE_MS, RETRY_MS, Receipt, task_config};
@@ -313,11 +312,15 @@ fn the_dedup_window_expires_and_does_not_apply_to_cancelled_tasks() {
 }
 
 #[test]
-fn the_number_of_dedup_keys_is_bounded() {
+fn a_dedup_key_is_kept_for_its_window_however_many_follow() {
+    const KEYS: usize = 101_000;
     let mut queue = queue("");
-    (0..DEDUP_KEYS_MAX + 9).for_each(|job| queue.publish("k", &format!("dedup-key={job}"), 1));
+    for job in (0..KEYS).chain([0]) {
+        queue.publish("k", &format!("dedup-key={job}"), 1);
+    }
     queue.join(1, 1);
-    assert_eq!(queue.env.progress.tasks().keys.len(), DEDUP_KEYS_MAX);
+    assert_eq!(queue.env.progress.tasks().keys.len(), KEYS);
+    assert!(queue.env.progress.is_finished(Offset(KEYS as u64)), "the repeat is dropped");
 }
 
 #[test]

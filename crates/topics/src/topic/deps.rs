@@ -10,6 +10,7 @@ use crate::spawn_board::SpawnBoard;
 use crate::step_retry::DeadCopy;
 use crate::sweep_agenda::Agendas;
 use danube_broker_access::AccessControl;
+use danube_broker_access::shares::TopicMemory;
 use danube_broker_access::shares::{Account, Holder, Resource};
 use danube_broker_access::token_ref::{TokenRef, is_revoked};
 use danube_broker_node::CatalogClient;
@@ -101,6 +102,8 @@ pub(crate) struct TopicDeps {
     /// The accounting of the topics' memory by namespace; `None` on a broker that requires no
     /// token.
     pub(crate) kept: Option<KeptMemory>,
+    /// The memory of deduplication keys, unless `kept` counts it.
+    pub(crate) dedup_memory: Option<TopicMemory>,
     pub(crate) pacing: PublishPacing,
     pub(crate) publish_limit: OnceLock<Arc<dyn PublishLimit>>,
     /// `None` on a standalone broker.

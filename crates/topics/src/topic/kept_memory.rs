@@ -59,6 +59,19 @@ impl KeptMemory {
     }
 }
 
+/// Returns the count of deduplication keys for a broker without [`KeptMemory`]. They last for their
+/// window whatever their number, so they need a bound there too.
+pub(crate) fn dedup_memory(access: &AccessControl) -> Option<TopicMemory> {
+    let remedy = "wait for deduplication keys to expire, shorten `dedup_window`";
+    let is_open = access.security().tokens.is_none();
+    is_open.then(|| TopicMemory::new(access.shares(), Resource::StateBytes, remedy))
+}
+
+/// Returns the estimated memory of a subscription's deduplication keys.
+pub(super) fn dedup_bytes(progress: &Progress) -> u64 {
+    (progress.tasks().keys.len() * KEY_BYTES) as u64
+}
+
 /// Estimates the memory of the subscription and producer state that `log` has stored.
 pub fn stored_state_bytes(log: &TopicLog) -> u64 {
     let mut bytes = log.producer_bytes() as u64 + name_bytes(log);
@@ -117,6 +130,13 @@ fn has_expired_keys(log: &TopicLog) -> bool {
 impl TopicDeps {
     /// Charges the in-memory state of an unloaded topic's log to its namespace.
     pub(crate) fn count_stored_state(&self, name: &TopicName, log: &TopicLog) {
+        if let Some(memory) = &self.dedup_memory {
+            let mut bytes = 0;
+            log.visit_subscriptions(|id, progress| {
+                bytes += if id.is_reserved() { 0 } else { dedup_bytes(progress) };
+            });
+            memory.report(&self.catalog.view(), log.id(), name, bytes);
+        }
         let Some(kept) = &self.kept else { return };
         kept.state.report(&self.catalog.view(), log.id(), name, stored_state_bytes(log));
     }
@@ -176,6 +196,12 @@ impl TopicHandle {
     /// Refuses a delayed or deduplicated task while its namespace keeps more than its share.
     pub(super) fn check_task_memory(&self, task: &TaskOptions) -> Result<(), Fault> {
         let deps = &self.0.deps;
+        if let Some(memory) = deps.dedup_memory.as_ref().filter(|memory| memory.is_exceeded())
+            && task.dedup_key.is_some()
+            && self.0.log.as_ref().is_some_and(|log| !has_expired_keys(log))
+        {
+            return memory.reserve(&deps.catalog.view(), self.0.topic.id, &self.0.topic.name, 0);
+        }
         let is_exceeded = deps.kept.as_ref().is_some_and(|kept| kept.state.is_exceeded());
         let Some(log) = self.0.log.as_ref().filter(|_| is_exceeded) else { return Ok(()) };
         let is_delayed = task.deliver_at.is_some_and(|at| Clock::wall() < at);

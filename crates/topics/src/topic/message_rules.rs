@@ -7,9 +7,12 @@ use danube_broker_registry::{TaggedPayload, ValidatorSnapshot};
 use danube_catalog::SYSTEM_NAMESPACE;
 use danube_catalog::settings::Limit;
 use danube_core::Fault;
+use danube_core::task::attribute::DEDUP_KEY;
+use danube_core::task::check_routed_by_dedup_key;
 use danube_wire::limit::{check_encoded_fields, check_message_len, too_long};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::Record;
+use danube_wire::record::header::SQS_FIFO;
 use danube_wire::record::native::{self, ValidatedMessage};
 use std::ops::Range;
 
@@ -26,7 +29,7 @@ pub enum Candidate<'a> {
     /// A replayed dead letter with a new payload. Only that payload is checked, because the broker
     /// has added to the attributes since they were admitted.
     EditedCopy(&'a Record),
-    /// A task that was deferred until its parent's end. Its size and schema were already checked
+    /// A task that was deferred until its parent's end. Its size, schema and keys were checked
     /// when it was deferred, while the parent could still handle a refusal.
     Deferred(&'a StreamMessage),
 }
@@ -35,6 +38,7 @@ pub enum Candidate<'a> {
 pub struct MessageRules<'a> {
     topic: &'a TopicHandle,
     len_max: u32,
+    dedups_across_partitions: bool,
     schema: ValidatorSnapshot<'a>,
     /// Fails if only the broker writes to the topic.
     is_publishable: Result<(), Fault>,
@@ -42,9 +46,11 @@ pub struct MessageRules<'a> {
 
 impl TopicHandle {
     pub fn message_rules(&self) -> MessageRules<'_> {
+        let settings = self.identity().settings.load();
         MessageRules {
             topic: self,
-            len_max: self.limit(Limit::MaxMessageSize),
+            len_max: settings.limit(Limit::MaxMessageSize).value,
+            dedups_across_partitions: settings.dedups_across_partitions,
             schema: self.schema_validator().snapshot(),
             is_publishable: self.check_publishable(),
         }
@@ -74,6 +80,9 @@ impl MessageRules<'_> {
             Candidate::Decoded(message) => {
                 check_message_len(name, message, self.len_max)?;
                 self.check_schema(message.schema_id, message.schema_version, &message.payload)?;
+                self.check_keys(message.routing_key.as_deref(), |name| {
+                    message.attributes.get(name).map(String::as_str)
+                })?;
                 let attributes = message.attributes.iter();
                 self.topic.admit_task(attributes.map(|(name, value)| (&**name, &**value)))
             }
@@ -84,6 +93,7 @@ impl MessageRules<'_> {
                 if parsed.is_task
                     && let Ok(record) = Record::parse_body(bytes.slice(range.clone()))
                 {
+                    self.check_keys(record.routing_key(), |name| record.attribute(name))?;
                     self.topic.admit_task(record.entries())?;
                 }
                 Ok(())
@@ -139,6 +149,19 @@ impl MessageRules<'_> {
         };
         self.admit(Candidate::Encoded { bytes, range: &range, parsed: &parsed })?;
         Ok(parsed)
+    }
+
+    fn check_keys<'m>(
+        &self,
+        routing_key: Option<&str>,
+        attribute: impl Fn(&str) -> Option<&'m str>,
+    ) -> Result<(), Fault> {
+        // An SQS FIFO queue has its own scope, which is part of its deduplication keys.
+        if !self.dedups_across_partitions || routing_key.is_none() || attribute(SQS_FIFO).is_some()
+        {
+            return Ok(());
+        }
+        check_routed_by_dedup_key(&self.topic.identity().name, routing_key, attribute(DEDUP_KEY))
     }
 
     fn check_schema(

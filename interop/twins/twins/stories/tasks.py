@@ -116,6 +116,11 @@ class Tasks(QueueStory):
         if self.chance(0.8):
             self.subscribe(self.topic, "workers")
 
+    def create(self, topic: str, partitions: int = 0, **settings: Any) -> None:
+        super().create(topic, partitions, **settings)
+        if partitions and "dedup" in self.features:
+            self.tool("configure_topic", topic=topic, queue=["dedup_scope=routing_key"], confirm_destructive=True)
+
     def poison_policy(self) -> str:
         return self.one_of("dead_letter", "dead_letter", "block", "drop")
 

@@ -2,7 +2,7 @@
 //! and the limit on saved task state.
 
 use super::super::dispatch::Dispatch;
-use super::super::kept_memory::{delayed_bytes, name_bytes, progress_bytes};
+use super::super::kept_memory::{dedup_bytes, delayed_bytes, name_bytes, progress_bytes};
 use super::super::message::Reply;
 use super::super::settlement::{ClientDisposition, ClientSettlement, JournalWaiter};
 use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
@@ -434,6 +434,13 @@ impl ReliableTopic {
     /// Charges the topic's in-memory state to its namespace's memory limit. `read_bytes` is the
     /// memory for the messages that the subscriptions have read.
     pub(super) fn count_state(&self, read_bytes: u64) {
+        if let Some(memory) = &self.deps.dedup_memory
+            && self.signals.has(FeatureMark::Reorders)
+        {
+            let subscriptions = self.subscriptions.all().iter();
+            let bytes = subscriptions.map(|sub| dedup_bytes(sub.engine.progress())).sum();
+            memory.report(&self.deps.catalog.view(), self.topic.id, &self.topic.name, bytes);
+        }
         let Some(kept) = &self.deps.kept else { return };
         let may_delay = self.signals.has(FeatureMark::Reorders);
         let mut bytes = self.logs.as_ref().map_or(0, |staging| staging.unclaimed_bytes()) as u64;

@@ -7,7 +7,8 @@ use crate::topic::{ClientSettlement, FeatureMark, TopicIdentity};
 use danube_catalog::{Catalog, Tombstones};
 use danube_core::delivery::records::SavedTaskState;
 use danube_core::delivery::{EngineEffect, EngineEvent, Extension, Settlement};
-use danube_core::task::{TaskId, TaskOptions};
+use danube_core::task::attribute::DEDUP_KEY;
+use danube_core::task::{DedupScope, KeyHash, TaskId, TaskOptions};
 use danube_core::{ConsumerId, Fault, Offset, Tick};
 use danube_wire::limit::DELIVERED_LEN_MAX;
 use danube_wire::record::Record;
@@ -146,11 +147,19 @@ impl ReliableSubscription {
             let view = view.get_or_insert_with(|| turn.catalog.view());
             task.is_cancelled = view.cancellation(&turn.topic.name, task.lineage()).is_some();
         }
-        if task.dedup_key.is_some() && record.attribute(SQS_FIFO).is_some() {
+        if task.dedup_key.is_none() {
+            return Some(task);
+        }
+        let settings = turn.topic.settings.load();
+        if record.attribute(SQS_FIFO).is_some() {
             task.dedups_by_time = true;
+            task.dedup_window_ms.get_or_insert(settings.queue.sqs_dedup_window_ms);
             // Ignore the deduplication key of a replayed dead letter, which would otherwise be
             // dropped as a duplicate of its original.
             task.dedup_key = task.dedup_key.filter(|_| record.attribute(REPLAY_COUNT).is_none());
+        } else if settings.queue.dedup_scope == DedupScope::RoutingKey {
+            let scoped = |key| KeyHash::scoped(record.routing_key(), key);
+            task.scoped_dedup_key = record.attribute(DEDUP_KEY).map(scoped);
         }
         Some(task)
     }
