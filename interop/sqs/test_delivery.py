@@ -6,7 +6,7 @@ from urllib.request import Request, urlopen
 
 from brokers import TIMEOUT_S, Broker, wait_until
 from servers import Deployment
-from sqs_case import Message, SecuredCluster, SqsCase, Standalone, bodies
+from sqs_case import NO_QUEUE, Message, SecuredCluster, SqsCase, Standalone, bodies
 
 NOT_IN_FLIGHT = "AWS.SimpleQueueService.MessageNotInflight"
 
@@ -248,6 +248,65 @@ class OnStandalone(AcrossBrokers, DeliveryCase, Standalone):
         self.queue("-dead")
         self.assertEqual(bodies(self.receive(dead)), ["failed"])
         self.assertRegex(self.explain("-dead"), r"wal_sync_mode\W+fsync_batch")
+
+    def pulled(self, subscription: str) -> list[str]:
+        messages = self.post("pull", {"subscription": subscription, "max": 10, "wait_ms": 20_000})["messages"]
+        return [message["text"] for message in messages]
+
+    def subscribe(self, subscription: str) -> None:
+        self.deployment.ctl("topics", "create-subscription", self.topic(), "--subscription", subscription)
+
+    def test_a_purge_and_a_deletion_spare_other_subscriptions(self) -> None:
+        self.deployment.ctl("topics", "create", self.topic(), "--intent", "event_stream")
+        self.subscribe("ledger")
+        self.post("batch", {"messages": [{"text": "first"}, {"text": "second"}]})
+        url = self.queue(DelaySeconds="600", MessageRetentionPeriod="600")
+        self.send(url, "delayed")
+        self.receive(url)
+        self.sqs.purge_queue(QueueUrl=url)
+        self.expect_counts(url)
+        self.post("batch", {"messages": [{"text": "third"}]})
+        self.assertEqual(bodies(self.receive(url)), ["third"])
+        self.sqs.delete_queue(QueueUrl=url)
+        with self.refused(NO_QUEUE):
+            self.send(url)
+        self.expect_counts(self.queue())
+        self.assertEqual(self.attributes(url)["DelaySeconds"], "0")
+        self.assertNotIn("expire_after", self.explain())
+        self.assertEqual(self.pulled("ledger"), ["first", "second", "third"])
+
+    def test_a_topic_is_deleted_only_with_the_queue_that_it_belongs_to(self) -> None:
+        self.deployment.ctl("topics", "create", self.topic("-adopted"), "--intent", "task_queue")
+        urls = [self.queue(suffix) for suffix in ("", "-adopted", "-own")]
+        self.subscribe("workers")
+        for url in urls:
+            self.sqs.delete_queue(QueueUrl=url)
+        listed = self.deployment.ctl("topics", "list").split()
+        self.assertEqual([self.topic(suffix) in listed for suffix in ("", "-adopted", "-own")], [True, True, False])
+
+    def test_an_adopted_topic_keeps_its_queue_settings(self) -> None:
+        self.deployment.ctl("topics", "create", self.topic(".fifo"), "--intent", "task_queue", "--partitions", "2")
+        url = self.queue(".fifo", DeduplicationScope="messageGroup")
+        self.assertNotRegex(self.explain(".fifo"), "lease_max|dedup_window")
+        for names in ("a", "ab"):
+            self.send_group(url, names)
+        self.assertEqual(in_order(self.receive(url, 2, VisibilityTimeout=7200)), ["a", "b"])
+        self.expect_counts(url, in_flight=2)
+
+    def test_a_moved_message_reaches_no_other_subscription(self) -> None:
+        dead = self.queue("-dead")
+        url = self.queue(RedrivePolicy=self.redrive_to(dead))
+        self.subscribe("mail")
+        self.send(url, "failed")
+        self.receive(url, VisibilityTimeout=0)
+        self.expect_counts(dead, visible=1)
+        self.sqs.start_message_move_task(SourceArn=self.attributes(dead)["QueueArn"])
+        self.assertEqual(bodies(self.receive(url)), ["failed"])
+        self.send(url, "last")
+        received: list[str] = []
+        while "last" not in received:
+            received += self.pulled("mail")
+        self.assertEqual(received, ["failed", "last"])
 
     def test_an_adopted_stream_keeps_its_messages_and_its_sync_mode(self) -> None:
         self.deployment.ctl("topics", "create", self.topic(), "--intent", "event_stream")

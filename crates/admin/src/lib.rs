@@ -104,6 +104,16 @@ impl Admin {
         |deps, caller, request| create_topic::with_intent(deps, caller, request)
     );
     typed!(
+        "TopicAdmin", unsubscribe, proto::SubscriptionRequest => proto::SubscriptionResponse,
+        |deps, caller, request| subscriptions::delete(deps, caller, request)
+    );
+    typed!(
+        "Control",
+        seek_subscription,
+        control::SeekSubscriptionRequest => control::SeekSubscriptionResponse,
+        |deps, _, request| seek_subscription::call(deps, request)
+    );
+    typed!(
         "Control", purge_topic, control::PurgeTopicRequest => control::PurgeTopicResponse,
         |deps, _, request| purge_topic::call(deps, request)
     );
@@ -320,12 +330,7 @@ impl TopicAdmin for Admin {
         subscriptions::list,
         proto::TopicRequest => proto::SubscriptionListResponse
     );
-    unary_with_caller!(
-        "TopicAdmin",
-        unsubscribe,
-        subscriptions::delete,
-        proto::SubscriptionRequest => proto::SubscriptionResponse
-    );
+    adapter!(unsubscribe, proto::SubscriptionRequest => proto::SubscriptionResponse);
     unary!(
         "TopicAdmin",
         describe_topic,
@@ -502,10 +507,8 @@ impl Control for Admin {
         peek_messages::call,
         control::PeekMessagesRequest => control::PeekMessagesResponse
     );
-    unary!(
-        "Control",
+    adapter!(
         seek_subscription,
-        seek_subscription::call,
         control::SeekSubscriptionRequest => control::SeekSubscriptionResponse
     );
     adapter!(purge_topic, control::PurgeTopicRequest => control::PurgeTopicResponse);

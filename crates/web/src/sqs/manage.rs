@@ -1,4 +1,4 @@
-//! The SQS actions that create, change and delete queues.
+//! The SQS actions that create and change queues.
 //!
 //! Invariant: an action with several catalog changes tries them all before it commits the first, so
 //! a refusal changes nothing. Only an outage or a concurrent change can stop it halfway.
@@ -24,15 +24,13 @@ use danube_catalog::change::{
 use danube_core::{Delivery, FailurePolicy, Fault, FaultKind, Intent, SubscriptionType, TopicName};
 use danube_wire::convert::to_admin_failure_policy;
 use danube_wire::proto::control::{
-    ConfigureTopicRequest, CreateSubscriptionRequest, CreateTopicRequest, PurgeTopicRequest,
+    ConfigureTopicRequest, CreateSubscriptionRequest, CreateTopicRequest,
 };
-use danube_wire::proto::danube_admin::{SetSubscriptionFailurePolicyRequest, TopicRequest};
+use danube_wire::proto::danube_admin::SetSubscriptionFailurePolicyRequest;
 use serde_json::{Value, json};
 
 const CREATE: &Access = &of_method("Control", "create_topic");
 pub(super) const CONFIGURE: &Access = &of_method("Control", "configure_topic");
-const PURGE: &Access = &of_method("Control", "purge_topic");
-const DELETE: &Access = &of_method("TopicAdmin", "delete_topic");
 
 /// Handles `CreateQueue`. If the queue exists, the caller needs only the `Lookup` permission,
 /// because many applications call `CreateQueue` at each start.
@@ -78,9 +76,14 @@ async fn create_missing(
     for (name, value) in &change.stored {
         labels.set_attribute(&current.labels, name, value);
     }
+    let was_deleted = adoption::was_deleted(&current.labels);
+    if adopted.is_some() {
+        adoption::mark_adopted(&mut labels, &current.labels);
+    }
     labels.fit(&current.labels)?;
     if is_fifo(topic) {
-        adoption::check_dedup_scope(&view, topic, &change.stored, &current.labels)?;
+        let kept = if was_deleted { &TextMap::new() } else { &current.labels };
+        adoption::check_dedup_scope(&view, topic, &change.stored, kept)?;
     }
     check_redrive_target(call, &change.policy).await?;
     let mut settings = TextMap::from([("lease_max".to_owned(), "12h".to_owned())]);
@@ -89,7 +92,13 @@ async fn create_missing(
         settings.insert("dedup_window".to_owned(), "5m".to_owned());
         kind = SubscriptionType::KeyShared;
     }
-    settings.retain(|name, _| !current.queue.contains_key(name));
+    // These settings would reach an adopted topic's other subscriptions. Only brokers below catalog
+    // level 23 need them there.
+    let keeps_settings = adopted.is_some() && view.has_safe_defaults();
+    settings.retain(|name, _| !keeps_settings && !current.queue.contains_key(name));
+    if was_deleted {
+        settings.extend(adoption::without_retention(&view, topic));
+    }
     settings.extend(adoption::retention_setting(&view, topic, &change.stored));
     let mut changes = Vec::from_iter(adopted.is_none().then(|| topic_change(topic)));
     changes.push(policy_change(topic, &change.policy));
@@ -204,23 +213,6 @@ pub(super) async fn untag(call: &Call<'_>, mut params: Params) -> Result<Value, 
     Ok(json!({}))
 }
 
-pub(super) async fn purge(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
-    let queue = call.latest_queue(PURGE, &mut params).await?;
-    let request = PurgeTopicRequest { name: queue.topic.to_string(), ..Default::default() };
-    let purged = call.backend.admin.purge_topic(&call.credentials, request).await?;
-    match purged.partitions.into_iter().find_map(|partition| partition.error) {
-        Some(error) => Err(ErrorCode::ServiceUnavailable.because(error)),
-        None => Ok(json!({})),
-    }
-}
-
-pub(super) async fn delete(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
-    let queue = call.latest_queue(DELETE, &mut params).await?;
-    let request = TopicRequest { name: queue.topic.to_string() };
-    call.backend.admin.delete_topic(&call.credentials, request).await?;
-    Ok(json!({}))
-}
-
 async fn check_redrive_target(call: &Call<'_>, policy: &FailurePolicy) -> Result<(), SqsError> {
     let Some(target) = &policy.dead_letter_topic else { return Ok(()) };
     match call.find_latest(LOOKUP, target).await? {
@@ -257,11 +249,12 @@ pub(super) async fn configure(
     labels: LabelChange,
     queue_settings: TextMap,
 ) -> Result<(), Fault> {
+    let (set, clear) = overrides(&labels, &queue_settings);
     let request = ConfigureTopicRequest {
         topic: topic.to_string(),
-        clear: labels.cleared_settings(),
-        labels: labels.set.into_iter().collect(),
-        queue: queue_settings.into_iter().collect(),
+        clear,
+        labels: set.labels.into_iter().collect(),
+        queue: set.queue.into_iter().collect(),
         ..Default::default()
     };
     backend.admin.configure_topic(credentials, request).await.map_err(Fault::from).map(drop)
@@ -288,13 +281,23 @@ fn policy_change(topic: &TopicName, policy: &FailurePolicy) -> Change {
     })
 }
 
+/// Returns the overrides to set, and the names of those to clear. An empty queue setting is
+/// cleared.
+fn overrides(labels: &LabelChange, queue_settings: &TextMap) -> (TopicOverrides, Vec<String>) {
+    let mut set = TopicOverrides { labels: labels.set.clone(), ..TopicOverrides::default() };
+    let mut clear = labels.cleared_settings();
+    for (name, value) in queue_settings {
+        if value.is_empty() {
+            clear.push(format!("queue.{name}"));
+        } else {
+            set.queue.insert(name.clone(), value.clone());
+        }
+    }
+    (set, clear)
+}
+
 fn settings_change(topic: &TopicName, labels: &LabelChange, queue_settings: &TextMap) -> Change {
-    let set = TopicOverrides {
-        labels: labels.set.clone(),
-        queue: queue_settings.clone(),
-        ..TopicOverrides::default()
-    };
-    let clear = labels.cleared_settings();
+    let (set, clear) = overrides(labels, queue_settings);
     Change::ConfigureTopic(ConfigureTopic { topic: topic.clone(), set, clear })
 }
 

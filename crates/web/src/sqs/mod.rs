@@ -19,6 +19,7 @@ mod queue;
 mod queue_attributes;
 mod receive;
 mod received;
+mod removal;
 mod send;
 mod settle;
 #[cfg(test)]
@@ -111,8 +112,8 @@ fn dispatch<'a>(
             reply.with(settle::batch(call, params, Operation::ChangeVisibility))
         }
         "CreateQueue" => reply.with(manage::create(call, params)),
-        "DeleteQueue" => reply.with(manage::delete(call, params)),
-        "PurgeQueue" => reply.with(manage::purge(call, params)),
+        "DeleteQueue" => reply.with(removal::delete(call, params)),
+        "PurgeQueue" => reply.with(removal::purge(call, params)),
         "SetQueueAttributes" => reply.with(manage::set_attributes(call, params)),
         "TagQueue" => reply.with(manage::tag(call, params)),
         "UntagQueue" => reply.with(manage::untag(call, params)),

@@ -31,12 +31,14 @@ use danube_broker_api::queues::{
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::REQUESTED_LEASES_MAX;
 use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT, EXPIRES_AT};
-use danube_core::{Fault, FaultKind, Offset, TopicId, TopicName, WallMs};
+use danube_core::{Fault, FaultKind, Offset, SubscriptionName, TopicId, TopicName, WallMs};
 use danube_wire::proto::control::ReplayDeadLettersRequest;
-use danube_wire::record::header::{ORIGINAL_TOPIC, SQS_FIFO};
+use danube_wire::record::header::{
+    ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC, REPLAYED_ONLY_FOR, SQS_FIFO,
+};
 use danube_wire::record::retry;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -89,7 +91,6 @@ pub(super) struct Mover {
     destination: Option<TopicName>,
     /// The move task's current progress, which is ahead of what the topic's labels record.
     task: watch::Sender<MoveTask>,
-    other_subscriptions_warning: Once,
     _memory: Permit,
 }
 
@@ -103,15 +104,7 @@ impl Mover {
         memory: Permit,
     ) -> Mover {
         let task = watch::Sender::new(task);
-        Mover {
-            backend,
-            credentials,
-            source,
-            destination,
-            task,
-            other_subscriptions_warning: Once::new(),
-            _memory: memory,
-        }
+        Mover { backend, credentials, source, destination, task, _memory: memory }
     }
 
     /// Stores the move task's record with the credentials of `requester`, and then runs the task
@@ -362,8 +355,7 @@ impl Mover {
         })?;
         let source = self.queue(&self.source)?;
         self.queue(&destination.base())?;
-        self.warn_of_other_subscriptions(&source, &destination);
-        let copies = leases.iter().map(|lease| copy_of(&source, lease)).collect();
+        let copies = leases.iter().map(|lease| copy_of(&source, lease, &destination)).collect();
         let request = Publish {
             if_missing: MissingTopic::Fail,
             must_store: true,
@@ -381,23 +373,6 @@ impl Mover {
             Err(fault) => Err(fault.into()),
         });
         Ok(outcomes.collect())
-    }
-
-    /// Logs once that the copies reach more than the SQS clients. The SQS API has no option for it.
-    fn warn_of_other_subscriptions(&self, source: &Queue, destination: &TopicName) {
-        let Some(topic) = source.view.first_partition(destination) else { return };
-        let mut names = topic.subscriptions.keys();
-        if let Some(other) =
-            names.find(|name| **name != *SUBSCRIPTION && !topic.is_for_export(name))
-        {
-            self.other_subscriptions_warning.call_once(|| {
-                tracing::warn!(
-                    queue = %self.source, %destination, subscription = %other,
-                    "an SQS move task delivers its messages to other subscriptions too; danube ctl \
-                     topics replay-dlq --only-failed-subscription does not"
-                );
-            });
-        }
     }
 
     /// Records the `len` dead letters from `offset` on as replayed. A failure is only logged,
@@ -422,9 +397,20 @@ impl Mover {
     }
 }
 
+/// Returns the one subscription of `destination` that gets the copy of a dead letter: the queue's,
+/// unless the message returns to a topic where it failed in another one.
+fn receiver(source: &Queue, lease: &Lease, destination: &TopicName) -> SubscriptionName {
+    let attribute = |name: &str| lease.message.attributes.get(name);
+    let returns = attribute(ORIGINAL_TOPIC).is_some_and(|origin| origin == destination.as_str());
+    attribute(ORIGINAL_SUBSCRIPTION)
+        .and_then(|name| SubscriptionName::parse(name).ok())
+        .filter(|failed| returns && source.view.subscription(destination, failed).is_some())
+        .unwrap_or_else(|| SUBSCRIPTION.clone())
+}
+
 /// Converts a dead letter into a new message that retries its task. As in SQS, its id in the
 /// dead-letter queue becomes its deduplication id.
-fn copy_of(source: &Queue, lease: &Lease) -> Message {
+fn copy_of(source: &Queue, lease: &Lease, destination: &TopicName) -> Message {
     let mut copy = Message { publish_time: 0, ..lease.message.clone() };
     let published = WallMs(lease.message.publish_time);
     // Check for a reused task id only in dead letters from earlier releases, which could reuse ids.
@@ -439,6 +425,8 @@ fn copy_of(source: &Queue, lease: &Lease) -> Message {
     );
     retry::forget_origin(&mut copy.attributes);
     copy.attributes.retain(|name, _| ![DELIVER_AT, EXPIRES_AT, DEDUP_KEY].contains(&name.as_str()));
+    let receiver = receiver(source, lease, destination);
+    copy.attributes.insert(REPLAYED_ONLY_FOR.to_owned(), receiver.to_string());
     if is_fifo(&source.topic) {
         let id = source.message_id(lease.receipt.topic.0, lease.receipt.offset.0);
         copy.attributes.insert(DEDUP_KEY.to_owned(), id.as_str().to_owned());
