@@ -30,7 +30,7 @@ pub const WITHDRAWAL_LEVEL: u32 = 22;
 pub const NEEDS_ANSWER_LEVEL: u32 = 22;
 /// How long the history of a queue without `keep_finished` is kept.
 pub const KEPT_BY_DEFAULT_MS: u64 = 24 * 3_600_000;
-/// How long a dead letter is kept by default.
+/// How long a dead letter is kept by default, unless it is still pending.
 pub const DEAD_LETTERS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 /// The shortest time for which a companion keeps a record, so that a waiting client gets it.
 const KEPT_MS_MIN: u64 = 1_000;
@@ -164,6 +164,12 @@ impl Catalog {
         Companion::ALL
             .into_iter()
             .filter_map(move |kind| Some((kind, self.companion(queue, kind)?)))
+    }
+
+    /// Returns the queues and partitions that have a companion of this kind.
+    pub fn queues_with(&self, kind: Companion) -> impl Iterator<Item = (&TopicName, &Topic)> {
+        let companions = self.topics_with_prefix(kind.prefix().to_owned(), "0");
+        companions.filter_map(|(name, _)| self.topic_by_id(Companion::of(name)?.1))
     }
 
     /// Returns whether the messages of a topic or partition are tasks: it is a task queue, or has a

@@ -109,6 +109,26 @@ impl Catalog {
         named.chain(own).filter(|target| target.id != topic.id)
     }
 
+    /// Returns the topics whose default retention differs from that in `before`, because of the
+    /// format level or of the topics that send dead letters to them.
+    pub(crate) fn retained_differently_since(&self, before: &Catalog) -> Vec<TopicId> {
+        let mut candidates = BTreeSet::new();
+        if self.has_safe_defaults() != before.has_safe_defaults() {
+            candidates.extend(self.topics().map(|(name, _)| name));
+        }
+        for id in self.topics.changed_since(&before.topics) {
+            for (_, topic) in before.topic_by_id(id).into_iter().chain(self.topic_by_id(id)) {
+                candidates.extend(custom_targets(topic));
+            }
+        }
+        let changed = |name: &TopicName| {
+            let topic = self.topic(name)?;
+            let earlier = before.default_retention(name, before.topic(name)?);
+            (self.default_retention(name, topic) != earlier).then_some(topic.id)
+        };
+        candidates.into_iter().filter_map(changed).collect()
+    }
+
     /// Returns the topics that wildcard patterns must be matched against again: those that have
     /// changed since `before`, and their dead-letter topics. Returns `None` if any topic may be
     /// affected.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a topic's role is computed from the catalog, and never affects how a catalog change
 //! is applied. Brokers of different versions therefore reach the same state, and using a topic for
-//! dead letters changes neither its retention nor its placement.
+//! dead letters does not change its placement.
 
 use crate::dead_letter_sources::named_targets;
 use crate::{Catalog, Companion, Topic, is_audit_topic, is_companion_topic};

@@ -148,7 +148,8 @@ impl SubscriptionId {
 
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
     /// per-topic state. Such an id is never given to a real subscription. Its state stays with the
-    /// topic and does not prevent retention from deleting messages.
+    /// topic and does not prevent retention from deleting messages, unless that keeps pending dead
+    /// letters.
     pub fn is_reserved(self) -> bool {
         self == SubscriptionId::REPLAY || self >= SubscriptionId::EXPIRED
     }

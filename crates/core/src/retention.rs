@@ -10,7 +10,7 @@
 //! |---|---|---|---|
 //! | `task_queue` | may be deleted at once | | |
 //! | `task_queue` with task trees | kept | 1 hour | 512 MiB |
-//! | any dead-letter topic | kept | 30 days | |
+//! | `<topic>-dlq` | kept, and without a limit while pending | 30 days | |
 //! | `event_stream`, no intent | kept | 7 days | 10 GiB |
 //! | `audit_log` | kept | | |
 //! | `realtime` | never stored | | |
@@ -39,6 +39,8 @@ pub struct Retention {
     pub is_contiguous: bool,
     /// Whether messages past the age and size limits stay readable until their space is reclaimed.
     pub stays_readable: bool,
+    /// Whether a message counts as unfinished until it is replayed or discarded as a dead letter.
+    pub keeps_pending: bool,
 }
 
 impl Retention {
@@ -50,6 +52,7 @@ impl Retention {
         past_unfinished: false,
         is_contiguous: false,
         stays_readable: false,
+        keeps_pending: false,
     };
 
     /// Adjusts the policy for a topic whose tasks have parent-child links (`has_trees`), so that
@@ -73,7 +76,12 @@ impl Retention {
         if topic.is_dead_letter() {
             return Retention { time_ms: Some(30 * DAY_MS), ..Retention::FOREVER };
         }
-        match settings.map(|settings| settings.intent) {
+        Retention::of_intent(settings.map(|settings| settings.intent))
+    }
+
+    /// Returns the default retention of a topic with this intent, whatever its name.
+    pub fn of_intent(intent: Option<Intent>) -> Retention {
+        match intent {
             Some(Intent::TaskQueue | Intent::Realtime) => {
                 Retention { drop_finished: true, ..Retention::FOREVER }
             }

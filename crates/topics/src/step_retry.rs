@@ -28,8 +28,8 @@ use danube_wire::task_log::{RetryWait, StoredStep};
 
 /// Maximum time for which a retried parent waits for the retries of its dead children.
 const RETRY_WAIT_MS_MAX: u64 = 10 * 60_000;
-/// Maximum time for which the step log of a dead task is kept.
-const DEAD_KEPT_MS_MAX: u64 = 365 * 24 * 3_600_000;
+/// Maximum time for which the step log of a dead task is kept, unless a dead letter is pending.
+pub(crate) const DEAD_KEPT_MS_MAX: u64 = 365 * 24 * 3_600_000;
 
 /// The copy of a dead task's log in [`Companion::DeadSteps`].
 #[derive(Debug, Clone, Copy)]

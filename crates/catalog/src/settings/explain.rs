@@ -103,6 +103,9 @@ fn topic_lines(
         lines.push(line("persistence", value.as_str().to_owned(), "", origin));
         lines.push(line("retention_time_ms", limited(age, "for ever"), "ms", age.origin));
         lines.push(line("retention_bytes", limited(size, "no limit"), "bytes", size.origin));
+        if settings.keeps_pending {
+            lines.push(line("pending_dead_letters", "kept".to_owned(), "", Origin::BrokerDefault));
+        }
         if let Some(target) = topic.dead_letter_topic(name) {
             let is_set = topic.overrides.dead_letter_topic.is_some();
             let origin = if is_set { Origin::Override } else { Origin::Intent };

@@ -6,6 +6,8 @@
 //! cannot disagree.
 
 mod explain;
+mod retention;
+mod start;
 #[cfg(test)]
 mod tests;
 mod unsubscribed;
@@ -135,6 +137,8 @@ pub struct TopicSettings {
     /// Whether the topic is a broker's audit log, in which missing messages would look like
     /// tampering.
     is_audit_log: bool,
+    /// Whether the limits spare dead letters that have been neither replayed nor discarded.
+    pub keeps_pending: bool,
     limits: [Setting<u32>; LIMITS.len()],
 }
 
@@ -155,12 +159,7 @@ impl TopicSettings {
             None => Setting::new(given.unwrap_or(0), profile),
         };
         let is_audit_log = is_audit_topic(name);
-        // Earlier versions could create an audit log as a dead-letter topic, with another intent.
-        let default_retention = if is_audit_log {
-            Retention::FOREVER
-        } else {
-            Retention::by_default(name, topic.settings.as_ref())
-        };
+        let default_retention = catalog.default_retention(name, topic);
         // The queue settings were validated when they were set.
         let mut queue = QueuePolicy::parse(&own.queue).unwrap_or_default();
         queue.dedup_scope = topic.dedup_scope(&queue);
@@ -204,6 +203,7 @@ impl TopicSettings {
                 .is_some_and(|settings| settings.intent.waits_for_subscription()),
             is_audit_log,
             dedups_across_partitions: catalog.dedups_across_partitions(name, topic, &queue),
+            keeps_pending: default_retention.keeps_pending,
             queue: Arc::new(queue),
             pause: catalog.pause(name).cloned().map(Box::new),
             is_ordered: topic.overrides.ordered == Some(true),
@@ -239,6 +239,7 @@ impl TopicSettings {
             past_unfinished: false,
             is_contiguous: self.is_audit_log,
             stays_readable: false,
+            keeps_pending: self.keeps_pending,
         }
         .with_trees(is_subscribed && has_trees)
     }

@@ -112,9 +112,12 @@ impl RetainedOffsets {
     }
 }
 
+/// Returns the progress of everything that must have finished a message before it is deleted.
 pub(super) fn progress(state: &TopicState) -> Vec<Progress> {
     let subscriptions = state.subscriptions.iter().flat_map(SmallMap::iter);
-    subscriptions.map(|(id, start)| state.subscription(*id, *start)).collect()
+    let keeps_pending = state.retention.is_some_and(|retention| retention.keeps_pending);
+    let replays = keeps_pending.then(|| state.subscription(SubscriptionId::REPLAY, Offset(0)));
+    subscriptions.map(|(id, start)| state.subscription(*id, *start)).chain(replays).collect()
 }
 
 /// Returns the ranges of the topic's messages that retention can delete as a unit, oldest first:

@@ -179,6 +179,11 @@ impl TopicLog {
         }
     }
 
+    /// Returns whether the log is [held](Self::hold), and nothing of it is released.
+    pub fn is_fully_held(&self) -> bool {
+        self.topic.state.lock().hold == Some(0)
+    }
+
     /// Sets where a write must be stored before it is acknowledged. Remote storage is confirmed
     /// through a [`WalReader`](crate::WalReader).
     pub fn set_persistence(&self, level: Persistence) {

@@ -118,6 +118,27 @@ fn each_message_expires_at_its_own_time() {
 }
 
 #[test]
+fn a_pending_dead_letter_expires_only_after_its_replay() {
+    for place in Place::ALL {
+        let dir = tempfile::tempdir().expect("directory");
+        let clock = start_clock();
+        let store = place.open(dir.path(), &clock);
+        let log = kept(&store, 1, Retention { keeps_pending: true, ..FOR_AN_HOUR }, 0);
+        fill(&log, &clock);
+        place.settle(&store);
+        let readable_later = || {
+            clock.advance(120 * MINUTE);
+            store.hide_expired();
+            store.run_maintenance().expect("runs maintenance");
+            readable(&log)
+        };
+        assert_eq!(readable_later(), Vec::from_iter(0..40), "{place:?}");
+        finish(&log, SubscriptionId::REPLAY.0, 1..39);
+        assert_eq!(readable_later(), [0, 39], "{place:?}");
+    }
+}
+
+#[test]
 fn an_exact_check_hides_what_has_only_just_expired() {
     for place in Place::ALL {
         let dir = tempfile::tempdir().expect("directory");

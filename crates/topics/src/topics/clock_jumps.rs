@@ -22,7 +22,7 @@ use danube_catalog::{
     Companion, DEAD_LETTERS_KEPT_MS, KEPT_BY_DEFAULT_MS, Template, TopicOverrides,
 };
 use danube_core::clock::HOLD_MS;
-use danube_core::delivery::PullDemand;
+use danube_core::delivery::{ProgressRecord, ProgressStep, PullDemand};
 use danube_core::ownership::DrainReason;
 use danube_core::task::attribute::EXPIRES_AT;
 use danube_core::task::{QueuePolicy, TaskName};
@@ -312,6 +312,33 @@ async fn the_archived_steps_of_dead_tasks_are_kept_for_their_time() {
         let has_steps = async |broker: &Broker| is_unreleased(broker, Companion::DeadSteps).await;
         case.assert_kept_for(broker, DEAD_LETTERS_KEPT_MS, has_steps).await;
     }
+}
+
+#[tokio::test]
+async fn the_archives_outlast_a_pending_dead_letter_and_its_replay() {
+    let mut broker = Broker::start(TestClock::install(Clock::wall())).await;
+    broker.run_task().await;
+    broker.topics.keep_outcomes(&queue_name(), &[0]).await.unwrap();
+    broker.append_event(Companion::DeadSteps).await;
+    let name = queue_name().dead_letter().unwrap();
+    let records = vec![danube_wire::task_event::encode(&TaskEvent::default())];
+    let handle = broker.topics.get(&name).await.unwrap();
+    handle.append_copies(Copies { records, ..Copies::default() }).await.unwrap();
+    let view = broker.topics.deps.catalog.view();
+    let dead_letters = broker.topics.log_of(&name, view.topic(&name).unwrap()).unwrap();
+    let kept_after = async |broker: &mut Broker, ms: u64| {
+        broker.clock.pass(ms);
+        broker.sweep().await;
+        [is_unreleased(broker, Companion::DeadSteps).await, broker.has_result().await]
+    };
+    assert_eq!(kept_after(&mut broker, 0).await, [true; 2]);
+    assert_eq!(kept_after(&mut broker, 20 * DEAD_LETTERS_KEPT_MS).await, [true; 2]);
+    let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
+    let replayed = ProgressRecord { subscription: SubscriptionId::REPLAY, step };
+    super::step_sweep::record(&dead_letters, vec![replayed]).await.unwrap();
+    assert_eq!(kept_after(&mut broker, DEAD_LETTERS_KEPT_MS / 2).await, [true; 2]);
+    assert_eq!(kept_after(&mut broker, DEAD_LETTERS_KEPT_MS).await, [false; 2]);
+    broker.topics.stop_all().await;
 }
 
 #[tokio::test]

@@ -166,7 +166,9 @@ impl Topics {
         let Some(history) = view.companion(queue, kind) else { return Ok(()) };
         let log = self.log_of(&kind.topic(queue), history)?;
         let index = self.history_index(history.id, history.epoch);
-        let kept_ms = history.overrides.retention_time_ms.filter(|_| !search.includes_expired);
+        let is_ageless =
+            search.includes_expired || (kind == Companion::Retries && log.is_fully_held());
+        let kept_ms = history.overrides.retention_time_ms.filter(|_| !is_ageless);
         let kept_from = wall_time::horizon().expired_before(kept_ms.unwrap_or(u64::MAX)).0;
         let bounds = log.bounds();
         let gaps = log.gaps();

@@ -184,16 +184,20 @@ impl Topics {
             next.repeat_by(next_review(queue.kept_ms));
         }
         if let Some(log) = self.settled_companion(view, queue.topic.id, Companion::DeadSteps) {
+            self.note_pending_dead_letters(view, queue, &log).await?;
             self.trim_dead_logs(view, queue, &log, next).await?;
         }
         archived
     }
 
     /// Archives the task outcomes that a retried parent may wait for, and then allows the history
-    /// records from before this call to be deleted.
+    /// records from before this call to be deleted. The archive itself is held while such a parent
+    /// may be a pending dead letter.
     async fn archive_and_release(&self, view: &Catalog, queue: &DueQueue<'_>) -> Result<(), Fault> {
         let companion = |kind| self.settled_companion(view, queue.topic.id, kind);
         let Some(archive) = companion(Companion::Retries) else { return Ok(()) };
+        let is_needed = archive.count() > 0 && self.needs_archived_outcomes(view);
+        archive.release_below(if is_needed { Offset(0) } else { archive.end() });
         let history = companion(Companion::History).map(|log| (log.end(), log));
         // Skip a damaged archive but still release the history for deletion, or it would fill the
         // disk.
@@ -208,6 +212,9 @@ impl Topics {
 
     /// Returns how long the archived step logs of a queue's dead-lettered tasks are kept.
     pub(super) fn dead_logs_kept_ms(&self, view: &Catalog, name: &TopicName, queue: &Topic) -> u64 {
+        if self.needs_dead_logs(view, name, queue) {
+            return u64::MAX;
+        }
         let subscriptions = queue.subscriptions.keys();
         let targets = subscriptions
             .filter_map(|name| queue.failure_policy(name)?.dead_letter_topic.clone())

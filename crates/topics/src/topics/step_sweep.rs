@@ -178,7 +178,13 @@ impl Topics {
             return self.deps.sweeps.on_settings(topic.id);
         };
         match kind {
-            Companion::History | Companion::Retries => self.hold_history(view, queue),
+            Companion::History => self.hold_history(view, queue),
+            Companion::Retries => {
+                self.hold_history(view, queue);
+                if view.companion(queue, kind).is_some() {
+                    self.deps.store.topic(topic.id, topic.epoch).hold();
+                }
+            }
             Companion::Output if view.companion(queue, kind).is_some() => {
                 self.deps.store.topic(topic.id, topic.epoch).hold();
             }
