@@ -136,7 +136,6 @@ fn options(
             .iter()
             .map(|name| TopicName::parse(name))
             .collect::<Result<_, Fault>>()?,
-        update_subscriptions: request.update_subscriptions,
         force: request.force,
         by: caller.attribution(""),
         super_admins: deps.access.security().super_admins.clone(),

@@ -93,7 +93,8 @@ pub(super) async fn with_intent(
     let name = TopicName::parse(&request.name)?;
     let requested = request.delivery.as_deref().map(convert::parse_delivery).transpose()?;
     // An explicit delivery mode suppresses the default intent.
-    let default = deps.default_intent.filter(|_| requested.is_none());
+    let default = deps.default_intent.or(deps.catalog.view().declared_intent());
+    let default = default.filter(|_| requested.is_none());
     let intent = request.intent.as_deref().map(Intent::parse).transpose()?.or(default);
     let (intent, delivery) = resolve_delivery(&name, intent, requested)?;
     let level = request.persistence.as_deref().map(Persistence::parse).transpose()?;

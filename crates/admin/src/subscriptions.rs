@@ -172,7 +172,7 @@ pub(super) async fn set_dispatch(
     let change = Change::SetDispatchConfig(SetDispatchConfig {
         topic: topic.clone(),
         subscription: subscription.clone(),
-        max_unacked_messages,
+        max_unacked_messages: Some(max_unacked_messages),
     });
     deps.access.commit_and_wait_as(change, &caller).await?;
     tracing::info!(%topic, %subscription, max_unacked_messages, "dispatch config set");

@@ -33,6 +33,7 @@ impl Catalog {
     /// Migrates the records that were stored below [`DEFAULTS_LEVEL`].
     fn adopt_safe_defaults(&mut self) {
         self.scope_existing_dedup_keys();
+        self.adopt_template_intents();
     }
 }
 

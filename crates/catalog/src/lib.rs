@@ -30,6 +30,7 @@ mod companions;
 mod dead_letter_persistence;
 mod dead_letter_sources;
 mod dedup_scope;
+mod default_intent;
 mod deleted_queues;
 mod diagnosis;
 mod document;
@@ -354,6 +355,7 @@ impl Catalog {
             let limited = limited.flat_map(|(name, _)| self.topics_in(name));
             affected.extend(limited.map(|(_, topic)| topic.id));
         }
+        affected.extend(self.retained_differently_since(before));
         if self.schemas_changed_since(before) {
             let checked = self.subject_uses.all_topics();
             affected.extend(checked.filter_map(|name| self.topics.id_of(name)));

@@ -28,12 +28,7 @@ fn allocated_by(work: impl FnOnce()) -> usize {
 
 fn apply(catalog: &mut Catalog, text: &str) {
     let manifest = Manifest::read([("m.yml", text)], None, &BTreeMap::new()).expect("a manifest");
-    let options = PlanOptions {
-        prune: true,
-        force: true,
-        update_subscriptions: true,
-        ..PlanOptions::default()
-    };
+    let options = PlanOptions { prune: true, force: true, ..PlanOptions::default() };
     let mut schema_facts = |catalog: &Catalog, subject: &SubjectName, _: &SchemaSource, _| {
         let record = catalog.subject_record(subject.as_str());
         Ok(SchemaFacts {

@@ -434,6 +434,9 @@ impl Change {
             },
             Change::CreateTopic(change) if change.dead_letter_topic.is_none() => 1,
             Change::CreateTopic(_) => 4,
+            Change::SetDispatchConfig(change) if change.max_unacked_messages.is_none() => {
+                crate::DEFAULTS_LEVEL
+            }
             Change::SetDispatchConfig(_) => 2,
             Change::RegisterSchema(_)
             | Change::DeleteSchema(_)

@@ -29,7 +29,7 @@ pub const UNACKED_MESSAGES_MAX: u32 = 10_000;
 /// let set = SetDispatchConfig {
 ///     topic: TopicName::parse("/default/jobs")?,
 ///     subscription: SubscriptionName::parse("workers")?,
-///     max_unacked_messages: 256,
+///     max_unacked_messages: Some(256),
 /// };
 /// let command = Command::new(set.into(), WallMs(5));
 /// let fault = Catalog::default().apply(&command).expect_err("no such topic");
@@ -43,7 +43,8 @@ pub struct SetDispatchConfig {
     pub topic: TopicName,
     pub subscription: SubscriptionName,
     /// Maximum number of delivered but unacknowledged messages, 1 to [`UNACKED_MESSAGES_MAX`].
-    pub max_unacked_messages: u32,
+    /// `None` returns to the broker's default, and needs format level 23.
+    pub max_unacked_messages: Option<u32>,
 }
 
 impl SetDispatchConfig {
@@ -52,11 +53,13 @@ impl SetDispatchConfig {
         if partitions.is_empty() {
             return Err(Fault::not_found(format!("topic `{}` does not exist", self.topic)));
         }
-        if !(1..=UNACKED_MESSAGES_MAX).contains(&self.max_unacked_messages) {
+        if let Some(window) = self.max_unacked_messages
+            && !(1..=UNACKED_MESSAGES_MAX).contains(&window)
+        {
             return Err(Fault::invalid(format!(
-                "max_unacked_messages of subscription `{}` on `{}` cannot be `{}`; give 1 to \
+                "max_unacked_messages of subscription `{}` on `{}` cannot be `{window}`; give 1 to \
                  {UNACKED_MESSAGES_MAX}",
-                self.subscription, self.topic, self.max_unacked_messages
+                self.subscription, self.topic
             )));
         }
         let mut topics = Vec::new();
@@ -70,7 +73,7 @@ impl SetDispatchConfig {
                 )));
             }
             if let Some(existing) = topic.subscriptions.get_mut(&self.subscription) {
-                existing.max_unacked_messages = Some(self.max_unacked_messages);
+                existing.max_unacked_messages = self.max_unacked_messages;
                 topics.push(TopicRef { name, id: topic.id });
             }
         }

@@ -102,6 +102,7 @@ fn set(name: &str, policy: FailurePolicy) -> SetFailurePolicy {
 }
 
 fn window(name: &str, max_unacked_messages: u32) -> SetDispatchConfig {
+    let max_unacked_messages = Some(max_unacked_messages);
     SetDispatchConfig { topic: topic(name), subscription: subscription("s"), max_unacked_messages }
 }
 

@@ -235,7 +235,8 @@ fn topic(policies: &Value) -> Value {
             },
             "delivery": {
                 "enum": ["Reliable", "NonReliable"],
-                "description": "The delivery mode; needed only without an intent"
+                "description": "The delivery mode; without it and an intent, a new topic is an \
+                    event_stream"
             },
             "dispatch_strategy": {
                 "enum": ["reliable", "non_reliable"], "description": "Alias of `delivery`"
@@ -375,9 +376,10 @@ fn subscription() -> Value {
             "type": {
                 "enum": ["exclusive", "shared", "failover", "key_shared"], "default": "shared"
             },
-            "start": {"type": "string", "default": "latest",
+            "start": {"type": "string",
                 "description": "earliest, latest, offset:N, an RFC 3339 time or a date; used only \
-                    when the subscription is created"},
+                    when the subscription is created. By default, the earliest retained message, \
+                    or a task queue's earliest unfinished one"},
             "ordered": {"type": "boolean", "default": false,
                 "description": "Deliver one message of a partition at a time, also across retries"},
             "filter": {"type": "object",

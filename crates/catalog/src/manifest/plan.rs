@@ -90,10 +90,11 @@ pub struct PlanItem {
 }
 
 impl PlanItem {
-    /// Returns the topic's name if this item changes its intent.
-    fn topic_with_new_intent(&self) -> Option<&TopicName> {
+    /// Returns the topic's name if this item may change the failure policy that its subscriptions
+    /// inherit.
+    fn topic_with_new_policy(&self) -> Option<&TopicName> {
         let ObjectKey::Topic(name) = &self.object else { return None };
-        let is_new = |change: &FieldChange| change.field == "intent" && change.new.is_some();
+        let is_new = |change: &FieldChange| matches!(change.field.as_str(), "intent" | "dlq.topic");
         (self.action == Action::Update && self.fields.iter().any(is_new)).then_some(name)
     }
 }
@@ -107,9 +108,6 @@ pub struct PlanOptions {
     pub prune_kinds: BTreeSet<String>,
     /// Topics that may be deleted and recreated if they cannot be updated in place.
     pub replace: BTreeSet<TopicName>,
-    /// When a topic's intent changes, update the failure policy values that its subscriptions
-    /// inherited.
-    pub update_subscriptions: bool,
     /// Prune and replace objects even if they have data or clients.
     pub force: bool,
     /// Identity of the requester, as determined by the broker.
@@ -256,15 +254,13 @@ pub fn plan(
         .iter()
         .map(|declared| planner.declared(declared, resolve_schema))
         .collect();
-    if options.update_subscriptions {
-        let declared = manifest.objects.iter().map(|declared| (&declared.key, declared)).collect();
-        let inherited: Vec<PlanItem> = items
-            .iter()
-            .filter_map(PlanItem::topic_with_new_intent)
-            .flat_map(|name| planner.inherit(catalog, &declared, name))
-            .collect();
-        items.extend(inherited);
-    }
+    let declared = manifest.objects.iter().map(|declared| (&declared.key, declared)).collect();
+    let inherited: Vec<PlanItem> = items
+        .iter()
+        .filter_map(PlanItem::topic_with_new_policy)
+        .flat_map(|name| planner.inherit(catalog, &declared, name))
+        .collect();
+    items.extend(inherited);
     let removed = undeclared(catalog, manifest).into_iter();
     let (pruned, undeclared): (Vec<_>, Vec<_>) = removed.partition(|key| options.prunes(key));
     items.extend(pruned.into_iter().map(|key| planner.prune(key)));

@@ -1,6 +1,7 @@
 //! Tests of manifest planning and applying against a catalog, without a broker.
 
 mod bounds;
+mod defaults;
 mod retired_setting;
 mod security;
 mod write_buffer;
@@ -452,7 +453,7 @@ fn replacing_a_topic_needs_replace_and_also_force_if_it_has_data() {
 }
 
 #[test]
-fn update_subscriptions_applies_a_new_intent_and_keeps_declared_values() {
+fn subscriptions_follow_a_new_intent_and_keep_declared_values() {
     let mut catalog = Catalog::default();
     let declared = |intent: &str| {
         format!(
@@ -461,9 +462,7 @@ fn update_subscriptions_applies_a_new_intent_and_keeps_declared_values() {
         )
     };
     apply(&mut catalog, &declared("task_queue"), &PlanOptions::default());
-    let stays = plan_of(&catalog, &declared("audit_log"), &PlanOptions::default());
-    assert!(stays.items[0].warnings[0].contains("--update-subscriptions"), "{}", render(&stays));
-    let options = PlanOptions { update_subscriptions: true, ..PlanOptions::default() };
+    let options = PlanOptions::default();
     let follows = apply(&mut catalog, &declared("audit_log"), &options);
     expect![[r#"
         update topic `/default/t`
@@ -488,13 +487,13 @@ fn update_subscriptions_applies_a_new_intent_and_keeps_declared_values() {
 }
 
 #[test]
-fn update_subscriptions_keeps_values_newly_declared_in_the_same_manifest() {
+fn a_new_intent_keeps_values_newly_declared_in_the_same_manifest() {
     let mut catalog = Catalog::default();
     let declared = |intent: &str, policy: &str| {
         format!("topics: [{{name: t, intent: {intent}, subscriptions: [{{name: a{policy}}}]}}]")
     };
     apply(&mut catalog, &declared("task_queue", ""), &PlanOptions::default());
-    let options = PlanOptions { update_subscriptions: true, ..PlanOptions::default() };
+    let options = PlanOptions::default();
     let second = declared("audit_log", ", failure_policy: {ack_timeout_ms: 7}");
     apply(&mut catalog, &second, &options);
     let again = plan_of(&catalog, &second, &options);
@@ -502,7 +501,7 @@ fn update_subscriptions_keeps_values_newly_declared_in_the_same_manifest() {
 }
 
 #[test]
-fn update_subscriptions_keeps_a_manual_policy_even_if_it_equals_the_old_default() {
+fn a_new_intent_keeps_a_manual_policy_even_if_it_equals_the_old_default() {
     let mut catalog = Catalog::default();
     let declared = |intent: &str| {
         format!(
@@ -521,7 +520,7 @@ fn update_subscriptions_keeps_a_manual_policy_even_if_it_equals_the_old_default(
         &mut catalog,
         SetFailurePolicy { topic, subscription, policy: policy.clone(), by_hand: true },
     );
-    let options = PlanOptions { update_subscriptions: true, ..PlanOptions::default() };
+    let options = PlanOptions::default();
     apply(&mut catalog, &declared("audit_log"), &options);
     assert_eq!(policy_of(&catalog, &a).as_ref(), Some(&policy), "the manual policy is kept");
     assert_ne!(policy_of(&catalog, &b), Some(policy), "the inherited policy is updated");

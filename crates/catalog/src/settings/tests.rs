@@ -186,9 +186,12 @@ fn each_value_of_a_failure_policy_is_read_back_from_each_level() {
         by_hand: true,
     }
     .into();
-    let window: Change =
-        SetDispatchConfig { topic: topic(), subscription: subscription(), max_unacked_messages: 9 }
-            .into();
+    let window: Change = SetDispatchConfig {
+        topic: topic(),
+        subscription: subscription(),
+        max_unacked_messages: Some(9),
+    }
+    .into();
     let none = "none".to_owned();
     for (name, of_broker, of_intent, is_from_intent, of_override) in [
         ("max_redelivery_count", "5", "3", true, "9"),

@@ -135,8 +135,8 @@ const FIXED_KEYS: &[Key] = &[
         "default_intent",
         Kind::Text,
         "Intent of topics for which neither the creator nor a template sets one: \
-         `task_queue`, `event_stream`, `audit_log` or `realtime`. Without it they have no \
-         intent, and messages published with no subscription are lost.",
+         `task_queue`, `event_stream`, `audit_log` or `realtime`. Without it, `topics \
+         create` makes an `event_stream`, and a topic that a producer creates has no intent.",
     ),
     key(
         "bootstrap_namespaces",

@@ -38,10 +38,6 @@ pub struct Apply {
     /// Allow --prune and --replace to delete objects that have messages or consumers
     #[arg(long, requires = "removal")]
     force: bool,
-    /// When a topic's intent changes, update the settings that its subscriptions inherit from the
-    /// intent
-    #[arg(long)]
-    update_subscriptions: bool,
     /// Validate the manifest locally, without contacting a broker
     #[arg(long, conflicts_with_all = ["dry_run", "prune", "replace"])]
     validate_only: bool,
@@ -94,7 +90,6 @@ impl Operation for Apply {
                 .iter()
                 .map(|name| Ok(topic_name(name)?.to_string()))
                 .collect::<Result<_, OpError>>()?,
-            update_subscriptions: self.update_subscriptions,
             force: self.force,
             timeout: Duration::from_secs(self.timeout.into()),
         };

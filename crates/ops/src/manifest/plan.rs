@@ -26,7 +26,6 @@ pub(super) struct ApplyOptions {
     pub(super) prune: bool,
     pub(super) prune_kinds: Vec<String>,
     pub(super) replace: Vec<String>,
-    pub(super) update_subscriptions: bool,
     pub(super) force: bool,
     pub(super) timeout: Duration,
 }
@@ -38,7 +37,6 @@ impl Default for ApplyOptions {
             prune: false,
             prune_kinds: Vec::new(),
             replace: Vec::new(),
-            update_subscriptions: false,
             force: false,
             timeout: Duration::from_secs(APPLY_TIMEOUT_S.into()),
         }
@@ -117,7 +115,6 @@ pub(super) async fn submit_manifest(
         force: options.force,
         prune_kinds: options.prune_kinds,
         replace: options.replace,
-        update_subscriptions: options.update_subscriptions,
     };
     let mut control = admin.control().await?;
     let rpc = control.apply_manifest(admin.request(request));

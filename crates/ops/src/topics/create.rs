@@ -19,13 +19,14 @@ pub struct Create {
     #[command(flatten)]
     topic: TopicArg,
     /// What the topic is for; selects the defaults for delivery, durability, retries and retention
+    /// [default: event_stream]
     #[arg(long, value_name = "INTENT", value_parser = choices::intent())]
     intent: Option<String>,
     /// Number of partitions; 0 creates an unpartitioned topic
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
-    /// Whether messages are stored (reliable) or only reach connected consumers; --intent sets it
-    /// [default: non_reliable]
+    /// Whether messages are stored (reliable) or only reach connected consumers, for a topic
+    /// without an intent
     #[arg(long, value_parser = flags::variant::<DispatchStrategy>(), value_name = "STRATEGY")]
     dispatch_strategy: Option<DispatchStrategy>,
     /// Where a publish is stored before it is acknowledged: on the broker's disk (wal), also copied

@@ -147,7 +147,7 @@ fn any_change() -> impl Strategy<Value = Change> {
             }),
         1 => (any_topic(), any_subscription(), 0_u32..3).prop_map(
             |(topic, subscription, max)| {
-                let max_unacked_messages = max * (UNACKED_MESSAGES_MAX - 1);
+                let max_unacked_messages = Some(max * (UNACKED_MESSAGES_MAX - 1));
                 SetDispatchConfig { topic, subscription, max_unacked_messages }.into()
             },
         ),

@@ -9,7 +9,6 @@ use danube_core::fault::Fault;
 use danube_core::intent::{Delivery, Intent, Persistence, WalSyncMode};
 use danube_core::name::{SubscriptionName, TopicName};
 use danube_core::policy::SubscriptionType;
-use danube_core::position::Position;
 use danube_core::quantity::{Unit, duration_ms, size};
 use danube_core::schema::{SubjectName, ValidationPolicy};
 use danube_core::{AttributeFilter, choice, input};
@@ -184,7 +183,7 @@ impl<'a> Parser<'a> {
             self.put(&mut fields, "dispatch.max_unacked_messages", max);
         }
         let key = ObjectKey::Subscription(topic.clone(), name);
-        self.declare(key, &node.at, fields).start = Some(start.unwrap_or(Position::Latest));
+        self.declare(key, &node.at, fields).start = start;
     }
 
     /// Parses `filter`, a map from attribute names to their accepted values.

@@ -19,6 +19,7 @@ use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
+use danube_core::schema::Compatibility;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -114,9 +115,13 @@ impl<'a> Planner<'a> {
             let level = self.scratch.of_storage_mode(Persistence::WalShipped);
             wanted.insert("persistence".to_owned(), level.as_str().into());
         }
+        let record = self.scratch.applied_by(self.owner).and_then(|applied| applied.get(key));
         let facts = match (key, &declared.schema) {
             (ObjectKey::Schema(subject), Some(source)) => {
-                let mode = schema::declared_mode(declared);
+                let had_mode =
+                    record.is_some_and(|record| record.fields.contains_key("compatibility"));
+                let mode =
+                    schema::declared_mode(declared).or(had_mode.then(Compatibility::default));
                 let facts = resolve_schema(&self.scratch, subject, source, mode)?;
                 let live = fields(&self.scratch, key).filter(|_| facts.is_known);
                 let latest = live.and_then(|mut live| live.remove("fingerprint"));
@@ -126,13 +131,15 @@ impl<'a> Planner<'a> {
             }
             _ => None,
         };
-        let record = self.scratch.applied_by(self.owner).and_then(|applied| applied.get(key));
         let mut difference = differences(
             declared,
             fields(&self.scratch, key),
             wanted,
             record.map(|record| &record.fields),
         );
+        if matches!(key, ObjectKey::Schema(_)) {
+            schema::forget_default_mode(&mut difference);
+        }
         let reclaimed = reclaim::fields(&self.scratch, &mut difference, &self.options.super_admins);
         let reverted = facts.as_ref().and_then(|facts| self.reverted(declared, facts));
         if let Some(reverted) = &reverted
@@ -238,8 +245,8 @@ impl<'a> Planner<'a> {
         Ok(planned)
     }
 
-    /// Plans the failure policy updates for the subscriptions of a topic whose intent changes.
-    /// Values inherited from the old intent (in the catalog `before`) follow the new one; values
+    /// Plans the failure policy updates for the subscriptions of a topic whose intent or
+    /// dead-letter topic changes. Values inherited in the catalog `before` follow the topic; values
     /// set by an operator or the manifest are kept.
     pub(super) fn inherit(
         &mut self,
@@ -268,7 +275,7 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let set =
-                subscription::failure_policy_change(&self.scratch, name, &subscription, &changes);
+                subscription::failure_policy_changes(&self.scratch, name, &subscription, &changes);
             // Preserve the applied record that an earlier step of this plan writes.
             let applied = || self.scratch.applied_by(self.owner)?.get(&key);
             let record = declared.map(|declared| &declared.fields);
@@ -277,7 +284,7 @@ impl<'a> Planner<'a> {
                 object: key.clone(),
                 expects: revision(&self.scratch, &key),
                 record,
-                changes: set.into_iter().collect(),
+                changes: set.unwrap_or_default(),
             };
             let refused = self.apply_to_scratch(&step).err();
             items.push(PlanItem {

@@ -13,6 +13,14 @@ pub(super) fn declared_mode(declared: &DeclaredObject) -> Option<Compatibility> 
     declared.fields.get("compatibility").and_then(Value::as_str)?.parse().ok()
 }
 
+/// Removes the change that would reset a compatibility mode which is the default already.
+pub(super) fn forget_default_mode(difference: &mut ObjectDiff<'_>) {
+    let default = Some(Value::from(Compatibility::default().as_str()));
+    difference.changes.retain(|change| {
+        change.field != "compatibility" || change.new.is_some() || change.old != default
+    });
+}
+
 pub(super) fn plan(
     subject: &SubjectName,
     difference: &ObjectDiff<'_>,
@@ -39,23 +47,14 @@ pub(super) fn plan(
         planned.warnings.extend(facts.warnings.iter().cloned());
     }
     if difference.has("compatibility") {
-        match declared_mode(difference.declared) {
-            Some(mode) => {
-                let set = SetCompatibility {
-                    subject: subject.clone(),
-                    mode: Some(mode),
-                    json: None,
-                    protobuf: None,
-                    by: by.to_owned(),
-                };
-                planned.changes.push(set.into());
-            }
-            None => {
-                planned.warnings.push(
-                    "compatibility is no longer declared; its current value is kept".to_owned(),
-                );
-            }
-        }
+        let set = SetCompatibility {
+            subject: subject.clone(),
+            mode: Some(declared_mode(difference.declared).unwrap_or_default()),
+            json: None,
+            protobuf: None,
+            by: by.to_owned(),
+        };
+        planned.changes.push(set.into());
     }
     Ok(planned)
 }

@@ -60,19 +60,13 @@ pub(super) fn plan(
         planned.changes.push(set.into());
     }
     if difference.has("dispatch.") {
-        match difference.new_value("dispatch.max_unacked_messages").and_then(as_u32) {
-            Some(max_unacked_messages) => {
-                let set = SetDispatchConfig {
-                    topic: topic.clone(),
-                    subscription: subscription.clone(),
-                    max_unacked_messages,
-                };
-                planned.changes.push(set.into());
-            }
-            None => planned.warnings.push(
-                "max_unacked_messages is no longer declared; its current value is kept".to_owned(),
-            ),
-        }
+        let window = difference.new_value("dispatch.max_unacked_messages");
+        let set = SetDispatchConfig {
+            topic: topic.clone(),
+            subscription: subscription.clone(),
+            max_unacked_messages: window.and_then(as_u32),
+        };
+        planned.changes.push(set.into());
     }
     Ok(planned)
 }
@@ -92,9 +86,9 @@ fn order_and_filter(difference: &ObjectDiff<'_>) -> Result<SubscriptionUpdate, F
     Ok(set)
 }
 
-/// Computes the failure policy of each of a topic's subscriptions after its intent changes. A value
-/// that equals the topic's default in the catalog `before` is replaced by the default in `after`.
-/// Policies set by an operator are skipped.
+/// Computes the failure policy of each of a topic's subscriptions after its default changes. A
+/// value that equals the topic's default in the catalog `before` is replaced by the default in
+/// `after`. Policies set by an operator are skipped.
 pub(super) fn inherit(
     before: &Catalog,
     after: &Catalog,
@@ -131,14 +125,14 @@ fn document(policy: &FailurePolicy) -> serde_json::Map<String, Value> {
     }
 }
 
-/// Returns a change that applies `changes` to a subscription's failure policy; `None` if it has no
-/// policy.
-pub(super) fn failure_policy_change(
+/// Returns the catalog changes that apply `changes` to a subscription's failure policy, and create
+/// the dead-letter topic that it needs. Returns `None` if it has no policy.
+pub(super) fn failure_policy_changes(
     catalog: &Catalog,
     topic: &TopicName,
     subscription: &SubscriptionName,
     changes: &[FieldChange],
-) -> Option<Change> {
+) -> Option<Vec<Change>> {
     let mut fields = document(object_fields::first(catalog, topic)?.failure_policy(subscription)?);
     for change in changes {
         let field = change.field.strip_prefix("failure_policy.")?;
@@ -147,7 +141,9 @@ pub(super) fn failure_policy_change(
     let policy = serde_json::from_value(Value::Object(fields)).ok()?;
     let topic = topic.clone();
     let subscription = subscription.clone();
-    Some(SetFailurePolicy { topic, subscription, policy, by_hand: false }.into())
+    let set = SetFailurePolicy { topic, subscription, policy, by_hand: false };
+    let create = CreateDeadLetterTopic::needed_by(&set, catalog).map(Change::from);
+    Some(create.into_iter().chain([set.into()]).collect())
 }
 
 /// Builds the full failure policy by overlaying the declared fields on the current or inherited

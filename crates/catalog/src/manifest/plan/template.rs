@@ -30,6 +30,13 @@ pub(super) fn plan(
             None => drop(fields.remove(&change.field)),
         }
     }
+    if !difference.wanted.contains_key("intent") {
+        if difference.wanted.contains_key("delivery") {
+            fields.remove("intent");
+        } else if let Some(intent) = catalog.declared_intent() {
+            fields.insert("intent".to_owned(), intent.as_str().into());
+        }
+    }
     if difference.live.is_some() {
         planned.warnings.push(
             "existing topics keep their settings; only the idle expiry also applies to them"

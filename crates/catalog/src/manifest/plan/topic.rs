@@ -24,8 +24,8 @@ pub(super) fn plan(
     let mut planned = PlannedChanges::default();
     check_dead_letters(catalog, difference)?;
     match &difference.live {
-        None => planned.changes.push(create(name, difference)?.into()),
-        Some(_) => update(name, difference, options, &mut planned)?,
+        None => planned.changes.push(create(catalog, name, difference)?.into()),
+        Some(_) => update(name, difference, &mut planned)?,
     }
     configure(name, difference, &mut planned)?;
     schema(name, difference, &options.by, &mut planned)?;
@@ -77,10 +77,15 @@ pub(super) fn text(value: Option<&Value>) -> Option<&str> {
     value.and_then(Value::as_str)
 }
 
-fn create(name: &TopicName, difference: &ObjectDiff<'_>) -> Result<CreateTopic, Fault> {
+fn create(
+    catalog: &Catalog,
+    name: &TopicName,
+    difference: &ObjectDiff<'_>,
+) -> Result<CreateTopic, Fault> {
     let declared = &difference.declared.fields;
     let intent = text(declared.get("intent")).map(Intent::parse).transpose()?;
     let delivery = text(declared.get("delivery")).map(Delivery::parse).transpose()?;
+    let intent = intent.or(catalog.declared_intent().filter(|_| delivery.is_none()));
     let own = intent.map(|intent| intent.expand(name).delivery);
     let partitions = declared.get("partitions").and_then(as_u32);
     Ok(CreateTopic {
@@ -97,7 +102,6 @@ fn create(name: &TopicName, difference: &ObjectDiff<'_>) -> Result<CreateTopic, 
 fn update(
     name: &TopicName,
     difference: &ObjectDiff<'_>,
-    options: &PlanOptions,
     planned: &mut PlannedChanges,
 ) -> Result<(), Fault> {
     let live = |field| difference.live.as_ref().and_then(|live| text(live.get(field)));
@@ -123,13 +127,6 @@ fn update(
                     )));
                 }
                 planned.changes.push(SetIntent { topic: name.clone(), intent }.into());
-                if !options.update_subscriptions {
-                    planned.warnings.push(
-                        "existing subscriptions keep their failure policy; use \
-                         --update-subscriptions to apply the new intent's policy"
-                            .to_owned(),
-                    );
-                }
             }
             None => planned
                 .warnings
