@@ -506,6 +506,22 @@ impl Topic {
 }
 
 impl Catalog {
+    /// Fails if a producer that asks for reliable delivery would lose its messages on the topic
+    /// `name`. A topic with an intent accepts it, because that intent was chosen for all producers.
+    pub fn check_reliable_producer(&self, name: &TopicName) -> Result<(), Fault> {
+        let is_unchosen_loss =
+            |topic: &Topic| topic.delivery == Delivery::NonReliable && topic.settings.is_none();
+        if self.has_safe_defaults() && self.topic(name).is_some_and(is_unchosen_loss) {
+            let base = name.base();
+            return Err(Fault::precondition(format!(
+                "the producer asks for reliable delivery, but topic `{base}` is NonReliable and \
+                 stores nothing; delete it and run `danube ctl topics create {base} --intent \
+                 event_stream`, or publish without reliable delivery"
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns the subscription `name` from the first partition of `topic` that has it.
     pub fn subscription(
         &self,

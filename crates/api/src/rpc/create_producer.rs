@@ -1,8 +1,8 @@
 //! `ProducerService/CreateProducer`: attaches a producer, creating the topic if it does not exist.
 //!
-//! An existing topic's delivery strategy overrides the requested one, because clients request
-//! `NonReliable` by default and must still be able to publish to a durable topic. If the topic has
-//! no schema subject, it adopts the producer's.
+//! A producer that requests `NonReliable` can publish to a durable topic, because that is the
+//! clients' default. One that requests `Reliable` is refused by a topic that stores nothing and has
+//! no intent. If the topic has no schema subject, it adopts the producer's.
 
 use super::partitioning;
 use crate::rpc::deps::RpcDeps;
@@ -10,7 +10,7 @@ use danube_broker_access::guard::Caller;
 use danube_broker_access::token_ref::TokenRef;
 use danube_broker_registry as schema;
 use danube_broker_topics::topic::AccessMode;
-use danube_core::{Fault, TopicName};
+use danube_core::{Delivery, Fault, TopicName};
 use danube_wire::convert;
 use danube_wire::proto::danube as proto;
 use std::sync::Arc;
@@ -41,15 +41,8 @@ pub(super) async fn call(
     let attached =
         partitioning::attach(&deps.catalog.view(), &topic, mode == AccessMode::Exclusive)?;
     let handle = deps.topics.get_or_create(&attached, delivery).await?;
-    let stored = handle.identity().delivery;
-    if stored != delivery {
-        tracing::info!(
-            %topic,
-            producer = %name,
-            asked = delivery.as_str(),
-            stored = stored.as_str(),
-            "the producer requested a different delivery mode; using the topic's stored mode"
-        );
+    if delivery == Delivery::Reliable {
+        deps.catalog.view().check_reliable_producer(&attached)?;
     }
     if let Some(choice) = choice {
         schema::adopt(&deps.schemas, &topic, &name, &choice).await?;

@@ -457,6 +457,9 @@ pub(super) async fn open(
     } else {
         deps.topics.get_or_create(&topic, delivery).await?
     };
+    if request.needs_reliable {
+        deps.catalog.view().check_reliable_producer(&topic)?;
+    }
     if let Some(choice) = &choice {
         schema::adopt(&deps.schemas, &topic, &name, choice).await?;
     }

@@ -86,7 +86,8 @@ pub struct Arguments {
         value_parser = flags::quantity(Unit::Milliseconds, clap::value_parser!(u64))
     )]
     interval: Option<u64>,
-    /// If the topic does not exist, create it as reliable: messages survive a crash
+    /// Ask for reliable delivery: create a missing topic as reliable, and fail if the topic stores
+    /// nothing and has no intent
     #[arg(short, long)]
     reliable: bool,
     /// How to print the acknowledgement of each message

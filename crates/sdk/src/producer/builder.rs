@@ -147,8 +147,9 @@ impl ProducerBuilder {
         self
     }
 
-    /// Makes the topic reliable, which means that it stores its messages, if this producer creates
-    /// the topic. This is the default.
+    /// Asks for a topic that stores its messages. An existing topic that stores nothing refuses the
+    /// producer, unless it has the intent `realtime`. A missing topic is created as reliable, also
+    /// without this call.
     pub fn reliable(mut self) -> ProducerBuilder {
         self.delivery = Delivery::Reliable;
         self

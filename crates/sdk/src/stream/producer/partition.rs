@@ -485,6 +485,7 @@ impl ProducerSpec {
             schema: self.schema.clone(),
             locate: mode.locate.into(),
             task_queue: mode.task_queue,
+            needs_reliable: self.delivery == Delivery::Reliable,
         }
     }
 }
