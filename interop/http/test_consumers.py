@@ -120,9 +120,8 @@ class Consumers(BrokerCase):
         self.api.publish(branch, b"own")
         self.assertEqual(len(attach(self.api, f"{self.topic}/*")["topics"]), 4)
         handles = {topic: attach(self.api, topic)["handle"] for topic in (old, new, branch)}
-        self.api.publish(old, b"later")
         received = [texts(receive(self.api, topic, handle, 1)) for topic, handle in handles.items()]
-        self.assertEqual(received, [["later"], ["new"], ["own"]])
+        self.assertEqual(received, [["old"], ["new"], ["own"]])
 
     def test_a_pull_on_a_pattern_skips_what_a_branch_has_inherited(self) -> None:
         self.create_stream(self.topic, b"inherited")

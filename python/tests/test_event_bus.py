@@ -616,18 +616,16 @@ class Patterns(EventCase):
         self.assertEqual(len([line for line in warnings if "left out" in line]), 2)
 
     async def test_the_first_topic_is_read_from_its_start_if_it_appeared_during_an_absence(self) -> None:
-        warnings = self.warnings()
-        async with self.client.subscribe("/default/*/orders", "late"):
+        async with self.client.subscribe("/default/*/orders", "late", start="latest"):
             pass
         await self.crash()
         await self.stream(2, topic="/default/ann/orders")
-        handled = await self.handled("/default/*/orders", subscription="late")
+        handled = await self.handled("/default/*/orders", subscription="late", start="latest")
         self.assertEqual((await soon(handled.get())).data, 0)
-        self.assertNotIn("matches no topic", "".join(warnings))
 
-    async def test_a_worker_starts_at_the_end_unless_it_has_a_start(self) -> None:
+    async def test_a_worker_starts_with_the_stored_events_unless_it_has_a_start(self) -> None:
         await self.stream(2, topic="/default/ann/orders")
-        late = await self.handled("/default/*/orders", subscription="late")
-        early = await self.handled("/default/*/orders", subscription="early", start="earliest")
+        late = await self.handled("/default/*/orders", subscription="late", start="latest")
+        early = await self.handled("/default/*/orders", subscription="early")
         await self.client.publish("/default/ann/orders", 2)
         self.assertEqual(((await soon(late.get())).data, (await soon(early.get())).data), (2, 0))

@@ -25,7 +25,7 @@ class Payment:
 
 class Messages(Case):
     async def test_submit_refuses_a_topic_that_keeps_nothing_until_it_is_replaced(self) -> None:
-        await self.broker.ctl("topics", "create", JOBS)
+        await self.broker.ctl("topics", "create", JOBS, "--intent", "realtime")
         async with self.client.subscribe("jobs", "live") as messages:
             with self.assertRaisesRegex(Refused, "keeps nothing.*--intent task_queue"):
                 await self.client.submit("jobs", "task")

@@ -127,11 +127,11 @@ for (const type of ["shared", "exclusive"]) {
     const client = connect(t, broker);
     const [live, log, queue] = ["live", "log", "queue"].map((name) => `/default/mixed-${type}/${name}`);
     await broker.ctl("topics", "create", live, "--intent", "realtime");
-    await client.publish(log, "skipped");
+    await client.publish(log, "old");
     await client.submit(queue, "queued");
     const messages = await client.subscribe(`/default/mixed-${type}/*`, "s", { type });
     await Promise.all([client.publish(live, "live"), client.publish(log, "new")]);
-    assert.deepEqual((await take(messages, 3)).sort(), ["live", "new", "queued"]);
+    assert.deepEqual((await take(messages, 4)).sort(), ["live", "new", "old", "queued"]);
     await broker.ctl("topics", "create", `${live}2`, "--intent", "realtime");
     await until(async () => (await (await fetch(`${broker.url}/v1/topics${live}2:probe`)).json()).has_consumers);
     await client.publish(`${live}2`, "later");

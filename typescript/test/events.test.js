@@ -429,12 +429,11 @@ test("a worker on a pattern without topics reads one that appears between two pu
 
 test("a pattern reads its first topic, which appeared while it was away", async (t) => {
   const client = connect(t, broker);
-  const open = () => client.subscribe("/default/unmatched/*", "s");
+  const open = () => client.subscribe("/default/unmatched/*", "s", { start: "latest" });
   await (await open()).close();
   await topics("create", "/default/unmatched/a", "--intent", "event_stream");
   await client.publish("/default/unmatched/a", "a");
   assert.deepEqual(await take(await open(), 1), ["a"]);
-  assert.doesNotMatch(client.logged.join(), /matches no topic/);
 });
 
 test("a pull with a position reads the first topic of its pattern, which appeared while it was away", async (t) => {

@@ -33,6 +33,7 @@ test("a subscription starts where it is told to, and events at the end", async (
   await Promise.all(range(3).map((number) => client.publish("log", number)));
   for (const [name, start, expected] of [
     ["a", "earliest", 0],
+    ["default", undefined, 0],
     ["b", 2, 2],
     ["c", "1h ago", 0],
     ["b", "earliest", 2],

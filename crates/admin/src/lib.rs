@@ -768,7 +768,9 @@ async fn start_offsets(
     let mut starts = BTreeMap::new();
     for partition in deps.catalog.partitions(topic)? {
         let entry = view.topic(&partition).filter(|entry| entry.delivery == Delivery::Reliable);
-        let Some(entry) = entry else { continue };
+        if entry.is_none() {
+            continue;
+        }
         if partition == *topic {
             starts.insert(partition.clone(), deps.inspector.offset(&partition, position).await?);
             continue;
@@ -776,13 +778,11 @@ async fn start_offsets(
         // The gateway waits only for the first partition. This call waits if another fails over.
         let located = deps.partitions.locate(&partition, position.unwrap_or(Position::Latest));
         for (partition, offsets) in located.await? {
-            let start = Offset(offsets.start);
-            let next = Offset(offsets.next);
             let offset = match position {
-                Some(_) => Offset(offsets.located),
-                None => view.default_start_offset(&partition, entry, start..next),
+                Some(_) => Offset(offsets.located.min(offsets.next).max(offsets.start)),
+                None => deps.inspector.offset(&partition, None).await?,
             };
-            starts.insert(partition, offset.min(next).max(start));
+            starts.insert(partition, offset);
         }
     }
     Ok(starts)

@@ -66,11 +66,6 @@ impl FollowedPattern {
             })
     }
 
-    /// Returns whether the pattern selects a topic that its consumer may consume from.
-    pub fn has_match(&self, catalog: &Catalog) -> bool {
-        self.candidates(catalog).any(|(name, _)| self.covers(catalog, name))
-    }
-
     /// Returns the namespaces whose records the consumer may read and add to, the preferred one
     /// first. These are the ones in which it may consume from a topic that would match. `None`
     /// stands for the records of the cluster, and needs a right that no namespace limits.

@@ -2,7 +2,7 @@
 
 use crate::topic::DeletedSubscription;
 use crate::{Catalog, Topic};
-use danube_core::{Fault, Offset, SubscriptionName, TopicName};
+use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
 
 /// Maximum number of deleted subscriptions that a topic remembers; the oldest is forgotten first.
 const DELETED_SUBSCRIPTIONS_MAX: usize = 8;
@@ -37,14 +37,28 @@ impl Catalog {
 }
 
 impl Topic {
+    /// Returns where a pattern's subscription starts on a topic that is newer than the pattern.
+    /// The `requested` position skips only the history of older topics, and another subscription
+    /// that was faster to join a new queue takes no task away.
+    pub fn start_on_new_match(
+        &self,
+        subscription: &SubscriptionName,
+        requested: Option<Position>,
+    ) -> Offset {
+        match requested {
+            Some(Position::Earliest) => Offset(0),
+            None if !self.has_task_intent() => self.inherited_end(),
+            _ => self.start_as_new(subscription),
+        }
+    }
+
     /// Returns where a pattern's subscription starts on a topic that is new to it. That skips what
     /// a branch has inherited, and what was published before this subscription, or the topic's last
     /// one, was deleted.
     pub fn start_as_new(&self, subscription: &SubscriptionName) -> Offset {
-        let inherited_end = self.branch_of.as_ref().map_or(Offset(0), |branch| branch.end);
         let deleted = self.deleted_subscriptions.iter().find(|found| found.name == *subscription);
         let deleted_at = deleted.map_or(Offset(0), |deleted| deleted.end);
-        inherited_end.max(self.unsubscribed_from).max(deleted_at)
+        self.inherited_end().max(self.unsubscribed_from).max(deleted_at)
     }
 
     /// Records that the subscription `name` was deleted when the topic ended at `end`.

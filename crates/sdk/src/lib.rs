@@ -5,7 +5,7 @@
 //! and log these events with `tracing`. For administration, use `danube ctl`.
 //!
 //! ```no_run
-//! use danube_sdk::{Client, Position};
+//! use danube_sdk::Client;
 //!
 //! # async fn example() -> Result<(), danube_sdk::Error> {
 //! let client = Client::connect("http://127.0.0.1:6650").await?;
@@ -14,11 +14,7 @@
 //! let id = producer.send("two teas", None).await?;
 //! println!("stored as {id}");
 //!
-//! let consumer = client
-//!     .consumer("/default/orders", "kitchen")
-//!     .start(Position::Earliest)
-//!     .subscribe()
-//!     .await?;
+//! let consumer = client.consumer("/default/orders", "kitchen").subscribe().await?;
 //! let message = consumer.next().await?;
 //! println!("{}", String::from_utf8_lossy(&message.payload()));
 //! consumer.ack(&message).await?;

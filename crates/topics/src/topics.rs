@@ -24,6 +24,7 @@ mod leases;
 mod name_sweep;
 mod output_copies;
 mod ownership;
+mod pending_dead_letters;
 mod pending_spawns;
 mod pull;
 mod raw_reads;
@@ -33,6 +34,7 @@ mod revocation;
 mod rewrite_turns;
 mod session_checks;
 mod session_copies;
+mod start_offset;
 mod step_retries;
 mod step_rewrites;
 mod step_sweep;
@@ -73,7 +75,6 @@ use danube_core::{
     TopicName, WallMs,
 };
 use danube_store::Store;
-use danube_store::TopicBounds;
 use danube_store::TopicLog;
 use danube_wire::peer::Copies;
 use danube_wire::proto::task::HandoverRecord;
@@ -678,16 +679,6 @@ impl Topics {
         };
         bounds.next > bounds.start
             && (name.is_dead_letter() || topic.subscriptions.values().any(is_behind))
-    }
-
-    /// Returns the default start offset for a new subscription, or `None` if the topic is missing
-    /// or not reliable.
-    pub fn start(&self, name: &TopicName) -> Option<Offset> {
-        let view = self.deps.catalog.view();
-        let topic = view.topic(name).filter(|topic| topic.delivery == Delivery::Reliable)?;
-        self.begin_log(topic);
-        let TopicBounds { start, next } = self.deps.store.topic(topic.id, topic.epoch).bounds();
-        Some(view.default_start_offset(name, topic, start..next))
     }
 
     /// Makes the offsets of a topic that this broker owns continue after those of deleted queues

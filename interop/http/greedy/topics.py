@@ -10,7 +10,8 @@ class Topics(StoredCase):
     limit = 256
 
     def create(self, tenant: Tenant, name: str) -> subprocess.CompletedProcess[str]:
-        return tenant.ctl("topics", "create", f"/{name}", "--partitions", 40 if tenant.name == "greedy" else 2)
+        partitions = 40 if tenant.name == "greedy" else 2
+        return tenant.ctl("topics", "create", f"/{name}", "--intent", "realtime", "--partitions", partitions)
 
     def delete(self, name: str) -> None:
         self.broker.ctl("topics", "delete", f"/{name}")

@@ -477,11 +477,11 @@ async def a_pattern_reports_a_topic_that_it_leaves_out_and_joins_it_later(lab: L
     lab.test.assertEqual(lab.records("refused"), [])
 
 
-async def a_handler_on_a_pattern_starts_where_it_is_told_or_at_its_packages_default(lab: Lab) -> None:
+async def a_handler_on_a_pattern_starts_where_it_is_told_or_with_the_stored_events(lab: Lab) -> None:
     topic = _tenant(lab, "ada")
     await _create(lab, topic=topic)
     await _publish(lab, [0, 1], topic=topic)
-    expected = {"earliest": [0, 1, 2], "latest": [2], "default": [2] if lab.package.is_python else [0, 1, 2]}
+    expected = {"earliest": [0, 1, 2], "latest": [2], "default": [0, 1, 2]}
     for name in expected:
         await _start(lab, Consumer(name, "handler", options={} if name == "default" else {"start": name}), _tenant(lab, "*"))
     await _reach(lab, expected, topic)

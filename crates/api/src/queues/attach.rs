@@ -12,7 +12,7 @@ use danube_broker_access::workers::{Client, Protocol};
 use danube_broker_telemetry::Clock;
 use danube_catalog::access::Permission;
 use danube_catalog::change::CreateSubscription;
-use danube_catalog::{Catalog, FollowedPattern};
+use danube_catalog::{Catalog, FollowedPattern, Topic};
 use danube_core::{Delivery, Fault, FaultKind, SubscriptionType, TopicId, TopicName};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,11 +92,11 @@ async fn list(deps: &QueueDeps, caller: &Caller, request: &Attach) -> Result<Att
             principal: caller.restricted_principal(&deps.access),
         };
         if let Some(record) = PendingRecord::of(&view, &followed, request.start) {
-            notices.warn(record.commit(&deps.catalog).await);
+            record.commit(&deps.catalog).await;
         }
         let changes = new_subscriptions(deps, &view, &followed, &topics, request);
         let postponed = commit_all(deps, changes).await;
-        // A client that attached to such a topic by name would start at its end.
+        // A client that attached to such a topic by name could skip its first messages.
         topics.retain(|name| !postponed.contains(name));
     }
     let mut lines = notices.take_left_out();
@@ -131,11 +131,19 @@ fn new_subscriptions(
     let first_new =
         if request.is_refresh { TopicId(0) } else { followed.first_new_topic(view, Clock::wall()) };
     let new = unsubscribed.into_iter().filter(|(_, topic)| topic.id >= first_new);
+    // The position of a refresh is not the application's.
+    let start = |topic: &Topic| {
+        if request.is_refresh {
+            topic.start_as_new(subscription)
+        } else {
+            topic.start_on_new_match(subscription, request.start)
+        }
+    };
     new.map(|(name, topic)| CreateSubscription {
         topic: name.clone(),
         subscription: subscription.clone(),
         kind: request.kind,
-        starts: BTreeMap::from([(name.clone(), topic.start_as_new(subscription))]),
+        starts: BTreeMap::from([(name.clone(), start(topic))]),
     })
     .collect()
 }

@@ -403,10 +403,9 @@ impl ManyPull<'_> {
         Ok(found)
     }
 
-    /// Returns the pull's pattern, if it matters which topics are new to it. A pull without a start
-    /// position reads all topics from their start.
+    /// Returns the pull's pattern, if it matters which topics are new to it.
     fn followed_pattern(&self) -> Option<FollowedPattern> {
-        let pattern = self.request.options.start.and(self.selection.pattern())?;
+        let pattern = self.selection.pattern()?;
         (self.request.creates != PullCreates::Nothing).then(|| FollowedPattern {
             pattern: pattern.clone(),
             subscription: self.request.subscription.clone(),
@@ -420,7 +419,7 @@ impl ManyPull<'_> {
         let Some(followed) = self.followed_pattern() else { return };
         let record = PendingRecord::of(&catalog.view(), &followed, self.request.options.start);
         if let Some(record) = record {
-            self.notices.warn(record.commit(catalog).await);
+            record.commit(catalog).await;
         }
     }
 

@@ -35,15 +35,10 @@ impl SubscriptionOptions {
         subscription: &SubscriptionName,
         first_new: Option<TopicId>,
     ) -> IfMissing {
-        match self.start {
-            None => IfMissing::CreateAtEarliest,
-            Some(start)
-                if start == Position::Earliest || first_new.is_none_or(|id| topic.id < id) =>
-            {
-                IfMissing::CreateAt(start)
-            }
-            Some(_) => IfMissing::CreateAt(Position::Offset(topic.start_as_new(subscription))),
+        if first_new.is_none_or(|id| topic.id < id) {
+            return self.if_missing();
         }
+        IfMissing::CreateAt(Position::Offset(topic.start_on_new_match(subscription, self.start)))
     }
 
     /// Returns whether a pull would change the subscription or may be refused, so that it must not

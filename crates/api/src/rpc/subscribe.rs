@@ -2,6 +2,7 @@
 //! needed.
 //!
 //! A new subscription skips earlier messages, unless they are still waiting to be consumed.
+//! Upstream clients expect that; all other interfaces start at the earliest message.
 
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;

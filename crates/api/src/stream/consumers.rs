@@ -165,10 +165,9 @@ pub(super) async fn join(
     let stored = record.and_then(|topic| topic.subscriptions.get(&subscribe.subscription));
     let kept = stored.map(|stored| stored.kind).filter(|kind| kept_types.contains(kind));
     let kind = kept.unwrap_or(subscribe.kind);
-    let new_start = record.filter(|_| is_new && stored.is_none()).map(|topic| match start {
-        Some(Position::Earliest) => Offset(0),
-        _ => topic.start_as_new(&subscribe.subscription),
-    });
+    let new_start = record
+        .filter(|_| is_new && stored.is_none())
+        .map(|topic| topic.start_on_new_match(&subscribe.subscription, *start));
     if let Some(start) = new_start.filter(|_| is_durable) {
         subscribe_to_new_topic(deps, &name, &subscribe.subscription, kind, start).await?;
     }
@@ -215,7 +214,7 @@ pub(super) async fn join(
 
 /// Creates a pattern's subscription on a topic that is new to it, however long the catalog is
 /// unavailable. If the join fails or another broker owns the topic, the client joins it by name,
-/// which would start at its end.
+/// which could skip its first messages.
 async fn subscribe_to_new_topic(
     deps: &StreamDeps,
     topic: &TopicName,

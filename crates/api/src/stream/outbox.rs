@@ -219,15 +219,10 @@ impl Outbox {
 
     /// Notifies the client that a consumer has joined all topics that matched `pattern` when it
     /// subscribed.
-    pub(super) fn pattern_joined(
-        &self,
-        consumer: u32,
-        pattern: &TopicPattern,
-        warning: Option<String>,
-    ) {
+    pub(super) fn pattern_joined(&self, consumer: u32, pattern: &TopicPattern) {
         let topic = pattern.to_string();
         let response =
-            proto::Joined { consumer, topic, warning, knows_withdraw: true, ..Default::default() };
+            proto::Joined { consumer, topic, knows_withdraw: true, ..Default::default() };
         self.update_and_wake(|state| state.ready.joined.push(response));
     }
 

@@ -40,8 +40,6 @@ struct PatternSubscription {
     awaits_record: bool,
     /// Number of unfinished joins of topics that existed when the consumer subscribed.
     joining: usize,
-    /// The warning to send with the confirmation.
-    warning: Option<String>,
     /// Whether the client was notified that all initially matching topics are joined.
     is_confirmed: bool,
 }
@@ -93,7 +91,6 @@ impl Patterns {
             followed_from,
             awaits_record,
             joining: 0,
-            warning: None,
             is_confirmed: false,
         };
         self.subscriptions.push(new);
@@ -155,16 +152,10 @@ impl Patterns {
         None
     }
 
-    /// Lets a pattern match, after the attempt to record it has ended with this `warning`.
-    pub(super) fn recorded(
-        &mut self,
-        consumer: u32,
-        pattern: &TopicPattern,
-        warning: Option<String>,
-    ) {
+    /// Lets a pattern match, after the attempt to record it has ended.
+    pub(super) fn recorded(&mut self, consumer: u32, pattern: &TopicPattern) {
         if let Some(entry) = self.entry(consumer, pattern) {
             entry.awaits_record = false;
-            entry.warning = warning;
         }
     }
 
@@ -181,17 +172,15 @@ impl Patterns {
         entries.find(|entry| entry.consumer == consumer && entry.pattern == *pattern)
     }
 
-    /// Returns the patterns whose initial matches have all been joined, with their warnings. Each
-    /// pattern is returned once.
-    pub(super) fn complete(
-        &mut self,
-    ) -> impl Iterator<Item = (u32, &TopicPattern, Option<String>)> {
+    /// Returns the patterns whose initial matches have all been joined. Each pattern is returned
+    /// once.
+    pub(super) fn complete(&mut self) -> impl Iterator<Item = (u32, &TopicPattern)> {
         let complete = self.subscriptions.iter_mut().filter(|entry| {
             entry.joining == 0 && entry.next >= entry.first_new_topic && !entry.is_confirmed
         });
         complete.map(|entry| {
             entry.is_confirmed = true;
-            (entry.consumer, &entry.pattern, entry.warning.take())
+            (entry.consumer, &entry.pattern)
         })
     }
 }

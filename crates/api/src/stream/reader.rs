@@ -137,7 +137,6 @@ enum BackgroundResult {
     Recorded {
         consumer: u32,
         pattern: TopicPattern,
-        warning: Option<String>,
     },
     Joined {
         consumer: u32,
@@ -285,8 +284,8 @@ impl StreamReader {
             BackgroundResult::Opened { number, opened: Err(refused) } => {
                 self.outbox.refuse(number, 0, 0, refused);
             }
-            BackgroundResult::Recorded { consumer, pattern, warning } => {
-                self.patterns.recorded(consumer, &pattern, warning);
+            BackgroundResult::Recorded { consumer, pattern } => {
+                self.patterns.recorded(consumer, &pattern);
             }
             BackgroundResult::Joined { consumer, topic, initial_match_of, joined } => {
                 self.outbox.joined(consumer, topic, joined);
@@ -432,8 +431,8 @@ impl StreamReader {
         if let Some(record) = record {
             let catalog = self.deps.catalog.clone();
             self.spawn_background(async move {
-                let warning = record.commit(&catalog).await;
-                BackgroundResult::Recorded { consumer, pattern, warning }
+                record.commit(&catalog).await;
+                BackgroundResult::Recorded { consumer, pattern }
             })
             .await;
         }
@@ -481,8 +480,8 @@ impl StreamReader {
             let joining = join_task(&self.deps, &self.auth, &self.members, options, join);
             self.background.spawn(joining);
         }
-        for (consumer, pattern, warning) in self.patterns.complete() {
-            self.outbox.pattern_joined(consumer, pattern, warning);
+        for (consumer, pattern) in self.patterns.complete() {
+            self.outbox.pattern_joined(consumer, pattern);
         }
     }
 }

@@ -180,21 +180,20 @@ fn messages_can_be_nacked_over_both_protocols() {
 }
 
 #[test]
-fn publishing_to_a_topic_without_subscriptions_warns() {
+fn produce_warns_of_a_topic_that_loses_messages_and_refuses_it_if_reliable() {
     let node = Node::start();
-    let publish = |topic: &str| {
-        let run = wait_for_exit(start(
-            &node,
-            &["produce", "--reliable", "--topic", topic, "--message", "m"],
-        ));
-        assert_eq!(run.code, 0, "{run:?}");
-        run.stderr
+    let publish = |topic: &str, flags: &[&str]| {
+        let arguments = [&["produce", "--topic", topic, "--message", "m"], flags].concat();
+        wait_for_exit(start(&node, &arguments))
     };
-    let stderr = publish("/default/new");
-    assert!(stderr.starts_with("warning: topic `/default/new` has no subscription"), "{stderr}");
-    topics_ok(&node, &["create-subscription", "/default/new", "-s", "s"]);
-    topics_ok(&node, &["create", "/default/kept", "--intent", "event_stream"]);
-    for topic in ["/default/new", "/default/kept"] {
-        assert!(!publish(topic).contains("warning"), "{topic}");
+    let lost = publish("/default/new", &[]);
+    assert_eq!(lost.code, 0, "{lost:?}");
+    let warning = "warning: topic `/default/new` has no subscription";
+    assert!(lost.stderr.starts_with(warning), "{lost:?}");
+    for wire in ["native", "compatible"] {
+        let refused = publish("/default/new", &["--reliable", "--wire", wire]);
+        assert!(refused.code == 1 && refused.stderr.contains("stores nothing"), "{refused:?}");
     }
+    let kept = publish("/default/kept", &["--reliable"]);
+    assert!(kept.code == 0 && !kept.stderr.contains("warning"), "{kept:?}");
 }

@@ -230,7 +230,6 @@ fn json_lines_are_encoded_on_produce_and_decoded_on_consume() {
         };
         stdout_of(ctl(&node, &["topics", "create", &topic, "--dispatch-strategy", "reliable"]));
         let endpoint = node.addresses().admin.clone();
-        // A new subscription receives only later messages, so subscribe before publishing.
         let consumer = std::thread::spawn({
             let broker = broker.clone();
             let topic = topic.clone();

@@ -132,7 +132,7 @@ fn a_producer_learns_the_delivery_and_the_schema_before_it_publishes() {
     ok(r#"ctl schemas register count --schema-type avro --schema {"type":"long"}"#);
     ok("ctl topics create typed --intent task_queue");
     ok("ctl topics configure-schema typed --subject count --validation-policy enforce");
-    ok("ctl topics create volatile");
+    ok("ctl topics create volatile --intent realtime");
     // A publish would be refused for its size, so the other refusal shows that none was sent.
     ok("ctl topics configure volatile --limit max_message_size=1");
     ok("ctl security bindings create app --principal-type service_account --principal-name app \

@@ -123,8 +123,9 @@ fn the_configuration_file_takes_units_and_any_case_in_utf16() {
 #[test]
 fn creating_a_topic_says_whether_it_keeps_messages() {
     let node = Node::start();
+    assert_contains(&ok(&node, "ctl topics create y").stderr, &["reliable event_stream"]);
     assert_contains(
-        &ok(&node, "ctl topics create x").stderr,
+        &ok(&node, "ctl topics create x --intent realtime").stderr,
         &["keeps no messages", "--intent task_queue"],
     );
     assert!(!ok(&node, "ctl topics publish x -m lost -o json").stdout.contains("\"task\""));

@@ -28,8 +28,8 @@ pub struct CreateSubscription {
     /// shared]
     #[arg(long = "type", value_name = "TYPE", value_parser = choices::subscription_type())]
     r#type: Option<String>,
-    /// Position to start from: earliest, latest, offset:N or a time such as -1h [default: latest;
-    /// earliest for the first subscription of a task_queue or audit_log]
+    /// Position to start from: earliest, latest, offset:N or a time such as -1h [default: the
+    /// earliest retained message; on a task_queue, the earliest unfinished one]
     #[arg(
         long,
         value_name = "POSITION",
@@ -105,7 +105,7 @@ impl Operation for CreateSubscription {
         path: ("topics", "create-subscription"),
         access: access::of("/danube.control.v1.Control/CreateSubscription"),
         effect: Effect::Write,
-        example: "/default/agent-jobs -s worker-pool --type shared --start earliest",
+        example: "/default/agent-jobs -s worker-pool --type shared",
     };
 
     async fn run(self, admin: &AdminClient) -> Result<Created, OpError> {

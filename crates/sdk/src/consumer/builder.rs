@@ -213,7 +213,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets the start position. It applies only if this consumer creates the subscription.
+    /// Sets the start position. It applies only if this consumer creates the subscription. The
+    /// default is the earliest retained message, or a task queue's earliest unfinished one.
     pub fn start(mut self, at: Position) -> ConsumerBuilder {
         self.start = Some(at);
         self

@@ -104,13 +104,16 @@ impl Topics {
         let token = request.token.as_ref().map(|token| &token.0);
         if !view.topic(topic).is_some_and(|topic| is_recorded(&view, topic, &request, token)) {
             handle.check_second_runner(&request.subscription).await?;
+            // Only clients of the compatible API reconnect by id.
+            let default_start =
+                if request.reconnects_by_id { Topics::compatible_start } else { Topics::start };
             let change = Change::AttachConsumer(AttachConsumer {
                 topic: handle.identity().id,
                 subscription: request.subscription.clone(),
                 kind: request.kind,
                 start: start
                     .or_else(|| view.start_on_added_partition(topic, &request.subscription))
-                    .or_else(|| self.start(topic))
+                    .or_else(|| default_start(self, topic))
                     .unwrap_or(end),
                 consumer: request.consumer.clone(),
                 key_filters: request.key_filters.clone(),

@@ -270,7 +270,7 @@ fn readers<'a>(
         let bounds = log.bounds();
         let start = match only.and_then(|only| view.start_on_added_partition(name, only)) {
             Some(start) => start.max(bounds.start),
-            None => view.default_start_offset(name, topic, bounds.start..bounds.next),
+            None => super::start_offset::default_start(view, name, topic, log),
         };
         readers.push(Reader { existing: None, start });
     }

@@ -73,10 +73,7 @@ impl Topics {
                 .start_on_added_partition(name, subscription)
                 .or_else(|| self.start(name))
                 .unwrap_or(Offset(0)),
-            IfMissing::CreateAtEarliest => {
-                let inherited_end = topic.branch_of.as_ref().map_or(Offset(0), |branch| branch.end);
-                log.bounds().start.max(inherited_end)
-            }
+            IfMissing::CreateAtEarliest => log.bounds().start.max(topic.inherited_end()),
             IfMissing::CreateAt(position) => {
                 let bounds = log.bounds();
                 scan::locate(&log, position).await?.clamp(bounds.start, bounds.next)

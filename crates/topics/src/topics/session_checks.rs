@@ -45,7 +45,9 @@ impl Topics {
         let Some(topic) = topic else {
             return self.deps.mark_locks.permit(queue.identity().id).await;
         };
-        if UnsubscribedOutcome::of(&view, partition, topic) == Some(UnsubscribedOutcome::Skipped) {
+        if topic.subscriptions.is_empty()
+            && UnsubscribedOutcome::of(&view, partition, topic).is_none()
+        {
             return Err(Fault::precondition(format!(
                 "topic `{partition}` has no subscription, and the next one would skip this task; \
                  subscribe first, or use a task_queue"

@@ -182,7 +182,11 @@ impl PartitionScan<'_> {
         let recorded = if is_of_discarded && topic.subscriptions.is_empty() {
             // In a queue without a subscription, a task counts as discarded once its message is
             // gone.
-            Some(without(topic.unsubscribed_from..offsets.end, &scan::lossy_gaps(log)))
+            let view = deps.catalog.view();
+            let waiting_from = view
+                .topic_by_id(topic.id)
+                .map_or(topic.unsubscribed_from, |(name, _)| view.unsubscribed_start(name, topic));
+            Some(without(waiting_from..offsets.end, &scan::lossy_gaps(log)))
         } else if filter.includes_finished && offsets.end <= log_start {
             deps.topics.tasks_in_history(topic.id, budget.deadline, memory).await?
         } else {

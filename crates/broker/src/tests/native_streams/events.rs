@@ -1,11 +1,9 @@
 //! Order, blame, kept types and patterns, as a client of the native protocol sees them.
 
 use super::{Fixture, NativeStream, TOPIC, consumer_of, proto, range};
-use danube_catalog::PATTERN_RECORDS_MAX;
-use danube_catalog::change::{RecordPattern, SetFailurePolicy};
+use danube_catalog::change::SetFailurePolicy;
 use danube_core::{
-    Delivery, FailurePolicy, Intent, NamespaceName, PoisonPolicy, SubscriptionName,
-    SubscriptionType, TopicId, TopicName, TopicPattern,
+    Delivery, FailurePolicy, Intent, PoisonPolicy, SubscriptionName, SubscriptionType, TopicName,
 };
 
 impl Fixture {
@@ -147,41 +145,6 @@ async fn a_pattern_reads_its_first_topic_that_appeared_while_its_consumer_was_aw
     let mut back = fixture.stream().await;
     back.consume_as(open(), &[PATTERN], 10).await;
     assert_eq!(back.take(1).await, [(0, 1, "missed".to_owned())]);
-    fixture.broker.stop().await.expect("stops");
-}
-
-#[tokio::test]
-async fn a_pattern_without_topics_warns_at_the_limit_unless_it_has_a_start_or_is_for_tasks() {
-    let fixture = Fixture::open().await;
-    let records = (0..PATTERN_RECORDS_MAX).map(|index| {
-        fixture.parts.catalog.commit(RecordPattern {
-            namespace: Some(NamespaceName::parse("default").expect("well formed")),
-            pattern: TopicPattern::parse("/default/other/*").expect("well formed"),
-            subscription: SubscriptionName::parse(&format!("s{index}")).expect("well formed"),
-            first_new_topic: TopicId(1),
-        })
-    });
-    for record in records {
-        record.await.expect("recorded");
-    }
-    let warning = async |open: proto::OpenConsumer, pattern: &str| {
-        let mut consumer = fixture.stream().await;
-        consumer.consume_as(open, &[pattern], 0).await;
-        loop {
-            let joined = consumer.joined().await;
-            if joined.topic == pattern {
-                return joined.warning;
-            }
-        }
-    };
-    let unset = proto::OpenConsumer { start: None, ..consumer_of("c") };
-    let warned = warning(unset.clone(), "/default/*/orders").await.expect("a warning");
-    assert!(warned.contains("matches no topic yet"), "{warned}");
-    assert_eq!(warning(unset.clone(), "/elsewhere/*").await, None);
-    assert_eq!(warning(unset.clone(), "/default/*").await, None);
-    let worker = proto::OpenConsumer { subscription: "workers".into(), ..unset };
-    assert_eq!(warning(worker, "/default/*/orders").await, None);
-    assert_eq!(warning(consumer_of("c"), "/default/*/refunds").await, None);
     fixture.broker.stop().await.expect("stops");
 }
 

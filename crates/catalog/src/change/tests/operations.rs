@@ -87,7 +87,10 @@ fn a_branch_copies_the_settings_and_new_subscriptions_skip_the_shared_messages()
     let branched = catalog.topic(&again).expect("it exists");
     assert_eq!(branched.settings, source.settings);
     assert!(branched.subscriptions.is_empty());
-    assert_eq!(catalog.default_start_offset(&again, branched, Offset(0)..Offset(9)), Offset(7));
+    assert_eq!(
+        catalog.default_start_offset(&again, branched, Offset(0)..Offset(9), |_| Offset(0)),
+        Offset(7)
+    );
     assert!(catalog.topic(&topic("/default/again-dlq")).is_some());
     assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog.clone()));
     let delete = Command::new(delete(t.as_str()).into(), WallMs(2));

@@ -51,7 +51,7 @@ fn resources_are_paged_and_an_outage_is_not_a_missing_resource() {
     let mut node = Node::start();
     let mut mcp = Mcp::start(&node, &[]);
     for name in ["many-a", "many-b", "many-c"] {
-        mcp.ok("create_topic", &json!({"name": name, "partitions": 175}));
+        mcp.ok("create_topic", &json!({"name": name, "intent": "realtime", "partitions": 175}));
     }
     let count = |page: &Value| page["resources"].to_string().matches("topics/default/many").count();
     let first = mcp.request("resources/list", json!({}));

@@ -54,7 +54,7 @@ async fn submit_labels_its_payload_and_refuses_a_topic_that_keeps_nothing() {
             Some(content_type)
         );
     }
-    ctl_ok(&node, "topics create volatile");
+    ctl_ok(&node, "topics create volatile --intent realtime");
     assert_fails(&node, "tasks submit volatile -m lost", 1, "--intent task_queue");
 }
 

@@ -178,7 +178,7 @@ async fn a_recreated_queue_has_no_old_results() {
 #[tokio::test(flavor = "multi_thread")]
 async fn submit_refuses_a_topic_that_keeps_nothing_until_it_is_replaced() {
     let (node, client) = start().await;
-    ctl_ok(&node, "topics create jobs");
+    ctl_ok(&node, "topics create jobs --intent realtime");
     let error = client.submit(JOBS, NewMessage::new("lost")).await.expect_err("refused");
     assert!(error.to_string().contains("--intent task_queue"), "{error}");
     ctl_ok(&node, "topics delete jobs --yes");

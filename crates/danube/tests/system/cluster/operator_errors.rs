@@ -444,7 +444,9 @@ fn a_leader_that_is_put_back_loses_no_topic_and_its_clone_is_refused() {
     let leader = cluster.json("cluster status")["consensus"]["leader_id"].as_u64();
     let leader = cluster.ids.iter().position(|id| Some(*id) == leader).unwrap();
     let create = |cluster: &Cluster, numbers: std::ops::Range<u32>| {
-        numbers.for_each(|number| _ = cluster.ok(&format!("topics create /default/t{number}")));
+        for number in numbers {
+            cluster.ok(&format!("topics create /default/t{number} --intent realtime"));
+        }
     };
     let snapshot = cluster.snapshot(leader);
     create(&cluster, 0..3);

@@ -80,13 +80,11 @@ impl ReliableTopic {
     pub(super) fn missing_offsets(&self) -> MissingOffsets {
         let view = self.deps.catalog.view();
         let name = &self.topic.name;
-        // Ignore `unsubscribed_from` if the topic expires when idle, because a new subscription to
-        // such a topic starts at the first message.
-        let record = view.topic(name).filter(|_| view.expires_after_idle_ms(name).is_none());
+        let waiting_from = view.topic(name).map(|record| view.unsubscribed_start(name, record));
         MissingOffsets {
             log_start: self.log.bounds().start,
             purged_to: self.purged_to(),
-            unsubscribed_from: record.map_or(Offset(0), |record| record.unsubscribed_from),
+            unsubscribed_from: waiting_from.unwrap_or(Offset(0)),
             gaps: crate::scan::lossy_gaps(&self.log),
         }
     }

@@ -165,8 +165,7 @@ pub(crate) struct PullRequest {
     /// The type of the subscription; `keep` by default. All pulls count as one consumer, so
     /// `exclusive` and `failover` need `:attach`.
     pub r#type: Option<SubscriptionType>,
-    /// The position at which a new subscription starts, as in `:attach`. Through a pattern, the
-    /// default is the first stored message that a branch has not inherited.
+    /// The position at which a new subscription starts, as in `:attach`.
     pub position: Option<String>,
 }
 
