@@ -32,7 +32,7 @@ def check_block_recalls(api: Api, topic: str) -> None:
         api.publish(topic)
     attached = attach(api, topic, type="keep", reports_starts=True)
     handle = attached.pop("handle")
-    assert attached == {"topics": [], "knows_starts": True}, attached
+    assert attached == {"topics": [], "knows_starts": True, "type": "exclusive"}, attached
     first, *_ = receive(api, topic, handle, 3)
     assert first["awaits_start"] and first["is_last_attempt"], first
     assert api.settle(start=[first["receipt"]])["stale"] == []
@@ -99,13 +99,20 @@ class Consumers(BrokerCase):
         again = receive(self.api, self.topic, attach(self.api, self.topic, reports_starts=True)["handle"], 2)
         self.assertEqual({message["text"]: message["attempt"] for message in again}, {"started": 2, "buffered": 1})
 
-    def test_a_pull_changes_a_type_only_on_request_and_without_other_consumers(self) -> None:
+    def test_neither_a_pull_nor_an_attachment_creates_a_deleted_subscription(self) -> None:
         self.create_stream(self.topic)
-        handle = attach(self.api, self.topic)["handle"]
-        refused = self.api.post(f"{self.path}:pull", json={"subscription": "workers", "type": "key_shared"})
-        self.assert_error(refused, 409, "has consumers")
-        self.api.call(f"{self.path}:receive", handle=handle, close=True)
-        self.assertIn("from shared to key_shared", self.pull(self.topic, type="key_shared")["warning"])
+        self.pull(self.topic)
+        self.broker.ctl("topics", "unsubscribe", self.topic, "-s", "workers", "--yes")
+        for verb, body in (("pull", {}), ("attach", {"consumer": "c"})):
+            self.assert_error(self.api.post(f"{self.path}:{verb}", json={"subscription": "workers"} | body), 409, "was deleted")
+
+    def test_a_consumer_of_another_type_is_refused(self) -> None:
+        self.create_stream(self.topic)
+        self.pull(self.topic, type="key_shared")
+        for verb, body in (("pull", {}), ("attach", {"consumer": "c"})):
+            refused = self.api.post(f"{self.path}:{verb}", json={"subscription": "workers", "type": "shared"} | body)
+            self.assert_error(refused, 409, "is key_shared")
+        self.assertEqual(self.pull(self.topic)["type"], "key_shared")
         for _ in range(2):
             self.api.publish(self.topic, headers={"Danube-Key": "k"})
         self.assertEqual(len(self.api.pull(self.topic, max=10, type="keep")), 1)

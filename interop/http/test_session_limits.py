@@ -179,6 +179,7 @@ class SessionLimits(BrokerCase):
         later = self.api.publish(self.topic)
         with self.assertRaisesRegex(AssertionError, "before offset 4 have ended"):
             self.broker.ctl("topics", "create-subscription", self.topic, "-s", "workers", "--start", "earliest")
+        self.broker.ctl("topics", "create-subscription", self.topic, "-s", "workers")
         self.assertEqual([one["id"] for one in self.api.pull(self.topic, position="earliest", max=9)], [later])
 
     def test_a_branch_of_a_finished_chain_gets_a_warning(self) -> None:

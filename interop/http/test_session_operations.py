@@ -191,6 +191,7 @@ class SessionOperations(BrokerCase):
         self.assert_refused("only one subscription", "topics", "create-subscription", *audit, "--start", "earliest")
         self.broker.ctl("topics", "unsubscribe", *workers)
         self.assert_refused("must start there or later", "topics", "create-subscription", *workers, "--start", "earliest")
+        self.broker.ctl("topics", "create-subscription", *workers)
         self.assertEqual(self.queue.start(restart=True), self.queue.take()["id"])
 
     def test_the_shared_tasks_of_a_branch_take_no_name(self) -> None:

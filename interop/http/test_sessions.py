@@ -368,7 +368,7 @@ class Continuing(SessionCase):
         self.broker.ctl("topics", "unsubscribe", *audit)
         link.continue_with()
         self.assert_error(
-            self.api.post(f"/topics{self.topic}:pull", json={"subscription": "audit"}), 409, "only one subscription"
+            self.api.post(f"/topics{self.topic}:pull", json={"subscription": "other"}), 409, "only one subscription"
         )
 
     def test_a_deduplicated_task_cannot_continue(self) -> None:

@@ -89,7 +89,7 @@ class Suspects(BrokerCase):
         self.api.call("/settle", standby=[running["receipt"]])
         postponed = self.api.publish(self.topic)
         nack = {"receipt": pull(self.api, self.topic)["receipt"], "delay_ms": 6 * HOUR_MS, "error": {"type": "Retry"}}
-        ok(self.api.post("/settle", json={"nack": [nack]}, headers={"X-Danube-Exact-Delays": "true"}))
+        ok(self.api.post("/settle", json={"nack": [nack]}))
         self.broker.restart()
         api = self.enterContext(Api(self.broker))
         let_expire(api, running)

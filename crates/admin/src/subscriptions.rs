@@ -67,7 +67,9 @@ pub(super) async fn create(
     let (existing, missing): (Vec<_>, Vec<_>) =
         deps.catalog.partitions(&topic)?.into_iter().partition(has);
     if let Some(partition) = existing.first() {
-        if !request.update_existing || set.is_empty() {
+        let stored = view.subscription(partition, &subscription).map(|record| record.kind);
+        let changes_type = kind.is_some() && kind != stored;
+        if !request.update_existing || (set.is_empty() && !changes_type) {
             return Err(Fault::already_exists(format!(
                 "subscription `{subscription}` of topic `{partition}` exists"
             )));

@@ -27,6 +27,7 @@ mod authorization;
 mod backup;
 mod broker;
 mod companions;
+mod consumer_terms;
 mod dead_letter_persistence;
 mod dead_letter_sources;
 mod dedup_scope;
@@ -670,6 +671,7 @@ impl Catalog {
         let record = self.topic_mut(topic).expect("the caller has found the topic");
         let start = record.allowed_start(name, start);
         record.subscribe(topic, name, kind, start, at, level)?;
+        record.end_retirement(name);
         let created = record.subscriptions.get_mut(name).expect("it was just created");
         created.first_new_topic = (level >= ORDER_LEVEL).then_some(first_new_topic);
         Ok(created)

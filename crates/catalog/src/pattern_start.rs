@@ -9,12 +9,14 @@ const DELETED_SUBSCRIPTIONS_MAX: usize = 8;
 
 impl Catalog {
     /// Fails if a pattern would add `subscription` as the second one of a queue that has or had
-    /// named or continued tasks. The queue would then refuse all further ones.
+    /// named or continued tasks. The queue would then refuse all further ones. Also fails if the
+    /// subscription was deleted.
     pub fn check_pattern_may_join(
         &self,
         partition: &TopicName,
         subscription: &SubscriptionName,
     ) -> Result<(), Fault> {
+        self.check_not_retired(partition, subscription)?;
         let Some(topic) = self.topic(partition) else { return Ok(()) };
         if topic.subscriptions.contains_key(subscription) || subscription.is_export() {
             return Ok(());

@@ -94,6 +94,10 @@ pub struct Topic {
     /// The most recently deleted subscriptions, oldest first. Needs format level 22.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) deleted_subscriptions: LazyBox<Vec<DeletedSubscription>>,
+    /// The deleted subscriptions that no consumer may create again, oldest first. Needs format
+    /// level 23.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) retired_subscriptions: LazyBox<Vec<SubscriptionName>>,
     /// The source topic and branch point, if this topic is a branch (a fork of another topic).
     /// Needs format level 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -322,6 +326,7 @@ impl Topic {
             ids_from: no_offset(),
             unsubscribed_from: no_offset(),
             deleted_subscriptions: LazyBox::default(),
+            retired_subscriptions: LazyBox::default(),
             branch_of: None,
             cancelled: Tombstones::default(),
             restored_from: None,

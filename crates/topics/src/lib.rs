@@ -33,7 +33,6 @@ mod wall_time;
 pub use topics::{
     ArchiveBacklog, DormantRegistration, IfMissing, LeaseIssuer, PartitionDepth, SubscriptionDepth,
     Suspended, Topics, TopicsConfig, key_filters, owner_down, retry_if_not_found,
-    type_change_warning,
 };
 
 #[cfg(test)]

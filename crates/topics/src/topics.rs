@@ -54,7 +54,7 @@ use crate::topic::{
     TopicIdentity, TopicRouter, VolatileOffsets, dedup_memory, last_firings,
 };
 pub use archive_backlog::ArchiveBacklog;
-pub use attach::{key_filters, type_change_warning};
+pub use attach::key_filters;
 use danube_broker_access::AccessControl;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_node::storage::RemoteStorage;

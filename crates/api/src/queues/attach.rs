@@ -23,7 +23,7 @@ const CREATED_AT_ONCE: usize = 64;
 /// Validates the options.
 pub(super) fn check_options(request: &Attach) -> Result<(), Fault> {
     if !request.key_filters.is_empty() {
-        if request.kind != SubscriptionType::KeyShared || request.keeps_type {
+        if request.kind != Some(SubscriptionType::KeyShared) {
             return Err(Fault::invalid("`key_filters` needs the type `key_shared`"));
         }
         danube_broker_topics::key_filters(request.key_filters.clone())?;
@@ -83,7 +83,10 @@ async fn list(deps: &QueueDeps, caller: &Caller, request: &Attach) -> Result<Att
     if let Some(pattern) = selection.pattern() {
         // Do not list these topics, because a client that attached by name would be subscribed.
         topics.retain(|name| {
-            let allowed = view.check_pattern_may_join(name, &request.subscription);
+            let mut allowed = view.check_pattern_may_join(name, &request.subscription);
+            if request.worker.is_some_and(|worker| worker.is_default_subscription) {
+                allowed = view.check_default_subscription(name).and(allowed);
+            }
             allowed.inspect_err(|fault| notices.leave_out(name.as_str(), fault)).is_ok()
         });
         let followed = FollowedPattern {
@@ -142,7 +145,7 @@ fn new_subscriptions(
     new.map(|(name, topic)| CreateSubscription {
         topic: name.clone(),
         subscription: subscription.clone(),
-        kind: request.kind,
+        kind: request.kind.unwrap_or(SubscriptionType::Shared),
         starts: BTreeMap::from([(name.clone(), start(topic))]),
     })
     .collect()

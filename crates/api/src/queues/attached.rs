@@ -94,7 +94,8 @@ impl AttachedConsumers {
             mailboxes.lock().remove(&key);
             drop(slot);
         });
-        Ok(Attached::Consumer { handle, warning: joined.warning, knows_starts: true })
+        let kind = wire::parse_type(joined.r#type)?;
+        Ok(Attached::Consumer { handle, kind, warning: joined.warning, knows_starts: true })
     }
 
     pub(super) async fn receive(
@@ -114,24 +115,18 @@ impl AttachedConsumers {
 }
 
 fn open_request(request: &Attach) -> proto::OpenConsumer {
-    use proto::SubscriptionType::{Exclusive, Failover, KeyShared, Shared};
-    let kept_types = if request.keeps_type {
-        [Shared, Exclusive, Failover, KeyShared].map(i32::from).to_vec()
-    } else {
-        Vec::new()
-    };
     let worker = request.worker;
     proto::OpenConsumer {
         subscription: request.subscription.to_string(),
         consumer_name: request.consumer.to_string(),
-        r#type: wire::encode_type(request.kind),
-        kept_types,
+        r#type: request.kind.map(wire::encode_type),
         key_filters: request.key_filters.clone(),
         start: request.start.map(to_stream_position),
         reports_starts: request.reports_starts,
         retry: request.retry.map(wire::encode_retry),
         concurrency: worker.map_or(0, |worker| worker.concurrency.get()),
-        isolates_suspects: worker.is_some_and(|worker| worker.isolates_suspects),
+        isolates_suspects: request.isolates_suspects,
+        is_default_subscription: worker.is_some_and(|worker| worker.is_default_subscription),
         runs_workflows: worker.is_some_and(|worker| worker.runs_workflows),
         ..Default::default()
     }

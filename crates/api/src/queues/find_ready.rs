@@ -41,7 +41,7 @@ pub(super) async fn call(
             request.topics.len()
         )));
     }
-    let options = wire::parse_options(request.r#type, request.start, request.runs_workflows)?;
+    let options = wire::options_of_search(&request)?;
     options.check()?;
     let notices = &Notices::default();
     let search =
@@ -193,10 +193,8 @@ impl Search<'_> {
             self.deps.catalog.view().check_pattern_may_join(&name, self.subscription)?;
         }
         let if_missing = self.if_missing(&name);
-        let Search { deps, caller, subscription, options, .. } = *self;
-        let prepared =
-            pull_subscription::prepare(deps, caller, &name, subscription, if_missing, options);
-        self.notices.warn(prepared.await?);
+        let Search { deps, subscription, options, .. } = *self;
+        pull_subscription::prepare(deps, &name, subscription, if_missing, options).await?;
         Ok(name)
     }
 

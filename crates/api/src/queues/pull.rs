@@ -146,18 +146,14 @@ pub(super) async fn at_owner(
         }
     }
     let if_missing = if may_create { options.if_missing() } else { IfMissing::Fail };
-    let type_warning =
-        pull_subscription::prepare(deps, &caller, &name, &subscription, if_missing, options)
-            .await?;
-    let retry_warning = match retry {
+    let kind = pull_subscription::prepare(deps, &name, &subscription, if_missing, options).await?;
+    let warning = match retry {
         Some(retry) => {
             retry_policy::apply(&deps.catalog, topics.id_of(&name)?, &name, &subscription, retry)
                 .await?
         }
         None => None,
     };
-    let warning =
-        [type_warning, retry_warning].into_iter().flatten().reduce(|a, b| format!("{a}; {b}"));
     let mut in_progress = client.and_then(|client| deps.access.workers().begin_pull(client));
     if let Some(pull) = in_progress.as_mut().filter(|_| is_part) {
         pull.mark_as_part();
@@ -198,7 +194,7 @@ pub(super) async fn at_owner(
         key_seed,
     };
     let leases = messages.into_iter().map(lease).collect();
-    Ok(Pulled { leases, warning, is_ready, left_out: Vec::new() })
+    Ok(Pulled { leases, warning, is_ready, left_out: Vec::new(), kind: Some(kind) })
 }
 
 /// What a pull or a peek asks of its topic.

@@ -136,7 +136,14 @@ async fn run(
             return Err(Fault::precondition(first.clone()));
         }
     }
-    Ok(Pulled { warning: pull.notices.take_warning(), left_out, ..response })
+    let kind = match &pull.request.source {
+        PullSource::Topic(name) => {
+            let view = deps.catalog.view();
+            view.subscription(name, &pull.request.subscription).map(|record| record.kind)
+        }
+        PullSource::Pattern(_) => None,
+    };
+    Ok(Pulled { warning: pull.notices.take_warning(), left_out, kind, ..response })
 }
 
 struct ManyPull<'a> {
@@ -395,6 +402,7 @@ impl ManyPull<'_> {
             r#type: options.kind.map(wire::encode_type),
             start: options.start.map(to_stream_position),
             runs_workflows: options.runs_workflows,
+            is_default_subscription: options.is_default_subscription,
             first_new_topic: self.first_new_topic(names).map(|id| id.0),
         };
         let mut found = self.this.find_ready(self.context, find).await?;

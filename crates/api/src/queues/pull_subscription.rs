@@ -1,12 +1,9 @@
-//! Creates or changes the subscription of a pull, as the pull's options ask.
+//! Creates the subscription of a pull, or checks that it suits the pull's options.
 
 use super::SubscriptionOptions;
 use super::deps::QueueDeps;
-use danube_broker_access::guard::Caller;
 use danube_broker_topics::IfMissing;
-use danube_broker_topics::topic::Subscribe;
 use danube_catalog::Topic;
-use danube_core::name::ConsumerName;
 use danube_core::{Fault, Position, SubscriptionName, SubscriptionType, TopicId, TopicName};
 
 impl SubscriptionOptions {
@@ -41,43 +38,32 @@ impl SubscriptionOptions {
         IfMissing::CreateAt(Position::Offset(topic.start_on_new_match(subscription, self.start)))
     }
 
-    /// Returns whether a pull would change the subscription or may be refused, so that it must not
+    /// Returns whether a pull would create the subscription or may be refused, so that it must not
     /// skip the topic for being empty.
     pub(super) fn needs_visit(self, topic: &Topic, subscription: &SubscriptionName) -> bool {
         let Some(stored) = topic.subscriptions.get(subscription) else { return true };
         stored.kind == SubscriptionType::Exclusive
             || self.kind.is_some_and(|kind| kind != stored.kind)
+            || (self.is_default_subscription && !topic.has_default_subscription())
             || (self.runs_workflows && topic.is_ordered(subscription))
     }
 }
 
-/// Checks that the subscription exists at this broker and suits `options`. Returns a warning if its
-/// type had to change.
+/// Checks that the subscription exists at this broker and suits `options`. Returns its type.
 pub(super) async fn prepare(
     deps: &QueueDeps,
-    caller: &Caller,
     name: &TopicName,
     subscription: &SubscriptionName,
     if_missing: IfMissing,
     options: SubscriptionOptions,
-) -> Result<Option<String>, Fault> {
+) -> Result<SubscriptionType, Fault> {
+    if options.is_default_subscription {
+        deps.catalog.view().check_default_subscription(name)?;
+    }
     if options.runs_workflows {
         deps.catalog.view().check_runs_workflows(name, subscription)?;
     }
     let kind = options.kind.unwrap_or(SubscriptionType::Shared);
     deps.topics.prepare_pull_as(name, subscription, if_missing, kind).await?;
-    if options.kind.is_none() {
-        return Ok(None);
-    }
-    let request = Subscribe {
-        subscription: subscription.clone(),
-        kind,
-        consumer: ConsumerName::parse("pull")?,
-        key_filters: Vec::new(),
-        reconnects_by_id: false,
-        pattern: None,
-        holder: caller.holder(),
-        token: None,
-    };
-    Box::pin(deps.topics.change_pulled_type(name, request)).await
+    deps.catalog.view().consumer_type(name, subscription, options.kind)
 }

@@ -292,7 +292,7 @@ fn disposition(
                 .find(|text| !text.is_empty())
                 .map(|text| truncate_reason(text).to_owned());
             let error = nack.error.map(shorten).map(Box::new);
-            ClientDisposition::nack(nack.delay_ms, nack.is_delay_exact, reason, error)
+            ClientDisposition::nack(nack.delay_ms, reason, error)
         }
         Action::Extend(Extend { standby: Some(is_standby), .. }) => {
             Extension::Standby { is_standby }.into()

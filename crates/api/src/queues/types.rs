@@ -132,6 +132,8 @@ pub struct SubscriptionOptions {
     pub start: Option<Position>,
     /// Whether the client's handler is a workflow, which an ordered subscription refuses.
     pub runs_workflows: bool,
+    /// Whether the application has not named the subscription, which only a task queue accepts.
+    pub is_default_subscription: bool,
 }
 
 impl Pull {
@@ -181,6 +183,8 @@ pub struct Pulled {
     pub is_ready: bool,
     /// Names some of the topics or partitions that have refused the pull, each with the cause.
     pub left_out: Vec<String>,
+    /// The subscription's type. `None` for a pattern.
+    pub kind: Option<SubscriptionType>,
 }
 
 impl Pulled {
@@ -281,9 +285,10 @@ pub struct Attach {
     pub source: PullSource,
     pub subscription: SubscriptionName,
     pub consumer: ConsumerName,
-    pub kind: SubscriptionType,
-    /// Whether an existing subscription keeps its type, so that `kind` applies only to a new one.
-    pub keeps_type: bool,
+    /// The type that the subscription must have. `None` accepts any, and creates a shared one.
+    pub kind: Option<SubscriptionType>,
+    /// Whether the client lets a suspect, a message that may have crashed it, run alone.
+    pub isolates_suspects: bool,
     /// Patterns of the routing keys that the consumer accepts. Empty accepts all.
     pub key_filters: Vec<String>,
     /// Whether the client reports which messages reach its application, and obeys recalls.
@@ -304,8 +309,8 @@ pub struct Attach {
 pub struct AttachedWorker {
     /// The most messages that it holds at once.
     pub concurrency: NonZeroU32,
-    /// As in [`Pull`].
-    pub isolates_suspects: bool,
+    /// As in [`SubscriptionOptions`].
+    pub is_default_subscription: bool,
     /// As in [`SubscriptionOptions`].
     pub runs_workflows: bool,
 }
@@ -316,6 +321,8 @@ pub enum Attached {
     Consumer {
         /// Identifies the new consumer in each [`Receive`].
         handle: String,
+        /// The subscription's type. `None` if the topic's owner is of 0.4.0.
+        kind: Option<SubscriptionType>,
         warning: Option<String>,
         /// False if the topic's owner is of a release that ignores `reports_starts`.
         knows_starts: bool,

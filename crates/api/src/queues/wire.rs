@@ -52,17 +52,23 @@ pub(super) fn encode_type(kind: SubscriptionType) -> i32 {
     to_stream_subscription_type(kind).into()
 }
 
+pub(super) fn parse_type(kind: Option<i32>) -> Result<Option<SubscriptionType>, Fault> {
+    kind.map(stream_subscription_type).transpose()
+}
+
 pub(super) fn encode_retry(retry: RetryPolicy) -> stream::RetryPolicy {
     stream::RetryPolicy { retries: retry.retries, backoff_ms: retry.backoff_ms }
 }
 
-pub(super) fn parse_options(
-    kind: Option<i32>,
-    start: Option<stream::Position>,
-    runs_workflows: bool,
+pub(super) fn options_of_search(
+    request: &proto::FindReadyRequest,
 ) -> Result<SubscriptionOptions, Fault> {
-    let kind = kind.map(stream_subscription_type).transpose()?;
-    Ok(SubscriptionOptions { kind, start: stream_position(start), runs_workflows })
+    Ok(SubscriptionOptions {
+        kind: parse_type(request.r#type)?,
+        start: stream_position(request.start),
+        runs_workflows: request.runs_workflows,
+        is_default_subscription: request.is_default_subscription,
+    })
 }
 
 fn terms_of(leased: &proto::Leased) -> AttemptTerms {
@@ -177,7 +183,12 @@ pub(super) fn parse_pull(request: proto::PullRequest) -> Result<Pull, Fault> {
         allows_overlap: request.allows_overlap,
         isolates_suspects: request.isolates_suspects,
         part_of: unless_default(request.part_of.as_str()).map(PullSource::parse).transpose()?,
-        options: parse_options(request.r#type, request.start, request.runs_workflows)?,
+        options: SubscriptionOptions {
+            kind: parse_type(request.r#type)?,
+            start: stream_position(request.start),
+            runs_workflows: request.runs_workflows,
+            is_default_subscription: request.is_default_subscription,
+        },
     })
 }
 
@@ -205,6 +216,7 @@ impl RoutedRequest for Pull {
             r#type: self.options.kind.map(encode_type),
             start: self.options.start.map(to_stream_position),
             runs_workflows: self.options.runs_workflows,
+            is_default_subscription: self.options.is_default_subscription,
         })
     }
 }
@@ -231,6 +243,7 @@ pub(super) fn encode_pulled(pulled: Pulled) -> proto::PullResponse {
         warning: pulled.warning,
         is_ready: pulled.is_ready,
         left_out: pulled.left_out,
+        r#type: pulled.kind.map(encode_type),
     }
 }
 
@@ -252,6 +265,7 @@ pub(super) fn decode_pulled(response: Response<Bytes>) -> Result<Pulled, Fault> 
         warning: response.warning,
         is_ready: response.is_ready,
         left_out: response.left_out,
+        kind: parse_type(response.r#type)?,
     })
 }
 
@@ -283,7 +297,11 @@ fn encode_settlement(Settlement { receipt, action }: &Settlement) -> proto::Sett
     let mut encoded = proto::Settlement { receipt: receipt.to_string(), ..Default::default() };
     match action.clone() {
         Action::Ack(ack) => encoded.action = Some(settlement::Action::Ack(ack)),
-        Action::Nack(nack) => encoded.action = Some(settlement::Action::Nack(nack)),
+        Action::Nack(nack) => {
+            // An owner of 0.4.0 would otherwise cap the delay.
+            let nack = proto::Nack { is_delay_exact: true, ..nack };
+            encoded.action = Some(settlement::Action::Nack(nack));
+        }
         Action::Extend(extend) => encoded.action = Some(settlement::Action::Extend(extend)),
         Action::Park(park) => encoded.action = Some(settlement::Action::Park(park)),
         Action::Record(step) => encoded.record = Some(step),
@@ -368,17 +386,17 @@ pub(super) fn decode_page(response: Response<Bytes>) -> Result<Page, Fault> {
 pub(super) fn parse_attach(request: proto::AttachRequest) -> Result<Attach, Fault> {
     let worker = NonZeroU32::new(request.concurrency).map(|concurrency| AttachedWorker {
         concurrency,
-        isolates_suspects: request.isolates_suspects,
+        is_default_subscription: request.is_default_subscription,
         runs_workflows: request.runs_workflows,
     });
     Ok(Attach {
         subscription: SubscriptionName::parse(&request.subscription)?,
         consumer: ConsumerName::parse(&request.consumer_name)?,
-        kind: stream_subscription_type(request.r#type)?,
+        kind: parse_type(request.r#type)?,
         source: PullSource::parse(&request.topic)?,
         create_as: parse_delivery(request.create_as()),
         start: stream_position(request.start),
-        keeps_type: request.keeps_type,
+        isolates_suspects: request.isolates_suspects,
         key_filters: request.key_filters,
         reports_starts: request.reports_starts,
         worker,
@@ -393,15 +411,18 @@ impl RoutedRequest for Attach {
             topic: self.source.to_string(),
             subscription: self.subscription.to_string(),
             consumer_name: self.consumer.to_string(),
-            r#type: encode_type(self.kind),
+            r#type: self.kind.map(encode_type),
             start: self.start.map(to_stream_position),
             create_as: encode_delivery(self.create_as).into(),
-            keeps_type: self.keeps_type,
+            keeps_type: self.kind.is_none(),
             key_filters: self.key_filters.clone(),
             reports_starts: self.reports_starts,
             concurrency: self.worker.map_or(0, |worker| worker.concurrency.get()),
             retry: self.retry.map(encode_retry),
-            isolates_suspects: self.worker.is_some_and(|worker| worker.isolates_suspects),
+            isolates_suspects: self.isolates_suspects,
+            is_default_subscription: self
+                .worker
+                .is_some_and(|worker| worker.is_default_subscription),
             runs_workflows: self.worker.is_some_and(|worker| worker.runs_workflows),
             is_refresh: self.is_refresh,
         })
@@ -410,8 +431,9 @@ impl RoutedRequest for Attach {
 
 pub(super) fn encode_attached(attached: Attached) -> proto::AttachResponse {
     match attached {
-        Attached::Consumer { handle, warning, knows_starts } => {
-            proto::AttachResponse { handle, topics: Vec::new(), warning, knows_starts }
+        Attached::Consumer { handle, kind, warning, knows_starts } => {
+            let r#type = kind.map(encode_type);
+            proto::AttachResponse { handle, topics: Vec::new(), warning, knows_starts, r#type }
         }
         Attached::Topics { topics, warning } => {
             let topics = topics.iter().map(ToString::to_string).collect();
@@ -423,8 +445,9 @@ pub(super) fn encode_attached(attached: Attached) -> proto::AttachResponse {
 pub(super) fn decode_attached(response: Response<Bytes>) -> Result<Attached, Fault> {
     let response: proto::AttachResponse = decode_message(response)?;
     if !response.handle.is_empty() {
+        let kind = parse_type(response.r#type)?;
         let proto::AttachResponse { handle, warning, knows_starts, .. } = response;
-        return Ok(Attached::Consumer { handle, warning, knows_starts });
+        return Ok(Attached::Consumer { handle, kind, warning, knows_starts });
     }
     let topics = response.topics.iter().map(|name| TopicName::parse(name));
     let topics = topics.collect::<Result<_, Fault>>()?;
@@ -587,6 +610,7 @@ mod tests {
                     kind: Some(SubscriptionType::Shared),
                     start: Some(Position::Latest),
                     runs_workflows: true,
+                    is_default_subscription: true,
                 },
                 ..Pull::new(PullSource::Topic(topic()), SubscriptionName::parse("w").unwrap())
             };
@@ -598,6 +622,7 @@ mod tests {
         let lease =
             Lease { topic: topic(), receipt, lease_ms: 30, terms, message: message(), key_seed };
         let pulled = Pulled {
+            kind: Some(SubscriptionType::Failover),
             leases: vec![lease],
             warning: Some("overridden".into()),
             is_ready: true,
@@ -656,15 +681,15 @@ mod tests {
             source: PullSource::Topic(topic()),
             subscription: SubscriptionName::parse("w").unwrap(),
             consumer: ConsumerName::parse("host-1").unwrap(),
-            kind: SubscriptionType::KeyShared,
+            kind: Some(SubscriptionType::KeyShared),
             start: Some(Position::Earliest),
             create_as: Some(Delivery::NonReliable),
-            keeps_type: true,
+            isolates_suspects: true,
             key_filters: vec!["eu-*".into()],
             reports_starts: true,
             worker: Some(AttachedWorker {
                 concurrency: NonZeroU32::MIN,
-                isolates_suspects: true,
+                is_default_subscription: true,
                 runs_workflows: true,
             }),
             retry: Some(RetryPolicy { retries: Some(0), backoff_ms: None }),
@@ -672,7 +697,9 @@ mod tests {
         };
         assert_eq!(parse_attach(decode(attach.to_wire().encoded()).unwrap()), Ok(attach));
         let warning = Some("changed".into());
-        let consumer = Attached::Consumer { handle: "1f".into(), warning, knows_starts: true };
+        let kind = Some(SubscriptionType::Failover);
+        let consumer =
+            Attached::Consumer { handle: "1f".into(), kind, warning, knows_starts: true };
         let listed = Attached::Topics { topics: vec![topic()], warning: Some("left out".into()) };
         for attached in [consumer, listed] {
             assert_eq!(decode_attached(response(encode_attached(attached.clone()))), Ok(attached));

@@ -30,7 +30,7 @@ pub(super) async fn call(
         token: caller.token().map(TokenRef::new),
     };
     let name = subscribe.consumer.clone();
-    let (_, consumer) = deps.topics.attach(&topic, subscribe, None).await?;
+    let (_, consumer) = deps.topics.attach_compatible(&topic, subscribe).await?;
     Ok(proto::ConsumerResponse {
         request_id: request.request_id,
         consumer_id: consumer.0,

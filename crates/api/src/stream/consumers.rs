@@ -10,7 +10,7 @@ use danube_broker_topics::scan;
 use danube_broker_topics::topic::{
     ClientHandle, ConsumerProtocol, OpenedStream, QueueReader, Subscribe, TopicClientKind,
 };
-use danube_broker_topics::{DormantRegistration, Topics, type_change_warning};
+use danube_broker_topics::{DormantRegistration, Topics};
 use danube_catalog::access::Permission;
 use danube_catalog::change::{CreateSubscription, RetryPolicy};
 use danube_core::name::ConsumerName;
@@ -37,9 +37,10 @@ pub(super) struct ConsumerOptions {
     start: Option<Position>,
     wire: ConsumerProtocol,
     retry: Option<RetryPolicy>,
-    /// The types that an existing subscription keeps.
-    kept_types: Vec<SubscriptionType>,
+    /// The type that the consumer asks for. `subscribe` gets its type for each topic.
+    requested_type: Option<SubscriptionType>,
     runs_workflows: bool,
+    is_default_subscription: bool,
 }
 
 impl ConsumerOptions {
@@ -53,7 +54,7 @@ impl ConsumerOptions {
     ) -> Result<ConsumerOptions, Fault> {
         let subscribe = Subscribe {
             subscription: SubscriptionName::parse(&request.subscription)?,
-            kind: convert::stream_subscription_type(request.r#type)?,
+            kind: SubscriptionType::Shared,
             consumer: ConsumerName::parse(&request.consumer_name)?,
             key_filters: danube_broker_topics::key_filters(request.key_filters)?,
             reconnects_by_id: false,
@@ -63,7 +64,10 @@ impl ConsumerOptions {
         };
         let start = convert::stream_position(request.start);
         let kind = match request.concurrency {
-            0 => ConsumerKind::Buffers { reports_starts: request.reports_starts },
+            0 => ConsumerKind::Buffers {
+                reports_starts: request.reports_starts,
+                isolates_suspects: request.isolates_suspects,
+            },
             concurrency => {
                 ConsumerKind::Worker { concurrency, isolates_suspects: request.isolates_suspects }
             }
@@ -71,15 +75,15 @@ impl ConsumerOptions {
         let in_flight_max = NonZeroU32::new(request.in_flight_max);
         let wire = ConsumerProtocol::Native { in_flight_max, kind };
         let retry = request.retry.map(retry_policy::parse).transpose()?;
-        let mut kept_types = Vec::new();
-        for number in request.kept_types {
-            let kind = convert::stream_subscription_type(number)?;
-            if !kept_types.contains(&kind) {
-                kept_types.push(kind);
-            }
-        }
-        let runs_workflows = request.runs_workflows;
-        Ok(ConsumerOptions { subscribe, start, wire, retry, kept_types, runs_workflows })
+        Ok(ConsumerOptions {
+            subscribe,
+            start,
+            wire,
+            retry,
+            requested_type: request.r#type.map(convert::stream_subscription_type).transpose()?,
+            runs_workflows: request.runs_workflows,
+            is_default_subscription: request.is_default_subscription,
+        })
     }
 
     /// Returns the consumer's weight under the limit on stream members: one, plus one per KiB of
@@ -134,6 +138,7 @@ pub(super) struct JoinedTopic {
     pub(super) reader: QueueReader,
     /// The subscription's cursor at the time of the join.
     pub(super) cursor: Offset,
+    pub(super) kind: SubscriptionType,
     pub(super) warning: Option<String>,
     /// The partition's seed for the idempotency keys of tasks. Set only for a worker.
     pub(super) key_seed: Option<KeySeed>,
@@ -152,19 +157,22 @@ pub(super) async fn join(
     options: &Result<ConsumerOptions, Fault>,
     is_new: bool,
 ) -> Result<JoinedTopic, Fault> {
-    let ConsumerOptions { subscribe, start, wire, retry, kept_types, runs_workflows } =
-        options.as_ref().map_err(Fault::clone)?;
+    let options = options.as_ref().map_err(Fault::clone)?;
+    let ConsumerOptions { subscribe, start, wire, retry, runs_workflows, .. } = options;
     let name = TopicName::parse(topic)?;
     auth.allow(&deps.access, Permission::Consume, &name)?;
     let view = deps.catalog.view();
+    view.check_not_retired(&name, &subscribe.subscription)?;
+    if options.is_default_subscription {
+        view.check_default_subscription(&name)?;
+    }
     if *runs_workflows {
         view.check_runs_workflows(&name, &subscribe.subscription)?;
     }
     let record = view.topic(&name);
     let is_durable = record.is_none_or(|topic| topic.delivery == Delivery::Reliable);
     let stored = record.and_then(|topic| topic.subscriptions.get(&subscribe.subscription));
-    let kept = stored.map(|stored| stored.kind).filter(|kind| kept_types.contains(kind));
-    let kind = kept.unwrap_or(subscribe.kind);
+    let kind = view.consumer_type(&name, &subscribe.subscription, options.requested_type)?;
     let new_start = record
         .filter(|_| is_new && stored.is_none())
         .map(|topic| topic.start_on_new_match(&subscribe.subscription, *start));
@@ -179,7 +187,6 @@ pub(super) async fn join(
         Some(start) => locate(deps, &name, start).await?,
     };
     let subscribe = Subscribe { kind, pattern: pattern.clone(), ..subscribe.clone() };
-    let type_warning = type_change_warning(&view, &name, &subscribe);
     let subscription = subscribe.subscription.clone();
     let token = subscribe.token.clone();
     let (topic, id) = deps.topics.attach(&name, subscribe, start).await?;
@@ -190,7 +197,6 @@ pub(super) async fn join(
         }
         None => None,
     };
-    let warning = [type_warning, warning].into_iter().flatten().reduce(|a, b| format!("{a}; {b}"));
     let OpenedStream { reader, cursor, .. } = topic.open(id, *wire, token).await?;
     let is_reliable = topic.identity().delivery == Delivery::Reliable;
     let client_kind = match kind {
@@ -207,6 +213,7 @@ pub(super) async fn join(
         attachment: ConsumerAttachment { topics, topic, subscription, id, is_worker, pattern },
         reader,
         cursor,
+        kind,
         warning,
         key_seed,
     })

@@ -157,12 +157,7 @@ fn parse_settlements(
         let reason = Some(truncate_reason(&nack.reason).to_owned()).filter(|text| !text.is_empty());
         split(nack.range.unwrap_or_default(), &mut errors, |range, error| {
             let error = error.map(shorten).map(Box::new);
-            let disposition = ClientDisposition::nack(
-                nack.delay_ms,
-                request.has_exact_delays,
-                reason.clone(),
-                error,
-            );
+            let disposition = ClientDisposition::nack(nack.delay_ms, reason.clone(), error);
             add(Some(range), false, disposition);
         });
     }
@@ -233,7 +228,7 @@ fn completion(result: proto::TaskResult) -> ClientDisposition {
         Ok(()) => ClientDisposition::complete(Box::new(result)),
         Err(error) => {
             let reason = error.message.clone();
-            ClientDisposition::nack(0, false, Some(reason), Some(Box::new(error)))
+            ClientDisposition::nack(0, Some(reason), Some(Box::new(error)))
         }
     }
 }

@@ -69,7 +69,7 @@ impl Fixture {
                 id,
                 ConsumerProtocol::Native {
                     in_flight_max: None,
-                    kind: ConsumerKind::Buffers { reports_starts: false },
+                    kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
                 },
                 None,
             )

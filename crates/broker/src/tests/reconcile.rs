@@ -209,7 +209,7 @@ async fn a_recreated_topic_inherits_no_messages_or_cursors() {
             consumer,
             ConsumerProtocol::Native {
                 in_flight_max: None,
-                kind: ConsumerKind::Buffers { reports_starts: false },
+                kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
             },
             None,
         )

@@ -321,7 +321,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
             first,
             ConsumerProtocol::Native {
                 in_flight_max: None,
-                kind: ConsumerKind::Buffers { reports_starts: false },
+                kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
             },
             None,
         )
@@ -379,7 +379,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
             first,
             ConsumerProtocol::Native {
                 in_flight_max: None,
-                kind: ConsumerKind::Buffers { reports_starts: false },
+                kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
             },
             None,
         )
@@ -395,7 +395,7 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
             first,
             ConsumerProtocol::Native {
                 in_flight_max: None,
-                kind: ConsumerKind::Buffers { reports_starts: false },
+                kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
             },
             None,
         )

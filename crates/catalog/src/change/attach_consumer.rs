@@ -29,8 +29,8 @@ pub const KEY_FILTER_LEN_MAX: usize = 255;
 /// Records a consumer on a subscription. A missing subscription is created with the topic's failure
 /// policy.
 ///
-/// An existing subscription changes to the given type; the broker must first check that no consumer
-/// is connected. [`Topic::knows_consumer`] tells whether the proposal can be skipped.
+/// An existing subscription keeps its type, unless its topic stores nothing or the format level is
+/// below 23. [`Topic::knows_consumer`] tells whether the proposal can be skipped.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -77,8 +77,11 @@ impl AttachConsumer {
         };
         let name = name.clone();
         self.check_filters(&name)?;
+        catalog.check_not_retired(&name, &self.subscription)?;
+        let fixed = catalog.fixed_type(&name, &self.subscription);
+        let kind = fixed.filter(|_| catalog.has_safe_defaults()).unwrap_or(self.kind);
         let is_recorded =
-            topic.knows_consumer(&self.subscription, self.kind, &self.consumer, &self.key_filters)
+            topic.knows_consumer(&self.subscription, kind, &self.consumer, &self.key_filters)
                 && topic.consumer_token(&self.subscription, &self.consumer) == self.token.as_ref();
         let attachment = if !topic.subscriptions.contains_key(&self.subscription) {
             catalog.insert_subscription(
@@ -102,7 +105,7 @@ impl AttachConsumer {
         let id = subscription.id;
         if !is_recorded {
             let replaced = self.replaced_bytes(subscription);
-            subscription.kind = self.kind;
+            subscription.kind = kind;
             let key_filters = self.key_filters.clone();
             let consumer =
                 Consumer { key_filters, attached_at: stamp.at, token: self.token.clone() };

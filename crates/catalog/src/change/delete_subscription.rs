@@ -57,6 +57,7 @@ impl DeleteSubscription {
         // A lone broker may stay at a lower level, but has no older replica that would disagree.
         let knows_exports = catalog.level >= EXPORT_LEVEL || catalog.brokers().count() <= 1;
         let remembers_deletions = catalog.level >= ORDER_LEVEL;
+        let retires = catalog.has_safe_defaults();
         let mut deleted = Vec::new();
         for name in partitions {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
@@ -65,6 +66,9 @@ impl DeleteSubscription {
                 let bytes = subscription_bytes(existing);
                 let was_export = topic.is_for_export(&self.subscription);
                 topic.subscriptions.remove_mut(&self.subscription);
+                if retires {
+                    topic.retire(&self.subscription);
+                }
                 let was_last = if knows_exports {
                     !was_export && !topic.is_subscribed()
                 } else {

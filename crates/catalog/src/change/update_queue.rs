@@ -231,6 +231,7 @@ impl UpdateQueue {
                 catalog.release_names(&name, *epoch, *chains_end);
             }
             UpdateQueue::Subscribe { subscription, start, .. } => {
+                catalog.check_not_retired(&name, subscription)?;
                 let mut topics = Vec::new();
                 let queue = catalog.topic(&name).expect("it was found by its ID");
                 if !queue.subscriptions.contains_key(subscription) {

@@ -72,6 +72,10 @@ impl SharedDefault for Blame {
 }
 
 impl Blame {
+    pub fn is_started(&self, offset: Offset) -> bool {
+        self.started.contains(&offset)
+    }
+
     pub fn end_delivery(&mut self, offset: Offset) {
         self.started.remove(&offset);
     }
@@ -104,6 +108,8 @@ impl DeliveryEngine {
         attempt > 1
             || self.is_last_attempt(offset, attempt)
             || self.blame.suspects.contains(&offset)
+            || self.is_suspect(offset)
+            || self.may_expire_unstarted(offset)
     }
 
     /// Returns the message that uses up its last retry if the silent `consumer` is lost now.
@@ -140,12 +146,15 @@ impl DeliveryEngine {
         // The report can arrive after the application has extended the lease, and must not undo it.
         let left_ms = slot.state().timer().map_or(0, |until| until.0.saturating_sub(now.0));
         let by_ms = self.config.policy.ack_timeout_ms.max(left_ms);
+        if self.discard_late_start(now, offset, out) {
+            return EventOutcome::Stale;
+        }
         let outcome = self.on_extended(now, offset, Some(attempt), by_ms, out);
-        if outcome != EventOutcome::Stale
-            && self.blame.started.insert(offset)
-            && self.must_journal_attempt(offset, attempt.number)
-        {
-            self.record(ProgressStep::Delivered { offset, attempt: attempt.number }, out);
+        if outcome != EventOutcome::Stale && self.blame.started.insert(offset) {
+            if self.must_journal_attempt(offset, attempt.number) {
+                self.record(ProgressStep::Delivered { offset, attempt: attempt.number }, out);
+            }
+            self.record_started(offset, out);
         }
         outcome
     }

@@ -14,6 +14,9 @@ pub enum ConsumerKind {
         /// Whether it reports the deliveries that reach the application, by ending their
         /// [standby](super::Extension::Standby).
         reports_starts: bool,
+        /// Whether its application gets a suspect only while it holds no other message. Needs
+        /// `reports_starts`.
+        isolates_suspects: bool,
     },
     /// A task worker. It receives no more messages than it can run at once, and each delivery is a
     /// lease that survives reconnects and broker restarts.

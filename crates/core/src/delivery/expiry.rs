@@ -1,8 +1,9 @@
 //! Discards the tasks that have not started by their expiry time.
 //!
-//! A task has *started* once a consumer may have run it. Usually its lease or its failures show
-//! that. Where nothing else would, such as after a worker has given it back, it is journaled as
-//! [`TaskStep::Started`]. The times themselves are read from the messages, also after a restart.
+//! A task has *started* once a consumer may have run it. A reporting consumer asks before it takes
+//! such a task from its buffer. Usually a lease or a failure shows the start. Where nothing else
+//! would, such as after a worker has given it back, it is journaled as [`TaskStep::Started`]. The
+//! times themselves are read from the messages, also after a restart.
 //! A jump of the broker's time [postpones](FollowedJumps::expiry_time) them. A task that only a
 //! downtime in doubt has expired is *held*: deferred until it [may be
 //! discarded](FollowedJumps::discard_time), or until the clock is corrected.
@@ -10,6 +11,7 @@
 //! Invariant: a task that has not started is not dispatched at or after its expiry time, and one
 //! that has started is never discarded for it.
 
+use super::blame::Buffer;
 use super::deferred::CLOCK_CHECK_MS;
 use super::event::{AttemptId, EventOutcome};
 use super::records::{EndReason, TaskStep};
@@ -140,7 +142,7 @@ impl DeliveryEngine {
         for _ in 0..EXPIRIES_PER_STEP {
             let Some(offset) = expiries.pop_due(wall) else { break };
             let state = self.slots.find(offset).map(|id| self.slots.get(id).state());
-            if self.is_unstarted(offset) {
+            if self.is_unstarted(offset) || self.waits_in_buffer(offset) {
                 self.discard_or_hold(&mut expiries, offset, wall, out);
             } else if matches!(state, Some(SlotState::Queued { .. })) && !self.has_run(offset) {
                 // The expired task is in a send queue, and only the broker knows whether the
@@ -181,6 +183,36 @@ impl DeliveryEngine {
     pub(super) fn is_unstarted(&self, offset: Offset) -> bool {
         !self.has_run(offset)
             && self.slots.find(offset).is_none_or(|id| !self.slots.get(id).state().is_out())
+    }
+
+    /// Returns whether a task that has never started is in a reporting consumer's buffer.
+    fn waits_in_buffer(&self, offset: Offset) -> bool {
+        !self.has_run(offset)
+            && self.slots.find(offset).is_some_and(|id| self.buffer_of(id) == Buffer::Reporting)
+    }
+
+    /// Returns whether a task has an expiry time that still applies.
+    #[inline]
+    pub(super) fn may_expire_unstarted(&self, offset: Offset) -> bool {
+        self.expiries.as_ref().is_some_and(|expiries| expiries.times.contains_key(&offset))
+            && !self.has_run(offset)
+    }
+
+    /// Discards a task whose first start is reported after its expiry. Returns whether it did.
+    pub(super) fn discard_late_start(
+        &mut self,
+        now: Tick,
+        offset: Offset,
+        out: &mut Vec<EngineEffect>,
+    ) -> bool {
+        let wall = self.clock.wall_at(now);
+        let time = self.expiries.as_ref().and_then(|expiries| expiries.times.get(&offset));
+        let is_late = time.is_some_and(|time| time.at <= wall) && self.waits_in_buffer(offset);
+        if is_late && let Some(mut expiries) = self.expiries.take() {
+            self.discard_or_hold(&mut expiries, offset, wall, out);
+            self.expiries = Some(expiries);
+        }
+        is_late
     }
 
     fn has_run(&self, offset: Offset) -> bool {

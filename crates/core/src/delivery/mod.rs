@@ -55,6 +55,7 @@ pub mod glob;
 pub mod history;
 mod hold;
 mod holdup;
+mod in_hand;
 mod index;
 mod key_index;
 mod known_waits;

@@ -54,6 +54,9 @@ impl DeliveryEngine {
                     self.restore_order_after_release();
                     return self.requeue_uncounted(id, out);
                 }
+                if self.is_held_by_isolating_loop(id) {
+                    self.make_suspect(offset, out);
+                }
                 let holder = self.lease(offset).and_then(|_| self.holder(id));
                 out.extend(holder.map(|attempt| EngineEffect::Revoke { offset, attempt }));
                 out.push(EngineEffect::Note(DeliveryNotice::AckTimeout(offset)));

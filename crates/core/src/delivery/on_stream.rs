@@ -48,7 +48,10 @@ impl DeliveryEngine {
                 stream.prefetched.get_or_insert_default();
                 self.reattach_prefetched(number);
             }
-            ConsumerKind::Buffers { reports_starts } => stream.buffer = Buffer::new(reports_starts),
+            ConsumerKind::Buffers { reports_starts, isolates_suspects } => {
+                stream.buffer = Buffer::new(reports_starts);
+                stream.isolates_suspects = reports_starts && isolates_suspects;
+            }
             ConsumerKind::Worker { concurrency, isolates_suspects } => {
                 stream.concurrency = Some(concurrency.max(1));
                 stream.isolates_suspects = isolates_suspects;
@@ -224,7 +227,10 @@ impl DeliveryEngine {
         if self.must_journal_attempt(offset, attempt) && self.is_blamable(id, self.buffer_of(id)) {
             self.record(ProgressStep::Delivered { offset, attempt }, out);
         }
-        if self.expiries.is_some() && self.lease(offset).is_none() {
+        if self.expiries.is_some()
+            && self.lease(offset).is_none()
+            && self.buffer_of(id) != Buffer::Reporting
+        {
             self.record_started(offset, out);
         }
     }
@@ -257,9 +263,10 @@ impl DeliveryEngine {
         // extended it.
         let is_kept = |lease: &Lease| stream.prefetched.is_none() || lease.is_extended();
         let presumed = self.presumed_started(&held, stream.buffer);
+        let is_culprit_unknown = !clean && self.isolate_in_hand(&stream, &held, out);
         for id in held {
-            if clean {
-                self.release_delivery(id, out);
+            if clean || is_culprit_unknown {
+                self.release_from(stream.buffer, id, out);
                 continue;
             }
             self.suspect(id, stream.buffer);
@@ -282,8 +289,13 @@ impl DeliveryEngine {
     /// Takes a message back from its consumer and requeues it, without counting the delivery as an
     /// attempt.
     pub(super) fn release_delivery(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
+        self.release_from(self.buffer_of(id), id, out);
+    }
+
+    /// A reporting consumer's starts are recorded when it reports them.
+    fn release_from(&mut self, buffer: Buffer, id: SlotId, out: &mut Vec<EngineEffect>) {
         let slot = self.slots.get(id);
-        if matches!(slot.state(), SlotState::InFlight { .. }) {
+        if buffer != Buffer::Reporting && matches!(slot.state(), SlotState::InFlight { .. }) {
             self.record_started(slot.offset, out);
         }
         self.requeue_uncounted(id, out);

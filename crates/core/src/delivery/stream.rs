@@ -48,7 +48,7 @@ pub(super) struct ConsumerStream {
     /// Whether the worker has stopped reading this stream because tasks of other topics occupy it.
     /// Cleared when it next reads a message.
     pub is_busy: bool,
-    /// Whether the worker runs each task that is suspected of crashing workers alone in its
+    /// Whether the consumer runs each message that is suspected of crashing consumers alone in its
     /// process.
     pub isolates_suspects: bool,
     /// The token to journal with the consumer's leases.

@@ -88,6 +88,18 @@ impl DeliveryEngine {
         self.progress.tasks().suspicions.get(&offset).copied().unwrap_or_default()
     }
 
+    /// Returns whether a message must run alone, however many attempts it has left.
+    #[inline]
+    pub fn is_suspect(&self, offset: Offset) -> bool {
+        self.suspicion(offset).deaths >= SUSPECT_DEATHS
+    }
+
+    /// Makes a message run alone from now on.
+    pub(super) fn make_suspect(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
+        let suspicion = Suspicion { deaths: SUSPECT_DEATHS, ..self.suspicion(offset) };
+        self.set_suspicion(offset, suspicion, out);
+    }
+
     /// Journals a task's counts of lost workers and its isolation state if they have changed.
     pub(super) fn set_suspicion(
         &mut self,
@@ -177,6 +189,10 @@ impl DeliveryEngine {
         let Some(id) = id else { return EventOutcome::Stale };
         if !is_standby && self.buffer_of(id) == Buffer::Reporting {
             return self.on_started(now, id, attempt, out);
+        }
+        if self.is_held_by_isolating_loop(id) {
+            self.make_suspect(offset, out);
+            return EventOutcome::Applied;
         }
         let mut suspicion = Suspicion { is_standby, ..self.suspicion(offset) };
         if !is_standby && suspicion.isolation == Isolation::Unstarted {

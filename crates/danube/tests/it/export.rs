@@ -45,6 +45,8 @@ async fn an_export_moves_only_its_own_subscription_and_takes_no_job_from_the_fir
     let stale = ExportRequest { partition: older, ..request() };
     assert_eq!(export(&queues, stale).await, Err(Code::NotFound));
     ctl(&node, &format!("topics unsubscribe {TOPIC} --subscription lakehouse"));
+    assert_eq!(export(&queues, request()).await, Err(Code::FailedPrecondition));
+    ctl(&node, &format!("topics create-subscription {TOPIC} -s lakehouse --start earliest"));
     assert_eq!(export(&queues, request()).await.map(|anew| anew.cursor), Ok(0));
     assert_eq!(Puller::connect(&node).await.take(TOPIC, 3).await.len(), 3);
 }

@@ -19,7 +19,7 @@ use danube_wire::proto::control::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Create a subscription before its first consumer connects, or change its order or filter
+/// Create a subscription before its first consumer connects, or change its type, order or filter
 #[derive(Debug, clap::Args)]
 pub struct CreateSubscription {
     #[command(flatten)]
@@ -116,7 +116,8 @@ impl Operation for CreateSubscription {
         let kind = r#type.as_deref().map(SubscriptionType::parse).transpose()?;
         let wants_order = self.update.ordered || kind == Some(SubscriptionType::KeyShared);
         let set = self.update.parse()?;
-        let update_existing = set.is_some() && !self.if_not_exists && self.push.is_empty();
+        let has_change = set.is_some() || kind.is_some();
+        let update_existing = has_change && !self.if_not_exists && self.push.is_empty();
         let mut control = admin.control().await?;
         let response = if self.push.is_empty() {
             let request = CreateSubscriptionRequest {

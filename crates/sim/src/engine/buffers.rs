@@ -176,7 +176,7 @@ impl History {
         let kind = if self.bug == Some(BufferBug::CountsWhenSent) {
             ConsumerKind::Unbuffered
         } else {
-            ConsumerKind::Buffers { reports_starts }
+            ConsumerKind::Buffers { reports_starts, isolates_suspects: false }
         };
         self.send([EngineEvent::Opened { consumer, capacity: 8, kind }]);
     }

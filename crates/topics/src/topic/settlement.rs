@@ -124,17 +124,14 @@ impl ClientDisposition {
     /// Builds the disposition of a nack. A `delay_ms` of 0 leaves the delay to the failure policy.
     pub fn nack(
         delay_ms: u64,
-        is_delay_exact: bool,
         reason: Option<String>,
         error: Option<Box<TaskError>>,
     ) -> ClientDisposition {
         let is_permanent = error.as_ref().is_some_and(|error| error.is_permanent);
         let delay = if delay_ms == 0 || is_permanent {
             RetryDelay::AtLeast(None)
-        } else if is_delay_exact {
-            RetryDelay::Exactly(delay_ms.min(DURATION_MS_MAX))
         } else {
-            RetryDelay::AtLeast(Some(delay_ms))
+            RetryDelay::Exactly(delay_ms.min(DURATION_MS_MAX))
         };
         let detail = error.map_or(SettlementDetail::None, SettlementDetail::Error);
         ClientDisposition::Settle(Settlement::Nack { delay, reason, is_permanent }, detail)

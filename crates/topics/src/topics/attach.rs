@@ -7,9 +7,10 @@
 
 use super::Topics;
 use crate::topic::{Subscribe, TopicHandle, ephemeral};
-use danube_catalog::change::{AttachConsumer, Change};
+use danube_catalog::change::{AttachConsumer, Change, CreateSubscription};
 use danube_catalog::{Catalog, IssuedToken, Topic};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionType, TopicName};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of key filters per consumer.
@@ -61,32 +62,40 @@ fn is_recorded(
     has_consumer && has_token
 }
 
-/// Returns a warning if attaching the consumer changes the type of an existing subscription.
-pub fn type_change_warning(
-    view: &Catalog,
-    topic: &TopicName,
-    request: &Subscribe,
-) -> Option<String> {
-    let Subscribe { subscription, kind, consumer, .. } = request;
-    let stored = view.topic(topic)?.subscriptions.get(subscription)?.kind;
-    (stored != *kind).then(|| {
-        format!(
-            "consumer `{consumer}` has changed the type of subscription `{subscription}` of \
-             `{topic}` from {} to {}, which changes the order that it keeps; to leave the type as \
-             it is, subscribe with the type `keep`",
-            stored.as_str(),
-            kind.as_str()
-        )
-    })
-}
-
 impl Topics {
+    /// Attaches a consumer of the compatible API. As in the upstream project, the stored type wins
+    /// over the requested one, and a subscription that was deleted is created again.
+    ///
+    /// # Errors
+    /// As [`attach`](Self::attach).
+    pub async fn attach_compatible(
+        &self,
+        topic: &TopicName,
+        mut request: Subscribe,
+    ) -> Result<(TopicHandle, ConsumerId), Fault> {
+        let view = self.deps.catalog.view();
+        request.kind = view.fixed_type(topic, &request.subscription).unwrap_or(request.kind);
+        if view.check_not_retired(topic, &request.subscription).is_err() {
+            let handle = self.get(topic).await?;
+            let end = handle.admit(request.clone()).await?;
+            handle.check_second_runner(&request.subscription).await?;
+            let create = CreateSubscription {
+                topic: topic.clone(),
+                subscription: request.subscription.clone(),
+                kind: request.kind,
+                starts: BTreeMap::from([(topic.clone(), self.start(topic).unwrap_or(end))]),
+            };
+            self.deps.catalog.commit(create).await?;
+        }
+        self.attach(topic, request, None).await
+    }
+
     /// Attaches a consumer, creating the topic if a template matches its name. A new subscription
     /// starts at `start`, or else at the topic's default start position.
     ///
     /// # Errors
     /// `NotFound` if the topic does not exist, `Precondition` if another consumer conflicts with
-    /// this one, or the catalog's error.
+    /// this one, or if the subscription has another type or was deleted, or the catalog's error.
     pub async fn attach(
         &self,
         topic: &TopicName,
@@ -99,6 +108,9 @@ impl Topics {
             let consumer = handle.attach(request, record).await?;
             return Ok((handle, consumer));
         }
+        let view = self.deps.catalog.view();
+        view.check_not_retired(topic, &request.subscription)?;
+        view.consumer_type(topic, &request.subscription, Some(request.kind))?;
         let end = handle.admit(request.clone()).await?;
         let view = self.deps.catalog.view();
         let token = request.token.as_ref().map(|token| &token.0);
@@ -120,9 +132,6 @@ impl Topics {
                 token: token.cloned(),
             });
             self.deps.catalog.commit(change).await?;
-            if let Some(warning) = type_change_warning(&view, topic, &request) {
-                tracing::warn!(%topic, subscription = %request.subscription, "{warning}");
-            }
         }
         let view = self.deps.catalog.view();
         let record = view
@@ -135,6 +144,13 @@ impl Topics {
                     request.subscription
                 ))
             })?;
+        if record.kind != request.kind {
+            return Err(Fault::retry(format!(
+                "subscription `{}` of `{topic}` became {} meanwhile; subscribe again",
+                request.subscription,
+                record.kind.as_str()
+            )));
+        }
         let consumer = handle.attach(request, record).await?;
         self.cancel_closing(consumer);
         Ok((handle, consumer))

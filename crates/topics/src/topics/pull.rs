@@ -2,9 +2,9 @@
 //!
 //! These calls have no timeout. A caller that drops one has taken nothing.
 
-use super::{Topics, type_change_warning};
+use super::Topics;
 use crate::scan;
-use crate::topic::{PullOrigin, PulledMessage, Subscribe};
+use crate::topic::{PullOrigin, PulledMessage};
 use danube_catalog::Topic;
 use danube_catalog::change::{Change, CreateSubscription, UpdateQueue};
 use danube_core::delivery::PullDemand;
@@ -67,6 +67,9 @@ impl Topics {
         if self.backlog(name, subscription).is_ok() {
             return Ok(());
         }
+        if if_missing != IfMissing::Fail {
+            self.deps.catalog.view().check_not_retired(name, subscription)?;
+        }
         let start = match if_missing {
             IfMissing::Fail => return Err(no_subscription(name, subscription)),
             IfMissing::Create => view
@@ -91,33 +94,6 @@ impl Topics {
             CreateSubscription { topic: name.clone(), subscription, kind, starts }.into()
         };
         self.deps.catalog.commit(create).await.map(drop)
-    }
-
-    /// Gives an existing subscription the type that `request` asks for, without attaching its
-    /// consumer. Returns a warning if the type has changed.
-    ///
-    /// # Errors
-    /// `Precondition` if the subscription has another type and consumers, or the catalog's error.
-    pub async fn change_pulled_type(
-        &self,
-        name: &TopicName,
-        request: Subscribe,
-    ) -> Result<Option<String>, Fault> {
-        let Some(warning) = type_change_warning(&self.deps.catalog.view(), name, &request) else {
-            return Ok(None);
-        };
-        let subscription = request.subscription.clone();
-        let kind = request.kind;
-        let end = self.get(name).await?.admit(request).await?;
-        let change = CreateSubscription {
-            topic: name.clone(),
-            subscription: subscription.clone(),
-            kind,
-            starts: BTreeMap::from([(name.clone(), end)]),
-        };
-        self.deps.catalog.commit_and_wait(change).await?;
-        tracing::warn!(topic = %name, %subscription, "{warning}");
-        Ok(Some(warning))
     }
 
     /// Fails if an exclusive consumer holds the subscription. Unlike a pull, it does not load the

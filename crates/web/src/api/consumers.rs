@@ -2,8 +2,8 @@
 //! subscription of any type and polls for its messages.
 
 use super::call::Call;
-use super::json::messages::{LeasedMessage, Message, SubscriptionType, TopicKind};
-use super::leases::{ISOLATES_SUSPECTS, RUNS_WORKFLOWS};
+use super::json::messages::{LeasedMessage, Message, StoredType, SubscriptionType, TopicKind};
+use super::leases::{DEFAULT_SUBSCRIPTION, ISOLATES_SUSPECTS, RUNS_WORKFLOWS};
 use super::response::json_response;
 use super::url::flag;
 use axum::http::HeaderMap;
@@ -27,7 +27,7 @@ pub(super) struct AttachRequest {
     /// The consumer's name. The new consumer replaces an attached consumer of the same name.
     #[schemars(length(min = 1, max = 255), extend("examples" = ["host-1"]))]
     consumer: String,
-    /// The type of the subscription; `shared` by default.
+    /// The type of the subscription; `keep` by default.
     r#type: Option<SubscriptionType>,
     /// The position at which a new subscription starts: `earliest`, `latest`, an offset such as
     /// `offset:17`, or a time such as `time:2027-03-01T09:30:00Z`.
@@ -64,12 +64,15 @@ pub(super) struct AttachResponse {
     /// `:attach` request. On the topics that are new to a pattern, the subscription has been
     /// created at their first own message.
     topics: Vec<String>,
-    /// A warning for the user, for example that the subscription's type has changed.
+    /// A warning for the user, for example that an operator's failure policy overrides `retries`.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
     /// True if the request has `reports_starts`, and the topic's broker supports it.
     #[serde(skip_serializing_if = "Option::is_none")]
     knows_starts: Option<bool>,
+    /// With `handle`: the subscription's type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<StoredType>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -110,7 +113,8 @@ pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
         call.backend.well_formed(Operation::Attach, &call.name, &call.credentials, request).await?;
     let reports_starts = request.reports_starts;
     let response = match call.backend.queues.attach(&call.credentials, request).await? {
-        Attached::Consumer { handle, warning, knows_starts } => AttachResponse {
+        Attached::Consumer { handle, kind, warning, knows_starts } => AttachResponse {
+            r#type: kind.map(StoredType::from),
             handle: Some(handle),
             topics: Vec::new(),
             warning,
@@ -118,7 +122,7 @@ pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
         },
         Attached::Topics { topics, warning } => {
             let topics = topics.iter().map(ToString::to_string).collect();
-            AttachResponse { handle: None, topics, warning, knows_starts: None }
+            AttachResponse { handle: None, topics, warning, knows_starts: None, r#type: None }
         }
     };
     Ok(json_response(&response))
@@ -129,14 +133,16 @@ fn parse_attach(source: &str, headers: &HeaderMap, body: AttachRequest) -> Resul
     let kind = body.r#type.and_then(SubscriptionType::kind);
     let isolates_suspects = flag(headers, ISOLATES_SUSPECTS)?;
     let runs_workflows = flag(headers, RUNS_WORKFLOWS)?;
-    let worker = |concurrency| AttachedWorker { concurrency, isolates_suspects, runs_workflows };
+    let is_default_subscription = flag(headers, DEFAULT_SUBSCRIPTION)?;
+    let worker =
+        |concurrency| AttachedWorker { concurrency, runs_workflows, is_default_subscription };
     Ok(Attach {
         start: body.position.as_deref().map(Position::parse).transpose()?,
         subscription: SubscriptionName::parse(&body.subscription)?,
         consumer: ConsumerName::parse(&body.consumer)?,
         source: PullSource::parse(source)?,
-        kind: kind.unwrap_or(danube_core::SubscriptionType::Shared),
-        keeps_type: body.r#type == Some(SubscriptionType::Keep),
+        kind,
+        isolates_suspects,
         key_filters: body.key_filters.unwrap_or_default(),
         reports_starts: body.reports_starts.unwrap_or(false),
         worker: body.concurrency.map(worker),

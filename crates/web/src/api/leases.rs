@@ -1,7 +1,9 @@
 //! Handles the HTTP route `:pull`, which leases messages.
 
 use super::call::Call;
-use super::json::messages::{LeasedMessage, Message, PullRequest, PullResponse, SubscriptionType};
+use super::json::messages::{
+    LeasedMessage, Message, PullRequest, PullResponse, StoredType, SubscriptionType,
+};
 use super::response::json_response;
 use super::url::flag;
 use axum::http::HeaderMap;
@@ -20,6 +22,8 @@ use danube_core::{Delivery, Fault, FaultKind, Position, Reason, SubscriptionName
 pub(super) const ISOLATES_SUSPECTS: &str = "X-Danube-Isolates-Suspects";
 /// With this header, a worker says that its handler is a workflow.
 pub(super) const RUNS_WORKFLOWS: &str = "X-Danube-Runs-Workflows";
+/// With this header, a worker says that its application has not named the subscription.
+pub(super) const DEFAULT_SUBSCRIPTION: &str = "X-Danube-Default-Subscription";
 
 /// The response header that advertises the pull options. The libraries of 0.4.0 read it.
 const PULL_OPTIONS: &str = "x-danube-pull-options";
@@ -55,7 +59,16 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
     };
     let messages = pulled.leases.into_iter().map(leased_message).collect();
     let ready = is_peek.then_some(pulled.is_ready);
-    let body = PullResponse { messages, warning: pulled.warning, ready, left_out: pulled.left_out };
+    let body = PullResponse {
+        messages,
+        warning: pulled.warning,
+        ready,
+        left_out: pulled.left_out,
+        r#type: pulled
+            .kind
+            .filter(|kind| *kind != danube_core::SubscriptionType::Shared)
+            .map(StoredType::from),
+    };
     let mut response = json_response(&body);
     let headers = response.headers_mut();
     headers.insert(PULL_OPTIONS, HeaderValue::from_static("peek, interrupt"));
@@ -95,6 +108,7 @@ fn parse_pull(source: &str, headers: &HeaderMap, body: PullRequest) -> Result<Pu
             kind: body.r#type.and_then(SubscriptionType::kind),
             start: body.position.as_deref().map(Position::parse).transpose()?,
             runs_workflows: flag(headers, RUNS_WORKFLOWS)?,
+            is_default_subscription: flag(headers, DEFAULT_SUBSCRIPTION)?,
         },
     })
 }

@@ -83,10 +83,14 @@ const PROCESS: Parameter = text(
     "For the list of workers: `host=web-1; pid=4711; instance=RANDOM; library=NAME; version=1.0`.",
 );
 const ISOLATES_SUSPECTS: Parameter =
-    text(leases::ISOLATES_SUSPECTS, "`true` if the worker obeys `runs_alone`.");
+    text(leases::ISOLATES_SUSPECTS, "`true` if the consumer obeys `runs_alone`.");
 const RUNS_WORKFLOWS: Parameter = text(
     leases::RUNS_WORKFLOWS,
     "`true` if the worker's handler is a workflow, which an ordered subscription refuses.",
+);
+const DEFAULT_SUBSCRIPTION: Parameter = text(
+    leases::DEFAULT_SUBSCRIPTION,
+    "`true` if the application has not named the subscription, which only a task queue accepts.",
 );
 
 const PUBLISH_ENTRIES: Target<'static> = Target::Fixed("/v1/publish");
@@ -159,7 +163,7 @@ pub(super) static ROUTES: &[Route] = &[
         rpc: Some(of_method("Queues", "pull")),
         description: "Leases messages of a topic or a pattern. Needs `Consume`.",
         query: &[],
-        headers: &[PROCESS, ISOLATES_SUSPECTS, RUNS_WORKFLOWS],
+        headers: &[PROCESS, ISOLATES_SUSPECTS, RUNS_WORKFLOWS, DEFAULT_SUBSCRIPTION],
         request: Content::Json(schema::<messages::PullRequest>),
         response: Content::Json(schema::<messages::PullResponse>),
         handler: |call| Box::pin(leases::pull(call)),
@@ -170,7 +174,7 @@ pub(super) static ROUTES: &[Route] = &[
         rpc: Some(of_method("Queues", "attach")),
         description: "Attaches a named consumer to a subscription. Needs `Consume`.",
         query: &[],
-        headers: &[PROCESS, ISOLATES_SUSPECTS, RUNS_WORKFLOWS],
+        headers: &[PROCESS, ISOLATES_SUSPECTS, RUNS_WORKFLOWS, DEFAULT_SUBSCRIPTION],
         request: Content::Json(schema::<consumers::AttachRequest>),
         response: Content::Json(schema::<consumers::AttachResponse>),
         handler: |call| Box::pin(consumers::attach(call)),
@@ -193,13 +197,7 @@ pub(super) static ROUTES: &[Route] = &[
         description: "Ends or extends leases of any topics, and appends steps and output. Needs \
                       `Consume`.",
         query: &[],
-        headers: &[
-            PROCESS,
-            text(
-                settle::EXACT_DELAYS,
-                "`true` if a nack's `delay_ms` replaces the failure policy's.",
-            ),
-        ],
+        headers: &[PROCESS],
         request: Content::Json(schema::<settle_json::SettleRequest>),
         response: Content::Json(schema::<settle_json::SettleResponse>),
         handler: |call| Box::pin(settle::settle(call)),

@@ -8,18 +8,15 @@ use super::json::settle::{
     SettleResponse, Spawn,
 };
 use super::response::json_response;
-use super::url::flag;
 use axum::response::Response;
 use danube_broker_api::queues::{self, Action, Operation, Settle, Settlement};
 use danube_core::Fault;
 use danube_wire::proto::stream::{self, Output, Step, StepWait, TaskError};
 use std::collections::BTreeSet;
 
-pub(super) const EXACT_DELAYS: &str = "X-Danube-Exact-Delays";
-
 pub(super) async fn settle(call: Call) -> Result<Response, Fault> {
     let request: SettleRequest = call.body.json()?;
-    let settlements = settlements(request, flag(&call.headers, EXACT_DELAYS)?)?;
+    let settlements = settlements(request)?;
     let (receipts, actions): (Vec<_>, Vec<_>) = settlements.into_iter().unzip();
     let extensions =
         actions.iter().take_while(|action| matches!(action, Action::Extend(_))).count();
@@ -50,10 +47,7 @@ pub(super) async fn settle(call: Call) -> Result<Response, Fault> {
 
 /// Flattens a `/v1/settle` request into pairs of a lease receipt and its action, with the lease
 /// extensions first.
-pub(super) fn settlements(
-    request: SettleRequest,
-    is_delay_exact: bool,
-) -> Result<Vec<(String, Action)>, Fault> {
+pub(super) fn settlements(request: SettleRequest) -> Result<Vec<(String, Action)>, Fault> {
     let mut all = Vec::new();
     let mut add = |receipt, action| all.push((receipt, action));
     for (receipts, is_standby) in [(request.standby, true), (request.start, false)] {
@@ -109,7 +103,7 @@ pub(super) fn settlements(
         });
         let delay_ms = delay_ms.unwrap_or(0);
         let reason = reason.unwrap_or_default();
-        add(receipt, Action::Nack(queues::Nack { delay_ms, reason, error, is_delay_exact }));
+        add(receipt, Action::Nack(queues::Nack { delay_ms, reason, error, is_delay_exact: true }));
     }
     for park in request.park.unwrap_or_default() {
         let Park {

@@ -131,7 +131,7 @@ proptest! {
         });
         let batch =
             parse_json(&batch).and_then(|batch| publish::from_batch(batch, &HeaderMap::new()));
-        let settle = parse_json(&settle).and_then(|request| settle::settlements(request, false));
+        let settle = parse_json(&settle).and_then(settle::settlements);
         prop_assert!(!edits.is_empty() || (batch.is_ok() && settle.is_ok()));
         prop_assert!(is_ok_or_invalid(batch) && is_ok_or_invalid(settle));
     }

@@ -107,7 +107,8 @@ fn build_post(source: &Source, destination: &Destination, lease: Lease) -> Post 
 fn jittered_backoff_ms(destination: &Destination, attempt: u32, jitter: Jitter) -> Option<u64> {
     let has_jitter = destination.webhook.origin.is_some();
     let policy = destination.failure_policy.as_ref().filter(|_| has_jitter)?;
-    Some(jitter.lengthen(policy.redelivery_delay_ms(attempt, None)))
+    let jittered_ms = jitter.lengthen(policy.redelivery_delay_ms(attempt, None));
+    Some(policy.redelivery_delay_ms(attempt, Some(jittered_ms)))
 }
 
 /// Pauses the webhook in the catalog, and so on all brokers.

@@ -161,7 +161,7 @@ def report_starts(side: Side, subscription: Subscription, count: int) -> list[An
     messages: list[Any] = []
     with side.deployment.owner_of(subscription.topic).stream("Stream/Session") as stream:
         stream.send(
-            open_consumers=[{**consumer, "kept_types": [kind.upper() for kind in TYPES], "reports_starts": True}],
+            open_consumers=[{**consumer, "reports_starts": True}],
             joins=[{"consumer": 1, "topics": [subscription.topic]}],
             credits=[{"consumer": 1, **CREDIT}],
         )

@@ -211,7 +211,7 @@ class Tasks(QueueStory):
     @operation()
     def retry_later(self) -> None:
         nack = {"receipt": self.take_lease().receipt, "delay_ms": self.one_of(1, HOURS_MS)}
-        self.post("/settle", {"X-Danube-Exact-Delays": "true"}, nack=[nack])
+        self.post("/settle", nack=[nack])
         self.await_background_work()
 
     @operation()

@@ -9,6 +9,7 @@ use danube_broker_topics::DormantRegistration;
 use danube_broker_topics::topic::{QueueNotice, QueueReader, StreamEndReason};
 use danube_core::prefetch::CacheLines;
 use danube_core::{TopicId, TopicPattern};
+use danube_wire::convert::to_stream_subscription_type;
 use danube_wire::proto::stream as proto;
 use std::mem;
 use std::sync::{Arc, Weak};
@@ -229,7 +230,7 @@ impl OutboxState {
         member: Permit,
         outbox: Weak<Outbox>,
     ) {
-        let JoinedTopic { attachment, reader, cursor, warning, key_seed } = joined;
+        let JoinedTopic { attachment, reader, cursor, kind, warning, key_seed } = joined;
         let queue = self.last_queue + 1;
         if self.end.is_some() || !self.scheduler.add_queue(consumer, queue) {
             // The consumer has closed meanwhile.
@@ -244,6 +245,7 @@ impl OutboxState {
             topic: topic.clone(),
             consumer_id,
             cursor,
+            r#type: Some(to_stream_subscription_type(kind).into()),
             warning,
             knows_yes_or_no: true,
             knows_withdraw: true,

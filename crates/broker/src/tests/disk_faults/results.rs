@@ -59,7 +59,7 @@ impl Fixture {
             is_permanent: true,
             ..TaskError::default()
         });
-        self.settle(offset, ClientDisposition::nack(0, false, None, Some(error))).await
+        self.settle(offset, ClientDisposition::nack(0, None, Some(error))).await
     }
 
     async fn settle(&self, offset: u64, disposition: ClientDisposition) -> Result<(), Fault> {

@@ -85,24 +85,19 @@ async fn the_first_ack_that_overtakes_a_failed_message_under_block_gets_a_warnin
 }
 
 #[tokio::test]
-async fn a_consumer_keeps_the_type_or_is_warned_of_its_change() {
+async fn a_consumer_without_a_type_learns_the_stored_one() {
     let fixture = Fixture::open().await;
-    let key_shared = i32::from(proto::SubscriptionType::KeyShared);
-    let join = async |open: proto::OpenConsumer| {
+    let key_shared = Some(i32::from(proto::SubscriptionType::KeyShared));
+    for r#type in [key_shared, None] {
         let mut consumer = fixture.stream().await;
-        consumer.consume_as(open, &[TOPIC], 0).await;
-        let warning = consumer.joined().await.warning;
+        consumer.consume_as(proto::OpenConsumer { r#type, ..consumer_of("c") }, &[TOPIC], 0).await;
+        assert_eq!(consumer.joined().await.r#type, key_shared);
         consumer.close().await;
-        let view = fixture.parts.catalog.view();
-        let topic = view.topic(&TopicName::parse(TOPIC).expect("well formed")).expect("exists");
-        (topic.subscriptions.values().next().expect("created").kind, warning)
-    };
-    join(proto::OpenConsumer { r#type: key_shared, ..consumer_of("c") }).await;
-    let kept = join(proto::OpenConsumer { kept_types: vec![key_shared], ..consumer_of("c") }).await;
-    assert_eq!(kept, (SubscriptionType::KeyShared, None));
-    let (kind, warning) = join(consumer_of("c")).await;
-    assert_eq!(kind, SubscriptionType::Shared);
-    assert!(warning.expect("a warning").contains("from key_shared to shared"));
+    }
+    let view = fixture.parts.catalog.view();
+    let topic = view.topic(&TopicName::parse(TOPIC).expect("well formed")).expect("exists");
+    let stored = topic.subscriptions.values().next().expect("created");
+    assert_eq!(stored.kind, SubscriptionType::KeyShared);
     fixture.broker.stop().await.expect("stops");
 }
 

@@ -210,3 +210,49 @@ fn a_silent_consumer_that_never_acks_uses_up_every_message() {
         "#]],
     );
 }
+
+#[test]
+fn a_loop_that_is_lost_with_several_messages_in_hand_gets_them_alone() {
+    check(
+        "
+        shared 1,30000,0,0,dlq
+        join a reports isolates; publish k*3; claim a 0#1 start; claim a 1#1 start; kill a
+        restart; join a reports isolates; claim a 0#1 ack; claim a 1#1 start; kill a
+        join a reports isolates; claim a 1#2 start; kill a
+        ",
+        expect![[r#"
+            join a reports isolates |
+            publish k*3            | a<-0#1 a<-1#1 a<-2#1
+            claim a 0#1 start      | Extended { for_ms: 30000 }
+            claim a 1#1 start      | Extended { for_ms: 30000 }
+            kill a                 | Suspected(Offset(0), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false }) Suspected(Offset(1), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false })
+            restart                |
+            join a reports isolates | a<-0#1(alone) a<-1#1(alone) a<-2#1
+            claim a 0#1 ack        | done:0 Applied
+            claim a 1#1 start      | Extended { for_ms: 30000 }
+            kill a                 | failed:1#1(consumer gone)
+            join a reports isolates | a<-1#2(alone) a<-2#1
+            claim a 1#2 start      | Extended { for_ms: 30000 }
+            kill a                 | failed:1#2(consumer gone) DLQ:1#2(consumer gone)
+        "#]],
+    );
+}
+
+#[test]
+fn a_loop_names_the_messages_that_it_held_when_it_failed() {
+    check(
+        "
+        shared 1,30000,0,0,dlq
+        join a reports isolates; publish k*3; claim a 0#1 standby; claim a 2#1 standby; close a
+        join a reports isolates
+        ",
+        expect![[r#"
+            join a reports isolates |
+            publish k*3            | a<-0#1 a<-1#1 a<-2#1
+            claim a 0#1 standby    | Suspected(Offset(0), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false }) Applied
+            claim a 2#1 standby    | Suspected(Offset(2), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false }) Applied
+            close a                |
+            join a reports isolates | a<-0#1(alone) a<-1#1 a<-2#1(alone)
+        "#]],
+    );
+}

@@ -129,7 +129,8 @@ impl ScriptRunner {
                 let capacity = option(rest, "room=").map(|n| n.parse().expect("room"));
                 let reports_starts = rest.contains(&"reports");
                 if reports_starts || rest.contains(&"silent") {
-                    let kind = ConsumerKind::Buffers { reports_starts };
+                    let isolates_suspects = rest.contains(&"isolates");
+                    let kind = ConsumerKind::Buffers { reports_starts, isolates_suspects };
                     self.open_buffered(consumer(rest[0]), capacity, kind);
                 } else if rest.contains(&"upstream") {
                     self.open_buffered(consumer(rest[0]), capacity, ConsumerKind::ReadsAhead);
@@ -175,6 +176,8 @@ impl ScriptRunner {
                     "ack" => Settlement::ACK.event(offset, attempt),
                     "start" => Settlement::Extend(Extension::Standby { is_standby: false })
                         .event(offset, Some(AttemptId { number, consumer, epoch })),
+                    "standby" => Settlement::Extend(Extension::Standby { is_standby: true })
+                        .event(offset, attempt),
                     "reject" => Settlement::Nack {
                         delay: RetryDelay::AtLeast(None),
                         reason: None,
@@ -410,7 +413,9 @@ impl ScriptRunner {
                 if self.eager[&consumer] {
                     events.push_back(EngineEvent::Drained { consumer, count: 1 });
                 }
-                format!("{}<-{offset}#{attempt}", name(consumer))
+                let is_alone = self.subscription.is_alone_in_hand(consumer, offset);
+                let alone = if is_alone { "(alone)" } else { "" };
+                format!("{}<-{offset}#{attempt}{alone}", name(consumer))
             }
             EngineEffect::Record(step) => {
                 self.journal.push(step.clone());

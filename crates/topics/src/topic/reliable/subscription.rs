@@ -23,6 +23,7 @@ mod status;
 mod summaries;
 mod tasks;
 mod timing;
+mod window;
 mod withdrawal;
 mod workers;
 
@@ -107,6 +108,8 @@ pub(super) struct ReliableSubscription {
     /// The in-flight limit to apply when a native-protocol consumer opens a stream. `None` if the
     /// subscription has an explicit limit.
     native_window: Option<u32>,
+    /// The limits of the connected consumers, oldest first.
+    window_requests: Vec<window::WindowRequest>,
     streams: SmallMap<ConsumerId, ConsumerQueue>,
     /// Until when the topic stays loaded for a consumer that has no stream.
     loaded_until: Option<Tick>,
@@ -190,6 +193,7 @@ impl ReliableSubscription {
             kind: record.kind,
             engine,
             window_max,
+            window_requests: Vec::new(),
             native_window: match record.max_unacked_messages {
                 Some(_) => None,
                 None => Some(deps.catalog.defaults().max_unacked_messages_native),

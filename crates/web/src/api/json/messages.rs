@@ -169,8 +169,8 @@ pub(crate) struct PullRequest {
     pub position: Option<String>,
 }
 
-/// A subscription of another type changes to the given one, with a warning, unless it has
-/// consumers. `keep` changes none, and creates a shared subscription.
+/// The type of a new subscription. An existing one of another type refuses the consumer. `keep`
+/// accepts any type, and creates a shared subscription.
 #[derive(Clone, Copy, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SubscriptionType {
@@ -190,6 +190,27 @@ impl SubscriptionType {
             SubscriptionType::Failover => Some(danube_core::SubscriptionType::Failover),
             SubscriptionType::KeyShared => Some(danube_core::SubscriptionType::KeyShared),
             SubscriptionType::Keep => None,
+        }
+    }
+}
+
+/// The type that a subscription has.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum StoredType {
+    Shared,
+    Exclusive,
+    Failover,
+    KeyShared,
+}
+
+impl From<danube_core::SubscriptionType> for StoredType {
+    fn from(kind: danube_core::SubscriptionType) -> StoredType {
+        match kind {
+            danube_core::SubscriptionType::Shared => StoredType::Shared,
+            danube_core::SubscriptionType::Exclusive => StoredType::Exclusive,
+            danube_core::SubscriptionType::Failover => StoredType::Failover,
+            danube_core::SubscriptionType::KeyShared => StoredType::KeyShared,
         }
     }
 }
@@ -225,6 +246,9 @@ pub(crate) struct PullResponse {
     /// cause. Later pulls try them again. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
+    /// The subscription's type. Absent if it is `shared`, and for a topic pattern.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub r#type: Option<StoredType>,
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -22,7 +22,9 @@ pub(crate) struct SettleRequest {
     pub nack: Option<Vec<Nack>>,
     pub extend: Option<Vec<Extend>>,
     pub park: Option<Vec<Park>>,
-    /// The receipts of leases to renew and put on standby, where an expiry costs no attempt.
+    /// The receipts of leases to renew and put on standby, where an expiry costs no attempt. A
+    /// consumer with `reports_starts` names the messages that its application held together when it
+    /// failed, and they come again with `runs_alone`.
     pub standby: Option<Vec<String>>,
     /// The receipts of leases to renew and take off standby, before their tasks run. A consumer
     /// with `reports_starts` names the messages that its application gets.
@@ -171,8 +173,8 @@ impl NewResult {
 #[serde(deny_unknown_fields, expecting = "an object with `receipt`")]
 pub(crate) struct Nack {
     pub receipt: String,
-    /// The minimum delay before the message is redelivered, in milliseconds. The subscription's
-    /// failure policy sets the default and the maximum, unless `X-Danube-Exact-Delays` is true.
+    /// The delay before the message is redelivered, in milliseconds. By default, and for 0, the
+    /// subscription's failure policy sets it.
     pub delay_ms: Option<u64>,
     pub reason: Option<String>,
     pub error: Option<NewError>,

@@ -109,7 +109,7 @@ impl ReliableSubscription {
         let reader = queue.reader();
         let kind = wire.kind();
         events.push(EngineEvent::Opened { consumer, capacity: wire.queue_len_max(), kind });
-        queue.reports_starts = kind == ConsumerKind::Buffers { reports_starts: true };
+        queue.reports_starts = matches!(kind, ConsumerKind::Buffers { reports_starts: true, .. });
         if let ConsumerProtocol::Compatible(connection) = wire {
             queue.connection = connection;
             queue.is_compatible = true;
@@ -117,15 +117,8 @@ impl ReliableSubscription {
         self.streams.insert(consumer, queue);
         self.step_all(turn, events);
         self.end_wait_for_return();
-        if let (ConsumerProtocol::Native { in_flight_max, .. }, Some(window_max)) =
-            (wire, self.native_window)
-        {
-            self.window_max = match in_flight_max {
-                // A consumer that requests no limit does not lower the current one.
-                Some(max) => *self.native_window.insert(max.get()),
-                None => self.window_max.max(window_max),
-            };
-            self.step(turn, EngineEvent::WindowChanged(self.window_max));
+        if let ConsumerProtocol::Native { in_flight_max, .. } = wire {
+            self.request_window(turn, consumer, in_flight_max);
         }
         reader
     }
@@ -161,6 +154,7 @@ impl ReliableSubscription {
             self.loaded_until = Some(turn.now.after_ms(RETURN_WAIT_MS));
         }
         self.step_all(turn, events);
+        self.end_window_requests(turn);
     }
 
     /// Lets the topic be unloaded if every attached consumer has a stream.

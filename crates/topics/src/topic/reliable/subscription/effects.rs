@@ -157,6 +157,7 @@ impl ReliableSubscription {
         let Some(queue) = queue else { return self.stage_pulled(turn, offset, record) };
         let mut terms = self.engine.attempt_terms(offset, attempt);
         terms.awaits_start = queue.reports_starts && self.engine.awaits_start(offset, attempt);
+        terms.runs_alone |= terms.awaits_start && self.engine.is_alone_in_hand(consumer, offset);
         if queue.stage(ticket, Delivered { offset, attempt, terms, record }) {
             self.filled.push(consumer);
         }
