@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from typing import Any
 from unittest import mock
 
-from danube_tasks import Client, Context, DanubeError, Refused, SyncClient, worker, workflow
+from danube_tasks import Client, Context, DanubeError, Queue, Refused, SyncClient, worker, workflow
 from danube_tasks._consuming.delivery import State
 from danube_tasks._consuming.inbox import Inbox
 from danube_tasks._processes.pool import Pool
@@ -69,8 +69,8 @@ class LoopClock:
     def monotonic(self) -> float:
         return time.monotonic() + self._ahead_s
 
-    def pass_ack_timeout(self) -> None:
-        self._ahead_s += ACK_TIMEOUT_S
+    def pass_ack_timeout(self, share: float = 1) -> None:
+        self._ahead_s += share * ACK_TIMEOUT_S
 
 
 class EventCase(Case):
@@ -165,16 +165,22 @@ class Types(EventCase):
             await self.handled("ledger", type="keep")
         self.assertEqual(warnings, [])
 
-    async def test_a_change_of_type_is_logged(self) -> None:
-        warnings = self.warnings()
+    async def test_another_type_is_refused(self) -> None:
         await self.stream(0, "key_shared")
         async with self.client.subscribe("orders", "billing"):
             pass
-        await self.handled(type="failover")
-        self.assertRegex("\n".join(warnings), "from key_shared to shared.*\n.*from shared to failover")
+        with self.assertRaisesRegex(Refused, "is key_shared, and the consumer asks for failover"):
+            await self.handled(type="failover")
+
+    async def test_a_worker_must_name_its_subscription_except_on_a_task_queue(self) -> None:
+        await self.stream(0)
+        for topic in ("orders", Queue[Any, Any]("orders")):
+            with self.assertRaisesRegex(Refused, "must name its subscription"):
+                await soon(self.enterAsyncContext(self.client.working(worker(topic)(lambda ctx: None))))
+        await self.handled(subscription="workers")
 
     async def test_a_key_keeps_its_order_across_a_retry(self) -> None:
-        await self.stream(0)
+        await self.stream(0, "key_shared")
         applied = []
 
         @worker("orders", subscription="billing", type="key_shared", concurrency=4)
@@ -222,7 +228,7 @@ class Types(EventCase):
     async def test_an_ordered_subscription_refuses_a_workflow(self) -> None:
         await self.broker.ctl("topics", "create", "ledger", "--intent", "audit_log", "--ordered")
         with self.assertRaisesRegex(Refused, "ordered"):
-            await self.enterAsyncContext(self.client.working(workflow("ledger")(lambda ctx: None)))
+            await self.enterAsyncContext(self.client.working(workflow("ledger", subscription="ledger")(lambda ctx: None)))
 
     async def test_handlers_and_messages_have_the_fields_of_the_event(self) -> None:
         file = self.broker.data_dir.parent / "order.json"
@@ -286,47 +292,39 @@ class Blame(EventCase):
         letter = await self.survive("raise", "explicit")
         self.assertIn("AssertionError: a bad order", json.dumps(letter.attributes))
 
-    async def test_an_exception_fails_the_last_message_and_other_exits_release_it(self) -> None:
-        await self.stream(4)
+    async def leave(self, error: BaseException | None, count: int) -> list[int]:
+        """Takes messages, leaves the loop without an ack, and returns their attempts."""
+        with suppress(type(error) if error else ()):
+            async with self.client.subscribe("orders", "billing") as messages:
+                attempts = [(await soon(messages.receive())).attempt for _ in range(count)]
+                if error:
+                    raise error
+        return attempts
 
-        async def leave(error: BaseException | None, count: int) -> dict[int, int]:
-            attempts = {}
-            with suppress(type(error) if error else ()):
-                async with self.client.subscribe("orders", "billing") as messages:
-                    for _ in range(count):
-                        message = await soon(messages.receive())
-                        attempts[message.data] = message.attempt
-                    if error:
-                        raise error
-            return attempts
+    async def test_any_end_but_a_shutdown_fails_the_message_in_hand(self) -> None:
+        await self.stream(1)
+        errors = (KeyboardInterrupt(), asyncio.CancelledError(), SystemExit(), None, TimeoutError(), ValueError())
+        self.assertEqual([await self.leave(error, 1) for error in errors], [[1], [1], [1], [1], [2], [3]])
 
-        for error in (None, KeyboardInterrupt(), asyncio.CancelledError(), SystemExit(), ValueError()):
-            self.assertEqual(await leave(error, 2), {0: 1, 1: 1})
-        self.assertEqual(await leave(None, 4), {0: 1, 1: 2, 2: 1, 3: 1})
+    async def test_several_messages_in_hand_use_no_attempt_and_come_again_alone(self) -> None:
+        await self.stream(3)
+        await self.leave(ValueError(), 2)
+        async with self.client.subscribe("orders", "billing") as messages:
+            for number in range(3):
+                message = await soon(messages.receive())
+                with self.assertRaises(TimeoutError):
+                    await messages.receive(timeout=0.1)
+                self.assertEqual((message.data, message.attempt, await message.ack()), (number, 1, True))
 
-    async def test_an_error_of_receive_fails_no_message(self) -> None:
-        await self.stream(2)
-
-        async def in_a_group(messages: Any) -> None:
-            async with asyncio.TaskGroup() as group:
-                for _ in range(2):
-                    group.create_task(messages.receive(timeout=0.01))
-
-        for receive in (lambda own: own.receive(timeout=0.01), lambda own: asyncio.wait_for(own.receive(), 0.01), in_a_group):
-            with self.assertRaises((TimeoutError, ExceptionGroup)):
-                async with self.client.subscribe("orders", "billing") as messages:
-                    attempts = [(await soon(messages.receive())).attempt for _ in range(2)]
-                    await receive(messages)
-            self.assertEqual(attempts, [1, 1])
-        for _ in range(2):
-            with (
-                self.assertRaises(TimeoutError),
-                SyncClient(self.broker.url) as client,
-                client.subscribe("orders", "billing") as messages,
-            ):
-                attempts = [messages.receive(timeout=PATIENCE_S).attempt for _ in range(2)]
-                messages.receive(timeout=0.01)
-            self.assertEqual(attempts, [1, 1])
+    async def test_a_loop_that_acks_only_full_batches_still_gets_them(self) -> None:
+        await self.stream(3)
+        await self.leave(ValueError(), 3)
+        clock = LoopClock(self)
+        async with self.client.subscribe("orders", "billing") as messages:
+            batch = [await soon(messages.receive())]
+            clock.pass_ack_timeout(share=0.4)
+            batch += [await soon(messages.receive()) for _ in range(2)]
+            self.assertEqual([await message.ack() for message in batch], [True] * 3)
 
     async def test_a_buffered_message_outlasts_its_ack_timeout(self) -> None:
         await self.stream(5, "exclusive", "--max-redelivery-count 0", ack_timeout_s=0.3)
@@ -524,7 +522,7 @@ class AutomaticAcks(EventCase):
         await self.stream(500)
         with SyncClient(self.broker.url) as client, client.subscribe("orders", "billing", auto_ack=True) as events:
             self.assertEqual([event.data for _, event in zip(range(450), events, strict=False)], list(range(450)))
-        self.assertEqual(await self.first(), (449, 1))
+        self.assertEqual(await self.first(), (449, 2))
 
     async def test_an_exception_fails_only_the_message_in_hand(self) -> None:
         await self.stream(10, "exclusive", "--max-redelivery-count 0")
@@ -569,6 +567,24 @@ class AutomaticAcks(EventCase):
                 await events.receive()
             waiting.cancel()
         self.assertEqual(seen, [(0, 1), (1, 1), (1, 2), (2, 1)])
+
+
+class Delays(EventCase):
+    async def test_the_delay_of_a_nack_exceeds_the_longest_backoff(self) -> None:
+        await self.stream(1, policy="--max-redelivery-delay-ms 1")
+        async with self.client.subscribe("orders", "billing") as events:
+            self.assertTrue(await (await soon(events.receive())).nack("rate limit", delay="1h"))
+            with self.assertRaises(TimeoutError):
+                await events.receive(timeout=0.3)
+
+    async def test_a_task_expires_in_the_buffer(self) -> None:
+        await self.client.submit("texts", "first")
+        async with self.client.subscribe("texts", "workers") as texts:
+            await (await soon(texts.receive())).ack()
+            expiring = await self.client.submit("texts", "code", expires=0.5)
+            await self.client.submit("texts", "last", expires="1h")
+            await self.until(expiring, "discarded")
+            self.assertEqual((await soon(texts.receive())).data, "last")
 
 
 class Retries(EventCase):

@@ -33,7 +33,7 @@ class Messages(Case):
             for number in range(3):
                 message = await soon(messages.receive())
                 self.assertEqual((message.data, await message.ack()), (number, True))
-        async with self.client.working(worker("jobs")(lambda ctx: ctx.data)):
+        async with self.client.working(worker("jobs", subscription="workers")(lambda ctx: ctx.data)):
             self.assertEqual(await self.client.request("jobs", 1), 1)
         await self.broker.ctl("topics", "delete", JOBS, "--yes")
         self.assertEqual(await self.client.submit("jobs"), f"{JOBS}@0")

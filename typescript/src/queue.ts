@@ -37,6 +37,8 @@ export type QueueOptions<T = unknown> = Optional<{
 export class Queue<T = unknown, R = unknown> implements Target<T, R> {
   readonly topic: string;
   readonly subscription: string;
+  /** @internal */
+  readonly namesSubscription: boolean;
   readonly dataType: DataType<T> | undefined;
   /** Carries the data and result types for the compiler. It does not exist at run time. */
   "~types"?(data: T): R;
@@ -46,6 +48,7 @@ export class Queue<T = unknown, R = unknown> implements Target<T, R> {
     checkDataType(options.dataType);
     this.topic = topicName(topic);
     this.subscription = options.subscription ?? DEFAULT_SUBSCRIPTION;
+    this.namesSubscription = options.subscription !== undefined;
     this.dataType = options.dataType;
     checkText("subscription", this.subscription);
   }

@@ -6,6 +6,7 @@ import type { Attachment } from "./messaging/attachment.js";
 import type { Backend } from "./messaging/backend.js";
 import { Consumer } from "./messaging/consumer.js";
 import { Decoder } from "./messaging/decoder.js";
+import { InHand } from "./messaging/in-hand.js";
 import { StallWatch } from "./messaging/stall-watch.js";
 import { nextTurn } from "./transport/async.js";
 import { REASON_LEN_MAX } from "./transport/wire.js";
@@ -18,13 +19,13 @@ import type { ReaderVersion } from "./values/schema-options.js";
 import { subscribingOf, type SubscriptionType } from "./values/subscribing.js";
 import { LEASES_MAX } from "./worker.js";
 import type { Lease } from "./workers/lease.js";
+import { CLOSE_MS } from "./workers/puller.js";
 
 /** How long a loop that never waits may keep the event loop from sending acks and reading recalls. */
 const TURN_MS = 5;
-const LOOP_LEFT = "the loop was left before the message was acknowledged";
 
 export type SubscribeOptions<T = unknown> = Optional<{
-  /** The default is "shared". */
+  /** The default is "keep". */
   type: SubscriptionType;
   /** Where a new subscription starts: "earliest", "latest", an offset or a time. */
   start: number | Time;
@@ -35,10 +36,7 @@ export type SubscribeOptions<T = unknown> = Optional<{
   prefetch: number;
   /** Patterns of the routing keys that this consumer accepts, such as "eu-*". Needs the type "key_shared". */
   keyFilters: readonly string[];
-  /**
-   * Asking for the next message acknowledges the last one, without waiting. Leaving a `for await` loop, also with
-   * `break`, fails the message in hand unless it has been acknowledged.
-   */
+  /** Asking for the next message acknowledges the last one, without waiting. Call `ack` before a `break`. */
   autoAck: boolean;
 }>;
 
@@ -68,7 +66,7 @@ export class Message<T = unknown> extends StoredMessage<T> {
     return this.#lease.finish("ack", {});
   }
 
-  /** Fails this delivery. The subscription's failure policy decides what follows. */
+  /** Fails this delivery. If it has a retry left, it comes again after `delay`, by default after the backoff. */
   async nack(reason = "", options: Optional<{ delay: Duration }> = {}): Promise<boolean> {
     checkNames(options, ["delay"]);
     const isApplied = await this.#lease.finish("nack", {
@@ -83,7 +81,10 @@ export class Message<T = unknown> extends StoredMessage<T> {
 
 class Closed extends DanubeError {}
 
-/** Receives messages until it is closed. Leaving a `for await` loop closes it. */
+/**
+ * Receives messages until it is closed. Leaving a `for await` loop or an `await using` block closes it, and fails the
+ * application's unsettled message. If there are several, none uses an attempt, and they come again one at a time.
+ */
 export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, AsyncDisposable {
   readonly #backend: Backend;
   readonly #feed: Consumer;
@@ -92,7 +93,8 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   readonly #autoAck: boolean;
   #ready: Buffered[] = [];
   /** With `autoAck`, the message that the application got last. */
-  #inHand: Lease | undefined;
+  #last: Lease | undefined;
+  readonly #inHand = new InHand();
   /** With `autoAck`, a finished message whose ack must be confirmed, or a crash could make it a dead letter. */
   #atRisk: Lease | undefined;
   /** The number of automatic acks that the broker has not answered. */
@@ -109,7 +111,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     this.#backend = backend;
     this.#dataType = dataType;
     this.#autoAck = autoAck;
-    const { type = "shared", ...subscribing } = subscribingOf(options);
+    const { type = "keep", ...subscribing } = subscribingOf(options);
     const consumer = uniqueName();
     const target = {
       topic,
@@ -120,10 +122,11 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
       create_as: "reliable",
       reportsStarts: true,
     } as const;
-    // Another consumer could take an exclusive subscription for good. The broker does not say which type it has kept.
-    const mayBeExclusive = type === "exclusive" || type === "keep";
+    // Another consumer could take an exclusive subscription for good.
+    const mayLeave = ({ lease, attachment: { terms } }: Buffered) =>
+      !!lease.message.receipt && terms.type !== "exclusive" && terms.type !== "keep";
     this.#watch = new StallWatch({
-      buffered: () => (mayBeExclusive ? undefined : this.#ready.find(({ lease }) => lease.message.receipt)?.lease),
+      buffered: () => this.#ready.find(mayLeave)?.lease,
       stalled: (reason) => {
         backend.transport.logger.warn(
           `leaving the subscription ${subscription} of ${topic} until the next message is asked for: ${reason}`,
@@ -173,7 +176,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     if (!this.#autoAck) return this.#next(deadline);
     // A second caller would acknowledge the message that the first is still working on.
     if (this.#isReceiving) throw new DanubeError("with `autoAck`, only one call can wait for a message at a time");
-    this.#ackInHand();
+    this.#ackLast();
     this.#isReceiving = true;
     try {
       return await this.#next(deadline);
@@ -203,7 +206,9 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
       const message = this.#take();
       if (message) return message;
       if (now >= deadline) throw new TimeoutError("no message has arrived in time");
-      await this.#feed.changed.until(() => this.#canAdvance(), deadline - now);
+      const heldBackMs = this.#heldBackMs();
+      const hasChanged = () => this.#canAdvance() || (!heldBackMs && this.#heldBackMs() > 0);
+      await this.#feed.changed.until(hasChanged, Math.min(deadline - now, heldBackMs || Infinity));
     }
     throw this.#error as Error;
   }
@@ -222,13 +227,19 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     return !!this.#atRisk && !this.#atRisk.hasEnded;
   }
 
-  /** Returns the first valid message, unless the broker must first confirm its start, or the last ack. */
+  #heldBackMs(): number {
+    const next = this.#ready[0];
+    return next ? this.#inHand.holdsBackMs(next.lease) : 0;
+  }
+
+  /** Returns the first valid message, unless it waits for a suspect, or for the confirmation of its start or an ack. */
   #take(): Message<T> | undefined {
     if (this.#awaitsAck()) return undefined;
     const { changed } = this.#feed;
     for (let next; (next = this.#ready[0]);) {
       const { lease, attachment } = next;
       const isValid = attachment.isValid(lease);
+      if (isValid && this.#heldBackMs()) return undefined;
       if (isValid && next.start) {
         // A crash must not be blamed on a message whose ack was still under way.
         if (next.start === "unsent" && !this.#unconfirmed) void this.#confirmStart(next);
@@ -238,17 +249,27 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
       if (isValid) attachment.take(lease);
       changed.notify();
       if (!isValid) continue;
-      if (this.#autoAck) this.#inHand = lease;
-      this.#watch.took(lease);
+      if (this.#autoAck) this.#last = lease;
+      if (lease.message.receipt) this.#track(lease);
       return new Message(next, this.#backend.transport.readInteger, this.#dataType);
     }
     return undefined;
+  }
+
+  #track(lease: Lease): void {
+    this.#inHand.took(lease);
+    this.#watch.took(lease);
+    lease.onEnded = () => {
+      this.#inHand.ended(lease);
+      this.#watch.ended(lease);
+    };
   }
 
   #canAdvance(): boolean {
     const next = this.#ready[0];
     if (this.#error || !next || this.#awaitsAck()) return !!this.#error;
     if (next.lease.hasEnded || next.lease.isFinishing) return true;
+    if (this.#heldBackMs()) return false;
     return next.start === "unsent" ? !this.#unconfirmed : !next.start;
   }
 
@@ -260,9 +281,9 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     this.#feed.changed.notify();
   }
 
-  #ackInHand(): void {
-    const lease = this.#inHand;
-    this.#inHand = undefined;
+  #ackLast(): void {
+    const lease = this.#last;
+    this.#last = undefined;
     if (lease?.message.awaits_start) this.#atRisk = lease;
     if (lease && !lease.isFinishing && !this.#error) void this.#ack(lease);
   }
@@ -281,13 +302,16 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     if (!--this.#unconfirmed) this.#feed.changed.notify();
   }
 
-  #failInHand(): void {
-    const lease = this.#inHand;
-    this.#inHand = undefined;
-    if (lease && !lease.isFinishing) lease.finish("nack", { reason: LOOP_LEFT }).catch(() => lease.end());
+  /** Ends the loop. After a shutdown, no message is to blame. */
+  async #end(): Promise<void> {
+    if (!this.#error) {
+      this.#error = new Closed("the subscription is closed");
+      await Promise.race([this.#inHand.fail(), this.#feed.changed.until(() => this.#feed.isStopped, CLOSE_MS)]);
+    }
+    await this.close();
   }
 
-  /** Waits for the acks under way, and releases the other messages without using an attempt. */
+  /** Shuts down: waits for the acks under way, and releases the other messages without using an attempt. */
   async close(): Promise<void> {
     this.#error ??= new Closed("the subscription is closed");
     this.#watch.stop();
@@ -301,12 +325,11 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
     } catch (error) {
       if (!(error instanceof Closed)) throw error;
     } finally {
-      this.#failInHand();
-      await this.close();
+      await this.#end();
     }
   }
 
   [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
+    return this.#end();
   }
 }

@@ -21,7 +21,7 @@ export const LEASES_MAX = 10_000;
 type TaskOptions<T = unknown> = Optional<{
   /** Tasks that run at a time in this process. The default is 1. */
   concurrency: number;
-  /** Workers with the same subscription share the tasks. The default is "workers". */
+  /** Workers with the same subscription share the tasks. On a task queue, the default is "workers". */
   subscription: string;
   /** Redeliveries after the first attempt. An operator's failure policy overrides this and `backoff`. */
   retries: number;
@@ -39,7 +39,7 @@ type TaskOptions<T = unknown> = Optional<{
 }>;
 
 type EventOptions = Optional<{
-  /** The subscription's type. Without it, an existing subscription keeps its type, and a new one is shared. */
+  /** The type of a new subscription, by default shared. If it is given, one of another type refuses the worker. */
   type: SubscriptionType;
   /** Where a new subscription starts: "earliest", "latest", an offset or a time. */
   start: number | Time;
@@ -179,10 +179,11 @@ export function isWorker(value: unknown): value is Worker {
   return typeof value === "function" && "topic" in value && "options" in value;
 }
 
-function withQueue<T>(options: WorkflowOptions<T>, { topic, subscription, dataType }: Queue<T>): WorkflowOptions<T> {
+function withQueue<T>(options: WorkflowOptions<T>, queue: Queue<T>): WorkflowOptions<T> {
+  const { topic, subscription, dataType } = queue;
   if ((options.subscription ?? subscription) !== subscription)
     throw new RangeError(`the Queue ${topic} has the subscription "${subscription}"; give the other one to the Queue`);
-  return { ...options, subscription, dataType: options.dataType ?? dataType };
+  return { ...options, ...(queue.namesSubscription && { subscription }), dataType: options.dataType ?? dataType };
 }
 
 function checkOptions(options: WorkflowOptions): void {

@@ -149,7 +149,7 @@ test("a worker recognizes a topic that stores nothing, whatever the error's text
   const client = connect(t, broker, { fetch: reworded });
   for (const [topic, ...flags] of [["unstored"], ["unstored-split", "--partitions", "2"]]) {
     await broker.ctl("topics", "create", topic, "--intent", "realtime", ...flags);
-    await client.working(worker(topic, () => 7));
+    await client.working(worker(topic, { subscription: "s" }, () => 7));
     assert.equal(await client.request(topic), 7);
   }
 });
@@ -160,7 +160,7 @@ test("workers that share child processes serve a topic that stores nothing, with
   writeFileSync(
     "unstored.mjs",
     `import { worker } from "danube-tasks";
-    export const unstored = worker("unstored-pooled", (ctx) => (ctx.data ? ctx.idempotencyKey : 7));
+    export const unstored = worker("unstored-pooled", { subscription: "s" }, (ctx) => (ctx.data ? ctx.idempotencyKey : 7));
     export const stored = worker("stored-pooled", () => 8);`,
   );
   await launch(t, [CLI, "worker", "unstored.mjs", "--processes", "1", "--url", broker.url]).prints(" started on ");
@@ -191,7 +191,7 @@ test("replies come by their topic, and a stopped worker is no responder", async 
   const handler = ({ data, attributes }) =>
     data === "large" ? new Uint8Array(2 << 20) : (data ?? attributes["x-danube-reply-to"]);
   for (const topic of ["echo", "fast", "split"]) {
-    const start = () => client.working(worker(topic, { concurrency: 8 }, handler));
+    const start = () => client.working(worker(topic, { subscription: "workers", concurrency: 8 }, handler));
     const [first, second] = [await start(), await start()];
     assert.deepEqual(await Promise.all(range(50).map((number) => client.request(topic, number))), range(50));
     await first.close();

@@ -47,19 +47,44 @@ test("bad options are refused before anything is sent", async (t) => {
   await assert.rejects(client.subscribe("bad", "s", { autoAck: "yes" }), TypeError);
 });
 
-test("a type changes only on request, and with a warning", async (t) => {
+test("a consumer takes the stored type, and is refused with another", async (t) => {
   const client = connect(t, broker);
   await prepare(client, "typed", { type: "key_shared" });
   await (await client.subscribe("typed", "s", { type: "keep" })).close();
   for (const type of [undefined, "keep"])
     await (await puppet(client, "typed", { subscription: "s", type })).working.close();
   assert.ok(await isKeyShared("typed"));
-  assert.doesNotMatch(client.logged.join(), /changed the type/);
   await (await client.subscribe("typed", "s")).close();
-  await logs(client, /changed the type.* from key_shared to shared/);
-  await puppet(client, "typed", { subscription: "s", type: "key_shared" });
-  await logs(client, /changed the type.* from shared to key_shared/);
+  await assert.rejects(client.subscribe("typed", "s", { type: "shared" }), /is key_shared, and the consumer asks/);
   assert.ok(await isKeyShared("typed"));
+});
+
+test("a worker must name its subscription, except on a task queue", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "unnamed");
+  for (const options of [{}, { type: "keep" }])
+    await assert.rejects(puppet(client, "unnamed", options), /must name its subscription/);
+  await puppet(client, "unnamed", { subscription: "workers" });
+});
+
+test("the delay of a nack exceeds the longest backoff", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "limited", { count: 1 });
+  await policy("limited", "--base-redelivery-delay-ms", "1", "--max-redelivery-delay-ms", "1");
+  const messages = await client.subscribe("limited", "s");
+  assert.ok(await (await messages.receive()).nack("rate limit", { delay: "1h" }));
+  await assert.rejects(messages.receive({ timeout: 0.3 }), TimeoutError);
+});
+
+test("a task expires in the buffer of a loop", async (t) => {
+  const client = connect(t, broker);
+  await client.submit("texts", "first");
+  const texts = await client.subscribe("texts", "workers");
+  await (await texts.receive()).ack();
+  const expiring = await client.submit("texts", "code", { expires: 0.5 });
+  await client.submit("texts", "last", { expires: "1h" });
+  await assert.rejects(client.result(expiring, { timeout: 60 }), /NotStartedInTime/);
+  assert.equal((await texts.receive()).data, "last");
 });
 
 test("messages and contexts have their producer's fields", async (t) => {
@@ -70,7 +95,7 @@ test("messages and contexts have their producer's fields", async (t) => {
   if (process.env.TEST_TLS_DIR) words.push("--ca", process.env.DANUBE_CA, "--token", process.env.DANUBE_TOKEN);
   assert.equal((await launch(t, words, { program: process.env.DANUBE_BIN }).ended).code, 0);
   const message = await (await client.subscribe("fields", "s")).receive();
-  const ctx = await (await puppet(client, "fields", { start: "earliest" })).next();
+  const ctx = await (await puppet(client, "fields", { subscription: "workers", start: "earliest" })).next();
   const given = new TestContext(1, { key: "k", producerName: "shop", publishTime: message.publishTime });
   for (const { key, producerName, schemaVersion, publishTime } of [message, ctx, given])
     assert.deepEqual([key, producerName, schemaVersion, publishTime], ["k", "shop", undefined, message.publishTime]);
@@ -423,7 +448,7 @@ test("a worker on a pattern without topics reads one that appears between two pu
     if (url.endsWith(":pull") && ++pulls === 2) await connect(t, broker).publish("/default/between/a", "first");
     return fetch(url, init);
   };
-  const { next } = await puppet(connect(t, broker, { fetch: between }), "/default/between/*", { start: "latest" });
+  const { next } = await puppet(connect(t, broker, { fetch: between }), "/default/between/*", { subscription: "workers", start: "latest" });
   assert.equal((await next()).data, "first");
 });
 
@@ -445,7 +470,7 @@ test("a pull with a position reads the first topic of its pattern, which appeare
     return response;
   };
   const client = connect(t, broker, { fetch: pullsOnly });
-  const start = () => puppet(client, "/default/pulled/*", { start: "latest" });
+  const start = () => puppet(client, "/default/pulled/*", { subscription: "workers", start: "latest" });
   const first = await start();
   await until(() => pulled);
   await first.working.close();
@@ -469,11 +494,11 @@ test("a pattern reads a topic that appeared while it was away, but not what a br
 
 test("a worker on a pattern starts with the stored events, unless it has a start", async (t) => {
   const client = connect(t, broker);
-  const all = await puppet(client, "/default/none/*", { start: "latest" });
+  const all = await puppet(client, "/default/none/*", { subscription: "workers", start: "latest" });
   await client.publish("/default/none/a", "first");
   assert.equal((await all.next()).data, "first");
   await client.publish("/default/starts/a", "old");
-  assert.equal((await (await puppet(client, "/default/starts/*")).next()).data, "old");
+  assert.equal((await (await puppet(client, "/default/starts/*", { subscription: "workers" })).next()).data, "old");
   const late = await puppet(client, "/default/starts/*", { subscription: "late", start: "latest" });
   await client.publish("/default/starts/b", "new");
   assert.equal((await late.next()).data, "new");

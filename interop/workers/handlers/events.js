@@ -3,7 +3,7 @@
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, Refused, worker, workflow } from "danube-tasks";
+import { Client, Refused, TimeoutError, worker, workflow } from "danube-tasks";
 import { DIRECTORY, gate, record } from "./observed.js";
 
 const { topic, subscription, form, options: given } = JSON.parse(process.argv[2]);
@@ -12,6 +12,8 @@ const options = { ...others, ...(keyFilters && { keyFilters }), ...(form === "au
 const isHandler = form === "handler" || form === "workflow";
 const TIMEOUT_S = 600;
 const REFUSAL_PAUSE_MS = 200;
+// Longer than a library delays the report of a start.
+const BATCH_PAUSE_S = 0.3;
 
 class Failure extends Error {}
 
@@ -23,11 +25,10 @@ function fateOf(event) {
   const fate = event.data.fates?.[subscription];
   if (!fate || event.attempt > (fate.until ?? Infinity) || existsSync(join(DIRECTORY, `fixed-${subscription}`)))
     return "ok";
-  // `for await` cannot tell a throw from a `break`, so a loop without `autoAck` must nack.
-  return fate.action === "raise" && form === "loop" ? "nack" : fate.action;
+  return fate.action;
 }
 
-async function handle(event) {
+function begin(event) {
   const fate = fateOf(event);
   note("saw", event, { fate });
   if (event.data.is_described) {
@@ -36,12 +37,33 @@ async function handle(event) {
   }
   if (fate === "crash") process.kill(process.pid, "SIGKILL");
   if (fate === "raise" || (fate === "nack" && isHandler)) throw new Failure("a planned failure");
+  return fate;
+}
+
+async function handle(event) {
+  const fate = begin(event);
   if (fate === "nack") return note("nacked", event, { is_confirmed: await event.nack("a planned failure") });
   if (fate === "hold") await gate(`held-${subscription}`);
   if (event.data.pause_ms) await sleep(event.data.pause_ms);
   note("done", event);
   if (form === "loop" || (form === "auto_ack" && fate === "hold"))
     note("acked", event, { is_confirmed: await event.ack() });
+}
+
+/** Handles at once all the events that follow `first` without a pause, as a bulk insert does. */
+async function handleBatch(events, first) {
+  const batch = [first];
+  try {
+    for (;;) batch.push(await events.receive({ timeout: BATCH_PAUSE_S }));
+  } catch (error) {
+    if (!(error instanceof TimeoutError)) throw error;
+  }
+  record("batch", undefined, { subscription, size: batch.length });
+  for (const event of batch) begin(event);
+  for (const event of batch) {
+    note("done", event);
+    await event.ack();
+  }
 }
 
 async function consume(client, signal) {
@@ -54,7 +76,7 @@ async function consume(client, signal) {
   signal.addEventListener("abort", close);
   if (signal.aborted) close();
   try {
-    for await (const event of events) await handle(event);
+    for await (const event of events) await (form === "batch" ? handleBatch(events, event) : handle(event));
   } finally {
     signal.removeEventListener("abort", close);
   }

@@ -1,7 +1,7 @@
 """One consumer of events, as its JSON argument describes it. SIGTERM makes it leave.
 
-The argument has `topic`, `subscription`, the library's `options`, and a `form`: handler, workflow, loop or auto_ack. With
-`is_blocking`, it uses `def` and not `async def`. An event's `fates` say what each subscription does with it:
+The argument has `topic`, `subscription`, the library's `options`, and a `form`: handler, workflow, loop, auto_ack or batch.
+With `is_blocking`, it uses `def` and not `async def`. An event's `fates` say what each subscription does with it:
 
 - `nack`, `raise` and `crash` fail it, up to the attempt `until`, or until the gate `fixed-SUBSCRIPTION` opens;
 - `hold` waits for the gate `held-SUBSCRIPTION`.
@@ -30,6 +30,8 @@ IS_AUTO_ACK = CONSUMER["form"] == "auto_ack"
 LOOP_OPTIONS = {**OPTIONS, "auto_ack": True} if IS_AUTO_ACK else OPTIONS
 TIMEOUT_S = 600
 REFUSAL_PAUSE_S = 0.2
+# Longer than a library delays the report of a start.
+BATCH_PAUSE_S = 0.3
 
 
 class Failure(Exception):
@@ -113,6 +115,21 @@ def loop_blocking() -> None:
                     handle_blocking(event)
 
 
+async def handle_batches(events: Any) -> None:
+    """Handles at once all the events that arrive without a pause, as a bulk insert does."""
+    while True:
+        batch = [await events.receive()]
+        with suppress(TimeoutError):
+            while True:
+                batch.append(await events.receive(timeout=BATCH_PAUSE_S))
+        record("batch", subscription=SUBSCRIPTION, size=len(batch))
+        for event in batch:
+            begin(event)
+        for event in batch:
+            note("done", event)
+            await event.ack()
+
+
 async def consume(client: Client) -> None:
     if IS_HANDLER:
         decorator = workflow if CONSUMER["form"] == "workflow" else worker
@@ -120,6 +137,8 @@ async def consume(client: Client) -> None:
         await client.serve(decorator(TOPIC, subscription=SUBSCRIPTION, **OPTIONS)(function))
     else:
         async with client.subscribe(TOPIC, SUBSCRIPTION, **LOOP_OPTIONS) as events:
+            if CONSUMER["form"] == "batch":
+                await handle_batches(events)
             async for event in events:
                 await handle(event)
 

@@ -177,29 +177,72 @@ async def a_handler_without_a_type_keeps_key_shared_and_the_order_of_each_key(la
         lab.test.assertEqual(of_key, [first, first + 12, first + 12, first + 24])
 
 
-async def keep_leaves_a_stored_type_and_creates_a_shared_subscription(lab: Lab) -> None:
+async def a_consumer_takes_the_stored_type_and_creates_a_shared_subscription(lab: Lab) -> None:
     await _create(lab)
-    pairs = _with_types(_consumers(lab, "handler", "loop", type="keep", start="earliest"))
+    unnamed = _with_types(_consumers(lab, "handler", "loop", start="earliest"))
+    kept = {
+        f"kept-{form}": (Consumer(f"kept-{form}", form, options={"type": "keep"}), "failover") for form in ("handler", "loop")
+    }
+    pairs = unnamed | kept
     for name, (_, kind) in pairs.items():
         if kind != "shared":
             await _subscribe(lab, name, kind)
     await _publish(lab, [0])
-    processes = [await _start(lab, consumer) for consumer, _ in pairs.values()]
+    for consumer, _ in pairs.values():
+        await _start(lab, consumer)
     await _reach(lab, pairs, backlog=0)
     types = {name: described["type"] for name, described in (await _describe(lab)).items()}
     lab.test.assertEqual(types, {name: kind for name, (_, kind) in pairs.items()})
-    for process in processes:
-        lab.test.assertNotIn("changed the type", process.output)
 
 
-async def a_consumer_that_changes_the_type_is_warned(lab: Lab) -> None:
+async def only_one_of_two_handlers_without_a_type_serves_a_failover_subscription(lab: Lab) -> None:
     await _create(lab)
-    for consumer, kind in [(Consumer("loop", "loop"), "key_shared"), (Consumer("handler", "handler"), "exclusive")]:
-        await _subscribe(lab, consumer.subscription, kind)
-        process = await _start(lab, replace(consumer, options={"type": "shared"} if consumer.form == "handler" else {}))
-        warning = f"has changed the type of subscription `{consumer.subscription}` of `{lab.queue}` from {kind} to shared"
-        await process.prints(warning)
-        await until(lambda warning=warning: warning in lab.broker._log.read_text())
+    await _subscribe(lab, "billing", "failover")
+    for _ in range(2):
+        await _start(lab, Consumer("billing", "handler"))
+    await _until_described(lab, ["billing"], lambda found: len([one for one in found["consumers"] if one["name"] != "pull"]) == 2)
+    await _publish(lab, range(20))
+    done = await lab.recorded("done", 20)
+    lab.test.assertEqual(([record["number"] for record in done], len({record["pid"] for record in done})), (list(range(20)), 1))
+
+
+async def _is_refused(lab: Lab, subscription: str, text: str) -> None:
+    await until(lambda: any(each["subscription"] == subscription and text in each["message"] for each in lab.records("refused")))
+
+
+async def a_consumer_of_another_type_is_refused_until_an_operator_changes_it(lab: Lab) -> None:
+    await _create(lab)
+    forms = ("handler", "loop")
+    for form in forms:
+        await _subscribe(lab, form, "key_shared")
+        await _start(lab, Consumer(form, form, options={"type": "shared"}))
+    await _publish(lab, [0])
+    for form in forms:
+        await _is_refused(lab, form, f"create-subscription {lab.queue} -s {form} --type shared")
+    await _reach(lab, forms, type="key_shared", backlog=1)
+    for form in forms:
+        await lab.broker.ctl("topics", "create-subscription", lab.queue, "-s", form, "--type=shared")
+    await _reach(lab, forms, type="shared", backlog=0)
+
+
+async def no_consumer_creates_a_deleted_subscription_again(lab: Lab) -> None:
+    topic = _tenant(lab, "ada")
+    await _create(lab, topic=topic)
+    processes = {}
+    for form in ("handler", "loop"):
+        processes[form] = await _start(lab, Consumer(form, form), topic)
+        processes[f"pattern-{form}"] = await _start(lab, Consumer(f"pattern-{form}", form), _tenant(lab, "*"))
+    await _reach(lab, processes, topic)
+    for name in processes:
+        await lab.broker.ctl("topics", "unsubscribe", topic, "-s", name, "--yes")
+    await _publish(lab, [0], topic=topic)
+    for form in ("handler", "loop"):
+        await _is_refused(lab, form, "was deleted")
+        await processes[f"pattern-{form}"].prints("was deleted")
+    lab.test.assertEqual((await _describe(lab, topic), lab.records("saw")), ({}, []))
+    for name in processes:
+        await lab.broker.ctl("topics", "create-subscription", topic, "-s", name, "--start=earliest")
+    await _reach(lab, processes, topic, backlog=0)
 
 
 async def key_filters_divide_the_keys_among_handlers_and_loops(lab: Lab) -> None:
@@ -343,7 +386,7 @@ async def only_the_event_that_kills_a_loop_becomes_a_dead_letter(lab: Lab) -> No
 
 async def an_exception_that_leaves_a_loop_uses_an_attempt_of_its_event_only(lab: Lab) -> None:
     await _create(lab)
-    consumers = _consumers(lab, *(LOOPS if lab.package.is_python else ["auto_ack"]), type="exclusive")
+    consumers = _consumers(lab, *LOOPS, type="exclusive")
     names = [consumer.subscription for consumer in consumers]
     for name in names:
         await _subscribe(lab, name, "exclusive", retries=2)
@@ -355,6 +398,30 @@ async def an_exception_that_leaves_a_loop_uses_an_attempt_of_its_event_only(lab:
     for name in names:
         attempts = [(record["number"], record["attempt"]) for record in lab.records("saw") if record["subscription"] == name]
         lab.test.assertEqual(sorted(attempts), sorted([(2, 2), (2, 3), *((number, 1) for number in range(10))]), name)
+
+
+async def only_the_event_that_fails_a_batch_becomes_a_dead_letter(lab: Lab) -> None:
+    await _create(lab, "--partitions=2")
+    await _subscribe(lab, "warehouse", "shared", retries=1)
+    await _publish(lab, range(6), {3: _fate(["warehouse"], "raise")}, keys="abcdef")
+    await _start(lab, Consumer("warehouse", "batch"))
+    await _has(lab, "warehouse", "done", 0, 1, 2, 4, 5)
+    await _reach(lab, ["warehouse"], backlog=0)
+    lab.test.assertEqual(await _dead_letters(lab), [("warehouse", 3)])
+    lab.test.assertEqual({record["attempt"] for record in lab.records("done")}, {1})
+    lab.test.assertGreater(max(record["size"] for record in lab.records("batch")), 1)
+
+
+async def only_the_event_that_kills_a_batch_becomes_a_dead_letter(lab: Lab) -> None:
+    await _create(lab)
+    await _subscribe(lab, "warehouse", "shared", retries=0)
+    await _publish(lab, range(4), {2: _fate(["warehouse"], "crash")})
+    for _ in range(2):
+        await (await _start(lab, Consumer("warehouse", "batch"))).ended()
+    await _start(lab, Consumer("warehouse", "batch"))
+    await _reach(lab, ["warehouse"], backlog=0)
+    lab.test.assertEqual(await _dead_letters(lab), [("warehouse", 2)])
+    lab.test.assertEqual(set(_numbers(lab, "warehouse", "done")), {0, 1, 3})
 
 
 async def an_event_that_times_out_in_a_buffer_loses_no_attempt(lab: Lab) -> None:

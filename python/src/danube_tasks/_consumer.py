@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from ._cluster import Cluster, cancel, log
-from ._consuming.options import has_one_active_consumer, keeps_any_type
+from ._consuming.options import TYPE_NAMES
 from ._errors import Away, Refused
 from ._transport.reasons import refusal_of
 from ._transport.io import spawn
@@ -45,6 +45,8 @@ class Consumer:
         # The topics and patterns that the caller has named. Any other topic is a match of a pattern.
         self._named: set[str] = set()
         self._left_out: set[str] = set()
+        # The type of the subscription on each joined topic. A broker of 0.4.0 does not report it.
+        self.stored_types: dict[str, str] = {}
         self._followers: list[asyncio.Task[None]] = []
         self._is_closed = False
         self._placeholder = _Placeholder(cluster, fields)
@@ -74,6 +76,12 @@ class Consumer:
             self._named.update(added)
             for partition in added:
                 self._keepers[partition] = asyncio.create_task(self._keep(partition, asyncio.Future()))
+
+    def may_have_type(self, *kinds: str) -> bool:
+        """Returns whether the subscription is, or may be, of one of these types on any of the topics."""
+        if "type" in self._fields:
+            return self._fields["type"].lower() in kinds
+        return not self.stored_types or any(kind in kinds for kind in self.stored_types.values())
 
     async def close(self) -> None:
         self._is_closed = True
@@ -165,7 +173,7 @@ class Consumer:
 
     async def _hold_place(self, session: Session) -> None:
         # A placeholder would be refused on an exclusive subscription, and would become the active consumer of a failover one.
-        if not (self._is_closed or has_one_active_consumer(self._fields) or keeps_any_type(self._fields)):
+        if not (self._is_closed or self.may_have_type("exclusive", "failover")):
             await self._placeholder.join([topic for topic, (asked, _) in self._asked.items() if asked is session])
 
     def _hear(self, session: Session, answer: Any) -> None:
@@ -183,6 +191,8 @@ class Consumer:
                 answers.put_nowait(answer)
 
     def _joined(self, joined: Any) -> None:
+        if joined.HasField("type"):
+            self.stored_types[joined.topic] = TYPE_NAMES[joined.type]
         if joined.warning:
             log.warning("%s", joined.warning)
         if joined.topic in self._left_out:
@@ -191,6 +201,7 @@ class Consumer:
 
     def _match_left(self, left: Any) -> None:
         """Handles a topic that matches a pattern, and that the broker has refused or ended."""
+        self.stored_types.pop(left.topic, None)
         if left.why == PRECONDITION:
             if left.topic not in self._left_out:
                 self._left_out.add(left.topic)

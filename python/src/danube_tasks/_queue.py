@@ -21,7 +21,14 @@ T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
 Result_co = TypeVar("Result_co", covariant=True)
 
-DEFAULT_SUBSCRIPTION = "workers"
+
+class DefaultName(str):
+    """Marks the name of a subscription that the application has not given. Only a task queue accepts it."""
+
+    __slots__ = ()
+
+
+DEFAULT_SUBSCRIPTION: str = DefaultName("workers")
 
 Data: TypeAlias = T | Callable[[T], NoReturn]
 """A task's data of type `T`.

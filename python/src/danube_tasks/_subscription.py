@@ -28,13 +28,12 @@ if TYPE_CHECKING:
     from ._client import Client
 
 PREFETCH_MAX = 10_000
-# The attribute of an exception that identifies the subscription whose `receive` has raised it.
-_RAISED_BY = "_danube_raised_by"
+_LOOP_ENDED = "the loop ended before the message was acknowledged"
 
 
 class SubscribeOptions(TypedDict, total=False):
     type: SubscriptionType
-    """The subscription changes to this type, by default to shared. With "keep", only a new one becomes shared."""
+    """The type of a new subscription. One of another type refuses the loop. The default, "keep", accepts any."""
     start: str | int | date
     """Where a new subscription starts: "earliest", "latest", an offset or a time."""
     data_type: Any
@@ -75,7 +74,7 @@ class Message(MessageFields):
         return await self._settle(None)
 
     async def nack(self, reason: str = "", *, delay: Duration = 0) -> bool:
-        """Fails this delivery. The subscription's failure policy decides what follows."""
+        """Fails this delivery. If it has a retry left, it comes again after `delay`, by default after the policy's backoff."""
         return await self._settle({"reason": encodable(reason)[:1024], "delay_ms": millis(delay)})
 
     async def _settle(self, nack: dict[str, Any] | None) -> bool:
@@ -91,7 +90,8 @@ class Message(MessageFields):
 class Subscription:
     """Receives messages within an `async with` block.
 
-    An `Exception` that leaves the block fails the last message, unless `receive` has raised it. The others are released.
+    Leaving the block with one unsettled message fails that message. With several, none uses an attempt, and they come again
+    one at a time. A shutdown, by `KeyboardInterrupt`, `SystemExit` or a cancellation, fails none.
 
     A loop that stays away from `receive` for a whole ack timeout leaves its messages to other consumers until it is back.
     """
@@ -99,8 +99,8 @@ class Subscription:
     def __init__(self, client: "Client", topic: str, name: str, options: SubscribeOptions) -> None:
         if unknown := options.keys() - SubscribeOptions.__optional_keys__:
             raise TypeError(f"`{unknown.pop()}` is no option; there are {', '.join(SubscribeOptions.__annotations__)}")
-        self._fields = consumer_fields(options.get("type") or "shared", options.get("start"), options.get("key_filters"))
-        self._fields.update(subscription=name, consumer_name=unique_name(), reports_starts=True)
+        self._fields = consumer_fields(options.get("type") or None, options.get("start"), options.get("key_filters"))
+        self._fields.update(subscription=name, consumer_name=unique_name(), reports_starts=True, isolates_suspects=True)
         self._data_type, self._prefetch = options.get("data_type", Any), whole(options.get("prefetch", 100))
         if not 1 <= self._prefetch <= PREFETCH_MAX:
             raise ValueError(f"prefetch is {self._prefetch}; it must be from 1 to {PREFETCH_MAX}")
@@ -111,7 +111,7 @@ class Subscription:
         self._client, self._backend, self._topic = client, client._backend(), topic
         self._inbox = Inbox(self._backend, self._prefetch, schemas)
         self._membership: Membership | None = None
-        # The message that an exception fails. With `auto_ack`, the next `receive` acknowledges it.
+        # With `auto_ack`, the message that the next `receive` acknowledges.
         self._last: Delivery | None = None
         # With `auto_ack`, a `receive` holds this lock.
         self._receiving = threading.Lock()
@@ -122,8 +122,10 @@ class Subscription:
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         failure = None
-        if isinstance(error, Exception) and not self._is_from_receive(error):
+        if isinstance(error, Exception):
             failure = of_exception(error).reason
+        elif error is None or isinstance(error, GeneratorExit):
+            failure = _LOOP_ENDED
         await on_io(self._close(failure))
 
     def __aiter__(self) -> Self:
@@ -137,25 +139,12 @@ class Subscription:
 
     async def receive(self, *, timeout: Duration | None = None) -> Message:
         """Returns the next message. No message is lost if the call times out or is cancelled."""
-        try:
-            with self._inbox.attention:
-                return await self._receive(None if timeout is None else time.monotonic() + seconds(timeout))
-        except BaseException as error:
-            vars(error)[_RAISED_BY] = id(self)
-            raise
-
-    def _is_from_receive(self, error: BaseException) -> bool:
-        if isinstance(error, BaseExceptionGroup):
-            return all(self._is_from_receive(each) for each in error.exceptions)
-        # `asyncio.timeout` and `asyncio.wait_for` replace the cancellation of a `receive`.
-        if isinstance(error, TimeoutError) and isinstance(error.__cause__, asyncio.CancelledError):
-            error = error.__cause__
-        return vars(error).get(_RAISED_BY) == id(self)
+        with self._inbox.attention:
+            return await self._receive(None if timeout is None else time.monotonic() + seconds(timeout))
 
     async def _receive(self, deadline: float | None) -> Message:
         if not self._acks_automatically:
-            self._last = delivery = await self._next(deadline)
-            return Message(self, delivery)
+            return Message(self, await self._next(deadline))
         if self._receiving.locked():
             raise DanubeError("with auto_ack, a subscription has one reader; give each its own, or call `ack`")
         with self._receiving:
@@ -191,9 +180,8 @@ class Subscription:
         inbox = self._inbox
         inbox.fail(_Closed("the subscription is closed"))
         inbox.reporter.flush()
-        if failure is not None and self._last and self._last.state is State.IN_HAND:
-            inbox.reporter.settle(self._last, {"reason": failure}, None)
-            inbox.reporter.flush()
+        if failure is not None:
+            self._fail_in_hand(failure)
         try:
             if self._acks_automatically:
                 await self._wait_for_outcomes()
@@ -204,6 +192,15 @@ class Subscription:
                     await self._membership.close()
             finally:
                 inbox.close()
+
+    def _fail_in_hand(self, reason: str) -> None:
+        reporter = self._inbox.reporter
+        in_hand = self._inbox.in_state(State.IN_HAND)
+        if len(in_hand) == 1:
+            reporter.settle(in_hand[0], {"reason": reason}, None)
+            reporter.flush()
+        else:
+            reporter.suspect(in_hand)
 
     async def _wait_for_outcomes(self) -> None:
         settling = self._inbox.in_state(State.SETTLING)

@@ -24,7 +24,7 @@ from ._consuming.options import SubscriptionType, checked_filters, consumer_fiel
 from ._context import Context, SyncContext
 from ._errors import InvalidPayload
 from ._message import topic_name, whole
-from ._queue import DEFAULT_SUBSCRIPTION, Declaration, Queue
+from ._queue import DEFAULT_SUBSCRIPTION, Declaration, DefaultName, Queue
 from ._step_types import Returned
 from ._steps.policy import StepPolicy, policy_of
 from ._steps.source_names import step_names_of
@@ -162,7 +162,7 @@ def worker(
     topic: str | Queue[Any, Any],
     *,
     concurrency: int = 1,
-    subscription: str = "workers",
+    subscription: str = DEFAULT_SUBSCRIPTION,
     retries: int | None = None,
     backoff: Duration | None = None,
     timeout: Duration | None = None,
@@ -180,8 +180,8 @@ def worker(
     `retries` is the number of redeliveries, and `backoff` the delay before the first, which then doubles. An operator's failure
     policy overrides both. An attempt fails when it has run for `timeout`.
 
-    The subscription changes to `type`, unless that is "keep". Without one it becomes shared, unless it is key_shared. `start` is
-    where a new subscription starts. With the type key_shared, `key_filters` selects the routing keys, such as "eu-*".
+    On any topic but a task queue, `subscription` must be given. `type` and `start` apply to a new subscription, and one of
+    another type refuses the worker. With the type key_shared, `key_filters` selects the routing keys, such as "eu-*".
 
     With `reader_version`, a number or "latest", data that has a schema is read as that version, whichever one has written it.
     """
@@ -197,7 +197,7 @@ def workflow(
     topic: str | Queue[Any, Any],
     *,
     concurrency: int = 1,
-    subscription: str = "workers",
+    subscription: str = DEFAULT_SUBSCRIPTION,
     retries: int | None = None,
     backoff: Duration | None = None,
     timeout: Duration | None = None,
@@ -245,7 +245,8 @@ def _decorator(
     if queue:
         if subscription not in (DEFAULT_SUBSCRIPTION, queue.subscription):
             raise ValueError(f"{queue!r} has another subscription than {subscription!r}; give it to the Queue")
-        subscription = queue.subscription
+        if isinstance(subscription, DefaultName) or subscription != queue.subscription:
+            subscription = queue.subscription
     slots = whole(concurrency)
     _check_options(slots, whole(retries), backoff, timeout)
     consumer_fields(named["type"], named["start"], named["key_filters"])

@@ -8,6 +8,7 @@ import { BATCH_MAX } from "../transport/batch.js";
 import { RESPONSE_MS, type Transport } from "../transport/transport.js";
 import type { Leased } from "../transport/wire.js";
 import { topicPath } from "../values/names.js";
+import type { SubscriptionType } from "../values/subscribing.js";
 import { Lease } from "../workers/lease.js";
 import { CLOSE_MS, WAIT_MS } from "../workers/puller.js";
 import type { Settler } from "../workers/settler.js";
@@ -41,6 +42,8 @@ export interface Owner {
 export interface Terms {
   topic: string;
   handle: string;
+  /** The subscription's type. It is `keep` if a broker of 0.4.0 has not reported it. */
+  type: SubscriptionType;
   /** Whether the consumer reports starts, which lets the broker recall messages. */
   reportsStarts: boolean;
   /** Whether the subscription may be of a type that delivers a whole partition in order. */

@@ -8,9 +8,16 @@ import { isExhausted, type Transport } from "../transport/transport.js";
 import { Warnings } from "../transport/warnings.js";
 import { topicPath } from "../values/names.js";
 import type { Optional } from "../values/options.js";
-import type { Subscribing, SubscriptionType } from "../values/subscribing.js";
+import type { StoredType, Subscribing, SubscriptionType } from "../values/subscribing.js";
 import type { Lease } from "../workers/lease.js";
-import { CLOSE_MS, type Feed, type Receiver, workerHeaders } from "../workers/puller.js";
+import {
+  CLOSE_MS,
+  type Feed,
+  ISOLATES_SUSPECTS,
+  type Receiver,
+  workerHeaders,
+  type WorkerTraits,
+} from "../workers/puller.js";
 import type { Settler } from "../workers/settler.js";
 import { Attachment, type Owner } from "./attachment.js";
 import type { Decoder } from "./decoder.js";
@@ -21,11 +28,12 @@ const REFRESH_MS = 2_000;
 /** The options that apply only to a topic's first attachment, or to the listings after the first. */
 type Start = Optional<{ position: string; create_as: "reliable" | "non_reliable"; is_refresh: boolean }>;
 
-type AsWorker = { concurrency: number; isWorkflow: boolean } & Optional<{
-  retries: number;
-  backoff_ms: number;
-  lease_ms: number;
-}>;
+type AsWorker = { concurrency: number } & WorkerTraits &
+  Optional<{
+    retries: number;
+    backoff_ms: number;
+    lease_ms: number;
+  }>;
 
 export type Target = { topic: string; subscription: string; consumer: string; type: SubscriptionType } & Subscribing &
   Start &
@@ -43,6 +51,7 @@ interface Attached {
   handle?: string;
   topics: string[];
   warning?: string;
+  type?: StoredType;
 }
 
 export class Consumer implements Feed, Owner {
@@ -160,7 +169,7 @@ export class Consumer implements Feed, Owner {
         continue;
       }
       try {
-        const { handle, topics, warning } = await this.#attach(topic, start);
+        const { handle, topics, warning, type } = await this.#attach(topic, start);
         // A listing repeats its warning at each refresh.
         if (!handle) this.#warnings.log(warning);
         else if (warning) this.transport.logger.warn(warning);
@@ -170,7 +179,7 @@ export class Consumer implements Feed, Owner {
         createsQueue = false;
         failures = 0;
         this.#joined(topic);
-        await (handle ? this.#consume(topic, handle) : sleep(REFRESH_MS, this.closing));
+        await (handle ? this.#consume(topic, handle, type) : sleep(REFRESH_MS, this.closing));
       } catch (error) {
         // A topic that stores nothing refuses a pattern's position. Any other refusal comes again without it.
         if (start.position && this.#isMatch(topic) && error instanceof Refused && error.kind === "precondition") {
@@ -210,16 +219,19 @@ export class Consumer implements Feed, Owner {
       retries,
       backoff_ms,
     });
+    const loopHeaders = reportsStarts ? ISOLATES_SUSPECTS : {};
     return this.transport.once(topicPath(topic, "attach"), body, {
       signal: this.closed,
-      headers: worker ? workerHeaders(worker.isWorkflow) : {},
+      headers: worker ? workerHeaders(worker) : loopHeaders,
     });
   }
 
-  #consume(topic: string, handle: string): Promise<void> {
-    const { type, worker, reportsStarts = false } = this.target;
+  #consume(topic: string, handle: string, storedType: StoredType | undefined): Promise<void> {
+    const { worker, reportsStarts = false } = this.target;
+    const type = storedType ?? this.target.type;
     const mayKeepOrder = type !== "shared" && type !== "key_shared";
-    const attachment = new Attachment(this, { topic, handle, reportsStarts, mayKeepOrder, keepsLeases: !!worker });
+    const terms = { topic, handle, type, reportsStarts, mayKeepOrder, keepsLeases: !!worker };
+    const attachment = new Attachment(this, terms);
     this.#attachments.set(topic, attachment);
     return attachment.run();
   }

@@ -47,14 +47,14 @@ export class StallWatch {
     this.checkSoon();
   }
 
-  /** Notes that the application gets a message. */
+  /** Notes that the application gets a stored message. Call `ended` when its lease ends. */
   took(lease: Lease): void {
-    if (!lease.message.receipt) return;
     this.#held.add(lease);
-    lease.onEnded = () => {
-      this.#held.delete(lease);
-      if (!lease.isFinishing) this.#lost = lease;
-    };
+  }
+
+  ended(lease: Lease): void {
+    this.#held.delete(lease);
+    if (!lease.isFinishing) this.#lost = lease;
   }
 
   /** Starts the checks, which continue while a stall can come about. Call it when a message is buffered. */

@@ -5,8 +5,14 @@ import { checkWhole, choice, type Optional } from "./options.js";
 
 const TYPES = ["shared", "exclusive", "failover", "key_shared", "keep"] as const;
 
-/** `keep` leaves the type of an existing subscription as it is, and creates a shared one. */
+/**
+ * The type of a new subscription. One of another type refuses the consumer. `keep` accepts any, and creates a shared
+ * one.
+ */
 export type SubscriptionType = (typeof TYPES)[number];
+
+/** The type that a subscription has. */
+export type StoredType = Exclude<SubscriptionType, "keep">;
 
 type Given = Optional<{ type: SubscriptionType; start: number | Time; keyFilters: readonly string[] }>;
 

@@ -1,6 +1,6 @@
 // Pulls from one subscription when the scheduler allows, retries through outages, and owns the leases.
 
-import { asError, Refused, Unavailable } from "../errors.js";
+import { asError, DanubeError, Refused, Unavailable } from "../errors.js";
 import { type Decoder, MissingReaderVersion } from "../messaging/decoder.js";
 import { after, backoffMs, BLOCKED_MS, CATCH_UP_MS, Condition, nextTurn, sleep } from "../transport/async.js";
 import { BATCH_MAX } from "../transport/batch.js";
@@ -9,7 +9,7 @@ import { Warnings } from "../transport/warnings.js";
 import type { Leased } from "../transport/wire.js";
 import { topicPath } from "../values/names.js";
 import type { Optional } from "../values/options.js";
-import type { Subscribing } from "../values/subscribing.js";
+import type { StoredType, Subscribing } from "../values/subscribing.js";
 import { Lease } from "./lease.js";
 import type { Call } from "./scheduler.js";
 import type { Settler } from "./settler.js";
@@ -33,13 +33,22 @@ const INTERRUPT_AGAIN_MS = 50;
 const LAST_PEEK_MS = 100;
 /** How long closing waits for the last settlements. */
 export const CLOSE_MS = 5_000;
-const ISOLATES_SUSPECTS = { "x-danube-isolates-suspects": "true" };
-const RUNS_WORKFLOWS = { ...ISOLATES_SUSPECTS, "x-danube-runs-workflows": "true" };
+export const ISOLATES_SUSPECTS = { "x-danube-isolates-suspects": "true" };
+
+/** What a worker says about itself when it pulls or attaches. */
+export type WorkerTraits = Optional<{ isWorkflow: boolean; isDefaultSubscription: boolean }>;
 
 /** Returns the headers with which a worker pulls or attaches. */
-export function workerHeaders(isWorkflow: boolean | undefined): Record<string, string> {
-  return isWorkflow ? RUNS_WORKFLOWS : ISOLATES_SUSPECTS;
+export function workerHeaders({ isWorkflow, isDefaultSubscription }: WorkerTraits): Record<string, string> {
+  return {
+    ...ISOLATES_SUSPECTS,
+    ...(isWorkflow && { "x-danube-runs-workflows": "true" }),
+    ...(isDefaultSubscription && { "x-danube-default-subscription": "true" }),
+  };
 }
+
+/** Ends the pulls from a subscription whose type selects one consumer, because all pulls count as the same one. */
+export class NeedsAttachment extends DanubeError {}
 
 export interface Receiver {
   /** Returns how many messages it can take. Notify `changed` when that grows. */
@@ -62,6 +71,7 @@ interface Pulled {
   ready?: boolean;
   warning?: string;
   left_out?: string[];
+  type?: StoredType;
 }
 
 /** Brings the messages of a subscription to a receiver. */
@@ -77,11 +87,11 @@ export interface Feed {
 }
 
 export type Source = { topic: string; subscription: string; worker: string } & Subscribing &
+  WorkerTraits &
   Optional<{
     lease_ms: number;
     retries: number;
     backoff_ms: number;
-    isWorkflow: boolean;
   }>;
 
 export class Puller implements Feed {
@@ -241,7 +251,7 @@ export class Puller implements Feed {
   }
 
   async #post({ max, waits }: Call): Promise<Pulled> {
-    const { topic, subscription, worker, lease_ms, retries, backoff_ms, type, isWorkflow } = this.source;
+    const { topic, subscription, worker, lease_ms, retries, backoff_ms, type } = this.source;
     const subscribing = { subscription, type, position: this.#position };
     const wait_ms = waits ? WAIT_MS : 0;
     // Workers with different retry policies would overwrite each other at every pull.
@@ -252,8 +262,12 @@ export class Puller implements Feed {
       const pulled = await this.transport.once<Pulled>(
         topicPath(topic, "pull"),
         JSON.stringify({ ...subscribing, worker, must_exist: this.#hasJoined, wait_ms, ...wanted, ...policy }),
-        { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers: workerHeaders(isWorkflow) },
+        { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers: workerHeaders(this.source) },
       );
+      if (!this.#hasJoined && (pulled.type === "exclusive" || pulled.type === "failover")) {
+        await this.#giveBack(pulled.messages);
+        throw new NeedsAttachment(`the subscription ${subscription} of ${topic} is ${pulled.type}`);
+      }
       this.#warnings.log(pulled.warning);
       for (const text of pulled.left_out ?? []) this.#warnings.log(text);
       // Through a pattern or a partitioned topic, a pull sets the policy only where it gets messages.
@@ -273,6 +287,13 @@ export class Puller implements Feed {
       this.#request = undefined;
       this.changed.notify();
     }
+  }
+
+  /** Releases what the first pull has leased, and stops counting as a consumer. */
+  async #giveBack(messages: Leased[]): Promise<void> {
+    const leases = messages.map((message) => new Lease(message, this.settler, this.#ended));
+    await Promise.all(leases.map((lease) => lease.finish("extend", { lease_ms: 0 }).catch(() => lease.end())));
+    await this.#notify({ leave: true });
   }
 
   /** Pauses after handlers that block. Run back to back, they could outlast the leases of the whole batch. */

@@ -26,7 +26,7 @@ import type { Executor } from "./executor.js";
 import type { Lease } from "./lease.js";
 import { failureOf, nackOf, REFUSALS, refusedResult, storedFailure, storedResult } from "./outcome.js";
 import { OwnWaits } from "./own-waits.js";
-import { type Feed, type Intake, Puller, type Receiver, type Source } from "./puller.js";
+import { type Feed, type Intake, NeedsAttachment, Puller, type Receiver, type Source } from "./puller.js";
 import { type Call, OVERDUE_MAX } from "./scheduler.js";
 
 /** How long closing waits for aborted handlers to clean up. */
@@ -41,7 +41,8 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
   readonly concurrency: number;
   readonly #puller: Puller;
   #feed: Feed;
-  #fallback: Feed | undefined;
+  /** Until the worker has started: the feeds for a topic that stores nothing, and for a type that pulls cannot serve. */
+  #fallbacks: { unstored: Feed | undefined; attached: Feed } | undefined;
   readonly #logger: Log;
   readonly #timeoutMs: number;
   #running = 0;
@@ -67,33 +68,42 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const { topic } = worker;
     const name = uniqueName();
     const subscribing = subscribingOf(worker.options);
-    const { type = "shared" } = subscribing;
+    const { type } = subscribing;
+    const traits = { isWorkflow, isDefaultSubscription: worker.options.subscription === undefined };
     const { transport, settler } = backend;
     const decoder = new Decoder(transport, worker.readerVersion, { isWorker: true });
-    this.source = { topic, subscription, worker: name, ...subscribing, retries, backoff_ms, lease_ms, isWorkflow };
+    this.source = { topic, subscription, worker: name, ...subscribing, retries, backoff_ms, lease_ms, ...traits };
     this.#puller = new Puller(transport, settler, decoder, this.source, this);
-    const target = { topic, subscription, consumer: name, ...subscribing, type };
+    const target = { topic, subscription, consumer: name, ...subscribing, type: type ?? "keep" };
+    const asWorker = { concurrency: this.concurrency, retries, backoff_ms, lease_ms, ...traits };
+    const attached = new Consumer(transport, settler, decoder, { ...target, worker: asWorker }, this);
     // All pulls count as one consumer, so they can serve neither filters nor a type that selects one consumer.
-    if (subscribing.key_filters || (type !== "shared" && type !== "key_shared")) {
-      const asWorker = { concurrency: this.concurrency, retries, backoff_ms, lease_ms, isWorkflow };
-      this.#feed = new Consumer(transport, settler, decoder, { ...target, worker: asWorker }, this);
+    if (subscribing.key_filters || (type && type !== "shared" && type !== "key_shared")) {
+      this.#feed = attached;
     } else {
       this.#feed = this.#puller;
-      this.#fallback = new Consumer(transport, settler, decoder, target, this);
+      // A topic that stores nothing is no task queue, so it has no default subscription.
+      const unstored = traits.isDefaultSubscription
+        ? undefined
+        : new Consumer(transport, settler, decoder, target, this);
+      this.#fallbacks = { unstored, attached };
     }
     addWorker(this, { concurrency: this.concurrency, isPooled: !!executor });
   }
 
   async start(): Promise<void> {
-    await this.#feed.start();
-    if (this.#feed === this.#fallback) await this.#feed.start();
-    this.#fallback = undefined;
+    const first = this.#feed;
+    await first.start();
+    this.#fallbacks = undefined;
+    if (this.#feed !== first) await this.#feed.start();
   }
 
   fail(error: Error): void {
+    let fallback: Feed | undefined;
     // A topic that stores nothing has no leases to pull.
-    const storesNothing = error instanceof Refused && error.reason === "non_reliable";
-    if (storesNothing && this.#fallback && this.#feed !== this.#fallback) this.#feed = this.#fallback;
+    if (error instanceof Refused && error.reason === "non_reliable") fallback = this.#fallbacks?.unstored;
+    else if (error instanceof NeedsAttachment) fallback = this.#fallbacks?.attached;
+    if (fallback) this.#feed = fallback;
     else this.onFailure(error);
   }
 

@@ -40,8 +40,6 @@ interface Entry extends Item {
   /** Set if the settlement has several items, which must be in one request. `json` then only gives their size. */
   items?: Item[];
   count?: number;
-  /** Whether this is the nack of a `Retry`, whose delay replaces the backoff. A header says so for a whole request. */
-  hasExactDelay: boolean;
   settled: Deferred<Settled>;
 }
 
@@ -72,8 +70,7 @@ export class Settler {
   send<A extends keyof Actions>(holder: Holder, action: A, fields: Actions[A]): Promise<Settled> {
     const settled = new Deferred<Settled>();
     const { receipt } = holder.message;
-    const hasExactDelay = "error" in fields && "delay_ms" in fields;
-    const entry: Entry = { holder, action, json: "", hasExactDelay, settled };
+    const entry: Entry = { holder, action, json: "", settled };
     if ("record" in fields) {
       entry.items = itemsOf(receipt, action, fields);
       entry.count = entry.items.length;
@@ -111,9 +108,8 @@ export class Settler {
   async #flush(): Promise<void> {
     await nextTurn();
     this.#addStarts();
-    for (const group of groupBy(this.#waiting.splice(0), ({ hasExactDelay }) => String(hasExactDelay)).values()) {
-      while (group.length) void this.#deliver(this.transport.batchSize.take(group), 0);
-    }
+    const waiting = this.#waiting.splice(0);
+    while (waiting.length) void this.#deliver(this.transport.batchSize.take(waiting), 0);
   }
 
   async #deliver(entries: Entry[], failures: number): Promise<void> {
@@ -141,7 +137,8 @@ export class Settler {
     const lists = [...groupBy(all, ({ action }) => action)].map(([action, items]) => `"${action}":${jsonArray(items)}`);
     const answer = await this.transport.once<Answer>("/v1/settle", `{${lists.join()}}`, {
       timeoutMs,
-      headers: batch[0]?.hasExactDelay ? { "x-danube-exact-delays": "true" } : {},
+      // Without this, a broker of 0.4.0 would cap a nack's delay.
+      headers: batch.some(({ action }) => action === "nack") ? { "x-danube-exact-delays": "true" } : {},
     });
     for (const warning of answer.warnings ?? []) this.transport.logger.warn(warning);
     const stale = new Set(answer.stale);

@@ -75,14 +75,14 @@ pub struct Arguments {
     )]
     from: Option<Position>,
     /// Who receives a message: the only consumer (exclusive), each in turn (shared), the oldest
-    /// (fail-over), or the one that owns its key (key-shared). Changes an existing subscription's
-    /// type, unless it is keep
+    /// (fail-over), or the one that owns its key (key-shared). A subscription of another type
+    /// refuses the consumer; keep accepts any, and creates a shared one
     #[arg(
         long,
         visible_aliases = ["type", "sub-type"],
         value_name = "TYPE",
         value_parser = flags::variant::<TypeChoice>(),
-        default_value = "shared"
+        default_value = "keep"
     )]
     subscription_type: TypeChoice,
     /// key-shared: receive only keys that match; may be given several times

@@ -71,10 +71,10 @@ impl MessageSource {
             }
             let kind = match arguments.subscription_type {
                 TypeChoice::Exclusive => SubscriptionType::Exclusive,
-                TypeChoice::Shared => SubscriptionType::Shared,
+                // On this API, the type of an existing subscription wins.
+                TypeChoice::Shared | TypeChoice::Keep => SubscriptionType::Shared,
                 TypeChoice::Failover => SubscriptionType::Failover,
                 TypeChoice::KeyShared => SubscriptionType::KeyShared,
-                TypeChoice::Keep => return Err(Failure::usage("--type keep needs --wire native")),
             };
             let cluster = Cluster::connect(broker).await?;
             let spec = ConsumerSpec {

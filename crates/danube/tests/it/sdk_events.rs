@@ -71,18 +71,18 @@ async fn next(consumer: &Consumer) -> Message {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_runs_on_any_type_and_by_default_keeps_key_shared() {
+async fn a_worker_takes_the_stored_type_or_is_refused() {
     type Choice = fn(ConsumerBuilder) -> ConsumerBuilder;
-    let mut bus = Bus::start();
+    let bus = Bus::start();
     let cases: [(&str, Choice, bool); 6] = [
         ("key_shared", |builder| builder, false),
-        ("exclusive", |builder| builder, true),
+        ("exclusive", |builder| builder, false),
         ("key_shared", ConsumerBuilder::shared, true),
         ("exclusive", ConsumerBuilder::keep_type, false),
         ("failover", ConsumerBuilder::failover, false),
         ("key_shared", |builder| builder.key_shared(["cust*"]), false),
     ];
-    for (number, (stored, choice, is_changed)) in cases.into_iter().enumerate() {
+    for (number, (stored, choice, is_refused)) in cases.into_iter().enumerate() {
         bus.ctl(&format!("topics create-subscription orders -s s{number} --type {stored}"));
         let (report, mut seen) = mpsc::channel(64);
         let builder = bus.client.worker(ORDERS, &format!("s{number}")).consumer(choice);
@@ -92,26 +92,42 @@ async fn a_worker_runs_on_any_type_and_by_default_keeps_key_shared() {
             drop(report.try_send(event));
             async { Ok(Outcome::Done) }
         });
-        let worker = worker.await.expect("started");
+        let worker = worker.await;
+        assert_eq!(worker.is_err(), is_refused, "{number}");
+        let Ok(worker) = worker else { continue };
         publish(&bus.client, ORDERS, 1).await;
         assert_eq!(within("the event", seen.recv()).await.as_deref(), Some("customer shop 17"));
         worker.close(Duration::from_secs(60)).await;
-        let warning = bus.warnings.try_recv().unwrap_or_default();
-        assert_eq!(warning.contains("has changed the type"), is_changed, "{number}: {warning}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn consume_keeps_the_type_or_warns() {
+async fn consume_neither_changes_a_subscription_nor_creates_a_deleted_one() {
     let bus = Bus::start();
     bus.ctl("topics create-subscription orders -s billing --type key_shared");
-    publish(&bus.client, ORDERS, 2).await;
-    let kept = bus.run("consume -t orders -m billing --count 1 --type keep");
-    assert!(kept.code == 0 && !kept.stderr.contains("warning"), "{kept:?}");
-    let changed = bus.run("consume -t orders -m billing --count 1");
-    assert!(changed.code == 0 && changed.stderr.contains("has changed the type"), "{changed:?}");
-    let refused = bus.run("consume -t orders -m billing --type keep --wire compatible");
-    assert!(refused.code == 2 && refused.stderr.contains("--wire native"), "{refused:?}");
+    publish(&bus.client, ORDERS, 3).await;
+    let consume = |flags: &str| bus.run(&format!("consume -t orders -m billing --count 1 {flags}"));
+    for flags in ["", "--type exclusive --wire compatible"] {
+        let run = consume(flags);
+        assert_eq!(run.code, 0, "{run:?}");
+    }
+    let refused = consume("--type shared");
+    assert!(refused.code != 0 && refused.stderr.contains("is key_shared"), "{refused:?}");
+    bus.ctl("topics unsubscribe orders -s billing --yes");
+    let refused = consume("");
+    assert!(refused.code != 0 && refused.stderr.contains("was deleted"), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumers_limit_on_messages_in_flight_ends_with_it() {
+    let bus = Bus::start();
+    bus.prepare("", 3).await;
+    let limited = bus.billing().in_flight_max(1).subscribe().await.expect("subscribed");
+    limited.close().await;
+    let consumer = bus.billing().subscribe().await.expect("subscribed");
+    for offset in 0..3 {
+        assert_eq!(next(&consumer).await.offset(), offset);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,7 +164,7 @@ async fn a_seek_empties_the_buffer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_fails_the_message_in_hand_and_a_drop_releases_it() {
+async fn a_drop_fails_the_only_message_in_hand_and_several_come_again_alone() {
     let bus = Bus::start();
     bus.prepare("--max-redelivery-count 5", 3).await;
     // The subscription is exclusive, and a dropped consumer closes in the background.
@@ -159,18 +175,27 @@ async fn a_panic_fails_the_message_in_hand_and_a_drop_releases_it() {
         }
     };
     let consumer = within("the subscription", subscribe()).await;
-    next(&consumer).await;
+    for _ in 0..2 {
+        next(&consumer).await;
+    }
     drop(consumer);
     let consumer = within("the subscription", subscribe()).await;
+    let alone = consumer.next_batch(10, Duration::from_secs(60)).await.expect("received");
+    let more = consumer.next_batch(10, Duration::from_millis(300)).await.expect("connected");
+    assert_eq!((alone.len(), alone[0].offset(), alone[0].attempt(), more.len()), (1, 0, 1, 0));
     let panicking = tokio::spawn(async move {
-        drop(consumer.ack(&next(&consumer).await));
+        drop(consumer.ack_all(&alone));
         let message = next(&consumer).await;
         assert_ne!(message.offset(), 1, "the application cannot handle this event");
     });
     assert!(panicking.await.expect_err("a panic").is_panic());
     let consumer = within("the subscription", subscribe()).await;
-    let messages = [next(&consumer).await, next(&consumer).await];
-    let mut attempts = messages.map(|message| (message.offset(), message.attempt()));
+    let mut attempts = Vec::new();
+    for _ in 0..2 {
+        let message = next(&consumer).await;
+        attempts.push((message.offset(), message.attempt()));
+        consumer.ack(&message).await.expect("acked");
+    }
     attempts.sort_unstable();
     assert_eq!(attempts, [(1, 2), (2, 1)]);
 }

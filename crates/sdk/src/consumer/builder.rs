@@ -26,6 +26,12 @@ const PREFETCH_BYTES_DEFAULT: u64 = 32 * 1024 * 1024;
 /// Smallest configurable prefetch buffer, in bytes. The consumer grants the broker new flow-control
 /// credit whenever a quarter of the buffer is free, and that quarter must not round to zero.
 const PREFETCH_BYTES_MIN: u64 = 64 * 1024;
+/// The types that a broker of 0.4.0 would change to shared, for a consumer that names none.
+const KEPT_TYPES: [i32; 3] = [
+    SubscriptionType::Exclusive as i32,
+    SubscriptionType::Failover as i32,
+    SubscriptionType::KeyShared as i32,
+];
 
 /// The start position of a new subscription. An existing subscription continues from its cursor.
 ///
@@ -61,34 +67,6 @@ impl Position {
     }
 }
 
-/// What the application has said about the type of its subscription.
-#[derive(Debug, Clone, Copy)]
-enum TypeChoice {
-    Unspecified,
-    Keep,
-    Named(SubscriptionType),
-}
-
-impl TypeChoice {
-    /// Returns the type of a new subscription, and of an existing one whose type is not kept.
-    fn requested(self) -> SubscriptionType {
-        match self {
-            TypeChoice::Named(kind) => kind,
-            TypeChoice::Unspecified | TypeChoice::Keep => SubscriptionType::Shared,
-        }
-    }
-
-    /// Returns the other types that an existing subscription keeps.
-    fn kept(self, is_worker: bool) -> &'static [SubscriptionType] {
-        use SubscriptionType::{Exclusive, Failover, KeyShared};
-        match self {
-            TypeChoice::Keep => &[Exclusive, Failover, KeyShared],
-            TypeChoice::Unspecified if is_worker => &[KeyShared],
-            TypeChoice::Unspecified | TypeChoice::Named(_) => &[],
-        }
-    }
-}
-
 /// Configures a consumer. Created by [`Client::consumer`](crate::Client::consumer).
 ///
 /// ```no_run
@@ -112,7 +90,7 @@ pub struct ConsumerBuilder {
     topics: Vec<String>,
     subscription: String,
     name: Option<String>,
-    kind: TypeChoice,
+    kind: Option<SubscriptionType>,
     key_filters: Vec<String>,
     start: Option<Position>,
     credit: Credit,
@@ -135,7 +113,7 @@ impl ConsumerBuilder {
             topics: vec![topic.to_owned()],
             subscription: subscription.to_owned(),
             name: None,
-            kind: TypeChoice::Unspecified,
+            kind: None,
             key_filters: Vec::new(),
             start: None,
             credit: Credit {
@@ -172,31 +150,30 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Keeps the type of an existing subscription, and creates a missing one as shared. Any other
-    /// choice changes the stored type, with a [warning](crate::ClientBuilder::on_warning).
+    /// Accepts an existing subscription of any type, and creates a missing one as shared. This is
+    /// the default. With any other choice, a subscription of another type refuses the consumer.
     pub fn keep_type(mut self) -> ConsumerBuilder {
-        self.kind = TypeChoice::Keep;
+        self.kind = None;
         self.key_filters.clear();
         self
     }
 
-    /// Uses a shared subscription, which distributes messages round-robin among its consumers. This
-    /// is the default, except that a worker keeps an existing key-shared subscription.
+    /// Uses a shared subscription, which distributes messages round-robin among its consumers.
     pub fn shared(mut self) -> ConsumerBuilder {
-        self.kind = TypeChoice::Named(SubscriptionType::Shared);
+        self.kind = Some(SubscriptionType::Shared);
         self
     }
 
     /// Uses an exclusive subscription: a single consumer receives all messages in order.
     pub fn exclusive(mut self) -> ConsumerBuilder {
-        self.kind = TypeChoice::Named(SubscriptionType::Exclusive);
+        self.kind = Some(SubscriptionType::Exclusive);
         self
     }
 
     /// Uses a failover subscription: the longest-connected consumer receives all messages, and the
     /// next one takes over when it disconnects.
     pub fn failover(mut self) -> ConsumerBuilder {
-        self.kind = TypeChoice::Named(SubscriptionType::Failover);
+        self.kind = Some(SubscriptionType::Failover);
         self
     }
 
@@ -208,7 +185,7 @@ impl ConsumerBuilder {
         mut self,
         filters: impl IntoIterator<Item = F>,
     ) -> ConsumerBuilder {
-        self.kind = TypeChoice::Named(SubscriptionType::KeyShared);
+        self.kind = Some(SubscriptionType::KeyShared);
         self.key_filters = filters.into_iter().map(Into::into).collect();
         self
     }
@@ -238,7 +215,7 @@ impl ConsumerBuilder {
     /// topic, counted across all its consumers, so that a topic with a large backlog cannot starve
     /// the others.
     ///
-    /// If consumers set different limits, the most recent one wins. A limit that an operator has
+    /// The limit ends when this consumer leaves. Among several, the most recent one wins. A limit that an operator has
     /// set with `danube ctl topics set-dispatch-config` takes precedence.
     pub fn in_flight_max(mut self, messages: u32) -> ConsumerBuilder {
         self.in_flight_max = messages;
@@ -330,14 +307,14 @@ impl ConsumerBuilder {
             consumer: 0,
             subscription: self.subscription.clone(),
             consumer_name: self.name.clone().unwrap_or_else(unique_name),
-            r#type: self.kind.requested().into(),
-            kept_types: self.kind.kept(is_worker).iter().map(|kind| (*kind).into()).collect(),
+            r#type: self.kind.map(i32::from),
+            kept_types: if self.kind.is_none() { KEPT_TYPES.to_vec() } else { Vec::new() },
             key_filters: self.key_filters,
             start: self.start.map(Position::to_proto),
             in_flight_max: self.in_flight_max,
             concurrency: if is_worker { self.credit.messages } else { 0 },
             retry: self.retry,
-            isolates_suspects: is_worker,
+            isolates_suspects: true,
             reports_starts: !is_worker,
             ..OpenConsumer::default()
         };

@@ -26,13 +26,11 @@ use std::time::Duration;
 /// Receives the messages of one subscription from all partitions of its topics.
 ///
 /// Created by [`Client::consumer`](crate::Client::consumer). A consumer can be used from many tasks
-/// at once, and implements [`Stream`]. Dropping it returns its unacknowledged messages to the
-/// broker for redelivery, in the background; [`close`](Consumer::close) also waits for that to
-/// finish.
+/// at once, and implements [`Stream`].
 ///
-/// If a panic drops the consumer, the message that [`next`](Consumer::next) has just returned fails
-/// as by a nack, unless it is settled. No message of a larger batch fails, because the cause of the
-/// panic is unknown there.
+/// Dropping it, as `?`, `break` and a panic do, ends the loop. If the application then has one
+/// unsettled message, that fails as by a nack. If it has several, none uses an attempt, and they
+/// come again one at a time. To shut down without failing any, call [`close`](Consumer::close).
 ///
 /// ```no_run
 /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -118,6 +116,7 @@ impl Consumer {
     pub fn ack(&self, message: &Message) -> Ack {
         let deliveries = DeliveryRanges::one(message.range());
         let ticket = if message.is_leased {
+            self.supervisor.prefetch().release(&message.queue, &deliveries);
             message.queue.ack(deliveries)
         } else {
             unleased(message, deliveries)
@@ -146,13 +145,16 @@ impl Consumer {
                 None => queues.push((&message.queue, DeliveryRanges::one(message.range()))),
             }
         }
-        let mut tickets = queues.into_iter().map(|(queue, deliveries)| queue.ack(deliveries));
+        let mut tickets = queues.into_iter().map(|(queue, deliveries)| {
+            self.supervisor.prefetch().release(queue, &deliveries);
+            queue.ack(deliveries)
+        });
         let first = tickets.next();
         Ack { first, others: tickets.collect() }
     }
 
-    /// Negatively acknowledges a message. The broker redelivers it after `delay`, or after the
-    /// failure policy's backoff if that is longer. `reason` is shown to operators and recorded in
+    /// Negatively acknowledges a message. The broker redelivers it after `delay`, or if that is
+    /// zero after the failure policy's backoff. `reason` is shown to operators and recorded in
     /// the dead-letter headers.
     ///
     /// If this blocks the subscription, the consumer returns none of its buffered messages once the
@@ -170,6 +172,7 @@ impl Consumer {
     pub fn nack(&self, message: &Message, delay: Duration, reason: impl Into<String>) -> Ack {
         let range = message.range();
         let ticket = if message.is_leased {
+            self.supervisor.prefetch().release(&message.queue, &DeliveryRanges::one(range));
             message.queue.nack(range, delay, reason.into())
         } else {
             unleased(message, DeliveryRanges::one(range))
@@ -192,13 +195,14 @@ impl Consumer {
     pub fn extend(&self, message: &Message, by: Duration) -> Extension {
         let range = message.range();
         Extension(if message.is_leased {
+            self.supervisor.prefetch().extend_in_hand(&message.queue, range, by);
             message.queue.extend(range, by)
         } else {
             unleased(message, DeliveryRanges::one(range))
         })
     }
 
-    /// Closes the consumer and waits for the broker to confirm. Pending acks are sent first.
+    /// Shuts the consumer down and waits for the broker to confirm. Pending acks are sent first.
     /// Unacknowledged messages return to the broker for redelivery, without counting the delivery
     /// attempt.
     ///
@@ -263,8 +267,14 @@ impl Stream for Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.supervisor.prefetch().fail_in_hand("the consumer panicked");
+        // `close` takes the task.
+        if self.task.is_some() {
+            let reason = if std::thread::panicking() {
+                "the consumer panicked"
+            } else {
+                "the loop ended before the message was acknowledged"
+            };
+            self.supervisor.prefetch().fail_in_hand(reason);
         }
         self.supervisor.close();
     }

@@ -26,6 +26,8 @@ class Delivery:
     has_awaited_start = False
     # Whether the application has called `ack` or `nack`, with whatever result.
     is_answered = False
+    # When the application got it, by the monotonic clock.
+    taken_at = 0.0
     # The fields of its `Nack`, if the application has failed it.
     nack: dict[str, Any] | None = None
     # The calls of `ack` and `nack` that wait for its end.
@@ -39,6 +41,8 @@ class Delivery:
         self.offset: int = delivered.offset
         self.attempt: int = delivered.attempt
         self.awaits_start: bool = delivered.awaits_start
+        # Whether it was in hand when a loop failed, so that the application must hold no other message with it.
+        self.is_suspect: bool = delivered.runs_alone
         self.epoch = epoch
         # 0 on a topic that stores nothing, and has no acks.
         self.lease_ms = lease_ms
@@ -47,6 +51,11 @@ class Delivery:
     @property
     def is_buffered(self) -> bool:
         return self.state is State.BUFFERED or self.state is State.STARTING
+
+    @property
+    def isolation_ends_at(self) -> float:
+        """Until when it keeps a suspect waiting. An application that settles only full batches must not lose its leases."""
+        return self.taken_at + self.lease_ms / 3000
 
     def is_in(self, ranges: Iterable[Any]) -> bool:
         return any(

@@ -2,6 +2,8 @@
 
 `take` and `ack_automatically` may be called from any thread. Everything else runs on the I/O thread.
 
+A suspect, a message that was in hand when a loop failed, is passed on alone. The next failure then shows the culprit.
+
 Invariant: the application gets no delivery that is known to have ended, and none before a start that must be confirmed.
 """
 
@@ -50,6 +52,10 @@ class Inbox:
         self._confirming: Delivery | None = None
         # The result of the latest `take`. The application may still work on it after its delivery has ended.
         self._taken: Delivery | None = None
+        # The suspect that the application has got last.
+        self._suspect: Delivery | None = None
+        # Set while a receiver waits for the messages in hand to be settled, because of a suspect.
+        self._isolation: asyncio.TimerHandle | None = None
         self.attention = Attention()
         # Called while the application is overdue, and when it asks for a message after `give_up`.
         self.on_overdue: Callable[[], None] = lambda: None
@@ -59,14 +65,16 @@ class Inbox:
         """Returns the next delivery for the application. After None, post `wait`."""
         with self._lock:
             self._taken = None
-            if not self._ready or self._is_held_back():
+            if not self._ready or self._suspect or self._is_held_back():
                 return None
             delivery, now = self._ready[0], time.monotonic()
             if delivery.awaits_start or delivery.expires_at <= now:
                 return None
             self._taken = self._ready.popleft()
             delivery.state = State.IN_HAND if delivery.lease_ms else State.SETTLED
-            delivery.expires_at = now + delivery.lease_ms / 1000
+            delivery.taken_at, delivery.expires_at = now, now + delivery.lease_ms / 1000
+            if delivery.is_suspect:
+                self._suspect = delivery
         self.reporter.taken(delivery)
         return delivery
 
@@ -116,6 +124,7 @@ class Inbox:
         if self._renewal:
             self._renewal.cancel()
             self._renewal = None
+        self._end_isolation_wait()
         for queue in list(self._held):
             self._left(queue)
         with self._lock:
@@ -153,6 +162,28 @@ class Inbox:
         confirming = self._confirming
         return self.attention.is_absent or (confirming is not None and confirming.state in (State.IN_HAND, State.SETTLING))
 
+    def _waits_for_isolation(self, first: Delivery) -> bool:
+        """Returns whether the next delivery must wait, because it or a message in hand is a suspect."""
+        with self._lock:
+            suspect = self._suspect
+        if not (suspect or (first.is_suspect and first.awaits_start)):
+            return False
+        self.reporter.flush()
+        in_hand = self.in_state(State.IN_HAND)
+        left_s = min((delivery.isolation_ends_at for delivery in in_hand), default=0.0) - time.monotonic()
+        if left_s > 0 and (first.is_suspect or suspect in in_hand):
+            self._end_isolation_wait()
+            self._isolation = self._backend.io.loop.call_later(left_s, self._serve)
+            return True
+        with self._lock:
+            self._suspect = None
+        return False
+
+    def _end_isolation_wait(self) -> None:
+        if self._isolation:
+            self._isolation.cancel()
+            self._isolation = None
+
     def _expiry(self, since: float, lease_ms: int) -> float:
         """Returns until when a message may be taken, so that the report of its start still arrives in time."""
         return since + lease_ms / 1000 - self.reporter.delay_s
@@ -170,6 +201,7 @@ class Inbox:
             is_merged = earlier.state is State.BUFFERED
             if is_merged:
                 earlier.expires_at, earlier.awaits_start = delivery.expires_at, delivery.awaits_start
+                earlier.is_suspect = delivery.is_suspect
         if is_merged:
             delivery.queue.make_room(1)
         else:
@@ -208,7 +240,7 @@ class Inbox:
         while self._receivers and not self.error:
             with self._lock:
                 first = self._ready[0] if self._ready else None
-            if first is None or first.state is State.STARTING or self._is_held_back():
+            if first is None or first.state is State.STARTING or self._is_held_back() or self._waits_for_isolation(first):
                 return
             if first.is_buffered and first.expires_at <= time.monotonic():
                 self._recall(first.queue)
@@ -285,7 +317,8 @@ class Inbox:
             del held[delivery.offset]
         for promise in delivery.waiters:
             promise.set_result(state is State.SETTLED)
-        if delivery is self._confirming:
+        if delivery is self._confirming or self._isolation:
+            self._end_isolation_wait()
             self._backend.io.post(self._serve)
         if delivery.repeat and state is State.LOST:
             repeat, delivery.repeat = delivery.repeat, None

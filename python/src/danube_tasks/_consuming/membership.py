@@ -7,21 +7,16 @@ import asyncio
 from typing import Any
 
 from .._cluster import Cluster, cancel
-from .._consumer import Consumer, NoReceiver
-from .._errors import DanubeError
+from .._consumer import Consumer
 from .._producer import Purpose, create_topic
 from .._transport.io import log, spawn
 from .inbox import Inbox
-from .options import keeps_any_type
 
 
 class Membership:
     def __init__(self, cluster: Cluster, inbox: Inbox, topic: str, prefetch: int, fields: dict[str, Any]) -> None:
         self._cluster, self._inbox, self._topic, self._prefetch, self._fields = cluster, inbox, topic, prefetch, fields
         self._consumer: Consumer | None = None
-        # None while only the broker knows.
-        self._is_exclusive = None if keeps_any_type(fields) else fields["type"] == "EXCLUSIVE"
-        self._probing: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[None] | None = None
         self._rejoining: asyncio.Task[None] | None = None
         inbox.on_overdue, inbox.on_return = self._overdue, self._returned
@@ -31,7 +26,8 @@ class Membership:
         await self._join([topic] if "*" in topic else await create_topic(self._cluster, topic, Purpose.MESSAGE))
 
     async def close(self) -> None:
-        await cancel(*(task for task in (self._probing, self._rejoining) if task))
+        if self._rejoining:
+            await cancel(self._rejoining)
         if self._leaving:
             await self._leaving
         if self._consumer:
@@ -47,9 +43,8 @@ class Membership:
         if self._rejoining and not self._rejoining.done():
             return
         unanswered = inbox.unanswered()
-        if not unanswered and self._is_exclusive is not False:
-            if self._is_exclusive is None and not self._probing:
-                self._probing = spawn(self._probe())
+        # Another consumer could take an exclusive subscription for good.
+        if not unanswered and (not self._consumer or self._consumer.may_have_type("exclusive")):
             return
         if not inbox.give_up():
             return
@@ -60,20 +55,6 @@ class Membership:
         text = "the loop on %s %s, so it leaves the subscription `%s` until it asks for the next message"
         log.warning(text, self._topic, cause, self._fields["subscription"])
         self._leaving = spawn(self._leave())
-
-    async def _probe(self) -> None:
-        """Finds out whether the subscription is exclusive: only then does it refuse a second consumer."""
-        # Without credit, and with a filter that matches no key, it takes nothing from the real consumers.
-        name = f"probe-{self._fields['consumer_name']}"
-        fields = {**self._fields, "consumer_name": name, "key_filters": [name]}
-        probe = Consumer(self._cluster, NoReceiver(), 0, **fields)
-        try:
-            await probe.join([queue.topic for queue in self._inbox.queues()])
-            self._is_exclusive = False
-        except DanubeError:
-            self._is_exclusive = True
-        finally:
-            await probe.close()
 
     async def _leave(self) -> None:
         consumer, self._consumer = self._consumer, None

@@ -9,14 +9,16 @@ from .._message import choice, unix_ms, whole
 SubscriptionType = Literal["shared", "exclusive", "failover", "key_shared", "keep"]
 
 _WIRE_TYPES = {"shared": "SHARED", "exclusive": "EXCLUSIVE", "failover": "FAILOVER", "keyshared": "KEY_SHARED"}
+# By the number in the protocol.
+TYPE_NAMES = ("shared", "exclusive", "failover", "key_shared")
 
 
 def consumer_fields(kind: str | None, start: str | int | date | None, key_filters: Iterable[str] | None) -> dict[str, Any]:
-    """Returns the fields for these options. Without a type, the subscription becomes shared unless it is key_shared."""
+    """Returns the fields for these options. Without a type, the consumer takes that of its subscription."""
     fields = _type_fields(kind)
     fields["start"] = _position(whole(start))
     fields["key_filters"] = checked_filters(key_filters)
-    if fields["key_filters"] and fields["type"] != "KEY_SHARED":
+    if fields["key_filters"] and fields.get("type") != "KEY_SHARED":
         raise ValueError('`key_filters` needs type="key_shared"')
     return fields
 
@@ -31,20 +33,15 @@ def checked_filters(key_filters: Iterable[str] | None) -> tuple[str, ...]:
     raise TypeError(f'`key_filters` takes a list of patterns, such as ["eu-*"], not {key_filters!r}')
 
 
-def keeps_any_type(fields: dict[str, Any]) -> bool:
-    return "EXCLUSIVE" in fields.get("kept_types", ())
-
-
 def has_one_active_consumer(fields: dict[str, Any]) -> bool:
     return fields.get("type") in ("EXCLUSIVE", "FAILOVER")
 
 
 def _type_fields(kind: str | None) -> dict[str, Any]:
-    if kind is None:
-        return {"type": "SHARED", "kept_types": ["KEY_SHARED"]}
-    name = choice(kind).replace("_", "")
+    name = "keep" if kind is None else choice(kind).replace("_", "")
     if name == "keep":
-        return {"type": "SHARED", "kept_types": list(_WIRE_TYPES.values())}
+        # Without this, a broker of 0.4.0 would make the subscription shared.
+        return {"kept_types": list(_WIRE_TYPES.values())}
     if name not in _WIRE_TYPES:
         raise ValueError(f"{kind!r} is not shared, exclusive, failover, key_shared or keep")
     return {"type": _WIRE_TYPES[name]}

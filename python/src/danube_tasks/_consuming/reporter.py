@@ -93,6 +93,13 @@ class Reporter:
             for each in ranges_of(part):
                 settle.nacks.add(range=each, reason="ack timeout")
 
+    def suspect(self, deliveries: list[Delivery]) -> None:
+        """Reports that the application has failed with all these messages in hand, so that they come again one at a time."""
+        for queue, part in _requests(deliveries):
+            settle = queue.request(ENTRY_LEN * len(part), lambda settled: None)
+            for each in ranges_of(part):
+                settle.standbys.add(**each)
+
     def _flush_soon(self) -> None:
         if not self._is_posted:
             self._is_posted = True
@@ -153,6 +160,7 @@ class Reporter:
                 settle.acks.add(**each)
             for nack in nacks:
                 settle.nacks.add(**nack)
+                settle.has_exact_delays = True
 
     def _settled(self, deliveries: list[Delivery], settled: Any) -> None:
         if settled and settled.failure:

@@ -22,6 +22,7 @@ from .._messaging.reading import ReaderSchemas
 from .._messaging.requests import REPLY_FROM
 from .._processes.pool import Pool
 from .._producer import Purpose
+from .._queue import DefaultName
 from .._step_errors import StepRefused
 from .._transport.io import log, spawn
 from .._values.codec import CONTENT_TYPE, TOO_LARGE
@@ -98,6 +99,7 @@ class Runner:
         fields: dict[str, Any] = {**self._fields, "subscription": worker.subscription, "concurrency": self._concurrency}
         fields["isolates_suspects"] = True
         fields["runs_workflows"] = worker.is_workflow
+        fields["is_default_subscription"] = isinstance(worker.subscription, DefaultName)
         if worker.retries is not None or worker.backoff is not None:
             fields["retry"] = {
                 "retries": worker.retries,

@@ -100,6 +100,20 @@ impl DeliveryChunk {
             && (awaits_start || self.leased_until <= now)
     }
 
+    pub(super) fn lease(&self) -> Duration {
+        self.lease
+    }
+
+    /// Returns whether the application must hold no other message with the first one.
+    pub(super) fn begins_with_suspect(&self) -> bool {
+        self.deliveries.front().is_some_and(|first| first.terms.runs_alone)
+    }
+
+    /// Returns for each message, in delivery order, whether it is a suspect.
+    pub(super) fn suspects(&self) -> impl Iterator<Item = bool> {
+        self.deliveries.iter().map(|delivered| delivered.terms.runs_alone)
+    }
+
     pub(super) fn take(&mut self) -> Option<Message> {
         let delivered = self.deliveries.pop_front()?;
         self.freed.add(&delivered);

@@ -6,6 +6,7 @@
 
 mod chunk;
 mod dispatcher;
+mod in_hand;
 mod leases;
 pub(crate) mod measured;
 mod message;

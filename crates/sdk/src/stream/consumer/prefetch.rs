@@ -8,6 +8,7 @@
 //! for that message.
 
 use super::chunk::{DeliveryChunk, FreedCredit};
+use super::in_hand::{InHand, Taken};
 use super::message::Message;
 use super::ranges::{DeliveryRanges, Range, overlaps};
 use super::stream_consumer::DeliveryQueue;
@@ -19,6 +20,9 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+
+/// A longer extension of a lease is tracked as this one, so that its end cannot overflow.
+const LONGEST_EXTENSION: Duration = Duration::from_hours(24 * 365);
 
 /// Buffers a consumer's received messages and errors until the application takes them.
 #[derive(Debug)]
@@ -35,7 +39,9 @@ struct PrefetchState {
     wakers: SmallVec<Waker, 1>,
     gate: Option<StartGate>,
     last_gate: GateId,
-    in_hand: InHand,
+    in_hand: InHand<Weak<DeliveryQueue>>,
+    /// Until when the application waits for a message that the isolation of a suspect holds back.
+    held_back_until: Option<Instant>,
 }
 
 /// Identifies a [`StartGate`] in the settlement that carries its starts.
@@ -57,14 +63,6 @@ enum GateStatus {
     Confirmed,
     /// The broker could not record the starts. They are requested again after a delay.
     Failed,
-}
-
-/// The message that the application is working on: the one that it took last, unless it took
-/// several at once or has asked for another since.
-#[derive(Debug, Default)]
-struct InHand {
-    queue: Weak<DeliveryQueue>,
-    range: Option<Range>,
 }
 
 /// The lease extensions that are due for prefetched messages of one topic, with the delivery queue
@@ -89,6 +87,11 @@ fn is_same(weak: &Weak<DeliveryQueue>, queue: &Arc<DeliveryQueue>) -> bool {
     std::ptr::eq(weak.as_ptr(), Arc::as_ptr(queue))
 }
 
+/// Identifies a queue, for as long as a reference to it exists.
+fn id_of(queue: &Arc<DeliveryQueue>) -> usize {
+    Arc::as_ptr(queue).addr()
+}
+
 impl PrefetchBuffer {
     /// Creates an empty prefetch buffer for a consumer of `live` topics.
     pub(super) fn new(live: usize) -> PrefetchBuffer {
@@ -103,12 +106,11 @@ impl PrefetchBuffer {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Message, Error>>> {
         let mut state = self.0.lock();
-        if let Some(taken) = state.take(Instant::now()) {
-            state.in_hand.set(&taken.message);
+        let now = Instant::now();
+        if let Some(taken) = state.take(now) {
             drop(state);
             return Poll::Ready(Some(Ok(taken.deliver())));
         }
-        state.in_hand.range = None;
         if state.chunks.is_empty() {
             if let Some(error) = state.errors.pop_front() {
                 return Poll::Ready(Some(Err(error)));
@@ -119,6 +121,16 @@ impl PrefetchBuffer {
         }
         if !state.wakers.iter().any(|waker| waker.will_wake(context.waker())) {
             state.wakers.push(context.waker().clone());
+        }
+        if let Some(until) = state.holds_back(now) {
+            let is_new = state.held_back_until.replace(until) != Some(until);
+            let first = state.chunks.front().filter(|_| is_new);
+            let queue = first.map(|chunk| Arc::clone(&chunk.queue));
+            drop(state);
+            if let Some(queue) = queue {
+                queue.wake_supervisor();
+            }
+            return Poll::Pending;
         }
         let request = state.open_gate(wanted);
         drop(state);
@@ -137,19 +149,47 @@ impl PrefetchBuffer {
             let Some(chunk) = state.chunks.front() else { return };
             let available = chunk.len() + state.chunks.len() - 1;
             let Some(taken) = state.take(now) else { return };
-            state.in_hand.range = None;
             drop(state);
             into.reserve(available.min(max - into.len()));
             into.push(taken.deliver());
         }
     }
 
-    /// Nacks the message that the application is working on. The broker ignores that if the message
-    /// is settled already.
+    /// Notes that the application has settled these messages.
+    pub(crate) fn release(&self, queue: &Arc<DeliveryQueue>, ranges: &DeliveryRanges) {
+        let mut state = self.0.lock();
+        for range in ranges.iter() {
+            state.in_hand.release(id_of(queue), *range);
+        }
+        let is_awaited = state.held_back_until.take().is_some();
+        drop(state);
+        if is_awaited {
+            self.change(|_| ());
+        }
+    }
+
+    /// Notes that the application has extended the lease of a message, or with zero released it.
+    pub(crate) fn extend_in_hand(&self, queue: &Arc<DeliveryQueue>, range: Range, by: Duration) {
+        if by.is_zero() {
+            return self.release(queue, &DeliveryRanges::one(range));
+        }
+        let until = Instant::now() + by.min(LONGEST_EXTENSION);
+        self.0.lock().in_hand.extend(id_of(queue), range, until);
+    }
+
+    /// Nacks the application's unsettled message. If it has several, the culprit is unknown, so the
+    /// broker is asked to send them again one at a time.
     pub(crate) fn fail_in_hand(&self, reason: &str) {
-        let InHand { queue, range } = std::mem::take(&mut self.0.lock().in_hand);
-        if let Some((queue, range)) = queue.upgrade().zip(range) {
-            drop(queue.nack(range, Duration::ZERO, reason.to_owned()));
+        let in_hand = self.0.lock().in_hand.drain(Instant::now());
+        let is_single = matches!(in_hand[..], [(_, Range { count: 1, .. })]);
+        for (queue, range) in in_hand {
+            let Some(queue) = queue.upgrade() else { continue };
+            if is_single {
+                drop(queue.nack(range, Duration::ZERO, reason.to_owned()));
+            } else {
+                let ranges = DeliveryRanges::one(range);
+                drop(queue.send_now(ranges, |settle| settle.standbys.push(range)));
+            }
         }
     }
 
@@ -271,7 +311,7 @@ impl PrefetchBuffer {
     }
 
     /// Returns the lease extensions to send now for buffered messages, grouped by delivery queue,
-    /// and the time at which the next extension is due.
+    /// and the time at which the next extension is due or a suspect's isolation ends.
     pub(super) fn due_extensions(&self, now: Instant) -> (Vec<DueExtensions>, Option<Instant>) {
         let mut due = Vec::new();
         let mut state = self.0.lock();
@@ -280,16 +320,14 @@ impl PrefetchBuffer {
                 due.push((Arc::clone(&chunk.queue), chunk.extend(now)));
             }
         }
-        (due, state.chunks.iter().filter_map(DeliveryChunk::extend_at).min())
-    }
-}
-
-impl InHand {
-    fn set(&mut self, message: &Message) {
-        if !is_same(&self.queue, &message.queue) {
-            self.queue = Arc::downgrade(&message.queue);
+        let has_lapsed = state.held_back_until.take_if(|until| *until <= now).is_some();
+        let extensions = state.chunks.iter().filter_map(DeliveryChunk::extend_at);
+        let next = extensions.chain(state.held_back_until).min();
+        drop(state);
+        if has_lapsed {
+            self.change(|_| ());
         }
-        self.range = message.is_leased.then(|| message.range());
+        (due, next)
     }
 }
 
@@ -329,8 +367,17 @@ struct StartRequest {
 }
 
 impl PrefetchState {
-    /// Removes the first message, unless its start has yet to be confirmed.
+    /// Returns until when the first message must wait for those in hand to be settled.
+    fn holds_back(&mut self, now: Instant) -> Option<Instant> {
+        let is_suspect = self.chunks.front()?.begins_with_suspect();
+        self.in_hand.holds_back(is_suspect, now)
+    }
+
+    /// Removes the first message, unless it must wait or its start has yet to be confirmed.
     fn take(&mut self, now: Instant) -> Option<TakenMessage> {
+        if self.holds_back(now).is_some() {
+            return None;
+        }
         let chunk = self.chunks.front_mut()?;
         let is_start_confirmed = match self.gate.as_mut().filter(|gate| gate.begins_with(chunk)) {
             Some(gate) if gate.status == GateStatus::Confirmed => {
@@ -340,7 +387,14 @@ impl PrefetchState {
             None if chunk.needs_confirmation(now) => return None,
             None => false,
         };
+        let is_suspect = chunk.begins_with_suspect();
         let message = chunk.take()?;
+        if message.is_leased {
+            let queue_id = id_of(&message.queue);
+            let taken =
+                Taken { queue_id, range: message.range(), is_suspect, lease: chunk.lease() };
+            self.in_hand.take(taken, now, || Arc::downgrade(&message.queue));
+        }
         // Return credit in bulk, because each return takes the stream consumer's lock.
         let is_due = chunk.is_empty() || chunk.queue.should_send_credit(chunk.freed);
         let credit = is_due.then(|| std::mem::take(&mut chunk.freed));
@@ -358,8 +412,11 @@ impl PrefetchState {
         }
         let queue = Arc::clone(&first.queue);
         let chunks = self.chunks.iter().take_while(|chunk| Arc::ptr_eq(&chunk.queue, &queue));
+        // A suspect is started alone.
+        let suspects = chunks.clone().flat_map(DeliveryChunk::suspects).take(wanted);
+        let count = suspects.take_while(|is_suspect| !is_suspect).count().max(1);
         let messages: VecDeque<Range> =
-            chunks.flat_map(DeliveryChunk::ranges).take(wanted.max(1)).collect();
+            chunks.flat_map(DeliveryChunk::ranges).take(count).collect();
         let ranges = messages.iter().copied().collect();
         self.last_gate += 1;
         let id = self.last_gate;

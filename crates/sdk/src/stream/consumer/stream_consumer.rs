@@ -511,6 +511,10 @@ impl DeliveryQueue {
         self.consumer.supervisor.warn(&self.topic, warning);
     }
 
+    pub(super) fn wake_supervisor(&self) {
+        self.consumer.supervisor.wake();
+    }
+
     pub(super) fn reports_starts(&self) -> bool {
         self.starts.is_some()
     }
@@ -656,7 +660,10 @@ impl DeliveryQueue {
 
     pub(crate) fn nack(&self, range: Range, delay: Duration, reason: String) -> SettleTicket {
         let nack = Nack { range: Some(range), delay_ms: millis(delay), reason };
-        self.send_now(DeliveryRanges::one(range), |settle| settle.nacks.push(nack))
+        self.send_now(DeliveryRanges::one(range), |settle| {
+            settle.has_exact_delays |= nack.delay_ms > 0;
+            settle.nacks.push(nack);
+        })
     }
 
     pub(crate) fn extend(&self, range: Range, by: Duration) -> SettleTicket {

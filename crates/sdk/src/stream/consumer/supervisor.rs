@@ -179,6 +179,11 @@ impl ConsumerSupervisor {
         (Arc::new(supervisor), first_join_receivers)
     }
 
+    /// Makes the supervisor task compute its next deadline again.
+    pub(super) fn wake(&self) {
+        self.changed.notify_one();
+    }
+
     pub(super) fn start_timer(&self) -> &StartTimer {
         &self.start_timer
     }
