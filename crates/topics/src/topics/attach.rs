@@ -79,11 +79,12 @@ impl Topics {
             let handle = self.get(topic).await?;
             let end = handle.admit(request.clone()).await?;
             handle.check_second_runner(&request.subscription).await?;
+            let start = self.compatible_start(topic).unwrap_or(end);
             let create = CreateSubscription {
                 topic: topic.clone(),
                 subscription: request.subscription.clone(),
                 kind: request.kind,
-                starts: BTreeMap::from([(topic.clone(), self.start(topic).unwrap_or(end))]),
+                starts: BTreeMap::from([(topic.clone(), start)]),
             };
             self.deps.catalog.commit(create).await?;
         }
