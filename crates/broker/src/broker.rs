@@ -16,6 +16,7 @@ use crate::error::STOP_TIMEOUT;
 use crate::error::{StartError, StopError};
 use crate::in_process::{self, InProcessAccess};
 use crate::listeners::Listeners;
+use crate::log_id;
 use crate::log_identity;
 use crate::open_log::{self, OpenedLog};
 use crate::options::BrokerOptions;
@@ -117,6 +118,7 @@ impl Broker {
         if membership.is_some() {
             log_identity::check(&log_dir, &meta)?;
         }
+        log_id::check(&log_dir, &meta.view(), meta.node())?;
         let is_waiting = Notify::new();
         let public = listeners.public();
         let member = membership.as_ref();
@@ -149,7 +151,9 @@ impl Broker {
         // mistaken for a mismatch.
         StartMarker { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
         let record_time = clock_record::start(&log_dir);
-        commit(&meta, OpenLog { incarnation }).await?;
+        let record_id = || log_id::record(&log_dir, &meta.view(), meta.node());
+        let log_id = record_id();
+        commit(&meta, OpenLog { incarnation, log_id }).await?;
         if membership.is_some() {
             log_identity::record(&log_dir, meta.node());
         } else {
@@ -157,6 +161,12 @@ impl Broker {
             // its log is accepted, because only the level of the first release's catalog tells that
             // a log must exist. A refused start thus also leaves the data to its own release.
             meta.raise_to_min_level(Clock::wall, drop).await?;
+            // The level may only now allow an id.
+            if log_id.is_none()
+                && let log_id @ Some(_) = record_id()
+            {
+                commit(&meta, OpenLog { incarnation, log_id }).await?;
+            }
         }
         let opened = Opened {
             meta,

@@ -18,6 +18,7 @@ mod edge;
 mod error;
 mod in_process;
 mod listeners;
+mod log_id;
 mod log_identity;
 mod open_log;
 mod options;

@@ -202,6 +202,8 @@ pub struct Catalog {
     incarnation: Incarnation,
     /// The last incarnation (process start) of the standalone broker that opened its log.
     log_opened: Incarnation,
+    /// The random id of the log that the standalone broker last opened, if that log has one.
+    log_id: Option<u64>,
     /// Number of times that an operator accepted the loss of a broker's message log.
     logs_lost: u64,
     namespaces: Map<NamespaceName, Namespace>,
@@ -261,6 +263,7 @@ impl Default for Catalog {
             next_topic: TopicId(1),
             incarnation: Incarnation(0),
             log_opened: Incarnation(0),
+            log_id: None,
             logs_lost: 0,
             namespaces,
             partitioned: Map::new_sync(),
@@ -460,6 +463,11 @@ impl Catalog {
         self.log_opened
     }
 
+    /// Returns the id of the standalone broker's log, if one is recorded.
+    pub fn log_id(&self) -> Option<u64> {
+        self.log_id
+    }
+
     /// Returns the remote storage configuration, if there is one.
     pub fn storage(&self) -> Option<&Storage> {
         self.storage.as_ref()
@@ -473,6 +481,8 @@ impl Catalog {
         let write_buffer = self.write_buffer.as_ref().map(WriteBuffer::without_credentials);
         let mut copy =
             Catalog { storage: None, write_buffer, backups: Arc::default(), ..self.clone() };
+        // A restore creates another log.
+        copy.log_id = None;
         for node in self.brokers.keys() {
             copy.clear_log_end(*node);
             copy.clear_uploaded_end(*node);

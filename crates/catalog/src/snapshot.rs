@@ -109,6 +109,9 @@ struct Snapshot {
     // Format level 22:
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pattern_records: PatternRecords,
+    // Format level 23:
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    log_id: Option<u64>,
 }
 
 /// Returns a copy of `namespaces` in which every namespace's limits are replaced by `policies`.
@@ -224,6 +227,7 @@ impl Catalog {
             schema_changes: self.schema_changes,
             applied: self.applied.clone(),
             log_opened: self.log_opened,
+            log_id: self.log_id,
             logs_lost: self.logs_lost,
             templates: self.templates.clone(),
             pauses: self.pauses.clone(),
@@ -323,6 +327,7 @@ impl Catalog {
             schema_changes: read.schema_changes,
             applied: read.applied,
             log_opened: read.log_opened,
+            log_id: read.log_id,
             logs_lost: read.logs_lost,
             recent_deletions: RecentDeletions::default(),
             content: ContentToken::default(),

@@ -242,7 +242,7 @@ fn a_large_snapshot_is_compressed_once_every_broker_can_read_that() {
 fn an_unreadable_snapshot_says_why() {
     let refusal = |text: &str| Catalog::decode(text.as_bytes()).expect_err(text).message;
     let text = String::from_utf8(sample().encode()).expect("JSON is text");
-    expect!["catalog snapshot is damaged: unknown field `flights`, expected one of `level`, `next_topic`, `incarnation`, `namespaces`, `partitioned`, `topics`, `next_schema`, `subjects`, `schema_changes`, `applied`, `log_opened`, `logs_lost`, `templates`, `security`, `storage`, `write_buffer`, `brokers`, `load_manager`, `wal`, `retained_limits`, `replication`, `deleted_queues`, `pauses`, `backups`, `pattern_records` at line 1 column 22"]
+    expect!["catalog snapshot is damaged: unknown field `flights`, expected one of `level`, `next_topic`, `incarnation`, `namespaces`, `partitioned`, `topics`, `next_schema`, `subjects`, `schema_changes`, `applied`, `log_opened`, `logs_lost`, `templates`, `security`, `storage`, `write_buffer`, `brokers`, `load_manager`, `wal`, `retained_limits`, `replication`, `deleted_queues`, `pauses`, `backups`, `pattern_records`, `log_id` at line 1 column 22"]
         .assert_eq(&refusal(r#"{"level": 9, "flights": []}"#));
     expect!["catalog snapshot is damaged: EOF while parsing a value at line 1 column 0"]
         .assert_eq(&refusal(""));

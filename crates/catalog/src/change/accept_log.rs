@@ -91,6 +91,7 @@ impl AcceptLog {
         // whole queues. A cluster member's catalog was not rolled back.
         if stamp.node.is_alone() {
             catalog.skip_lost_queues();
+            catalog.log_id = None;
         }
         Ok(Outcome::LogAccepted { first_offset: first })
     }

@@ -483,6 +483,7 @@ impl Change {
             | Change::CreateSubscription(_) => 4,
             Change::ApplySteps(change) => change.level(),
             Change::AcceptLog(AcceptLog { is_complete: true, .. }) => UPLOADED_END_LEVEL,
+            Change::OpenLog(OpenLog { log_id: Some(_), .. }) => crate::DEFAULTS_LEVEL,
             Change::OpenLog(_) | Change::AcceptLog(_) => 5,
             Change::ReleaseTopic(ReleaseTopic { move_id: Some(_), .. }) => MOVE_ID_LEVEL,
             Change::AssignTopic(_) | Change::ReleaseTopic(ReleaseTopic { to: None, .. }) => 5,

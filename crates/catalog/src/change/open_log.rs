@@ -18,7 +18,8 @@ pub(super) const OUTCOMES: &[&str] = &["recorded", "unknown incarnation: precond
 /// # use danube_core::{Incarnation, WallMs};
 /// let mut catalog = Catalog::default();
 /// catalog.apply(&Command::new(StartIncarnation {}.into(), WallMs(5)))?;
-/// catalog.apply(&Command::new(OpenLog { incarnation: Incarnation(1) }.into(), WallMs(5)))?;
+/// let open = OpenLog { incarnation: Incarnation(1), log_id: None };
+/// catalog.apply(&Command::new(open.into(), WallMs(5)))?;
 /// assert_eq!(catalog.log_opened(), Incarnation(1));
 /// # Ok::<(), danube_core::Fault>(())
 /// ```
@@ -26,6 +27,9 @@ pub(super) const OUTCOMES: &[&str] = &["recorded", "unknown incarnation: precond
 #[serde(deny_unknown_fields)]
 pub struct OpenLog {
     pub incarnation: Incarnation,
+    /// The id that the standalone broker's log has, if any. Needs format level 23.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_id: Option<u64>,
 }
 
 impl OpenLog {
@@ -38,6 +42,9 @@ impl OpenLog {
         }
         if self.incarnation > catalog.log_opened_by(stamp.node) {
             catalog.clear_log_end(stamp.node);
+        }
+        if stamp.node.is_alone() && self.incarnation >= catalog.log_opened {
+            catalog.log_id = self.log_id;
         }
         match catalog.brokers.get_mut(&stamp.node).filter(|_| !stamp.node.is_alone()) {
             Some(broker) => broker.log_opened = broker.log_opened.max(self.incarnation),

@@ -359,7 +359,7 @@ fn subscription_rows() -> Vec<Row> {
 fn log_rows() -> Vec<Row> {
     let t = "/default/t";
     let existing = || vec![create(t).into(), attach(1, "s", "c").into()];
-    let opened = |number| OpenLog { incarnation: Incarnation(number) }.into();
+    let opened = |number| OpenLog { incarnation: Incarnation(number), log_id: None }.into();
     let accept =
         |is_empty| AcceptLog { last_start: Incarnation(9), is_empty, is_complete: false }.into();
     vec![
@@ -820,7 +820,7 @@ fn samples() -> Vec<Change> {
         set("/agents/tasks", dead_letter_to("/agents/tasks-dlq")).into(),
         SetFailurePolicy { by_hand: true, ..set("/agents/tasks", FailurePolicy::default()) }.into(),
         StartIncarnation {}.into(),
-        OpenLog { incarnation: Incarnation(3) }.into(),
+        OpenLog { incarnation: Incarnation(3), log_id: None }.into(),
         AcceptLog { last_start: Incarnation(3), is_empty: true, is_complete: false }.into(),
         window("/agents/tasks", 256).into(),
         RegisterSchema {

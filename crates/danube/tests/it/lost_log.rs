@@ -95,6 +95,29 @@ async fn a_missing_log_prevents_startup_until_the_loss_is_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_brokers_log_prevents_startup_although_the_starts_fit() {
+    let mut node = broker_with_history().await;
+    let mut other = broker_with_history().await;
+    publish(&node, "own").await;
+    publish(&other, "foreign").await;
+    let dir = node.data_dir().to_path_buf();
+    let wal = dir.join("wal");
+    block_in_place(|| {
+        assert!(node.terminate().success() && other.terminate().success());
+        std::fs::rename(&wal, dir.join("away")).expect("moved");
+        std::fs::rename(other.data_dir().join("wal"), &wal).expect("moved");
+        let stderr = failed_start(&dir);
+        assert!(stderr.contains("another broker") && stderr.contains("--wal-dir"), "{stderr}");
+        std::fs::rename(&wal, other.data_dir().join("wal")).expect("moved back");
+        std::fs::rename(dir.join("away"), &wal).expect("moved back");
+        node.restart();
+        other.restart();
+    });
+    assert_eq!(consume(&node, 1).await, [(3, "own".to_owned())]);
+    assert_eq!(consume(&other, 1).await, [(3, "foreign".to_owned())]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_log_or_catalog_prevents_startup() {
     let mut node = broker_with_history().await;
     let dir = node.data_dir().to_path_buf();

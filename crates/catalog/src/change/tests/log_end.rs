@@ -26,7 +26,7 @@ pub(super) fn samples() -> Vec<Change> {
 
 pub(super) fn rows() -> Vec<Row> {
     let opened = || {
-        let open = OpenLog { incarnation: Incarnation(1) };
+        let open = OpenLog { incarnation: Incarnation(1), log_id: None };
         vec![register("a").into(), StartIncarnation {}.into(), open.into()]
     };
     vec![
@@ -39,7 +39,7 @@ pub(super) fn rows() -> Vec<Row> {
 fn start(catalog: &mut Catalog, node: u64) {
     apply_from(catalog, node, StartIncarnation {});
     let incarnation = catalog.incarnation();
-    apply_from(catalog, node, OpenLog { incarnation });
+    apply_from(catalog, node, OpenLog { incarnation, log_id: None });
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn the_end_only_grows_and_belongs_to_the_incarnation_that_opened_the_log() {
         apply_from(&mut catalog, node, change);
     }
     apply_from(&mut catalog, 7, RegisterBroker { level: LEVEL, ..register("a") });
-    apply_from(&mut catalog, 7, OpenLog { incarnation: Incarnation(1) });
+    apply_from(&mut catalog, 7, OpenLog { incarnation: Incarnation(1), log_id: None });
     assert_eq!(ends(&Catalog::decode(&catalog.encode()).unwrap()), [40, 9]);
     assert_eq!(ends(&catalog.without_storage()), [0, 0]);
 

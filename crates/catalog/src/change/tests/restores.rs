@@ -60,7 +60,10 @@ fn restore(backup: &Catalog, current: &mut Catalog, target: &str) -> Result<(), 
 
 /// Applies `changes` to the catalog of a broker that has opened its log.
 fn started(changes: Vec<Change>) -> Catalog {
-    let start = vec![StartIncarnation {}.into(), OpenLog { incarnation: Incarnation(1) }.into()];
+    let start = vec![
+        StartIncarnation {}.into(),
+        OpenLog { incarnation: Incarnation(1), log_id: None }.into(),
+    ];
     after([start, changes].concat())
 }
 
@@ -71,7 +74,7 @@ fn a_restart_frees_the_names_and_deletes_the_reserved_ids() {
     assert!(catalog.affected_since(&Catalog::default()).is_empty());
     apply(&mut catalog, implicit("/default/t-part-0")).expect_err("the name is blocked");
     apply(&mut catalog, StartIncarnation {}).unwrap();
-    apply(&mut catalog, OpenLog { incarnation: Incarnation(1) }).unwrap();
+    apply(&mut catalog, OpenLog { incarnation: Incarnation(1), log_id: None }).unwrap();
     assert!(catalog.was_deleted(TopicId(1)));
     apply(&mut catalog, finish(1)).expect_err("the restore has ended");
     apply(&mut catalog, queue(QUEUE)).unwrap();

@@ -62,7 +62,7 @@ impl Broker {
             disk.started = Some(incarnation);
             disk.accepts_loss = false;
         }
-        self.commit(OpenLog { incarnation }).await.ok()?;
+        self.commit(OpenLog { incarnation, log_id: None }).await.ok()?;
         self.incarnation.set(Some(incarnation));
         Some(())
     }
