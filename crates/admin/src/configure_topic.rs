@@ -37,7 +37,10 @@ pub(super) async fn call(
         queue: request.queue.into_iter().collect(),
         ..TopicOverrides::default()
     };
-    let replication = ReplicationWait::begin(deps, &topic, set.persistence).await?;
+    let inherits_level = request.clear.iter().any(|name| name.eq_ignore_ascii_case("persistence"));
+    let level =
+        if inherits_level { deps.catalog.view().default_persistence() } else { set.persistence };
+    let replication = ReplicationWait::begin(deps, &topic, level).await?;
     let change = ConfigureTopic { topic: topic.clone(), set, clear: request.clear };
     let previous_partitions = request.partitions.map(|_| partition_count);
     let outcome = match request.partitions {

@@ -49,8 +49,8 @@ pub(super) async fn configure(
     let view = deps.catalog.view();
     let mut message = match &storage {
         None if view.why_not_replicating().is_none() => {
-            "the brokers replicate their logs to each other; to make a topic with persistence wal \
-             fail over, run danube ctl topics configure TOPIC --persistence tier"
+            "the brokers replicate their logs to each other; danube ctl cluster status shows when \
+             the copies are complete"
                 .to_owned()
         }
         None => "messages are stored only on the broker's local disk".to_owned(),
@@ -79,6 +79,9 @@ pub(super) async fn configure(
     }
     let change = ConfigureStorage { storage, force: request.force };
     deps.access.commit_and_wait_as(change, &caller).await?;
+    if let Some(level) = deps.catalog.view().default_persistence().filter(|_| mode.is_some()) {
+        message += &format!("; topics that name no persistence have {}", level.as_str());
+    }
     let active_mode = mode.map_or(LOCAL, StorageMode::as_str).to_owned();
     Ok(proto::ConfigureClusterStorageResponse { success: true, message, active_mode })
 }

@@ -23,7 +23,7 @@ pub(super) async fn configure(
     } else {
         None
     };
-    let (profile, message) = match &config {
+    let (profile, mut message) = match &config {
         None => (String::new(), "the write buffer is disabled".to_owned()),
         Some(config) => {
             verify(config).await?;
@@ -43,6 +43,9 @@ pub(super) async fn configure(
     };
     let enabled = config.is_some();
     deps.access.commit_and_wait_as(ConfigureWriteBuffer { buffer: config }, &caller).await?;
+    if let Some(level) = deps.catalog.view().default_persistence() {
+        message += &format!("; topics that name no persistence have {}", level.as_str());
+    }
     Ok(proto::ConfigureWriteBufferResponse {
         success: true,
         message,

@@ -2,7 +2,6 @@
 //!
 //! Invariant: at most one backup is in progress, and no two have the same number.
 
-use crate::owner_index::OwnerIndex;
 use crate::{Catalog, Storage, TopicRestores};
 use danube_core::clock::is_in_future;
 use danube_core::fault::Fault;
@@ -166,7 +165,7 @@ impl Catalog {
 
     /// Converts a backup's catalog into the catalog of the single broker that restores the backup.
     ///
-    /// If the restoring broker starts a new cluster, its topics keep their persistence level and
+    /// If the restoring broker starts a new cluster, its topics keep the level that they name, and
     /// get replicas as other brokers join. Otherwise their level is lowered to `wal`, the local
     /// disk only.
     #[must_use]
@@ -179,20 +178,14 @@ impl Catalog {
         catalog.replication = Arc::default();
         catalog.replication_mut().is_disabled = is_disabled;
         catalog.replication_mut().is_active = replicates;
-        if !replicates {
+        if replicates {
+            // Replicas give what a write buffer gave: a second copy before the acknowledgement.
+            catalog.downgrade_persistence(Persistence::WalBuffered, Persistence::Tier);
+            catalog.replace_buffered_templates();
+        } else {
             catalog.lower_persistence_to_wal();
-            catalog.owner_index = OwnerIndex::build(&catalog);
-            return catalog;
         }
-        // Replicas give what a write buffer gave: a second copy before the acknowledgement.
-        catalog.downgrade_persistence(Persistence::WalBuffered, Persistence::Tier);
-        for (pattern, template) in &catalog.templates.clone() {
-            if template.overrides.persistence == Some(Persistence::WalBuffered) {
-                let mut template = template.clone();
-                template.overrides.persistence = Some(Persistence::Tier);
-                catalog.templates.insert_mut(pattern.clone(), template);
-            }
-        }
+        catalog.align_all_persistence();
         catalog
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps a topic's own dead-letter topic (`<topic>-dlq`) as durable as the topic. From
 //! [`SPREAD_LEVEL`] on, a partition's dead letters may be in another broker's log, where only the
 //! dead-letter topic's persistence level protects them. A level that was set on it explicitly is
-//! kept.
+//! kept. From format level 23 on, `persistence.rs` applies this rule.
 
 use crate::placement::SPREAD_LEVEL;
 use crate::{Catalog, Topic};
@@ -14,7 +14,7 @@ impl Catalog {
     /// Updates the dead-letter topics of all topics that are new, or have another persistence
     /// level, since the catalog `before`.
     pub(crate) fn align_dead_letter_persistence(&mut self, before: &Catalog) {
-        if self.level < SPREAD_LEVEL {
+        if self.level < SPREAD_LEVEL || self.has_safe_defaults() {
             return;
         }
         let is_upgrade = before.level < SPREAD_LEVEL;
@@ -41,10 +41,7 @@ impl Catalog {
             return;
         };
         // A topic that merely has the matching name is never made less durable.
-        let is_default_target = self.partitions(source).iter().any(|partition| {
-            let target = self.topic(partition).and_then(|topic| topic.dead_letter_topic(source));
-            target.as_ref() == Some(&name)
-        });
+        let is_default_target = self.is_default_dead_letter_topic(source, &name);
         let must_change = self.topic(&name).is_some_and(|topic| {
             let follows_down = is_default_target && topic.overrides.persistence.is_none();
             let current = topic.persistence();
@@ -61,8 +58,20 @@ impl Catalog {
         }
     }
 
+    /// Returns whether a partition of `source` sends its dead letters to `name` by default.
+    pub(crate) fn is_default_dead_letter_topic(
+        &self,
+        source: &TopicName,
+        name: &TopicName,
+    ) -> bool {
+        self.partitions(source).iter().any(|partition| {
+            let target = self.topic(partition).and_then(|topic| topic.dead_letter_topic(source));
+            target.as_ref() == Some(name)
+        })
+    }
+
     /// Returns the highest persistence level among the partitions of `name` that store messages.
-    fn highest_persistence(&self, name: &TopicName) -> Option<Persistence> {
+    pub(crate) fn highest_persistence(&self, name: &TopicName) -> Option<Persistence> {
         let partitions = self.partitions(name);
         let topics = partitions.iter().filter_map(|partition| self.topic(partition));
         topics.filter(|topic| !topic.is_stateless()).map(Topic::persistence).max()

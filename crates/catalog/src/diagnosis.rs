@@ -116,6 +116,7 @@ impl Catalog {
             let finding = folder_finding(*node, check.as_ref()?)?;
             Some(Problem { kind: ProblemKind::StorageNotShared, broker: Some(*node), finding })
         }));
+        problems.extend(self.too_few_brokers());
         let mut findings: Vec<_> = problems.iter().map(|problem| problem.finding.clone()).collect();
         let is_unshared = problems.iter().any(|found| found.kind == ProblemKind::StorageNotShared);
         let pinned = self.brokers().map(|(node, _)| self.pinned_count(node)).sum();
@@ -152,6 +153,25 @@ impl Catalog {
             findings.push(finding("An upgrade is under way.", "danube ctl cluster upgrade-status"));
         }
         Diagnosis { health, findings, problems }
+    }
+
+    /// Returns a problem if topics would be replicated, but the cluster is too small for that.
+    fn too_few_brokers(&self) -> Option<Problem> {
+        let waiting = self.count_topics_awaiting_copies();
+        (waiting > 0).then(|| Problem {
+            kind: ProblemKind::UnderReplicated,
+            broker: None,
+            finding: finding(
+                format!(
+                    "The cluster has only {} of the {COPIES} brokers that replication needs, so \
+                     one disk has the only copy of {}.",
+                    self.brokers.size(),
+                    format_topic_count(waiting)
+                ),
+                "start another broker with --join, or enable shared storage; to do without \
+                 copies: danube ctl cluster replication --disable",
+            ),
+        })
     }
 
     /// Returns a problem if the broker is unreachable, is declared dead although it responds, or is
@@ -262,7 +282,7 @@ impl Catalog {
                      its broker is down.",
                     format_topic_count(pinned)
                 ),
-                "danube ctl topics configure TOPIC --persistence wal_shipped",
+                "danube ctl topics configure TOPIC --persistence tier",
             ),
         })
     }

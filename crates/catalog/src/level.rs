@@ -34,6 +34,7 @@ impl Catalog {
     fn adopt_safe_defaults(&mut self) {
         self.scope_existing_dedup_keys();
         self.adopt_template_intents();
+        self.forget_copied_persistence();
     }
 }
 

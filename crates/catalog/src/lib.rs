@@ -54,6 +54,7 @@ mod owner_index;
 mod pattern_records;
 mod pattern_start;
 mod pause;
+mod persistence;
 mod placement;
 mod positions;
 mod purge_warnings;
@@ -620,9 +621,7 @@ impl Catalog {
         })?);
         let mut topic = Topic { owner, ..make(id) };
         if let Some(settings) = &mut topic.settings {
-            // Only topics with an intent default to remote storage. Other reliable topics keep
-            // local persistence.
-            settings.upgrade_persistence(self.default_persistence(settings.intent));
+            settings.upgrade_persistence(self.initial_persistence(settings.intent));
         }
         self.continue_deleted_queue(name, &mut topic);
         Ok(self.add_topic(name, topic))

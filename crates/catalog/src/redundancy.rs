@@ -143,14 +143,14 @@ impl Catalog {
                 )
             });
         }
-        let why = match (&topic.settings, topic.overrides.persistence) {
-            (None, None) => "it has no intent",
-            _ => "its persistence is wal",
+        let remedy = match (self.default_persistence(), topic.overrides.persistence) {
+            (None, None) => "danube ctl cluster finalize-upgrade".to_owned(),
+            (Some(default), Some(_)) if default.needs_object_store() => {
+                format!("danube ctl topics configure {} --unset persistence", name.base())
+            }
+            _ => format!("danube ctl topics configure {} --persistence tier", name.base()),
         };
-        Some(format!(
-            "not replicated: {why}; run danube ctl topics configure {} --persistence tier",
-            name.base()
-        ))
+        Some(format!("not replicated: its persistence is wal; run {remedy}"))
     }
 
     /// Returns whether the topic is restored from its owner's remote log in a failover. A

@@ -120,10 +120,12 @@ impl Catalog {
         self.storage.is_some() || self.replicates()
     }
 
-    /// Returns the persistence level of a new topic that stores messages and has this intent.
-    pub fn default_persistence(&self, intent: Intent) -> Persistence {
+    /// Returns the level of a new topic with this intent, where the
+    /// [default](Self::default_persistence) does not apply: before an upgrade is finalized, and to
+    /// a broker's own audit log.
+    pub(crate) fn initial_persistence(&self, intent: Intent) -> Persistence {
         match (&self.storage, intent) {
-            (Some(storage), _) => storage.default_persistence(),
+            (Some(storage), _) => storage.named_persistence().unwrap_or(Persistence::WalShipped),
             (None, _) if !self.replicates() => Persistence::Wal,
             (None, Intent::TaskQueue | Intent::AuditLog) => Persistence::Tier,
             (None, _) => Persistence::WalShipped,

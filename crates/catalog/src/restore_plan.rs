@@ -275,7 +275,9 @@ fn with_id(stored: &Topic, id: TopicId) -> Topic {
     // Raise the epoch, because a backup in progress assumes that a new topic in its first epoch
     // began empty.
     let epoch = Epoch(stored.epoch.0.saturating_add(1));
-    Topic { id, epoch, moving_to: None, failover: None, ..stored.clone() }
+    // The default persistence follows the cluster that restores the topic.
+    let default_persistence = None;
+    Topic { id, epoch, moving_to: None, failover: None, default_persistence, ..stored.clone() }
 }
 
 /// Carries over from the replaced topic what a restore must not roll back: how far its schedules

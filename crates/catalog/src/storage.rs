@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The option that sets the default persistence level of new topics with an intent. It is not an
+/// The option that sets the persistence level of the topics that name none. It is not an
 /// option of the storage backend.
 const PERSISTENCE_OPTION: &str = "persistence";
 /// The option whose value is a URL, which may hold a password or a signature.
@@ -108,12 +108,9 @@ impl Storage {
         })
     }
 
-    /// Returns the default persistence level for new topics with an intent: the `persistence`
-    /// option, else `wal_shipped`.
-    pub fn default_persistence(&self) -> Persistence {
-        let configured =
-            self.options.get(PERSISTENCE_OPTION).and_then(|text| Persistence::parse(text).ok());
-        configured.unwrap_or(Persistence::WalShipped)
+    /// Returns the level that the `persistence` option gives to the topics that name none.
+    pub(crate) fn named_persistence(&self) -> Option<Persistence> {
+        self.options.get(PERSISTENCE_OPTION).and_then(|text| Persistence::parse(text).ok())
     }
 
     /// Validates the size of the configuration and its `persistence` option.
@@ -140,7 +137,7 @@ impl Storage {
             .transpose()?
         {
             Some(Persistence::WalBuffered) => Err(Fault::invalid(
-                "wal_buffered cannot be the default persistence of new topics, because the \
+                "wal_buffered cannot be the default persistence of topics, because the \
                  write buffer can be disabled; use wal, wal_shipped or tier",
             )),
             _ => Ok(()),

@@ -64,6 +64,10 @@ pub struct Topic {
     /// The settings derived from the topic's intent (its use-case preset), if it was created with
     /// one.
     pub settings: Option<StreamSettings>,
+    /// The persistence level of a topic without an intent that names none, unless that is `wal`.
+    /// Needs format level 23.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) default_persistence: Option<Persistence>,
     /// The schema subject that the topic's messages are validated against.
     pub schema_subject: Option<String>,
     /// The topic's schema validation settings and their history.
@@ -316,6 +320,7 @@ impl Topic {
             created_at,
             delivery: settings.as_ref().map_or(delivery, |settings| settings.delivery),
             settings,
+            default_persistence: None,
             schema_subject,
             schema: TopicSchema::default(),
             template: None,
@@ -347,24 +352,22 @@ impl Topic {
     }
 
     /// Returns the persistence level that a publish must reach before it is acknowledged: the
-    /// topic's override, else its intent's default.
+    /// one that the topic names, else the one that follows from what the cluster has.
     pub fn persistence(&self) -> Persistence {
-        let kept = match self.delivery {
-            Delivery::NonReliable => return Persistence::None,
-            Delivery::Reliable => Persistence::Wal,
-        };
-        let intent = self.settings.as_ref().map(|settings| settings.persistence);
-        self.overrides.persistence.or(intent).unwrap_or(kept)
+        match self.delivery {
+            Delivery::NonReliable => Persistence::None,
+            Delivery::Reliable => {
+                self.overrides.persistence.unwrap_or_else(|| self.inherited_persistence())
+            }
+        }
     }
 
-    /// Sets the persistence level in the topic's intent settings and clears any override of it.
+    /// Sets the level that the topic inherits, and clears any override of it.
     pub(crate) fn set_persistence(&mut self, level: Persistence) {
         if let Some(overrides) = self.overrides.allocated_mut() {
             overrides.persistence = None;
         }
-        if let Some(settings) = &mut self.settings {
-            settings.persistence = level;
-        }
+        self.set_inherited_persistence(level);
     }
 
     /// Returns the failure policy for a new subscription: one set in advance for that name, else

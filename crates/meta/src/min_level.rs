@@ -112,8 +112,8 @@ fn log_raise(before: &Catalog, after: &Catalog) {
     if after.replicates() && !before.replicates() {
         tracing::warn!(
             "the brokers now replicate their logs to each other, so each needs disk space for \
-             three replicas in addition to its own log; existing topics keep their persistence. \
-             To turn it off: danube ctl cluster replication --disable"
+             three replicas in addition to its own log. To turn it off: danube ctl cluster \
+             replication --disable --force"
         );
     }
 }

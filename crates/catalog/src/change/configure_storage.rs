@@ -16,8 +16,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "too long: invalid",
 ];
 
-/// Configures the remote storage that brokers upload their logs to. Existing topics keep their
-/// persistence level; new topics with an intent are uploaded.
+/// Configures the remote storage that brokers upload their logs to. The topics that name no
+/// persistence level follow the change.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, Storage, StorageMode, change::*};
@@ -69,7 +69,12 @@ impl ConfigureStorage {
             )));
         }
         if self.storage.is_none() && is_location_changed {
-            catalog.lower_persistence_to_wal();
+            if catalog.has_safe_defaults() && catalog.why_not_replicating().is_none() {
+                // The replicas take the place of the storage, and of its write buffer.
+                catalog.replace_buffered_persistence();
+            } else {
+                catalog.lower_persistence_to_wal();
+            }
         }
         if self.storage.is_some() && catalog.replicates() {
             catalog.check_replicas_unneeded()?;

@@ -17,7 +17,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 ];
 
 /// Configures the write buffer, which holds published messages until they reach remote storage.
-/// Removing it downgrades `wal_buffered` topics to `wal_shipped`.
+/// Removing it changes `wal_buffered` topics to `tier`, or to `wal_shipped` below format level 23.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, WriteBuffer, change::*};
@@ -50,7 +50,9 @@ impl ConfigureWriteBuffer {
             }
         }
         catalog.write_buffer.clone_from(&self.buffer);
-        if self.buffer.is_none() {
+        if self.buffer.is_none() && catalog.has_safe_defaults() {
+            catalog.replace_buffered_persistence();
+        } else if self.buffer.is_none() {
             catalog.downgrade_persistence(Persistence::WalBuffered, Persistence::WalShipped);
         }
         Ok(Outcome::StorageConfigured)
@@ -60,10 +62,12 @@ impl ConfigureWriteBuffer {
 impl Catalog {
     /// Returns the persistence level that an upstream `storage_mode` stands for in this cluster.
     /// This is `plain`, except that `WalShipped` becomes `WalBuffered` if a write buffer is
-    /// configured.
+    /// configured, and otherwise `Tier` where the topic can fail over.
     pub fn of_storage_mode(&self, plain: Persistence) -> Persistence {
+        let fails_over = self.has_safe_defaults() && !self.brokers.is_empty();
         match plain {
             Persistence::WalShipped if self.write_buffer.is_some() => Persistence::WalBuffered,
+            Persistence::WalShipped if fails_over => Persistence::Tier,
             level => level,
         }
     }
@@ -72,8 +76,12 @@ impl Catalog {
     pub(crate) fn downgrade_persistence(&mut self, from: Persistence, to: Persistence) {
         let matching = self.topics().filter(|(_, topic)| topic.persistence() == from);
         let names: Vec<TopicName> = matching.map(|(name, _)| name.clone()).collect();
+        let has_safe_defaults = self.has_safe_defaults();
         for name in names {
-            self.topic_mut(&name).expect("the catalog listed it").set_persistence(to);
+            let topic = self.topic_mut(&name).expect("the catalog listed it");
+            // Below format level 23, a topic without an intent has no record of such a level.
+            let is_recorded = has_safe_defaults || topic.settings.is_some();
+            topic.set_persistence(if is_recorded { to } else { Persistence::Wal });
         }
     }
 }

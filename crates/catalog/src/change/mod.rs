@@ -912,7 +912,8 @@ impl Catalog {
         }
         next.raise_level(command.level);
         next.end_interrupted_restore();
-        if !(self.moves_groups() && command.change.changes_only_owners()) {
+        let has_new_levels = next.align_persistence(self);
+        if has_new_levels || !(self.moves_groups() && command.change.changes_only_owners()) {
             next.align_dead_letter_persistence(self);
             next.align_companions(self);
             next.index_dead_letter_sources(self);

@@ -160,6 +160,9 @@ fn fit_first_new_topics(catalog: &Catalog, topic: &mut Topic) {
 
 /// Replaces a persistence level that this deployment does not offer with the nearest one.
 fn fit_persistence(catalog: &Catalog, topic: &mut Topic) {
+    if let Some(default) = catalog.default_persistence().filter(|_| !topic.is_stateless()) {
+        topic.set_inherited_persistence(default);
+    }
     if catalog.check_persistence(topic.persistence(), topic.delivery).is_ok() {
         return;
     }

@@ -64,10 +64,10 @@ impl SetIntent {
                     settings.delivery.as_str()
                 )));
             }
-            let level = topic.settings.as_ref().map(|settings| settings.persistence);
-            let settings = topic.settings.insert(settings.clone());
-            if let Some(level) = level.filter(|level| level.needs_object_store()) {
-                settings.upgrade_persistence(level);
+            let level = topic.inherited_persistence();
+            topic.settings = Some(settings.clone());
+            if level.needs_object_store() {
+                topic.set_inherited_persistence(level);
             }
             topics.push(TopicRef { id: topic.id, name });
         }

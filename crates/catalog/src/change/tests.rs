@@ -15,6 +15,7 @@ mod operations;
 mod order;
 mod patterns;
 mod pauses;
+mod persistence;
 mod redundancy;
 mod replication;
 mod restores;

@@ -293,8 +293,8 @@ fn topic(policies: &Value) -> Value {
             },
             "storage_mode": {
                 "enum": ["local", "cloud_tiered"],
-                "description": "Alias of `persistence`: local is wal; cloud_tiered is wal_shipped, \
-                    or wal_buffered with a write buffer"
+                "description": "Alias of `persistence`: local is wal; cloud_tiered is wal_buffered \
+                    with a write buffer, else tier in a cluster, else wal_shipped"
             },
             "subscriptions": {"type": "array", "items": subscription()},
         }),
@@ -406,8 +406,8 @@ fn subscription() -> Value {
     )
 }
 
-/// Returns the schema for the default persistence of new topics when remote storage is configured.
+/// Returns the schema for the default persistence of topics when remote storage is configured.
 fn new_topics() -> Value {
     json!({"enum": ["wal", "wal_shipped", "tier"], "default": "wal_shipped",
-        "description": "The default persistence level of new topics that have an intent"})
+        "description": "The persistence level of the topics that name none"})
 }

@@ -186,7 +186,11 @@ impl TopicSettings {
             },
             persistence: Setting::new(
                 topic.persistence(),
-                if own.persistence.is_some() { Override } else { profile },
+                match own.persistence {
+                    Some(_) => Override,
+                    None if topic.persistence().needs_object_store() => BrokerDefault,
+                    None => profile,
+                },
             ),
             retention_time_ms: layered(
                 own.retention_time_ms.or(finished_ms),

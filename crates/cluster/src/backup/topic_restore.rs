@@ -290,7 +290,11 @@ impl Restore {
         let measured: Vec<_> = kept.iter().filter_map(|topic| topic.stored.clone()).collect();
         let ends = self.copy_logs(logs, &measured).await?;
         self.record_undone_failures(logs, &kept, &ends);
-        let needs_upload = logs.iter().any(|log| log.restored.persistence().needs_object_store());
+        let default = catalog.view().default_persistence();
+        let needs_upload = logs.iter().any(|log| {
+            let level = log.restored.overrides.persistence.or(default);
+            level.unwrap_or_else(|| log.restored.persistence()).needs_object_store()
+        });
         self.unless_cancelled(async {
             reach("restore.after_copy").await;
             if needs_upload && catalog.view().has_remote_logs() {

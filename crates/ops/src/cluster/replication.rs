@@ -13,8 +13,8 @@ use danube_wire::proto::control::ConfigureReplicationRequest;
 /// or off
 #[derive(Debug, clap::Args)]
 pub struct Replication {
-    /// Turn replication on; each broker then stores three replicas, and existing topics keep their
-    /// persistence
+    /// Turn replication on; each broker then stores three replicas, and topics are replicated
+    /// unless they name persistence wal
     #[arg(long, conflicts_with = "disable")]
     enable: bool,
     /// Turn replication off and delete the replicas

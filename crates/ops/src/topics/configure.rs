@@ -31,7 +31,7 @@ struct TopicSettingChanges {
     wal_sync_mode: Option<String>,
     /// Where a publish is stored before it is acknowledged: on the broker's disk (wal), also copied
     /// shortly after (wal_shipped), or on a majority of the replicas or in remote storage (tier, also
-    /// spelled replicated)
+    /// spelled replicated) [default: tier where the topic can fail over]
     #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
     /// Delete messages older than this, unless a subscription has not finished them: 7d, 12h, 30m,
@@ -78,9 +78,6 @@ pub struct TopicConfigured {
     /// What clients must know about added partitions. Absent if none were added.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
-    /// What can still break the order, and the remedy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    order_note: Option<String>,
 }
 
 impl Operation for Configure {
@@ -124,15 +121,10 @@ impl Operation for Configure {
             )),
             _ => None,
         };
-        let mut order_note = None;
-        if change.ordered {
-            order_note = super::failover_order::warning(&topic, admin).await;
-        }
         Ok(TopicConfigured {
             configured: response.topics,
             replication_pending: response.replication_pending,
             warning,
-            order_note,
         })
     }
 }
@@ -148,6 +140,6 @@ impl Output for TopicConfigured {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.warning.iter().chain(&self.order_note).cloned().collect()
+        self.warning.iter().cloned().collect()
     }
 }

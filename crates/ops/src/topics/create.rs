@@ -31,7 +31,7 @@ pub struct Create {
     dispatch_strategy: Option<DispatchStrategy>,
     /// Where a publish is stored before it is acknowledged: on the broker's disk (wal), also copied
     /// shortly after (wal_shipped), or on a majority of the replicas or in remote storage (tier, also
-    /// spelled replicated)
+    /// spelled replicated) [default: tier where the topic can fail over]
     #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
     /// Make every subscription ordered: one message of a partition at a time, also across retries
@@ -112,10 +112,7 @@ impl Operation for Create {
             Some(_) => super::describe_topic(&topic, admin).await.ok(),
             None => None,
         };
-        let order_note = match &described {
-            Some(_) if self.ordered => super::failover_order::warning(&topic, admin).await,
-            described => described.as_ref().and_then(order_note),
-        };
+        let order_note = described.as_ref().and_then(order_note);
         let response = outcome.unwrap_or_default();
         Ok(Created {
             created: response.topics,

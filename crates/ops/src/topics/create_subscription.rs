@@ -114,7 +114,6 @@ impl Operation for CreateSubscription {
         let position = self.start.map(String::from);
         let ends_order = self.update.no_ordered;
         let kind = r#type.as_deref().map(SubscriptionType::parse).transpose()?;
-        let wants_order = self.update.ordered || kind == Some(SubscriptionType::KeyShared);
         let set = self.update.parse()?;
         let has_change = set.is_some() || kind.is_some();
         let update_existing = has_change && !self.if_not_exists && self.push.is_empty();
@@ -158,9 +157,6 @@ impl Operation for CreateSubscription {
                 "it stays ordered because its topic is; to undo that: danube ctl topics configure \
                  {topic} --unset ordered"
             ));
-        }
-        if wants_order && (changed.is_some() || !topics.is_empty()) {
-            warnings.extend(super::failover_order::warning(&topic, admin).await);
         }
         Ok(Created { subscription: subscription.to_string(), topics, changed, warnings })
     }

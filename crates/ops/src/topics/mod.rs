@@ -10,7 +10,6 @@ mod delete;
 mod describe;
 mod discard;
 mod explain;
-mod failover_order;
 mod failure_policy;
 mod force_move;
 mod get_dispatch_config;

@@ -19,7 +19,7 @@ pub struct StorageMode {
     #[command(flatten)]
     topic: TopicArg,
     /// Storage mode: local keeps messages only on the broker's disk (persistence level wal);
-    /// cloud_tiered also uploads them (wal_shipped)
+    /// cloud_tiered also uploads them (tier in a cluster, otherwise wal_shipped)
     #[arg(long, value_name = "MODE", value_parser = choices::storage_mode())]
     mode: String,
     /// Proceed even if this weakens the topic's current persistence guarantee

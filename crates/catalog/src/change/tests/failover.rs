@@ -201,12 +201,12 @@ fn the_health_report_states_fault_tolerance_and_remedies() {
         degraded
           Broker 7 has been unreachable for 12 s. Its disk may have the last messages of 2 topics that failed over to other brokers. Some("start it again; if its disk is lost: danube ctl cluster remove-node --node-id 7")
           2 of 3 voting brokers are reachable: the cluster cannot lose another one. None
-          Shared storage is not enabled for 1 topic: such a topic is unavailable while its broker is down. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
+          Shared storage is not enabled for 1 topic: such a topic is unavailable while its broker is down. Some("danube ctl topics configure TOPIC --persistence tier")
         no quorum
           Broker 7 has been unreachable for 12 s. Its disk may have the last messages of 2 topics that failed over to other brokers. Some("start it again; if its disk is lost: danube ctl cluster remove-node --node-id 7")
           Broker 8 does not respond. Its disk has the only copy of 1 topic. Some("start it again; if its disk is lost: danube ctl topics force-move --accept-loss --broker-id 8")
           1 of 3 voting brokers are reachable: nothing fails over, and no topic or setting can change. None
-          Shared storage is not enabled for 1 topic: such a topic is unavailable while its broker is down. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
+          Shared storage is not enabled for 1 topic: such a topic is unavailable while its broker is down. Some("danube ctl topics configure TOPIC --persistence tier")
     "#]].assert_eq(&all);
 }
 

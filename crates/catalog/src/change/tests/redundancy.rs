@@ -68,20 +68,16 @@ fn a_topic_with_too_few_copies_has_a_warning_with_the_reason() {
     assert!(warning(&catalog, "/default/old").contains("at least three brokers"));
 
     join(&mut catalog, 12, LEVEL);
-    assert!(warning(&catalog, "/default/old").contains("its persistence is wal"));
-    let set = crate::TopicOverrides { persistence: Some(Persistence::Tier), ..Default::default() };
-    apply_from(
-        &mut catalog,
-        10,
-        ConfigureTopic { topic: topic("/default/old"), set, clear: vec![] },
-    );
     assert_eq!(warning(&catalog, "/default/old"), "");
     assert_eq!(warning(&catalog, "/default/old-dlq"), "");
 
     apply_from(&mut catalog, 10, RemoveBroker { broker: NodeId(12) });
     assert!(warning(&catalog, "/default/old").contains("only 2 of the 3 brokers"));
     apply_from(&mut catalog, 10, create("/default/plain"));
-    assert!(warning(&catalog, "/default/plain").contains("it has no intent"));
+    let set = crate::TopicOverrides { persistence: Some(Persistence::Wal), ..Default::default() };
+    let name_wal = ConfigureTopic { topic: topic("/default/plain"), set, clear: vec![] };
+    apply_from(&mut catalog, 10, name_wal);
+    assert!(warning(&catalog, "/default/plain").ends_with("--unset persistence"));
     let live = CreateTopic { delivery: Delivery::NonReliable, ..create("/default/live") };
     apply_from(&mut catalog, 10, live);
     assert_eq!(warning(&catalog, "/default/live"), "");

@@ -57,7 +57,7 @@ fn is_refused(catalog: &mut Catalog, change: impl Into<Change>) -> bool {
 }
 
 #[test]
-fn replication_begins_with_the_third_broker_and_leaves_existing_topics_alone() {
+fn replication_begins_with_the_third_broker_and_ends_only_by_force() {
     let mut catalog = cluster(2);
     apply_from(&mut catalog, 10, queue("/default/old"));
     join(&mut catalog, 12, 12);
@@ -66,8 +66,7 @@ fn replication_begins_with_the_third_broker_and_leaves_existing_topics_alone() {
         ["/default/old", "/default/new"]
             .map(|name| catalog.topic(&topic(name)).unwrap().persistence())
     };
-    assert_eq!(levels(&catalog), [Persistence::Wal, Persistence::Tier]);
-    assert_eq!(catalog.default_persistence(Intent::EventStream), Persistence::WalShipped);
+    assert_eq!(levels(&catalog), [Persistence::Tier; 2]);
 
     apply_from(&mut catalog, 10, found(10));
     assert!(is_refused(&mut catalog, found(10)), "a repeated proposal has no effect");

@@ -79,7 +79,7 @@ pub(super) fn samples() -> Vec<Change> {
 }
 
 #[test]
-fn only_new_topics_with_an_intent_default_to_remote_storage() {
+fn before_level_23_only_new_topics_with_an_intent_default_to_remote_storage() {
     let level =
         |catalog: &Catalog, name: &str| catalog.topic(&topic(name)).expect(name).persistence();
     let mut catalog = after(vec![queue("/default/before").into(), store(bucket("a")).into()]);

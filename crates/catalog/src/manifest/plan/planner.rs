@@ -445,11 +445,6 @@ fn write_buffer(difference: &ObjectDiff<'_>) -> PlannedChanges {
     let mut planned = PlannedChanges::default();
     let buffer = difference.declared.write_buffer.as_deref().cloned();
     if !difference.changes.is_empty() {
-        if buffer.is_none() {
-            planned.warnings.push(
-                "topics with persistence wal_buffered are downgraded to wal_shipped".to_owned(),
-            );
-        }
         planned.changes.push(ConfigureWriteBuffer { buffer }.into());
     }
     planned

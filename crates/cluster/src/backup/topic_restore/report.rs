@@ -189,6 +189,7 @@ impl Restore {
         if let Some(stored) = self.plan.backup().first_partition(source).map(Topic::persistence)
             && let Some(current) = after.first_partition(target).map(Topic::persistence)
             && stored != current
+            && after.check_persistence(stored, danube_core::Delivery::Reliable).is_err()
         {
             notes.push(format!(
                 "persistence {} is not available here, so `{target}` has {}",

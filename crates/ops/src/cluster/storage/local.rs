@@ -11,7 +11,7 @@ use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 /// data already in remote storage is left there
 #[derive(Debug, clap::Args)]
 pub struct Local {
-    /// Proceed even if topics require remote persistence; they lose that guarantee
+    /// Proceed even if topics rely on remote storage; they have one copy until they are replicated
     #[arg(long)]
     force: bool,
 }

@@ -39,8 +39,8 @@ impl Output for StorageConfigured {
     }
 }
 
-/// Converts `--persistence` into the storage option that sets the default persistence level of new
-/// topics.
+/// Converts `--persistence` into the storage option that sets the level of the topics that name
+/// none.
 fn persistence_option(persistence: Option<String>) -> impl Iterator<Item = (String, String)> {
     persistence.into_iter().map(|level| ("persistence".to_owned(), level))
 }

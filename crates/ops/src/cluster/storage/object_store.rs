@@ -23,7 +23,8 @@ pub struct ObjectStore {
     /// repeatable
     #[arg(long = "option", value_name = "NAME=VALUE")]
     options: Vec<SecretOption>,
-    /// Default persistence level of new topics that have an intent [default: wal_shipped]
+    /// Persistence level of the topics that name none [default: tier in a cluster, or wal_buffered
+    /// with a write buffer; wal_shipped on a standalone broker]
     #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
     /// Proceed even if topics rely on the current remote storage for their persistence guarantee

@@ -7,7 +7,7 @@ use crate::operation::{Operation, Spec};
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
 
-/// Disable the write buffer; topics that require it fall back to persistence level wal_shipped
+/// Disable the write buffer; topics that used it then wait for shared storage (persistence tier)
 #[derive(Debug, clap::Args)]
 pub struct Disable {}
 

@@ -97,6 +97,12 @@ fn a_large_failover_is_planned_in_rounds_and_cancelled_at_once() {
 fn pinned_topics_wait_for_a_forced_move_which_is_planned_in_rounds() {
     let mut catalog = cluster();
     let total = fill(&mut catalog, create);
+    let local = catalog.topics().filter(|(name, _)| name.as_str().starts_with("/default/q"));
+    for name in local.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+        let persistence = Some(danube_core::intent::Persistence::Wal);
+        let set = TopicOverrides { persistence, ..TopicOverrides::default() };
+        apply_from(&mut catalog, 7, ConfigureTopic { topic: name, set, clear: Vec::new() });
+    }
     assert_eq!(commit(&mut catalog, 9, lose(7)), 3);
     assert_eq!(catalog.pinned_count(NodeId(7)), total - 3);
     assert!(!catalog.has_topics_awaiting_failover(NodeId(7)));
