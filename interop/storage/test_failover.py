@@ -43,6 +43,7 @@ class TopicsFailOver(unittest.TestCase):
         asked.ctl("cluster", "write-buffer", "enable", "--endpoints", f"redis://127.0.0.1:{buffer.port}",
                   "--wait-replicas", "0", "--on-wait-timeout", "fail")
         asked.ctl("topics", "create", TOPIC, "--intent", "audit_log")
+        self.assertIn("Persistence: wal_buffered", asked.ctl("topics", "describe", TOPIC))
         wanted = []
         for life, level in enumerate(2 * ["tier", "wal_buffered"]):
             asked.ctl("topics", "configure", TOPIC, "--persistence", level)

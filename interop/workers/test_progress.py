@@ -36,7 +36,7 @@ def connected(owner: Broker, others: list[Broker], addresses: dict[str, Broker])
         owner.ctl_until_done("brokers", "unload", "--broker-id", ids[other.url], "--all-at-once")
     created = {topic: intent for name in addresses for topic, intent in topics(name).items()}
     for topic, intent in created.items():
-        owner.ctl_until_done("topics", "create", topic, "--intent", intent, "--persistence", "tier")
+        owner.ctl_until_done("topics", "create", topic, "--intent", intent)
     for other in others:
         owner.ctl_until_done("brokers", "activate", "--broker-id", ids[other.url])
     wait_until_healthy(owner)

@@ -34,13 +34,11 @@ IGNORED = {
 #: Where a topic or a client is, how many copies it has, and how long a call took.
 CIRCUMSTANCES = {
     *("broker_id", "broker_addr", "x-original-broker-addr", "QueueUrl", "principal"),
-    *("persistence", "replication_warning", "order_note", "summary", "survives"),
+    *("persistence", "replication_warning", "summary", "survives"),
     *("now", "waited_ms", "ran_ms"),
     "Message",  # The text of an SQS error, which quotes a receipt. Its code is compared.
     *("is_incomplete", "left"),  # A cancellation has run out of time in the namespaces of the other stories.
 }
-#: The start of the warning that corresponds to `order_note`. A standalone broker has no failover.
-FAILOVER_ORDER_WARNING = "a failover can break the order"
 #: Each deployment chooses its own, but they must correspond one to one for the whole story.
 IDENTIFIERS = {
     *("idempotency_key", "x-original-idempotency-key", "danube-idempotency-key", "webhook-id", "key_seed"),
@@ -67,14 +65,6 @@ def outline(items: list[Any]) -> list[Any]:
     return [item.get("id") or item.get("offset") or item if isinstance(item, dict) else item for item in items]
 
 
-def compared_field(fields: dict[str, Any], key: str) -> Any:
-    """Returns the field's value, without the warning that only a cluster can give."""
-    value = fields.get(key)
-    if key == "warnings" and isinstance(value, list):
-        return [text for text in value if not str(text).startswith(FAILOVER_ORDER_WARNING)] or None
-    return value
-
-
 class Comparison:
     """Remembers the identifiers and times of one story."""
 
@@ -89,7 +79,7 @@ class Comparison:
             subject = str(expected.get("id") or expected.get("offset") or subject)
             for key in sorted(expected.keys() | found.keys()):
                 if key not in IGNORED and key not in CIRCUMSTANCES:
-                    values = compared_field(expected, key), compared_field(found, key)
+                    values = expected.get(key), found.get(key)
                     yield from self.differences(*values, f"{path}.{key}", subject)
         elif isinstance(expected, list) and isinstance(found, list) and len(expected) == len(found):
             for index, pair in enumerate(zip(expected, found, strict=True)):

@@ -14,8 +14,6 @@ from .deployments import JOURNAL_FILE_BYTES, Cluster, eventually
 
 
 def fail_over(cluster: Cluster, victim: Broker) -> None:
-    # A `wal_shipped` topic may lose what was not uploaded.
-    cluster.write_filler(victim)
     cluster.kill(victim)
     cluster.wait_for_failover(victim)
 
@@ -132,7 +130,7 @@ def switch_storage(cluster: Cluster, victims: list[Broker]) -> None:
     for tool, options in [("configure_shared_fs", {}), ("configure_object_store", {"backend": "filesystem"})]:
         root = victims[0].home / f"storage-{next(cluster.serial)}"
         root.mkdir()
-        cluster.operate(tool, root=str(root), persistence="tier", force=True, **options)
+        cluster.operate(tool, root=str(root), force=True, **options)
         cluster.is_replicated = False
         cluster.wait_until_healthy()
         for broker in cluster.brokers:
@@ -146,5 +144,5 @@ def switch_storage(cluster: Cluster, victims: list[Broker]) -> None:
 DISTURBANCES: dict[str, Callable[[Cluster, list[Broker]], None]] = {
     each.__name__: each for each in [failover, move, restart, lost_majority, restore, compaction, switch_storage]
 }
-#: Only long runs have it. It comes last, because it leaves the topics with the persistence `wal`.
+#: Only long runs have it.
 SLOW_DISTURBANCE = "switch_storage"

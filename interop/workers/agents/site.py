@@ -44,7 +44,7 @@ class Site:
         self._recoveries: list[asyncio.Task[None]] = []
         admin = self.brokers[0]
         for queue, partitions in PARTITIONS.items():
-            admin.ctl("topics", "create", queue, "--intent=task_queue", "--persistence=tier", f"--partitions={partitions}")
+            admin.ctl("topics", "create", queue, "--intent=task_queue", f"--partitions={partitions}")
             policy = [f"--max-redelivery-count={RETRIES}", f"--ack-timeout-ms={SHORT_LEASE_S}s", "--base-redelivery-delay-ms=10"]
             admin.ctl("topics", "set-failure-policy", queue, "--subscription=workers", "--backoff-strategy=fixed", *policy)
         by_url = {broker.url: broker for broker in self.brokers}

@@ -250,8 +250,6 @@ class Round:
 
     async def _create_topic(self, topic: str) -> None:
         flags = ["--intent=event_stream", "--if-not-exists"]
-        if self._site.is_cluster:
-            flags.append("--persistence=replicated")
         if self.plan.layout == "partitioned":
             flags.append(f"--partitions={PARTITIONS}")
         if self.plan.is_ordered:

@@ -71,7 +71,7 @@ fn sigterm_hands_over_topics_but_sigint_does_not() {
 async fn failover_preserves_cursors_and_attempts_and_clients_find_the_new_owner() {
     let mut cluster = Cluster::start();
     cluster.share_storage();
-    cluster.ok(&format!("topics create {JOBS} --intent event_stream --persistence tier"));
+    cluster.ok(&format!("topics create {JOBS} --intent event_stream"));
     let owner = cluster.owner(JOBS);
     let client = cluster.client(owner);
     let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
@@ -101,9 +101,30 @@ async fn failover_preserves_cursors_and_attempts_and_clients_find_the_new_owner(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_failover_right_after_an_ack_keeps_the_events_and_their_order() {
+    let mut cluster = Cluster::start();
+    cluster.ok(&format!("topics create {JOBS} --intent event_stream"));
+    cluster.until_healthy();
+    let owner = cluster.owner(JOBS);
+    cluster.avoid(owner);
+    let producer = cluster.client(cluster.ctl_target).producer(JOBS).open().await.expect("opens");
+    let events: Vec<_> = (0..25).map(|number| number.to_string()).collect();
+    for (number, event) in events.iter().enumerate() {
+        if number == 20 {
+            cluster.nodes[owner].kill();
+        }
+        producer.send(event.clone(), None).await.expect("published");
+    }
+    assert_eq!(cluster.payloads(JOBS), events);
+    cluster.nodes[owner].restart();
+    cluster.until_healthy();
+    assert_eq!(cluster.payloads(JOBS), events, "the former owner has nothing to republish");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn results_survive_a_move_and_the_loss_of_their_owner_with_its_disk() {
     let mut cluster = Cluster::start();
-    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence replicated"));
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     let first_owner = cluster.owner(JOBS);
     let before_move = Finished::run(&cluster.client((first_owner + 1) % 3)).await;
     cluster.ok(&format!("topics unload {JOBS}"));

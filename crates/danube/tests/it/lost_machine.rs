@@ -185,6 +185,7 @@ async fn a_remote_storage_outage_rejects_publishes_that_depend_on_it() {
         use_shared_storage(&node, &root);
         ctl_ok(&node, &["topics", "create", "/default/jobs", "--intent", "task_queue"]);
         ctl_ok(&node, &["topics", "create", "/default/here", "--dispatch-strategy", "reliable"]);
+        ctl_ok(&node, &["topics", "configure", "/default/here", "--persistence", "wal"]);
         wait_until_shipped(&node);
         std::fs::rename(&root, &unmounted).expect("unmounted");
     });

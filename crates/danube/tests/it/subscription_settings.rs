@@ -2,7 +2,6 @@
 
 use crate::harness::{Node, Run, danube, danube_ok};
 use crate::puller::{ACK, Puller, ctl};
-use crate::support::cluster::Cluster;
 use crate::wire::Wire;
 use serde_json::{Value, json};
 
@@ -208,34 +207,6 @@ fn the_order_of_a_topic_covers_all_its_partitions() {
     refused(&node, "topics configure orders-part-1 --ordered", "all partitions");
     refused(&node, "topics configure orders --ordered --unset ordered", "either set");
     assert!(ctl(&node, "topics describe orders-part-1").contains("Ordered: all"));
-}
-
-#[test]
-fn order_in_a_cluster_gets_a_warning_until_the_topic_is_replicated() {
-    const REMEDY: &str = "topics configure /default/orders --persistence replicated";
-    let asking = [
-        "topics create orders --intent event_stream --ordered",
-        "topics configure orders --ordered",
-        "topics create-subscription orders -s a --ordered",
-        "topics create-subscription orders -s b --type key_shared",
-    ];
-    let node = Node::start();
-    for line in asking {
-        let run = run(&node, line);
-        assert!(run.code == 0 && !run.stderr.contains("failover"), "{line}: {run:?}");
-    }
-    let cluster = Cluster::start();
-    let warns = |line: &str| {
-        let run = cluster.ctl(line);
-        assert_eq!(run.code, 0, "{line}: {run:?}");
-        run.stderr.contains(REMEDY)
-    };
-    for line in asking {
-        assert!(warns(line), "{line}");
-    }
-    assert!(!warns("topics create-subscription orders -s c"));
-    cluster.ok(REMEDY);
-    assert!(!warns(asking[1]) && !warns(asking[2]));
 }
 
 #[test]

@@ -5,32 +5,49 @@ use super::consensus::{commit, current_catalog};
 use super::disk::MessageId;
 use super::ledger::Message;
 use super::world::World;
-use danube_catalog::TopicOverrides;
 use danube_catalog::change::{ConfigureTopic, CreateTopic};
+use danube_catalog::{Catalog, TopicOverrides};
 use danube_core::intent::Persistence;
 use danube_core::{Delivery, Intent, NodeId, TopicName};
 use danube_protocol::admission::UPLOAD_LAG_MAX;
 use std::rc::Rc;
 
-/// Creates a topic in `cluster` with a random persistence level. A task queue comes with its
-/// dead-letter topic.
+/// Creates a topic of any intent in `cluster`. Half of them have default settings, and the others
+/// name a weaker persistence level. A task queue or event stream comes with its dead-letter topic.
 pub(super) fn create_topic(world: &World, cluster: usize) {
-    let name = TopicName::parse(&format!("/default/t{}", world.new_id())).expect("a valid name");
-    let levels = [Persistence::Tier, Persistence::Tier, Persistence::WalShipped, Persistence::Wal];
+    let number = world.new_id();
+    let name = TopicName::parse(&format!("/default/t{number}")).expect("a valid name");
+    let levels = [None, None, Some(Persistence::WalShipped), Some(Persistence::Wal)];
+    let partitions = world.one_in(5).then_some(2);
+    let intent = match (world.one_in(3), number.is_multiple_of(2)) {
+        (true, true) => Some(Intent::TaskQueue),
+        (true, false) => Some(Intent::EventStream),
+        (false, true) => Some(Intent::AuditLog),
+        (false, false) => None,
+    };
     let create = CreateTopic {
         name: name.clone(),
-        partitions: world.one_in(5).then_some(2),
-        intent: world.one_in(3).then_some(Intent::TaskQueue),
+        partitions,
+        intent,
         delivery: Delivery::Reliable,
         schema_subject: None,
         dead_letter_topic: None,
         implicit: false,
     };
-    let set = TopicOverrides { persistence: world.pick(&levels), ..TopicOverrides::default() };
+    let persistence = world.pick(&levels).flatten();
+    let set = TopicOverrides { persistence, ..TopicOverrides::default() };
     let configure = ConfigureTopic { topic: name, set, clear: Vec::new() };
     for change in [create.into(), configure.into()] {
         commit(world, cluster, NodeId::STANDALONE, change).expect("the topic is new");
     }
+}
+
+/// Returns the level that a user may expect of the topic `name`: the one that it or its source
+/// names, and otherwise `tier`, whatever the catalog has derived.
+fn promised_level(view: &Catalog, name: &TopicName) -> Persistence {
+    let named =
+        |name: &TopicName| view.topic(view.partitions(name).first()?)?.overrides.persistence;
+    named(name).or_else(|| named(&name.source_of_dead_letters()?)).unwrap_or(Persistence::Tier)
 }
 
 /// Publishes until the time `end`, to every broker that believes it owns a topic.
@@ -56,7 +73,7 @@ pub(super) async fn publish(broker: Rc<Broker>, name: TopicName) {
     let view = broker.view();
     let Some(topic) = view.topic(&name).filter(|topic| broker.accepts(topic)) else { return };
     let id = world.ledger.borrow().messages.len();
-    let level = topic.persistence();
+    let level = promised_level(&view, &name);
     let sent_at = world.now();
     let message = Message {
         topic: name.clone(),
@@ -103,17 +120,24 @@ fn record_acknowledgement(broker: &Broker, id: MessageId, offset: danube_core::O
     message.acknowledged = Some((world.now(), offset));
 }
 
-/// Checks that the topics' owners hold every message that is owed.
+/// Checks that the topics' owners hold every message that is owed, and the `tier` messages at the
+/// offsets with which they were acknowledged.
 pub(super) fn check_nothing_is_lost(world: &World) {
     let catalog = current_catalog(world);
     let ledger = world.ledger.borrow();
     for (id, message) in ledger.owed() {
-        let is_held = catalog.topic(&message.topic).is_some_and(|topic| {
-            let owner = super::broker::serving(world, world.current.get(), topic.owner);
-            owner.is_some_and(|owner| owner.messages(topic.id).iter().any(|(_, held)| *held == id))
+        let held_at = catalog.topic(&message.topic).and_then(|topic| {
+            let held = super::broker::serving(world, world.current.get(), topic.owner)?;
+            let mut held = held.messages(topic.id).into_iter();
+            held.find(|(_, held)| *held == id).map(|(offset, _)| offset)
         });
-        if !is_held {
+        if held_at.is_none() {
             return world.fail(LOSES_NOTHING, format!("message {id} is gone: {message:?}"));
+        }
+        let keeps_offset = message.level == Persistence::Tier && !message.is_rolled_back;
+        if keeps_offset && held_at != message.acknowledged.map(|(_, offset)| offset) {
+            let what = format!("message {id} is now at {held_at:?}: {message:?}");
+            return world.fail("no message is reordered", what);
         }
     }
     if let Some((first, second)) = ledger.reused_offset() {

@@ -73,7 +73,7 @@ class Settings(PulledStory):
             self.publish()
         finally:
             _, cluster = self.sides
-            cluster.deployment.operate("configure_topic", topic=self.topic, persistence="tier")
+            cluster.deployment.operate("configure_topic", topic=self.topic, unset=["persistence"])
 
     @operation(0.3)
     def expire_result(self) -> None:

@@ -36,9 +36,9 @@ use std::time::{Duration, Instant};
 use workload::Workload;
 
 const TOPICS: [(&str, &str, &str); 3] = [
-    ("/default/lab/jobs", "task_queue", "tier"),
-    ("/default/lab/ledger", "audit_log", "tier"),
-    ("/default/lab/mails", "task_queue", "tier"),
+    ("/default/lab/jobs", "task_queue", "default"),
+    ("/default/lab/ledger", "audit_log", "default"),
+    ("/default/lab/events", "event_stream", "default"),
 ];
 /// The topics whose owners are struck, and which are moved.
 const TARGETS: [&str; 12] = [

@@ -21,8 +21,8 @@ const SHORT_RUN_FAULTS: [[u64; ROUNDS as usize]; 2] = [[0, 2, 10, 14, 16], [3, 7
 const FAULT_KINDS: u64 = 18;
 /// Name, intent and persistence level of each topic. The local-only topic must be last.
 const TOPICS: [(&str, &str, &str); 5] = [
-    ("/default/lab/jobs", "task_queue", "tier"),
-    ("/default/lab/ledger", "audit_log", "tier"),
+    ("/default/lab/jobs", "task_queue", "default"),
+    ("/default/lab/ledger", "audit_log", "default"),
     ("/default/lab/mails", "task_queue", "wal_shipped"),
     ("/default/lab/events", "event_stream", "wal_shipped"),
     ("/default/lab/local", "task_queue", "wal"),

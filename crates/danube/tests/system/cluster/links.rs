@@ -10,9 +10,9 @@ use tokio::runtime::Runtime;
 
 /// Each broker owns one of them.
 const TOPICS: [(&str, &str, &str); 3] = [
-    ("/default/lab/jobs", "task_queue", "tier"),
-    ("/default/lab/ledger", "audit_log", "tier"),
-    ("/default/lab/mails", "task_queue", "tier"),
+    ("/default/lab/jobs", "task_queue", "default"),
+    ("/default/lab/ledger", "audit_log", "default"),
+    ("/default/lab/mails", "task_queue", "default"),
 ];
 
 fn owners(cluster: &Cluster) -> [usize; 3] {

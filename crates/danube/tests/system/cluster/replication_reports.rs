@@ -125,13 +125,14 @@ fn the_reports_follow_the_loss_and_the_return_of_a_follower() {
 #[test]
 fn one_command_replicates_a_topic_with_its_history() {
     let mut cluster = replicated_cluster();
-    let created = cluster.ctl(&format!("topics create {JOBS} --dispatch-strategy reliable"));
+    let flags = "--dispatch-strategy reliable --persistence wal";
+    let created = cluster.ctl(&format!("topics create {JOBS} {flags}"));
     assert_eq!(created.stdout, format!("created topic {JOBS}\n"));
-    assert!(created.stderr.contains("not replicated: it has no intent"), "{created:?}");
+    assert!(created.stderr.contains("not replicated: its persistence is wal"), "{created:?}");
     let owner = cluster.owner(JOBS);
     cluster.avoid(owner);
     cluster.ok(&format!("topics publish {JOBS} -m history"));
-    cluster.ok(&format!("topics configure {JOBS} --persistence replicated"));
+    cluster.ok(&format!("topics configure {JOBS} --unset persistence"));
     cluster.nodes[owner].kill();
     cluster.until_declared_dead(owner);
     cluster.until_moves_finish();
@@ -155,7 +156,6 @@ fn replication_is_turned_off_by_force_and_on_again() {
 
     assert_eq!(cluster.json("cluster replication --enable")["active"], true);
     until_replicated(&cluster);
-    cluster.ok(&format!("topics configure {JOBS} --persistence tier"));
     until_topic_survives(&cluster, "any one broker");
     assert_eq!(cluster.payloads(JOBS), ["job"]);
 }
@@ -186,7 +186,7 @@ fn a_manifest_without_persistence_is_replicated_and_has_no_drift() {
     cluster.ok("drift");
     assert!(!cluster.ok("export").contains("persistence"));
     assert_eq!(describe(&cluster)["persistence"], "tier");
-    assert_eq!(cluster.json("topics describe /default/events")["persistence"], "wal_shipped");
+    assert_eq!(cluster.json("topics describe /default/events")["persistence"], "tier");
 }
 
 #[test]

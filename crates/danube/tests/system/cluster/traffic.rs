@@ -34,7 +34,8 @@ fn pace() -> (Duration, usize) {
 
 type Histories = watch::Sender<BTreeMap<&'static str, History>>;
 
-/// The name below `/default/lab`, the intent and the persistence level of each topic.
+/// The name below `/default/lab`, the intent and the persistence level of each topic. With
+/// `default`, the topic names no level, and must neither lose nor reorder a message.
 type Topics = &'static [(&'static str, &'static str, &'static str)];
 
 pub(super) struct Traffic {
@@ -51,7 +52,9 @@ impl Traffic {
     pub(super) fn start(cluster: &Cluster, topics: Topics) -> Traffic {
         let histories = Histories::default();
         for (topic, intent, level) in topics.iter().copied() {
-            cluster.ok(&format!("topics create {topic} --intent {intent} --persistence {level}"));
+            let flag =
+                if level == "default" { String::new() } else { format!("--persistence {level}") };
+            cluster.ok(&format!("topics create {topic} --intent {intent} {flag}"));
             for subscription in ["workers", "audit"] {
                 cluster.ok(&format!("topics create-subscription {topic} -s {subscription}"));
             }

@@ -121,11 +121,7 @@ fn grow_a_standalone_broker(is_secured: bool) {
     cluster.ids = (0..3).map(|at| cluster.id_of(at)).collect();
 
     // Steps 5 and 6.
-    let configure =
-        STANDALONE_TO_CLUSTER.quote("topics configure /default/jobs --persistence tier");
-    for queue in QUEUES {
-        cluster.ok(&configure.replace(JOBS, queue));
-    }
+    cluster.until_healthy();
     cluster.spread_queues(STANDALONE_TO_CLUSTER.quote("brokers rebalance"));
 
     cluster.until_all_vote();

@@ -13,7 +13,7 @@ pub(super) struct Backlog {
 
 impl Backlog {
     pub(super) fn start(cluster: &Cluster) -> Backlog {
-        cluster.ok(&format!("topics create {BACKLOG} --intent audit_log --persistence tier"));
+        cluster.ok(&format!("topics create {BACKLOG} --intent audit_log"));
         let mut backlog = Backlog { len: 0 };
         backlog.grow(cluster);
         backlog

@@ -23,19 +23,20 @@ pub(in crate::cluster) struct Clients {
 impl Clients {
     /// Starts clients that are given only the address of the first broker.
     pub(super) fn start(cluster: &Cluster) -> Clients {
-        Clients::start_with(cluster, checker_command(&repository()))
+        Clients::start_with(cluster, checker_command(&repository()), "")
     }
 
     /// Starts the clients of the release whose source and built TypeScript package are in `source`.
     pub(in crate::cluster) fn start_released(cluster: &Cluster, source: &Path) -> Clients {
         let mut command = checker_command(source);
         command.env("TYPESCRIPT_PACKAGE", source.join("typescript"));
-        Clients::start_with(cluster, command)
+        // The default level of that release can lose an event in a failover.
+        Clients::start_with(cluster, command, "--persistence tier")
     }
 
-    fn start_with(cluster: &Cluster, mut command: Command) -> Clients {
+    fn start_with(cluster: &Cluster, mut command: Command, topic_flags: &str) -> Clients {
         for (topic, intent) in CLIENT_TOPICS {
-            cluster.ok(&format!("topics create {topic} --intent {intent} --persistence tier"));
+            cluster.ok(&format!("topics create {topic} --intent {intent} {topic_flags}"));
         }
         let addresses = cluster.nodes[0].addresses();
         let mut checker = command

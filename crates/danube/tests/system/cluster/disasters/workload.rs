@@ -35,7 +35,7 @@ pub(in crate::cluster) struct Workload {
 impl Workload {
     pub(in crate::cluster) fn start(cluster: &Cluster) -> Workload {
         for queue in [PARENTS, CHILDREN, EXPORTED, EXPORTED_PLAIN] {
-            cluster.ok(&format!("topics create {queue} --intent task_queue --persistence tier"));
+            cluster.ok(&format!("topics create {queue} --intent task_queue"));
         }
         for queue in [EXPORTED, EXPORTED_PLAIN] {
             cluster.ok(&format!("topics create-subscription {queue} -s lakehouse"));
