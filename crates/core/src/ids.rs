@@ -128,8 +128,8 @@ impl SubscriptionId {
     /// [receipts](crate::receipts) of the copies that it has stored.
     pub const RECEIPTS: SubscriptionId = SubscriptionId(u32::MAX - 4);
 
-    /// A pseudo-subscription whose deduplication entries store the seek generation of each of the
-    /// topic's subscriptions.
+    /// A pseudo-subscription whose deduplication entries store the seek generation and the
+    /// [rewind](crate::rewind) of each of the topic's subscriptions.
     pub const SEEKS: SubscriptionId = SubscriptionId(u32::MAX - 5);
     /// A pseudo-subscription on an edge, whose deduplication entries are the producer epochs in
     /// which the topic is forwarded.

@@ -33,6 +33,7 @@ pub mod rate;
 mod reason;
 pub mod receipts;
 pub mod retention;
+pub mod rewind;
 pub mod scheduler;
 pub mod schema;
 pub mod scrub;

@@ -45,6 +45,8 @@ pub(super) struct DeferredMessages {
     pub followers: BTreeMap<Offset, Offset>,
     /// Offsets of deferred messages that have become due and are being reread from the log.
     pub recalled: BTreeSet<Offset>,
+    /// The blocked messages that an operator has asked to dead-letter. They may have to be reread.
+    pub requested_dead_letters: BTreeMap<Offset, ()>,
     /// When each task became ready for delivery again, for tasks that were not in memory at that
     /// time.
     pub ready_since: BTreeMap<Offset, WallMs>,
@@ -70,6 +72,7 @@ impl SharedDefault for DeferredMessages {
             rechecks: Rechecks::new(),
             followers: BTreeMap::new(),
             recalled: BTreeSet::new(),
+            requested_dead_letters: BTreeMap::new(),
             ready_since: BTreeMap::new(),
             timer: None,
             doubted_end: Offset(0),
@@ -100,6 +103,7 @@ impl DeferredMessages {
     /// Makes due the duplicate tasks that were waiting for a task in `first..end` to complete.
     pub fn finish(&mut self, first: Offset, end: Offset) {
         take_range(&mut self.ready_since, first, end, drop);
+        take_range(&mut self.requested_dead_letters, first, end, drop);
         take_range(&mut self.followers, first, end, |follower| {
             self.by_time.push(Reverse((WallMs(0), follower)))
         });

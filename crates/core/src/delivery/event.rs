@@ -180,6 +180,10 @@ pub enum EngineEvent {
     CancellationPassedOn { offset: Offset },
     /// A blocked message is to be delivered again, from its first attempt.
     Unblocked { offset: Offset },
+    /// An operator ends an unfinished message without an ack.
+    Skipped { offset: Offset },
+    /// An operator has a blocked message copied to the dead-letter topic.
+    DeadLetterRequested { offset: Offset },
     /// The dead letter of a message was published to the topic again.
     Replayed { offset: Offset },
     /// A task and all its descendants (its task tree) were cancelled. The engine cancels those that

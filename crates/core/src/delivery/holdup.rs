@@ -23,8 +23,6 @@ pub struct Holdup {
 pub enum HoldupScope {
     Subscription {
         waiting: u64,
-        /// Whether a seek past the message would skip only it, and repeat no other.
-        can_skip: bool,
     },
     Key {
         /// `None` if the message has not been read since its topic was loaded.
@@ -47,12 +45,11 @@ impl Holdup {
     pub fn explain(&self, topic: &TopicName, subscription: &SubscriptionName) -> String {
         let offset = self.offset;
         let mut text = format!("offset {offset} holds back {}: {}", self.waiting(), self.cause());
-        let base = topic.base();
         let remedy = match self.cause {
             HoldupCause::Blocked { .. } => format!(
                 "Fix the consumer and run `danube ctl tasks retry {topic}@{offset} -s \
-                 {subscription}`, or move it to a dead-letter topic with `danube ctl topics \
-                 set-failure-policy {base} -s {subscription} --poison-policy dead_letter`"
+                 {subscription}`, or move it to a dead-letter topic with `danube ctl tasks \
+                 dead-letter {topic}@{offset} -s {subscription}`"
             ),
             HoldupCause::Retried { .. } => {
                 "Fix the consumer, or wait until the message has used its attempts".to_owned()
@@ -65,14 +62,10 @@ impl Holdup {
             HoldupCause::NotDue => "The others follow it when it is due".to_owned(),
         };
         _ = write!(text, ". {remedy}");
-        if let HoldupScope::Subscription { can_skip: true, .. } = self.scope {
-            let next = offset.next();
-            _ = write!(
-                text,
-                ". To skip it, run `danube ctl topics seek {topic} -s {subscription} --to \
-                 offset:{next}`"
-            );
-        }
+        _ = write!(
+            text,
+            ". To skip it, run `danube ctl tasks skip {topic}@{offset} -s {subscription}`"
+        );
         text
     }
 
@@ -83,7 +76,7 @@ impl Holdup {
             _ => format!("{count} later messages"),
         };
         match &self.scope {
-            HoldupScope::Subscription { waiting, .. } => messages(*waiting),
+            HoldupScope::Subscription { waiting } => messages(*waiting),
             HoldupScope::Key { key: Some(key), waiting } => {
                 format!("{} of key `{}`", messages(*waiting), key.escape_debug())
             }
@@ -171,11 +164,6 @@ impl DeliveryEngine {
     fn subscription_scope(&self, offset: Offset) -> HoldupScope {
         let finished = self.progress.finished_from(offset).map(|(first, end)| end.0 - first.0);
         let later = self.tail.0.saturating_sub(offset.next().0);
-        // A seek cancels the deliveries in flight, and repeats the finished messages behind it.
-        let is_only_one = self.config.is_ordered || self.progress.finished_range_count() == 0;
-        HoldupScope::Subscription {
-            waiting: later.saturating_sub(finished.sum()),
-            can_skip: offset == self.progress.cursor() && is_only_one,
-        }
+        HoldupScope::Subscription { waiting: later.saturating_sub(finished.sum()) }
     }
 }

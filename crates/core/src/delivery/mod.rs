@@ -73,6 +73,7 @@ pub mod notes;
 mod on_ack;
 mod on_change;
 mod on_clock;
+mod on_command;
 mod on_deadline;
 mod on_deferral;
 mod on_discard;
@@ -520,6 +521,10 @@ impl DeliveryEngine {
                 self.record(TaskStep::Cancelling(offset, None).into(), out);
             }
             EngineEvent::Unblocked { offset } => return self.on_unblocked(offset, out),
+            EngineEvent::Skipped { offset } => return self.on_skipped(offset, out),
+            EngineEvent::DeadLetterRequested { offset } => {
+                return self.on_dead_letter_requested(now, offset, out);
+            }
             EngineEvent::Replayed { offset } => self.on_replayed(offset, out),
             EngineEvent::Cancelled { root, offset } => self.on_cancelled(&root, offset, out),
             EngineEvent::Reorders => self.on_reorders(out),

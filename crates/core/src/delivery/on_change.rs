@@ -127,7 +127,9 @@ impl DeliveryEngine {
         if is_exhausted {
             self.apply_poison_policy(now, id, out);
         } else if is_poisoned {
-            self.set_recorded_block(self.slots.get(id).offset, false, out);
+            let offset = self.slots.get(id).offset;
+            self.forget_dead_letter_request(offset);
+            self.set_recorded_block(offset, false, out);
             self.transition(id, SlotState::Ready);
         }
     }

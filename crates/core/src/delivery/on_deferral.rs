@@ -40,7 +40,9 @@ impl DeliveryEngine {
             return;
         }
         for (id, deferral) in Vec::from_iter(self.deferrals().armed_in(first, end)) {
-            self.record_deferral(id, deferral.after(how), out);
+            // The original of a copied task has the same deferred tasks, for the same live queues.
+            let is_left_to_original = id.task < self.config.queue.copies_end && !how.follows_run();
+            self.record_deferral(id, deferral.after(how).filter(|_| !is_left_to_original), out);
         }
     }
 

@@ -35,7 +35,7 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         let offset = self.slots.get(id).offset;
-        match self.config.policy.poison_policy {
+        match self.poison_policy_of(offset) {
             PoisonPolicy::DeadLetter => {
                 self.set_recorded_block(offset, false, out);
                 self.failed_copies.remove(&offset);
@@ -78,6 +78,7 @@ impl DeliveryEngine {
         if !self.is_stuck(offset) {
             return EventOutcome::Stale;
         }
+        self.forget_dead_letter_request(offset);
         self.record_started(offset, out);
         self.record(ProgressStep::Delivered { offset, attempt: 0 }, out);
         self.set_suspicion(offset, Suspicion::default(), out);
@@ -171,9 +172,8 @@ impl DeliveryEngine {
         self.transition(id, SlotState::DeadLettering { retry: Some(now.after_ms(delay_ms)) });
         out.push(EngineEffect::Note(DeliveryNotice::DeadLetterFailed(offset)));
         // The policy may have changed while the copy was being written.
-        let policy = &self.config.policy;
-        let is_still_wanted =
-            self.is_exhausted(offset, attempts) && policy.poison_policy == PoisonPolicy::DeadLetter;
+        let is_still_wanted = self.is_exhausted(offset, attempts)
+            && self.poison_policy_of(offset) == PoisonPolicy::DeadLetter;
         if !is_still_wanted {
             self.reapply_policy(now, id, out);
         }

@@ -49,7 +49,7 @@ impl DiscardReason {
         match self {
             DiscardReason::NotStartedInTime => "no worker started it before its `expires` time",
             DiscardReason::Purged => "its queue was purged",
-            DiscardReason::Skipped => "a seek moved its subscription past it",
+            DiscardReason::Skipped => "an operator skipped it, or moved its subscription past it",
             DiscardReason::TooOld => "it reached the age of its queue's `expire_after`",
             DiscardReason::Unmatched => "a filter of its subscription excluded it",
             DiscardReason::Deleted => "retention or a repair deleted its message",

@@ -5,6 +5,7 @@
 
 use super::{DEDUP_SCOPE, DedupScope, Keep, invalid_value, parse_positive};
 use crate::fault::Fault;
+use crate::ids::Offset;
 use crate::name::SubscriptionName;
 use crate::quantity::stored_duration_ms;
 use std::collections::BTreeMap;
@@ -175,6 +176,8 @@ pub struct QueuePolicy {
     pub uses_leases: bool,
     /// Whether a subscription goes on reading its backlog after its last worker has left.
     pub always_reads_ahead: bool,
+    /// The tasks below this offset are restored copies of those of another queue. It is no setting.
+    pub copies_end: Offset,
 }
 
 impl Default for QueuePolicy {
@@ -196,6 +199,7 @@ impl Default for QueuePolicy {
             lease_total_ms_max: 43_200_000,
             uses_leases: false,
             always_reads_ahead: false,
+            copies_end: Offset(0),
         }
     }
 }

@@ -28,6 +28,17 @@ pub enum ParentEnd {
 }
 
 impl ParentEnd {
+    /// Returns whether a worker has run the parent to this end.
+    pub fn follows_run(self) -> bool {
+        matches!(
+            self,
+            ParentEnd::Done
+                | ParentEnd::Unacked(
+                    EndReason::DeadLettered | EndReason::Replayed | EndReason::Dropped
+                )
+        )
+    }
+
     /// Returns the final state of a parent task that has ended in this way.
     pub fn state(self) -> TaskState {
         match self {

@@ -6,6 +6,7 @@ mod batches;
 mod blame;
 mod cases;
 mod clock_jumps;
+mod commands;
 mod delays;
 mod discards;
 mod evicting;

@@ -18,7 +18,7 @@ fn a_failed_message_is_not_overtaken_in_an_ordered_subscription() {
             publish k*3            | a<-0#1
             nack 0 no account      | failed:0#1(no account)
             why                    | offset 0 will be redelivered in 1.0 s
-            holdup                 | offset 0 holds back 2 later messages: it failed (no account), and is retried after attempt 1. Fix the consumer, or wait until the message has used its attempts. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            holdup                 | offset 0 holds back 2 later messages: it failed (no account), and is retried after attempt 1. Fix the consumer, or wait until the message has used its attempts. To skip it, run `danube ctl tasks skip /default/t@0 -s s`
             +1s                    | 1.000s:b<-0#2
             ack 0                  | done:0 a<-1#1
             kill a                 | failed:1#1(consumer gone) b<-1#2
@@ -64,7 +64,7 @@ fn an_ordered_subscription_stays_blocked_across_a_restart() {
             publish k*3            | a<-0#1
             nack 0 bad             | blocked:0#1(bad)
             restart                |
-            holdup                 | offset 0 holds back 2 later messages: it failed at attempt 1 (bad), and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl topics set-failure-policy /default/t -s s --poison-policy dead_letter`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            holdup                 | offset 0 holds back 2 later messages: it failed at attempt 1 (bad), and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl tasks dead-letter /default/t@0 -s s`. To skip it, run `danube ctl tasks skip /default/t@0 -s s`
             join a                 |
             unblock 0              | a<-0#1
             ack 0                  | done:0 a<-1#1
@@ -84,7 +84,7 @@ fn an_ordered_subscription_waits_for_a_delayed_message_although_its_lookahead_is
             join a                 |
             publish @5000 @1000 k*4 | read:0..1
             why                    | nothing is due: offset 0 is next, in 5.0 s
-            holdup                 | offset 0 holds back 5 later messages: it is not due yet. The others follow it when it is due. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            holdup                 | offset 0 holds back 5 later messages: it is not due yet. The others follow it when it is due. To skip it, run `danube ctl tasks skip /default/t@0 -s s`
             +5s                    | 5.000s:read:0..1 5.000s:a<-0#1
             ack 0                  | done:0 read:1..2 a<-1#1
             ack 1                  | done:1 a<-2#1
@@ -105,7 +105,7 @@ fn an_ordered_subscription_waits_for_a_parked_message() {
             publish k*4            | a<-0#1
             park 0                 | Saved(Offset(0), SavedTaskState { reported: WallMs(0), status: "", checkpoint: [], answer: Some([]), parked: Some(ParkState { since: WallMs(0), until: None, reason: "" }), is_yes_or_no: false, hold: None })
             why                    | offset 0 is parked until it is resumed
-            holdup                 | offset 0 holds back 3 later messages: it is parked. Answer it with `danube ctl tasks resume /default/t@0 -s s`. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            holdup                 | offset 0 holds back 3 later messages: it is parked. Answer it with `danube ctl tasks resume /default/t@0 -s s`. To skip it, run `danube ctl tasks skip /default/t@0 -s s`
             resume 0               | Saved(Offset(0), SavedTaskState { reported: WallMs(0), status: "", checkpoint: [], answer: Some([]), parked: None, is_yes_or_no: false, hold: None }) read:0..1 a<-0#1
         "#]],
     );
@@ -189,11 +189,11 @@ fn a_key_that_holds_others_back_is_named_with_or_without_consumers() {
             join a                 |
             publish c17*3 other    | a<-0#1 a<-3#1
             nack 0 declined        | failed:0#1(declined)
-            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed (declined), and is retried after attempt 1. Fix the consumer, or wait until the message has used its attempts
+            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed (declined), and is retried after attempt 1. Fix the consumer, or wait until the message has used its attempts. To skip it, run `danube ctl tasks skip /default/t@0 -s s`
             +1s                    | 1.000s:a<-0#2
             nack 0 declined        | blocked:0#2(declined)
             close a                |
-            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed at attempt 2 (declined), and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl topics set-failure-policy /default/t -s s --poison-policy dead_letter`
+            holdup                 | offset 0 holds back 2 later messages of key `c17`: it failed at attempt 2 (declined), and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl tasks dead-letter /default/t@0 -s s`. To skip it, run `danube ctl tasks skip /default/t@0 -s s`
         "#]],
     );
 }

@@ -224,6 +224,8 @@ fn events() -> impl Strategy<Value = EngineEvent> {
             .event(offset, attempt)
         ),
         offsets().prop_map(|offset| EngineEvent::Unblocked { offset }),
+        offsets().prop_map(|offset| EngineEvent::Skipped { offset }),
+        offsets().prop_map(|offset| EngineEvent::DeadLetterRequested { offset }),
         offsets().prop_map(|offset| EngineEvent::Replayed { offset }),
         offsets().prop_map(|offset| EngineEvent::Resumed { offset, answer: Arc::default() }),
         prop::option::of(offsets())

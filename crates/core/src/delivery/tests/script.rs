@@ -20,6 +20,7 @@
 //! - `seek N`, `purge N`, `policy ...`, `window N`, `park 0`, `resume 0`, `unblock 0`,
 //!   `order on|off`, `reorders`, `withdraw`, `behind a`
 //! - `limit`, `limit-far`, `unlimit`: the namespace exceeds its share of memory, by far, or not
+//! - `skip 0`, `dead-letter 0`: an operator's commands
 //! - `why`, `holdup`, `overtaking`, `failing`, `stats`, `progress`: print diagnostics
 //! - `hold`, `answer`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
 //!   `lost`: fail the first suspended refetch
@@ -229,6 +230,10 @@ impl ScriptRunner {
                 self.step(EngineEvent::Resumed { offset, answer: Arc::default() });
             }
             "unblock" => self.step(EngineEvent::Unblocked { offset: Offset(num(rest[0])) }),
+            "skip" => self.step(EngineEvent::Skipped { offset: Offset(num(rest[0])) }),
+            "dead-letter" => {
+                self.step(EngineEvent::DeadLetterRequested { offset: Offset(num(rest[0])) });
+            }
             "order" => self.step(EngineEvent::OrderChanged { is_ordered: rest[0] == "on" }),
             "reorders" => self.step(EngineEvent::Reorders),
             "withdraw" => {

@@ -1,0 +1,73 @@
+//! Tests of the commands with which an operator ends one message.
+
+use super::script::check;
+use expect_test::expect;
+
+#[test]
+fn a_skip_repeats_no_finished_message() {
+    check(
+        "
+        keyshared 0,30000,1000,60000,block
+        join a; publish k l m l; ack 0; ack 2; nack 1 bad
+        skip 1; skip 1; skip 2; skip 9; ack 3; restart; join a; progress
+        ",
+        expect![[r#""#]],
+    );
+}
+
+#[test]
+fn the_next_failure_blocks_after_a_requested_dead_letter() {
+    check(
+        "
+        shared 0,30000,1000,60000,block ordered
+        join a; publish k*3; dead-letter 0; nack 0 bad; dead-letter 1
+        dead-letter 0; dead-letter 0; dead ok 0; nack 1 worse; why
+        ",
+        expect![[r#"
+            join a                 |
+            publish k*3            | a<-0#1
+            dead-letter 0          |
+            nack 0 bad             | blocked:0#1(bad)
+            dead-letter 1          |
+            dead-letter 0          | failed:0#1(bad) DLQ:0#1(bad)
+            dead-letter 0          |
+            dead ok 0              | ended:0(DeadLettered) done:0 a<-1#1
+            nack 1 worse           | blocked:1#1(worse)
+            why                    | blocked by offset 1 for 0.0 s at attempt 1: worse
+        "#]],
+    );
+}
+
+#[test]
+fn a_blocked_message_is_dead_lettered_without_a_consumer() {
+    check(
+        "
+        keyshared 0,30000,1000,60000,block
+        join a; publish k l l; nack 0 bad; nack 1 bad; close a; restart
+        dead-letter 1; dead ok 1; join a; why
+        ",
+        expect![[r#""#]],
+    );
+}
+
+#[test]
+fn a_requested_dead_letter_is_retried_and_blocks_again_after_a_restart() {
+    check(
+        "
+        shared 0,30000,1000,60000,block ordered
+        join a; publish k*2; nack 0 bad; dead-letter 0; dead fail 0 full; +1s
+        restart; join a; why
+        ",
+        expect![[r#"
+            join a                 |
+            publish k*2            | a<-0#1
+            nack 0 bad             | blocked:0#1(bad)
+            dead-letter 0          | failed:0#1(bad) DLQ:0#1(bad)
+            dead fail 0 full       |
+            +1s                    | 1.000s:DLQ:0#1(bad)
+            restart                |
+            join a                 | blocked:0#1(bad)
+            why                    | blocked by offset 0 for 0.0 s at attempt 1: bad
+        "#]],
+    );
+}
