@@ -588,7 +588,7 @@ class Delays(EventCase):
 
 
 class Retries(EventCase):
-    async def test_a_retry_can_go_only_to_the_subscription_that_failed(self) -> None:
+    async def test_a_retry_goes_only_to_the_subscription_that_failed(self) -> None:
         await self.stream(0, policy="--max-redelivery-count 0")
         billing = await self.enterAsyncContext(self.client.subscribe("orders", "billing"))
         shipping = await self.enterAsyncContext(self.client.subscribe("orders", "shipping", type="exclusive"))
@@ -599,10 +599,9 @@ class Retries(EventCase):
         async with self.client.subscribe("orders-dlq", "reader", start="earliest") as letters:
             for _ in range(2):
                 await soon(letters.receive())
-        retried = await self.client.retry("orders@0", only_failed_subscription=True)
+        retried = await self.client.retry("orders@0")
         self.assertEqual((retried.subscription, retried.warnings), ("billing", ()))
-        [warning] = (await self.client.retry("orders@1")).warnings
-        self.assertIn("it also goes to `shipping`", warning)
+        await self.client.retry("orders@1", only_failed_subscription=False)
         self.assertEqual([(await soon(billing.receive())).data for _ in range(2)], ["only billing", "both"])
         self.assertEqual((await soon(shipping.receive())).data, "both")
 

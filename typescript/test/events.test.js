@@ -409,7 +409,7 @@ test("a pattern misses nothing while its loop hangs", async (t) => {
   while (missing.size) missing.delete(...(await take(messages, 1)));
 });
 
-test("a retry can go only to the subscription that failed", async (t) => {
+test("a retry goes only to the subscription that failed", async (t) => {
   const client = connect(t, broker);
   await prepare(client, "replayed");
   await policy("replayed", "--max-redelivery-count", "0");
@@ -421,9 +421,9 @@ test("a retry can go only to the subscription that failed", async (t) => {
     await (await failing.receive()).nack("not yet fixed");
   }
   await take(await client.subscribe("replayed-dlq", "s", { start: "earliest" }), 2);
-  const narrow = await client.retry("replayed@0", { onlyFailedSubscription: true });
+  const narrow = await client.retry("replayed@0");
   assert.deepEqual([narrow.subscription, narrow.warnings], ["s", []]);
-  assert.match((await client.retry("replayed@1")).warnings.join(), /it also goes to `other`/);
+  await client.retry("replayed@1", { onlyFailedSubscription: false });
   assert.deepEqual(await take(failing, 2), ["only s", "both"]);
   assert.deepEqual(await take(other, 1), ["both"]);
 });

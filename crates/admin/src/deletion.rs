@@ -76,6 +76,6 @@ async fn check_none_deferred(
     Err(Fault::precondition(format!(
         "the deferred tasks of {count} unfinished task{plural} of `{topic}` would be lost; \
          {remedy} first, which publishes those that are deferred on `cancelled`. To delete the \
-         queue and publish none, as for a restored copy, use topics delete --drop-deferred"
+         queue and publish none, use topics delete --drop-deferred"
     )))
 }

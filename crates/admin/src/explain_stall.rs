@@ -103,7 +103,7 @@ fn suggest(why: &str, topic: &TopicName, subscription: &SubscriptionName) -> Opt
         }
         "key_blocked" | "blocked" => format!(
             "inspect the blocking message: danube ctl topics peek {args} --count 1; then fix the \
-             consumer, or skip the message with danube ctl topics seek"
+             consumer, or skip the message with danube ctl tasks skip TASK -s NAME"
         ),
         "dead_letter_failing" => {
             format!("check the dead-letter topic: danube ctl topics describe {topic}")

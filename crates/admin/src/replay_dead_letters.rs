@@ -19,6 +19,7 @@ mod renamed;
 mod repeats;
 
 use crate::deps::AdminDeps;
+use audience::Audience;
 use bytes::Bytes;
 use candidate::ReplayCandidate;
 use danube_broker_access::guard::Caller;
@@ -34,7 +35,7 @@ use danube_wire::retry_options::RetryOptions;
 use futures::future::join_all;
 use guard::ReplayGuard;
 use renamed::RenamedQueue;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -45,8 +46,6 @@ const BATCH_LEN_MAX: u32 = 100;
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of dead letters that one replay call scans.
 const SCAN_LEN_MAX: u64 = 10_000;
-/// Maximum number of other subscriptions that a response names.
-const OTHER_SUBSCRIPTIONS_MAX: usize = 50;
 /// Longest wait for the caller's publish quota, in milliseconds.
 const QUOTA_WAIT_MS_MAX: u64 = 2_000;
 /// Limits of one log read while scanning dead letters.
@@ -156,8 +155,7 @@ struct ReplayPlan {
     only: Option<SingleDeadLetter>,
     /// Whether to mark the dead letters as replayed without publishing them.
     discard: bool,
-    /// Whether each copy is only for the subscription in which it failed.
-    only_failed_subscription: bool,
+    audience: Audience,
     retry: RetryOptions,
 }
 
@@ -176,6 +174,7 @@ impl ReplayPlan {
         request: control::ReplayDeadLettersRequest,
     ) -> Result<ReplayPlan, Fault> {
         let name = TopicName::parse(&request.name)?;
+        let audience = Audience::of(&request)?;
         let given = request.dead_letter_topic.as_deref().map(TopicName::parse).transpose()?;
         let subscription = request.subscription.as_deref();
         let subscription = subscription.map(SubscriptionName::parse).transpose()?;
@@ -241,7 +240,7 @@ impl ReplayPlan {
         Ok(ReplayPlan {
             caller,
             discard: request.discard,
-            only_failed_subscription: request.only_failed_subscription,
+            audience,
             retry,
             only: request.offset.map(|offset| SingleDeadLetter {
                 offset: Offset(offset),
@@ -310,16 +309,10 @@ impl ReplayPlan {
             self.publish(&deps, &mut batch.letters).await;
             self.record_replayed(&deps, &batch).await?;
         }
-        let published = batch.letters.iter().filter(|letter| letter.report.error.is_none());
-        let others: BTreeSet<_> =
-            published.flat_map(|letter| &letter.other_subscriptions).collect();
-        let other_subscriptions =
-            others.into_iter().take(OTHER_SUBSCRIPTIONS_MAX).map(ToString::to_string).collect();
         let letters = batch.letters.into_iter().map(|candidate| candidate.report).collect();
         Ok(control::ReplayDeadLettersResponse {
             letters,
             knows_retry_options: true,
-            other_subscriptions,
             ..batch.response
         })
     }

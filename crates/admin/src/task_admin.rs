@@ -91,14 +91,6 @@ impl TaskAdminService {
             let warning = "its steps have expired, so they all run again";
             response.plan.get_or_insert_default().warnings.push(warning.to_owned());
         }
-        if !response.other_subscriptions.is_empty() {
-            let warning = format!(
-                "it also goes to `{}`, which may have processed the original; the option \
-                 `only_failed_subscription` prevents that",
-                response.other_subscriptions.join("`, `")
-            );
-            response.plan.get_or_insert_default().warnings.push(warning);
-        }
         Ok(response)
     }
 }

@@ -119,6 +119,12 @@ pub fn suspension(
     name: &str,
     schedule: &Schedule,
 ) -> Option<String> {
+    if view.pause(topic).is_some_and(|pause| pause.schedules) {
+        let topic = topic.base();
+        return Some(format!(
+            "this broker is a copy; to start it, run danube ctl topics resume {topic}"
+        ));
+    }
     schedule.unreadable().or_else(|| {
         security.tokens.as_ref()?;
         view.schedule_suspension(topic, name, &security.super_admins)

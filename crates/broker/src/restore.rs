@@ -246,6 +246,7 @@ pub async fn restore(
     }
     if mode == RestoreMode::Copy {
         skip_used_ids(&mut catalog, has_unique_ids)?;
+        catalog.pause_schedules_and_webhooks(Clock::wall());
     } else {
         catalog.skip_ids_of_lost_objects(Clock::wall());
     }
@@ -273,7 +274,7 @@ fn begin_restore(options: &BrokerOptions) -> Result<(), RestoreFailed> {
 }
 
 /// Restores a backup, and returns the number of bytes read. A backup has no owner to fence, so
-/// the mode only says whether damage is accepted.
+/// the mode only says whether damage is accepted, and whether the original broker still runs.
 async fn restore_backup(
     options: &BrokerOptions,
     backups: &BackupStore,
@@ -303,6 +304,9 @@ async fn restore_backup(
     let accepts_loss = chosen.mode == RestoreMode::TakeOverDamaged;
     let mut restored = backup::restore(options, backups, &manifest, accepts_loss, progress).await?;
     skip_used_ids(&mut restored.catalog, chosen.has_unique_ids)?;
+    if chosen.mode == RestoreMode::Copy {
+        restored.catalog.pause_schedules_and_webhooks(Clock::wall());
+    }
     warn_of_undone_revocations(Rfc3339(manifest.begun_at));
     tracing::warn!(
         "work that was finished after the backup runs again. The tasks that it submits, the \

@@ -195,6 +195,7 @@ pub const CALLS: &[Access] = &[
     row("/danube.task.v1.Tasks/ProbeTask", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/GetResults", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/UnblockTask", ManageTopic, Topic, Write),
+    row("/danube.task.v1.Tasks/SkipTask", ManageTopic, Topic, Destructive),
     row("/danube.task.v1.Tasks/SetSchedule", ManageTopic, Topic, Write),
     row("/danube.task.v1.Tasks/ListSchedules", ManageTopic, Topic, Read),
     row("/danube.task.v1.TaskAdmin/RetryTask", ManageTopic, Topic, Write),

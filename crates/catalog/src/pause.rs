@@ -5,7 +5,7 @@
 //!
 //! Invariant: an entry is not empty, and names only a topic and subscriptions that exist.
 
-use crate::{Catalog, Map};
+use crate::{Catalog, Map, Topic};
 use danube_core::{SubscriptionName, TopicName, WallMs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,9 +26,22 @@ pub struct Pause {
     /// When each single subscription was paused.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub subscriptions: BTreeMap<SubscriptionName, WallMs>,
+    /// Whether the topic's schedules wait for it to be resumed. Set only in the copy of a broker,
+    /// which is standalone. Needs format level 23.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub schedules: bool,
 }
 
 impl Pause {
+    /// Pauses the subscriptions of `topic` that have a webhook.
+    pub(crate) fn add_webhooks(&mut self, topic: &Topic, now: WallMs) {
+        for (name, subscription) in &topic.subscriptions {
+            if subscription.webhook.is_some() {
+                self.subscriptions.entry(name.clone()).or_insert(now);
+            }
+        }
+    }
+
     pub fn covers(&self, subscription: &SubscriptionName) -> bool {
         self.since.is_some() || self.subscriptions.contains_key(subscription)
     }
@@ -45,6 +58,20 @@ impl Catalog {
 
     pub fn is_paused(&self, name: &TopicName, subscription: &SubscriptionName) -> bool {
         self.pause(name).is_some_and(|pause| pause.covers(subscription))
+    }
+
+    /// Pauses all schedules and webhooks in the copy of a broker, whose original still runs them.
+    pub fn pause_schedules_and_webhooks(&mut self, now: WallMs) {
+        let mut pauses: BTreeMap<TopicName, Pause> = BTreeMap::new();
+        for (name, topic) in self.topics() {
+            let stored = || self.pause(name).cloned().unwrap_or_default();
+            let pause = pauses.entry(name.base()).or_insert_with(stored);
+            pause.add_webhooks(topic, now);
+            pause.schedules |= !topic.overrides.schedules.is_empty();
+        }
+        for (base, pause) in pauses {
+            self.set_pause(&base, pause);
+        }
     }
 
     /// Replaces the pauses of the topic `base`.
@@ -67,6 +94,7 @@ impl Catalog {
         let base = name.base();
         if self.partitions(&base).is_empty() {
             pause.since = None;
+            pause.schedules = false;
         }
         pause.subscriptions.retain(|subscription, _| self.has_subscription(&base, subscription));
         self.set_pause(&base, pause);

@@ -72,6 +72,8 @@ impl RestorePlan {
             dead_letters.extend(topic.dead_letter_topic(source));
             dead_letters.extend(named_targets(topic).cloned());
         }
+        // An operator can dead-letter a blocked message although no setting names this topic.
+        dead_letters.extend(source.dead_letter().ok().filter(|own| backup.topic(own).is_some()));
         if dead_letters.contains(target) {
             return Err(Fault::invalid(format!("`{target}` would be its own dead-letter topic")));
         }
@@ -211,6 +213,7 @@ impl RestorePlan {
         current: &Catalog,
         logs: &[PlannedLog],
         number: u64,
+        now: WallMs,
     ) -> Result<RestoreTopics, Fault> {
         let mut content = RestoredContent {
             topics: logs.iter().map(|log| (log.name.clone(), log.restored.clone())).collect(),
@@ -225,6 +228,12 @@ impl RestorePlan {
             // inspect the restored one before delivery begins.
             let mut pause = self.backup.pause(source).cloned().unwrap_or_default();
             pause.since = pause.since.or(current.pause(target).and_then(|pause| pause.since));
+            pause.schedules = false;
+            if target != source {
+                for log in logs.iter().filter(|log| log.name.base() == *target) {
+                    pause.add_webhooks(&log.restored, now);
+                }
+            }
             content.pauses.insert(target.clone(), pause);
             let name = target.namespace();
             let namespace = current.namespace(&name).or(self.backup.namespace(&name));

@@ -599,8 +599,23 @@ impl Catalog {
                 subscription.and_then(|subscription| dead_letter_target(topic, subscription));
             sent.or_else(|| topic.dead_letter_topic(&name.base()))
         });
-        let of_policy = || self.first_partition(name)?.policy_dead_letter_topic(name);
-        own.or_else(of_policy).unwrap_or_else(|| name.clone())
+        let by_name = || name.dead_letter().ok().filter(|own| self.topic(own).is_some());
+        own.or_else(by_name).unwrap_or_else(|| name.clone())
+    }
+
+    /// Returns the topic to which an operator moves a blocked message of the partition `name`: that
+    /// of the subscription's policy, else that of the topic, else `NAME-dlq`. It need not exist.
+    pub fn blocked_dead_letter_topic(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Option<TopicName> {
+        let topic = self.topic(name)?;
+        let policy = topic.failure_policy(subscription);
+        policy
+            .and_then(|policy| policy.dead_letter_topic.clone())
+            .or_else(|| topic.dead_letter_topic(&name.base()))
+            .or_else(|| name.dead_letter().ok())
     }
 }
 

@@ -65,6 +65,12 @@ impl Topic {
         self.restored_from.as_ref().map_or(self.id, |ids| ids.under_name)
     }
 
+    /// Returns the offset below which the tasks were restored from a topic of another name.
+    pub fn copies_end(&self) -> Offset {
+        let ends = self.restored_from.iter().flat_map(|ids| ids.names.values());
+        ends.max().copied().unwrap_or_default()
+    }
+
     /// Returns whether `id` identified a task of this topic before the topic was restored under
     /// another name.
     pub fn had_id(&self, id: &TaskId) -> bool {

@@ -185,7 +185,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
     let id = format!("f-{name}");
     let kind = property.get("type").and_then(Value::as_str).unwrap_or("string");
     let help = property.get("description").and_then(Value::as_str).unwrap_or_default();
-    let choices: Vec<&str> = property
+    let mut choices: Vec<&str> = property
         .get("enum")
         .and_then(Value::as_array)
         .into_iter()
@@ -195,7 +195,10 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
     let field = format!("arg.{name}");
     let label = capitalize(&name.replace('_', " "));
     let hint = format!("{id}-help");
-    if kind == "boolean" {
+    if property.get("default") == Some(&Value::Bool(true)) {
+        // A checkbox cannot send `false`.
+        choices = vec!["true", "false"];
+    } else if kind == "boolean" {
         return html! {
             div.field.check {
                 input id=(id) type="checkbox" name=(field) value="true"

@@ -16,6 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_000, bytes_max: 1 << 20 };
 
+/// Returns whether a stored record was replayed for another of the edge's subscriptions. The
+/// cluster has its original, so it is skipped like a dead letter, but not copied.
+pub(crate) fn is_local_copy(stored: &Bytes) -> bool {
+    let record = Record::parse(stored.clone());
+    record.is_ok_and(|record| record.only_for().is_some_and(|name| name != SUBSCRIPTION))
+}
+
 /// Copies the messages whose offsets are the keys of `reasons` to the dead-letter topic, and adds
 /// each offset to `dead` once its copy is synced.
 pub(crate) async fn store(
@@ -31,6 +38,10 @@ pub(crate) async fn store(
         let mut copies = Copies { topic: target.0, ..Copies::default() };
         for (offset, stored) in read.records {
             let Some(reason) = reasons.get(&offset.0) else { continue };
+            if is_local_copy(&stored) {
+                dead.insert(offset.0);
+                continue;
+            }
             let origin = DeadLetterOrigin {
                 topic: source.log.id().0,
                 subscription: SubscriptionId::EDGE_EPOCHS.0,
@@ -80,7 +91,7 @@ fn copy(
     let record = Record::parse(stored)
         .map_err(|error| Fault::internal(format!("cannot read offset {offset}: {error}")))?;
     let mut message = record.to_message(&source.name, "", offset, None);
-    message.attributes.remove(header::REPLAYED_ONLY_FOR);
+    record::retry::forget_audience(&mut message.attributes);
     // A message that was replayed from a dead-letter topic keeps the original topic, offset and
     // producer id of its first failure.
     for (name, value) in [

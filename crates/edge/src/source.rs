@@ -12,8 +12,8 @@ use danube_broker_topics::scan;
 use danube_catalog::Topic;
 use danube_catalog::change::CreateSubscription;
 use danube_core::{
-    Fault, Offset, Position, SubscriptionId, SubscriptionName, SubscriptionType, TopicName,
-    WalSyncMode, WallMs,
+    Fault, Offset, SubscriptionId, SubscriptionName, SubscriptionType, TopicName, WalSyncMode,
+    WallMs,
 };
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::record::Record;
@@ -228,9 +228,8 @@ impl Source {
     pub(crate) async fn synced_end_after(&self, from: u64) -> Result<u64, Fault> {
         while self.log.end().0 <= from {
             let handle = self.backend.topics.get_by_id(self.log.id()).await?.ok_or_else(deleted)?;
-            if handle.read_next(Position::Offset(Offset(from)), ONE_RECORD, None).await?.is_none() {
-                tokio::task::yield_now().await;
-            }
+            handle.wait_for_record(Offset(from)).await;
+            tokio::task::yield_now().await;
         }
         if let Some(end) = self.log.end_if_synced() {
             return Ok(end.0);

@@ -47,10 +47,18 @@ impl Op {
         };
         let mut operands = Vec::new();
         let mut flags = String::new();
-        for (flag, value) in cli_arguments(&self.command(), &self.redact(arguments)) {
+        let command = self.command();
+        let needs_equals = |flag| {
+            let mut all = command.get_arguments();
+            all.any(|argument| argument.get_long() == flag && argument.is_require_equals_set())
+        };
+        for (flag, value) in cli_arguments(&command, &self.redact(arguments)) {
             match (flag, value.map(shown)) {
                 (Some(MANIFEST), _) => flags += " -f manifest.yaml",
                 (Some(flag), None) => flags += &format!(" --{flag}"),
+                (Some(flag), Some(value)) if needs_equals(Some(flag)) => {
+                    flags += &format!(" --{flag}={}", shell_word(&value));
+                }
                 (Some(flag), Some(value)) => flags += &format!(" {}", shell_flag(flag, &value)),
                 (None, value) => operands.push(value.unwrap_or_default()),
             }

@@ -132,6 +132,8 @@ pub(crate) fn is_cli_only(id: &str) -> bool {
 fn property(argument: &Arg) -> Value {
     let mut property = match json_type(argument.get_value_parser()) {
         _ if matches!(argument.get_action(), ArgAction::SetTrue) => json!({"type": "boolean"}),
+        // A boolean takes a value only if that turns off what is on by default.
+        "boolean" => json!({"type": "boolean", "default": true}),
         kind => json!({ "type": kind }),
     };
     let words: Vec<Value> = argument
@@ -162,7 +164,13 @@ fn property(argument: &Arg) -> Value {
 fn json_type(parser: &ValueParser) -> &'static str {
     let numbers = [TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<u64>()];
     let id = parser.type_id();
-    if numbers.into_iter().any(|number| id == number) { "integer" } else { "string" }
+    if id == TypeId::of::<bool>() {
+        "boolean"
+    } else if numbers.into_iter().any(|number| id == number) {
+        "integer"
+    } else {
+        "string"
+    }
 }
 
 /// Returns the aliases of an operation's verb, joined for the Markdown reference.

@@ -61,6 +61,8 @@ const TOOL_NAMES: &[ToolName] = &[
     (("tasks", "submit"), "submit_task", &[]),
     (("tasks", "result"), "get_task_result", &[]),
     (("tasks", "retry"), "retry_task", &[]),
+    (("tasks", "skip"), "skip_task", &[]),
+    (("tasks", "dead-letter"), "dead_letter_task", &[]),
     (("tasks", "list"), "list_tasks", &[]),
     (("tasks", "depth"), "get_queue_depth", &[]),
     (("tasks", "get"), "get_task", &[]),

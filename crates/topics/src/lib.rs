@@ -15,6 +15,7 @@ mod question_log;
 mod queue_ends;
 pub mod reconcile;
 mod record_expiry;
+pub mod replay_audience;
 mod results_mark;
 pub mod scan;
 pub mod serving_thread;

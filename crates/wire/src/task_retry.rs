@@ -102,7 +102,6 @@ async fn unblock<C: RetryCalls>(
         subscription: task.subscription.clone(),
         plan: changed.plan,
         has_expired_steps: false,
-        other_subscriptions: Vec::new(),
     })
 }
 
@@ -117,7 +116,8 @@ async fn replay<C: RetryCalls>(
         from_start: request.from_start,
         from_step: request.from_step,
         new_keys: request.new_keys,
-        only_failed_subscription: request.only_failed_subscription,
+        only_failed_subscription: !request.all_subscriptions,
+        all_subscriptions: request.all_subscriptions,
         take_name: request.take_name,
         ..dead_letter
     };
@@ -136,7 +136,6 @@ async fn replay<C: RetryCalls>(
         subscription: task.subscription.clone(),
         plan: replayed.plan,
         has_expired_steps: replayed.has_expired_steps,
-        other_subscriptions: response.other_subscriptions,
     })
 }
 

@@ -449,12 +449,12 @@ class Client:
         new_keys: Sequence[str] = (),
         again: bool = False,
         subscription: str = "",
-        only_failed_subscription: bool = False,
+        only_failed_subscription: bool = True,
         take_name: bool = False,
     ) -> Retried:
         """Runs a failed task again, by default from its failure. The steps in `new_keys` get new idempotency keys.
 
-        Every subscription of the topic gets the copy of a dead letter, unless `only_failed_subscription` is true.
+        A dead letter returns to the subscription in which it failed. With `only_failed_subscription=False`, all get it.
         With `take_name`, a named task is retried although a later, finished task has its name.
 
         Raises `Refused` if it has not failed, or was retried before and `again` is false. After any other error, check the task.
@@ -463,8 +463,8 @@ class Client:
             raise TypeError("`new_keys` takes a list of names")
         task = await self._id_of(task, "ReadPayload", self._timeout_s)
         options = {"from_step": from_step, "from_start": from_start, "new_keys": new_keys, "again": again, "take_name": take_name}
-        audience = {"subscription": subscription or None, "only_failed_subscription": only_failed_subscription}
-        request = {"task": task_id(task), **audience, **options}
+        audience = {"only_failed_subscription": only_failed_subscription, "all_subscriptions": not only_failed_subscription}
+        request = {"task": task_id(task), "subscription": subscription or None, **audience, **options}
         return await self._within("RetryTask", on_io(retry_task(self._backend().cluster, self._timeout_s, request), self._timeout_s))
 
     async def pause_queue(self, topic: str | Target[Any, Any], *, subscription: str = "") -> None:

@@ -16,7 +16,7 @@ export type RetryTaskOptions = Optional<{
   /** Retries even if the dead letter was already retried or discarded. */
   again: boolean;
   subscription: string;
-  /** Delivers the copy of a dead letter to no other subscription. By default every subscription of the topic gets it. */
+  /** By default a dead letter returns to the subscription in which it failed. With `false`, all subscriptions get it. */
   onlyFailedSubscription: boolean;
   /** Retries a named task although a later, finished task has its name. */
   takeName: boolean;
@@ -79,7 +79,7 @@ export async function retryTask(transport: Transport, task: string, options: Ret
     new_keys: options.newKeys,
     again: options.again,
     subscription: options.subscription || undefined,
-    only_failed_subscription: options.onlyFailedSubscription,
+    only_failed_subscription: options.onlyFailedSubscription ?? true,
     take_name: options.takeName,
   });
   let response: RetryResponse;

@@ -22,10 +22,11 @@ use danube_wire::proto::{
 use std::fmt;
 
 /// RPCs that permanently remove messages and are therefore denied on audit topics.
-const MESSAGE_REMOVING_RPCS: [&str; 6] = [
+const MESSAGE_REMOVING_RPCS: [&str; 7] = [
     "/danube.ConsumerService/CancelTaskTree",
     "/danube.task.v1.Tasks/CancelTasks",
     "/danube.task.v1.Tasks/ParkTask",
+    "/danube.task.v1.Tasks/SkipTask",
     "/danube_admin.TopicAdmin/DeleteTopic",
     "/danube.control.v1.Control/PurgeTopic",
     "/danube.control.v1.Control/ForceDeleteTopic",
@@ -435,6 +436,7 @@ resources! {
     task::GetDepthRequest: |_req, _| Ok(AuthResource::Unknown);
     task::CreateQueueRequest: |req, _| topic(&req.topic);
     task::ParkTaskRequest: |req, _| task_topic(&req.task);
+    task::SkipTaskRequest: |req, _| task_topic(&req.task);
     task::UnblockTaskRequest: |req, _| task_topic(&req.task);
     task::RetryTaskRequest: |req, _| task_topic(&req.task);
     task::ResumeTaskRequest: |req, _| task_topic(&req.task);

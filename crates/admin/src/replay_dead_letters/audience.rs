@@ -1,46 +1,48 @@
 //! Decides which subscriptions get the copy of a replayed dead letter.
 
-use danube_catalog::Catalog;
 use danube_core::{Fault, SubscriptionName, TopicName};
+use danube_wire::proto::control::ReplayDeadLettersRequest;
 use danube_wire::record::{Record, header};
 
-/// Returns the subscription in which `dead_letter` failed. The partition `to` must have it, because
-/// no other would get a copy that is only for it.
-pub(super) fn failed_subscription(
-    view: &Catalog,
-    dead_letter: &Record,
-    to: &TopicName,
-) -> Result<SubscriptionName, Fault> {
-    let name = dead_letter.attribute(header::ORIGINAL_SUBSCRIPTION).ok_or_else(|| {
-        Fault::precondition(
-            "the dead letter does not say in which subscription it failed; omit \
-             --only-failed-subscription to replay it to all",
-        )
-    })?;
-    let name = SubscriptionName::parse(name)?;
-    if view.subscription(to, &name).is_none() {
-        return Err(Fault::precondition(format!(
-            "topic `{to}` has no subscription `{name}`, in which the message failed; create it, or \
-             omit --only-failed-subscription"
-        )));
-    }
-    Ok(name)
+/// The subscriptions that a replay is meant for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// The subscription in which the message failed. In a topic that has never had the message, it
+    /// is a new one for all.
+    Failed,
+    /// The subscription with the name of the one in which the message failed, in any topic.
+    FailedName,
+    All,
 }
 
-/// Returns the subscriptions of `to` that get a copy of `dead_letter`, although it failed in
-/// another one.
-pub(super) fn other_subscriptions(
-    view: &Catalog,
-    dead_letter: &Record,
-    to: &TopicName,
-) -> Vec<SubscriptionName> {
-    let Some(topic) = view.topic(to) else { return Vec::new() };
-    let failed = dead_letter.attribute(header::ORIGINAL_SUBSCRIPTION);
-    let others = topic.subscriptions.iter().filter(|(name, record)| {
-        let filter = record.filter.as_deref();
-        Some(name.as_str()) != failed
-            && !topic.is_for_export(name)
-            && filter.is_none_or(|filter| filter.accepts(|name| dead_letter.attribute(name)))
-    });
-    others.map(|(name, _)| name.clone()).take(super::OTHER_SUBSCRIPTIONS_MAX).collect()
+impl Audience {
+    pub(super) fn of(request: &ReplayDeadLettersRequest) -> Result<Audience, Fault> {
+        match (request.only_failed_subscription, request.all_subscriptions) {
+            (false, false) => Ok(Audience::Failed),
+            (true, false) => Ok(Audience::FailedName),
+            (false, true) => Ok(Audience::All),
+            (true, true) => Err(Fault::invalid(
+                "`only_failed_subscription` and `all_subscriptions` exclude each other",
+            )),
+        }
+    }
+
+    /// Returns the only subscription of `to` that gets the copy of `dead_letter`, or `None` if all
+    /// do. A dead letter without a subscription, such as a refused MQTT message, has reached none.
+    pub(super) fn only(
+        self,
+        dead_letter: &Record,
+        to: &TopicName,
+    ) -> Result<Option<SubscriptionName>, Fault> {
+        let origin = dead_letter.attribute(header::ORIGINAL_TOPIC);
+        let origin = origin.and_then(|name| TopicName::parse(name).ok());
+        let failed_in = dead_letter.failed_task().map(|task| task.topic);
+        let is_limited = match self {
+            Audience::Failed => origin.iter().chain(&failed_in).any(|of| of.base() == to.base()),
+            Audience::FailedName => true,
+            Audience::All => false,
+        };
+        let failed = dead_letter.attribute(header::ORIGINAL_SUBSCRIPTION);
+        failed.filter(|_| is_limited).map(SubscriptionName::parse).transpose()
+    }
 }

@@ -1,11 +1,12 @@
 //! Turns one dead letter into its retry, or finds the reason why it cannot be replayed.
 
-use super::{ReplayPlan, audience, repeats};
+use super::{ReplayPlan, repeats};
 use crate::deps::AdminDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::Caller;
 use danube_broker_registry::TaggedPayload;
 use danube_broker_registry::replace::replacement;
+use danube_broker_topics::replay_audience;
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_core::failure_cause;
@@ -13,9 +14,7 @@ use danube_core::ids::partition_of;
 use danube_core::task::attribute::{ANCESTORS, ROOT};
 use danube_core::task::partition_key;
 use danube_core::task::{TaskId, lineage};
-use danube_core::{
-    Delivery, Fault, Offset, ProducerId, SubscriptionName, TopicId, TopicName, WallMs,
-};
+use danube_core::{Delivery, Fault, Offset, ProducerId, TopicId, TopicName, WallMs};
 use danube_wire::peer::{Copies, CopiesStored};
 use danube_wire::proto::control;
 use danube_wire::record::{self, Record, header, retry};
@@ -62,7 +61,7 @@ impl ReplayPlan {
                 Err(Fault::precondition(format!(
                     "`{task}` was restored from a backup that precedes this failure, so a replay \
                      would run it twice; discard the dead letter, or insist with danube ctl \
-                     topics replay-dlq {} --offset {offset}",
+                     topics replay-dlq {} --offset {offset} --again",
                     self.dlq
                 )))
             }
@@ -122,13 +121,11 @@ pub(super) struct ReplayCandidate {
     /// The target topic and the message to publish, or `None` if the dead letter is discarded or
     /// cannot be replayed.
     pub(super) publish: Option<(TopicName, ReplayMessage)>,
-    /// The subscriptions that get the copy although the message has not failed in them.
-    pub(super) other_subscriptions: Vec<SubscriptionName>,
 }
 
 impl ReplayCandidate {
     fn unpublished(report: control::ReplayedLetter) -> ReplayCandidate {
-        ReplayCandidate { report, publish: None, other_subscriptions: Vec::new() }
+        ReplayCandidate { report, publish: None }
     }
 
     /// Prepares a stored dead letter for replay. Returns `None` if it does not match the filters.
@@ -180,10 +177,8 @@ impl ReplayCandidate {
             .and_then(|()| plan.target(deps, &record, offset));
         let target = target.and_then(|to| {
             replayed.check_not_cancelled(&view, &to)?;
-            if plan.only_failed_subscription {
-                let only = audience::failed_subscription(&view, &record, &to)?;
-                let attributes = &mut replayed.message.attributes;
-                attributes.insert(header::REPLAYED_ONLY_FOR.to_owned(), only.to_string());
+            if let Some(only) = plan.audience.only(&record, &to)? {
+                replay_audience::limit(&view, &to, &only, &mut replayed.message.attributes)?;
             }
             Ok(to)
         });
@@ -198,11 +193,7 @@ impl ReplayCandidate {
                 report.has_expired_steps =
                     !plan.retry.from_start && has_steps_elsewhere(&view, &record, &to);
                 report.to = to.to_string();
-                let mut other_subscriptions = Vec::new();
-                if !plan.only_failed_subscription {
-                    other_subscriptions = audience::other_subscriptions(&view, &record, &to);
-                }
-                Some(ReplayCandidate { report, publish: Some((to, replayed)), other_subscriptions })
+                Some(ReplayCandidate { report, publish: Some((to, replayed)) })
             }
             Err(fault) => {
                 report.error = Some(fault.message);
@@ -343,14 +334,10 @@ impl ReplayMessage {
     ) -> ReplayMessage {
         let mut message = record.to_message(dlq, "", offset, None);
         let attributes = &mut message.attributes;
-        for name in [
-            header::POISON_POLICY,
-            header::DELIVERY_ATTEMPT,
-            header::FAILURE_REASON,
-            header::REPLAYED_ONLY_FOR,
-        ] {
+        for name in [header::POISON_POLICY, header::DELIVERY_ATTEMPT, header::FAILURE_REASON] {
             attributes.remove(name);
         }
+        retry::forget_audience(attributes);
         let before = attributes.get(header::REPLAY_COUNT).and_then(|count| count.parse().ok());
         let count = before.unwrap_or(0_u32).saturating_add(1);
         attributes.insert(header::REPLAY_COUNT.to_owned(), count.to_string());

@@ -16,6 +16,7 @@ use danube_broker_access::shares::Holder;
 use danube_broker_registry::{self as schema, RequestedSchemaVersion};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::SampledTraceContext;
+use danube_broker_topics::replay_audience;
 use danube_broker_topics::topic::{
     ANONYMOUS_NAME, Candidate, ScheduleMark, TopicHandle, has_durations, resolve_durations,
 };
@@ -162,7 +163,8 @@ async fn open_topic(
 }
 
 /// Publishes messages that retry failed tasks. A retry is refused with `Precondition` if its
-/// recorded steps need an operator's decision, or if its task name is taken.
+/// recorded steps need an operator's decision, if its task name is taken, or if the subscription in
+/// which it failed is gone.
 async fn store_retries(
     deps: &QueueDeps,
     caller: &Caller,
@@ -171,7 +173,16 @@ async fn store_retries(
 ) -> Result<Published, Fault> {
     let mut admitted = Vec::new();
     let mut refusals = Vec::new();
-    for (position, message) in messages.into_iter().enumerate() {
+    let name = &topic.identity().name;
+    for (position, mut message) in messages.into_iter().enumerate() {
+        let attributes = &mut message.attributes;
+        if let Some(failed) = record::retry::failed_in(attributes, name)
+            && let Err(fault) =
+                replay_audience::limit(&deps.catalog.view(), name, &failed, attributes)
+        {
+            refusals.push((position, fault));
+            continue;
+        }
         let planned = if record::retry::has_steps(&message.attributes) {
             deps.topics.plan_retry(topic, record::retry::steps_only(&message.attributes)).await
         } else {

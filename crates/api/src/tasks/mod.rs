@@ -27,6 +27,7 @@ mod row;
 mod schedule;
 mod scope;
 mod signal;
+mod skip;
 mod spans;
 mod start;
 mod steps;
@@ -285,6 +286,20 @@ impl TaskService {
         })
     }
 
+    /// Ends one message in one subscription, with or without a dead letter.
+    pub fn skip_task<'a>(
+        &'a self,
+        context: &'a CallContext,
+        mut request: proto::SkipTaskRequest,
+    ) -> CallFuture<'a, proto::SkipTaskResponse> {
+        const METHOD: Method = Method::of("Tasks", "skip_task");
+        let handler = |caller, request| skip::call(&self.deps, caller, request);
+        Box::pin(async move {
+            names::route(&self.deps, &mut request.task).await;
+            self.dispatcher.routed(&METHOD, context, request, decode_message, handler).await
+        })
+    }
+
     /// Cancels a tree of tasks, or the task with the given task name.
     pub fn cancel_tasks<'a>(
         &'a self,
@@ -366,6 +381,7 @@ impl Tasks for TaskService {
     adapter!(cancel_tasks, proto::CancelTasksRequest => proto::CancelTasksResponse);
     adapter!(park_task, proto::ParkTaskRequest => proto::Changed);
     adapter!(resume_task, proto::ResumeTaskRequest => proto::Changed);
+    adapter!(skip_task, proto::SkipTaskRequest => proto::SkipTaskResponse);
     adapter!(unblock_task, proto::UnblockTaskRequest => proto::Changed);
     adapter!(signal_task, proto::SignalTaskRequest => proto::SignalTaskResponse);
     adapter!(start_task, proto::StartTaskRequest => proto::StartTaskResponse);

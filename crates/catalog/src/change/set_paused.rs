@@ -31,7 +31,10 @@ impl SetPaused {
         let topics = self.check(catalog)?;
         let mut pause = catalog.pause(&self.topic).cloned().unwrap_or_default();
         match &self.subscription {
-            None => pause.since = self.is_paused.then_some(pause.since.unwrap_or(stamp.at)),
+            None => {
+                pause.since = self.is_paused.then_some(pause.since.unwrap_or(stamp.at));
+                pause.schedules &= self.is_paused;
+            }
             Some(name) if self.is_paused => {
                 pause.subscriptions.entry(name.clone()).or_insert(stamp.at);
             }

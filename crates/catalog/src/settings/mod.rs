@@ -208,7 +208,7 @@ impl TopicSettings {
             is_audit_log,
             dedups_across_partitions: catalog.dedups_across_partitions(name, topic, &queue),
             keeps_pending: default_retention.keeps_pending,
-            queue: Arc::new(queue),
+            queue: Arc::new(QueuePolicy { copies_end: topic.copies_end(), ..queue }),
             pause: catalog.pause(name).cloned().map(Box::new),
             is_ordered: topic.overrides.ordered == Some(true),
             limits: LIMITS.map(limit),

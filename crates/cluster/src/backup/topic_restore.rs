@@ -266,7 +266,8 @@ impl Restore {
     fn rehearse(&self, mut view: Catalog, begin: RestoreTopics, number: u64) -> Result<(), Fault> {
         view.apply(&self.restorer.command(begin))?;
         let logs = self.plan.logs(&view, Clock::wall())?;
-        let finish = self.restorer.command(self.plan.finish(&view, &logs, number)?);
+        let finish =
+            self.restorer.command(self.plan.finish(&view, &logs, number, Clock::wall())?);
         let len = finish.encode().to_string().len();
         if len > RESTORED_RECORDS_LEN_MAX {
             return Err(Fault::precondition(format!(
@@ -307,7 +308,7 @@ impl Restore {
 
     async fn finish(&self, logs: &[PlannedLog], number: u64) -> Result<(), Fault> {
         let catalog = &self.restorer.catalog;
-        let finish = self.plan.finish(&catalog.view(), logs, number)?;
+        let finish = self.plan.finish(&catalog.view(), logs, number, Clock::wall())?;
         let command = Command::new(finish.into(), Clock::wall()).by(&self.request.by);
         catalog.commit_command(command).await.map(drop)
     }

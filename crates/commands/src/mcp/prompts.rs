@@ -67,7 +67,7 @@ pub(super) fn get(
                  3. `get_subscription_failure_policy` of each subscription: do timeout and retries \
                  fit the work?\n4. Say for each group whether it is the message, the consumer or \
                  the policy that must change.\n5. Only after the user has agreed that the cause is \
-                 fixed: `replay_dlq` with `only_failed_subscription: true` and `dry_run: true`, \
+                 fixed: `replay_dlq` with `dry_run: true`, \
                  show the counts, then for real if that tool is offered."
             )
         }

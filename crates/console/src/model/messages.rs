@@ -23,8 +23,6 @@ pub(crate) struct Message {
 pub(crate) struct ReplayPreview {
     pub(crate) replayed_before: u64,
     pub(crate) letters: Vec<DeadLetterEntry>,
-    #[serde(default)]
-    pub(crate) other_subscriptions: Vec<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

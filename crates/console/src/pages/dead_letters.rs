@@ -23,24 +23,6 @@ const DEAD_LETTERS_MAX: u64 = 200;
 /// Maximum number of characters of a failure reason shown in the list.
 const REASON_LEN_MAX: usize = 200;
 
-/// The form field that limits a replay to the subscription in which each message failed.
-const ONLY_FAILED: (&str, &str) = ("only_failed_subscription", "true");
-
-/// The dead-letter topic that a page lists.
-struct DeadLetterTopic<'a> {
-    name: &'a str,
-    /// Whether a plain replay would also reach subscriptions in which the messages have not failed.
-    has_other_subscriptions: bool,
-}
-
-impl DeadLetterTopic<'_> {
-    /// Returns the form fields that every replay of the page has.
-    fn replay_fields(&self) -> Vec<(&str, &str)> {
-        let only_failed = self.has_other_subscriptions.then_some(ONLY_FAILED);
-        [("topic", self.name)].into_iter().chain(only_failed).collect()
-    }
-}
-
 /// Dead letters grouped by subscription and the cause of their failure.
 type Groups<'a> = BTreeMap<(Option<&'a str>, Option<String>), Vec<&'a DeadLetterEntry>>;
 
@@ -49,8 +31,6 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
     let OpResult { data, command: line } =
         shared.admin.read::<ReplayPreview>(("topics", "replay-dlq"), arguments).await?;
     let bodies = fetch_messages(shared, name, &data.letters).await?;
-    let dlq =
-        DeadLetterTopic { name, has_other_subscriptions: !data.other_subscriptions.is_empty() };
     let mut groups: Groups<'_> = BTreeMap::new();
     for dead_letter in &data.letters {
         let group_key = (
@@ -82,16 +62,12 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
         }
         @if data.replayed_before > 0 {
             p.quiet { (count(data.replayed_before, "dead letter was", "dead letters were")) " \
-                already replayed and "
+                already replayed or discarded, and "
                 (if data.replayed_before == 1 { "is" } else { "are" }) " not shown. "
                 a href=(topic_path(name, &["messages"])) { "All messages of this topic" } }
         }
-        @if dlq.has_other_subscriptions {
-            p.quiet { "A replay from this page goes only to the subscription in which each \
-                message failed." }
-        }
         @for (number, ((subscription, cause), dead_letters)) in groups.iter().enumerate() {
-            (group(shared, &dlq, number, *subscription, cause.as_deref(), dead_letters, &bodies))
+            (group(shared, name, number, *subscription, cause.as_deref(), dead_letters, &bodies))
         }
         @if waiting > 0 {
             section aria-labelledby="all" {
@@ -100,13 +76,13 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
                     (button(
                         shared,
                         expect_op(("topics", "replay-dlq")),
-                        &dlq.replay_fields(),
+                        &[("topic", name)],
                         &topic_path(name, &["dead-letters"]),
                         "Replay all …"
                     ))
                     (form::link(
                         expect_op(("topics", "replay-dlq")),
-                        &dlq.replay_fields(),
+                        &[("topic", name)],
                         &topic_path(name, &["dead-letters"]),
                         "Replay with options: target topic, rate, attribute filter"
                     ))
@@ -157,19 +133,19 @@ async fn fetch_messages(
 
 fn group(
     shared: &ConsoleState,
-    dlq: &DeadLetterTopic<'_>,
+    name: &str,
     number: usize,
     subscription: Option<&str>,
     cause: Option<&str>,
     dead_letters: &[&DeadLetterEntry],
     bodies: &HashMap<u64, Message>,
 ) -> Html {
-    let here = topic_path(dlq.name, &["dead-letters"]);
+    let here = topic_path(name, &["dead-letters"]);
     let reason_filter = cause.map(|cause| format!("{}={cause}", failure_cause::FILTER_KEY));
     let first_reason = dead_letters.first().and_then(|first| first.reason.as_deref());
     let reasons_differ = dead_letters.iter().any(|other| other.reason.as_deref() != first_reason);
     let reason = if reasons_differ { cause } else { first_reason };
-    let mut fields = dlq.replay_fields();
+    let mut fields = vec![("topic", name)];
     fields.extend(subscription.map(|subscription| ("subscription", subscription)));
     fields.extend(reason_filter.as_deref().map(|reason_filter| ("one.filter", reason_filter)));
     let id = format!("group-{number}");
@@ -208,7 +184,7 @@ fn group(
                 // Newest first, like the other message lists.
                 tbody { @for dead_letter in dead_letters.iter().rev() {
                     (row(
-                        shared, dlq, dead_letter, bodies.get(&dead_letter.offset), reasons_differ
+                        shared, name, dead_letter, bodies.get(&dead_letter.offset), reasons_differ
                     ))
                 } }
             }
@@ -218,18 +194,15 @@ fn group(
 
 fn row(
     shared: &ConsoleState,
-    dlq: &DeadLetterTopic<'_>,
+    name: &str,
     dead_letter: &DeadLetterEntry,
     message: Option<&Message>,
     shows_reason: bool,
 ) -> Html {
-    let name = dlq.name;
     let offset = dead_letter.offset.to_string();
     let path = topic_path(name, &["dead-letters", &offset]);
     let here = topic_path(name, &["dead-letters"]);
     let fields = [("topic", name), ("offset", offset.as_str())];
-    let mut replay = dlq.replay_fields();
-    replay.push(("offset", &offset));
     html! {
         tr {
             th scope="row" {
@@ -260,7 +233,7 @@ fn row(
             }
             td.doing data-label="Actions" {
                 a.action href=(path) { "Edit" }
-                (button(shared, expect_op(("topics", "replay-dlq")), &replay, &here, "Replay …"))
+                (button(shared, expect_op(("topics", "replay-dlq")), &fields, &here, "Replay …"))
                 (button(shared, expect_op(("topics", "discard")), &fields, &here, "Discard …"))
             }
         }
@@ -292,11 +265,8 @@ pub(super) async fn detail(
     let arguments = json!({"topic": name, "dry_run": true, "offset": data.offset});
     // A user who may only read the dead letter still gets its page.
     let preview = shared.admin.read::<ReplayPreview>(op.spec.path, arguments).await;
-    let has_other_subscriptions =
-        preview.is_ok_and(|preview| !preview.data.other_subscriptions.is_empty());
-    let dlq = DeadLetterTopic { name, has_other_subscriptions };
-    let mut fields = dlq.replay_fields();
-    fields.push(("offset", &offset));
+    let is_pending = !preview.is_ok_and(|preview| preview.data.replayed_before > 0);
+    let fields = [("topic", name), ("offset", offset.as_str())];
     let is_allowed = shared.access == crate::Access::On || op.spec.effect == Effect::Read;
     let reason = data.attributes.get("x-failure-reason").map(String::as_str);
     let body = html! {
@@ -306,7 +276,11 @@ pub(super) async fn detail(
                 @if let Some(attempts) = attempts(&data) { " (attempt " (attempts) ")" }
             }
         }
-        @if let Some(text) = editable(&data) {
+        @if !is_pending {
+            p.notice { "This dead letter was already replayed or discarded." }
+            h2 { "Payload" }
+            (PayloadView::of(&data).render_full())
+        } @else if let Some(text) = editable(&data) {
             form.fields method="post" action=(form::path(op)) {
                 (form::csrf_field(shared))
                 input type="hidden" name="then" value=(here);
@@ -341,9 +315,9 @@ pub(super) async fn detail(
         "topic": name,
         "offset": data.offset,
         "payload": payload,
-        "only_failed_subscription": has_other_subscriptions,
     });
-    let replay = op.command_line(&crate::admin::arguments(replay));
+    let mut commands = vec![line];
+    commands.extend(is_pending.then(|| op.command_line(&crate::admin::arguments(replay))));
     let mut breadcrumbs = breadcrumbs_above(name);
     breadcrumbs.push(("Dead letters".to_owned(), here.clone()));
     Ok(ConsolePage {
@@ -351,7 +325,7 @@ pub(super) async fn detail(
         section: "/topics",
         breadcrumbs,
         body,
-        commands: vec![line, replay],
+        commands,
         ..ConsolePage::default()
     })
 }

@@ -114,14 +114,14 @@ fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Ht
             strong { (part.topic) } ": "
             @if let Some(error) = &part.error { (error) }
             @else if new < old {
-                "moves back from " (number(old)) " to " (number(new)) ": "
+                "moves back from " (number(old)) " to " (number(new)) ": up to "
                 (count(passed, "message is", "messages are")) " delivered again."
             } @else if new > old {
                 "moves forward from " (number(old)) " to " (number(new)) ": up to "
                 (count(passed, "message is", "messages are"))
                 " treated as acknowledged and never delivered to this subscription."
             } @else { "stays at " (number(old)) "; unacknowledged messages are delivered again." }
-            " That leaves " (count(remaining, "message", "messages"))
+            " That leaves up to " (count(remaining, "message", "messages"))
             " after the cursor. Unacknowledged deliveries are cancelled, and attempt counts are \
              reset."
         }

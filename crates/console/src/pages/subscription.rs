@@ -60,8 +60,9 @@ pub(super) async fn show(
             (consumers(&described.data, first, &per_partition))
         }
     };
+    let dead_letters = dead_letter_topic(shared, first).await;
     let body = html! {
-        (actions(shared, &described.data, first))
+        (actions(shared, &described.data, first, dead_letters.as_deref()))
         @if let Some(explanation) = explained.data.subscriptions.get(name) {
             (failure_policy(topic, name, explanation))
         }
@@ -104,11 +105,15 @@ fn partitions_to_report<'a>(per_partition: &[&'a Subscription]) -> Vec<&'a Subsc
     selected
 }
 
-/// Returns the subscription's dead-letter topic: the configured one, or else the default name.
-fn dead_letter_topic_name(subscription: &Subscription) -> String {
-    let named =
-        subscription.failure_policy.as_ref().and_then(|policy| policy.dead_letter_topic.clone());
-    named.unwrap_or_else(|| format!("{}-dlq", base_topic(&subscription.topic)))
+/// Returns the topic that has the subscription's dead letters. Under the policy `block`, it exists
+/// only once an operator has moved a message there.
+async fn dead_letter_topic(shared: &ConsoleState, subscription: &Subscription) -> Option<String> {
+    let policy = subscription.failure_policy.as_ref()?;
+    if policy.dead_letter_topic.is_some() {
+        return policy.dead_letter_topic.clone();
+    }
+    let own = format!("{}-dlq", base_topic(&subscription.topic));
+    super::topic::describe(shared, &own).await.is_ok().then_some(own)
 }
 
 /// Returns the code of the subscription's status. A busy webhook gets its own code, because the
@@ -293,36 +298,17 @@ fn retry_summary(failing: &FailingMessage, now: u64) -> Html {
 fn remedies(shared: &ConsoleState, subscription: &Subscription, failing: &FailingMessage) -> Html {
     let here = topic_path(&subscription.topic, &["subscriptions", &subscription.name]);
     let offset = failing.offset.to_string();
-    let next = failing.offset.saturating_add(1).to_string();
-    let dead_letter = [
-        ("topic", base_topic(&subscription.topic)),
-        ("subscription", subscription.name.as_str()),
-        ("poison_policy", "dead_letter"),
-    ];
-    let skip = crate::request::with_query(
-        &topic_path(&subscription.topic, &["subscriptions", &subscription.name, "seek"]),
-        &[("by", "offset"), ("offset", next.as_str())],
-    );
+    let task = format!("{}@{offset}", subscription.topic);
+    let message = [("task", task.as_str()), ("subscription", subscription.name.as_str())];
+    let action = |verb, label| button(shared, expect_op(("tasks", verb)), &message, &here, label);
     html! {
         div.actions {
             a.action href=(topic_path(
                 &subscription.topic, &["messages", &offset]
             )) { "Read the message" }
-            (button(
-                shared,
-                expect_op(("topics", "set-failure-policy")),
-                &dead_letter,
-                &here,
-                "Move to the dead-letter topic"
-            ))
-            @if subscription.cursor == failing.offset {
-                a.action href=(skip) { "Move the cursor past it …" }
-            }
-        }
-        p.quiet {
-            "Dead-lettering the message sets the failure policy of this subscription to "
-            code { "dead_letter" } ". Blocked messages and future permanent failures are copied to "
-            (dead_letter_topic_name(subscription)) ", where they can be edited and replayed."
+            (action("retry", "Retry"))
+            (action("dead-letter", "Move to the dead-letter topic …"))
+            (action("skip", "Skip …"))
         }
     }
 }
@@ -430,15 +416,18 @@ fn consumer(name: &str, parts: &[&Consumer]) -> Html {
     }
 }
 
-fn actions(shared: &ConsoleState, data: &Topic, subscription: &Subscription) -> Html {
+fn actions(
+    shared: &ConsoleState,
+    data: &Topic,
+    subscription: &Subscription,
+    dead_letter_topic: Option<&str>,
+) -> Html {
     let topic = data.topic.as_str();
     let here = topic_path(topic, &["subscriptions", &subscription.name]);
     let back = topic_path(topic, &[]);
     let names = [("topic", topic), ("subscription", subscription.name.as_str())];
     let from =
         with_query(&topic_path(topic, &["messages"]), &[("subscription", &subscription.name)]);
-    let dead_letter_topic =
-        subscription.failure_policy.as_ref().and_then(|entry| entry.dead_letter_topic.as_deref());
     html! {
         div.actions {
             a.action href=(from) { "Unacknowledged messages" }

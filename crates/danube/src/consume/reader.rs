@@ -13,6 +13,7 @@ use danube_wire::proto::control::{DescribeTopicRequest, PeekMessagesRequest, Pee
 use danube_wire::proto::queue::queues_client::QueuesClient;
 use danube_wire::proto::queue::{ReadRequest, Stored};
 use danube_wire::proto::stream::{self, position::At};
+use danube_wire::record::header::REPLAYED_ONLY_FOR;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -149,7 +150,7 @@ impl Partition {
 
     async fn next_batch(mut self, mut clients: Clients, max: u32) -> Result<Completion, Failure> {
         let mut budget = RetryBudget::new(FAILURES_MAX);
-        let messages = loop {
+        let mut messages = loop {
             let read = if self.is_polled {
                 self.poll(&mut clients.control, max).await
             } else {
@@ -174,6 +175,8 @@ impl Partition {
         if let Some(last) = messages.last() {
             self.from = Position::Offset(Offset(last.offset).next());
         }
+        // Unlike a read, a poll also returns the copies that were replayed to one subscription.
+        messages.retain(|message| !message.attributes.contains_key(REPLAYED_ONLY_FOR));
         Ok(Completion::Read(self, messages))
     }
 

@@ -143,8 +143,11 @@ async fn the_message_that_blocks_a_key_is_found_edited_and_replayed() {
     let overview = browser.wait_for("/", "Find the message").await;
     assert!(overview.contains("Key blocked"), "{overview}");
 
-    let release = "arg.topic=/default/ledger&arg.subscription=audit&arg.poison_policy=dead_letter";
-    let release = block_in_place(|| browser.send("/operations/topics/set-failure-policy", release));
+    for action in ["retry", "dead-letter", "skip"] {
+        assert!(seen.contains(&format!("/operations/tasks/{action}")), "{action}: {seen}");
+    }
+    let release = "arg.task=/default/ledger@1&arg.subscription=audit";
+    let release = block_in_place(|| browser.send("/operations/tasks/dead-letter", release));
     assert!(release.contains("<h1>Done</h1>"), "{release}");
     browser.wait_for(page, "Drained").await;
     let dlq_page = "/topics/default/ledger-dlq/dead-letters";
@@ -155,6 +158,8 @@ async fn the_message_that_blocks_a_key_is_found_edited_and_replayed() {
     let edited = block_in_place(|| browser.send("/operations/topics/replay-dlq", edited));
     assert!(edited.contains("<h1>Done</h1>"), "{edited}");
     browser.wait_for(dlq_page, "No dead letters").await;
+    let replayed = browser.wait_for(&format!("{dlq_page}/0"), "already replayed").await;
+    assert!(!replayed.contains("/operations/topics/replay-dlq"), "{replayed}");
     let (_consumer, done) = worker.await.expect("no panic");
     assert_eq!(done, ["behind", "mended\nby hand"]);
     browser.wait_for("/", "Nothing needs attention.").await;

@@ -9,13 +9,16 @@ use tonic::Code;
 
 const TOPIC: &str = "/default/exported";
 
-async fn list(queues: &Queues, topic: &str) -> Vec<Partition> {
+pub(crate) async fn list(queues: &Queues, topic: &str) -> Vec<Partition> {
     let request = ListPartitionsRequest { topic: topic.into() };
     let listed = within("a listing", queues.0.clone().list_partitions(request)).await;
     listed.expect("listed").into_inner().partitions
 }
 
-async fn export(queues: &Queues, request: ExportRequest) -> Result<ExportResponse, Code> {
+pub(crate) async fn export(
+    queues: &Queues,
+    request: ExportRequest,
+) -> Result<ExportResponse, Code> {
     let response = within("an export", queues.0.clone().export(request)).await;
     response.map(tonic::Response::into_inner).map_err(|status| status.code())
 }
@@ -74,4 +77,32 @@ async fn an_application_that_consumes_as_lakehouse_keeps_an_ordinary_subscriptio
         ..Default::default()
     };
     assert_eq!(export(&queues, request).await, Err(Code::FailedPrecondition));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_takes_over_from_the_shared_subscription_unless_that_is_ahead() {
+    let (node, _client) = start().await;
+    let queues = Queues::connect(&node).await;
+    queues.store(batch(TOPIC, &["a", "b", "c"])).await;
+    let partition = list(&queues, TOPIC).await.pop();
+    for (subscription, hold, takes_over, expected) in [
+        ("lakehouse", 2, false, vec!["lakehouse"]),
+        ("lakehouse.a", 3, false, vec!["lakehouse", "lakehouse.a"]),
+        ("lakehouse.a", 1, true, vec!["lakehouse", "lakehouse.a"]),
+        ("lakehouse.a", 2, true, vec!["lakehouse.a"]),
+    ] {
+        let request = ExportRequest {
+            partition: partition.clone(),
+            subscription: subscription.into(),
+            hold: Some(hold),
+            takes_over,
+            ..Default::default()
+        };
+        let held = export(&queues, request).await.expect("held");
+        assert_eq!((held.cursor, held.has_taken_over), (hold, takes_over));
+        let described = ctl(&node, &format!("topics describe {TOPIC} -o json"));
+        let described: serde_json::Value = serde_json::from_str(&described).expect("JSON");
+        let all = described["subscriptions"].as_array().expect("a list");
+        assert_eq!(Vec::from_iter(all.iter().map(|one| one["name"].as_str().unwrap())), expected);
+    }
 }

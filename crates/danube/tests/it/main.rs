@@ -57,6 +57,7 @@ mod templates;
 mod tools;
 mod topic_roles;
 mod traces;
+mod trial_copy;
 mod trust_store;
 mod typed_input;
 mod upstream_commands;

@@ -95,7 +95,7 @@ fn assert_order_holds(node: &Node) {
 /// The release has replayed `order 0` to all subscriptions, and `order 1` only to `shipping`.
 fn assert_filters_and_replays_apply(node: &Node) {
     // Only `order 2`, which has failed in `mail`, is left to replay.
-    succeeds(node, "topics replay-dlq /default/orders --only-failed-subscription --yes");
+    succeeds(node, "topics replay-dlq /default/orders --yes");
     succeeds(node, "topics publish /default/orders -m viewed -a type=viewed");
     succeeds(node, &format!("topics publish /default/orders -m {END} -a type=paid"));
 

@@ -143,7 +143,7 @@ impl<'a> Transfer<'a> {
         let mut out = BytesMut::with_capacity(records.iter().map(|(_, stored)| stored.len()).sum());
         let mut has_skips = false;
         for (offset, stored) in records {
-            if dead.contains(&offset.0) {
+            if dead.contains(&offset.0) || crate::dead_letters::is_local_copy(stored) {
                 forwarded::put_skip_marker(&mut out);
                 has_skips = true;
             } else if let Err(error) =

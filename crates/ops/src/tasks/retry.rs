@@ -6,14 +6,12 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::retry_steps::{RetriedSteps, RetryStepsArgs};
-use crate::topics::other_subscriptions_note;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{ReplayDeadLettersRequest, ReplayDeadLettersResponse};
 use danube_wire::proto::task::{Changed, RetryTaskRequest, UnblockTaskRequest};
 use danube_wire::task_retry::{self, RetryCalls, RetryRefusal};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeSet;
 
 /// Run a failed task again: a blocked one under its ID, a dead-lettered one as a new task that
 /// continues it
@@ -27,9 +25,16 @@ pub struct Retry {
     /// Retry even if already retried or discarded
     #[arg(long)]
     again: bool,
-    /// Send the copy to no other subscription
-    #[arg(long)]
-    only_failed_subscription: bool,
+    /// With false, publish the copy for all subscriptions [default: true]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true
+    )]
+    only_failed_subscription: Option<bool>,
     /// Retry although a later, finished task has its name
     #[arg(long)]
     take_name: bool,
@@ -52,9 +57,6 @@ pub struct Retried {
     has_expired_steps: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     steps: Option<RetriedSteps>,
-    /// The other subscriptions that get the copy.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    other_subscriptions: BTreeSet<String>,
 }
 
 impl Operation for Retry {
@@ -77,7 +79,8 @@ impl Operation for Retry {
             from_step: self.steps.from_step,
             new_keys: self.steps.new_key,
             again: self.again,
-            only_failed_subscription: self.only_failed_subscription,
+            only_failed_subscription: self.only_failed_subscription != Some(false),
+            all_subscriptions: self.only_failed_subscription == Some(false),
             take_name: self.take_name,
         };
         let calls = AdminRpcs { admin, failure: format!("task `{id}` cannot be retried") };
@@ -89,7 +92,6 @@ impl Operation for Retry {
             new_task: retried.new_task,
             has_expired_steps: retried.has_expired_steps,
             steps: retried.plan.map(RetriedSteps::from),
-            other_subscriptions: retried.other_subscriptions.into_iter().collect(),
         })
     }
 }
@@ -149,7 +151,6 @@ impl Output for Retried {
     }
 
     fn notes(&self) -> Vec<String> {
-        let steps = self.steps.iter().flat_map(RetriedSteps::lines);
-        steps.chain(other_subscriptions_note(&self.other_subscriptions)).collect()
+        self.steps.iter().flat_map(RetriedSteps::lines).collect()
     }
 }

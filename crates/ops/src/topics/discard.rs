@@ -43,7 +43,7 @@ impl Operation for Discard {
     fn warning(&self) -> Option<String> {
         let topic = self.topic.name().ok()?;
         Some(format!(
-            "dead letter {} of `{topic}` will be discarded and cannot be replayed afterwards",
+            "dead letter {} of `{topic}` will be discarded, and replays will skip it",
             self.offset
         ))
     }

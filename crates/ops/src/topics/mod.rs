@@ -57,7 +57,6 @@ pub(crate) use publish::Destination;
 pub use publish::Publish;
 pub use purge::Purge;
 pub use replay_dlq::ReplayDlq;
-pub(crate) use replay_dlq::other_subscriptions_note;
 pub use restore::Restore;
 pub use seek::Seek;
 pub use set_dispatch_config::SetDispatchConfig;

@@ -21,7 +21,7 @@ use danube_wire::proto::control::{
 };
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
@@ -38,8 +38,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// Maximum number of step names, and of warnings, in the report of a replay.
 const NAMED_LEN: usize = 50;
 
-/// Republish a topic's dead letters to the topic where they failed; an interrupted replay resumes
-/// when it is run again
+/// Return a topic's dead letters to the subscriptions where they failed; an interrupted replay
+/// resumes when it is run again
 #[derive(Debug, clap::Args)]
 pub struct ReplayDlq {
     #[command(flatten)]
@@ -53,9 +53,17 @@ pub struct ReplayDlq {
     /// Replay only messages that failed in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
-    /// Deliver each message only to the subscription in which it failed, instead of to all
-    #[arg(long)]
-    only_failed_subscription: bool,
+    /// With false, publish each as a new message for all subscriptions [default: true, unless --to
+    /// names another topic]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true
+    )]
+    only_failed_subscription: Option<bool>,
     /// Replay only messages with this attribute, as KEY=VALUE; if repeated, all must match
     #[arg(long, value_name = "KEY=VALUE")]
     filter: Vec<KeyValueArg>,
@@ -79,14 +87,14 @@ pub struct ReplayDlq {
     /// Skip the dead letters before this offset
     #[arg(long, value_name = "N")]
     start_offset: Option<u64>,
-    /// Include dead letters that were already replayed
+    /// Include dead letters that were already replayed or discarded
     #[arg(long)]
     again: bool,
     /// Show what would be replayed, without publishing anything
     #[arg(long)]
     dry_run: bool,
-    /// Replay only the dead letter at this offset, even if it was already replayed
-    #[arg(long, value_name = "N", conflicts_with_all = ["limit", "rate", "again", "start_offset"])]
+    /// Replay only the dead letter at this offset
+    #[arg(long, value_name = "N", conflicts_with_all = ["limit", "rate", "start_offset"])]
     offset: Option<u64>,
     /// Replace the payload at --offset; JSON for Avro or Protobuf
     #[arg(long, value_name = "TEXT", requires = "offset")]
@@ -104,7 +112,7 @@ pub struct ReplayReport {
     replayed: u64,
     /// Number of dead letters that could not be republished; they remain for the next replay.
     failed: u64,
-    /// Number of dead letters skipped because they were already replayed.
+    /// Number of dead letters skipped because they were already replayed or discarded.
     replayed_before: u64,
     /// Number of dead letters skipped because they do not match the filters.
     not_matching: u64,
@@ -121,9 +129,6 @@ pub struct ReplayReport {
     /// Up to 50 different warnings about the retries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
-    /// Subscriptions that also get a message that has failed in another one.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    other_subscriptions: BTreeSet<String>,
     /// The dead letters that failed to replay; in a dry run, also all that would be republished.
     letters: Vec<DeadLetterOutcome>,
     /// Whether `--limit` has ended the replay before its last dead letter.
@@ -156,7 +161,7 @@ impl Operation for ReplayDlq {
         path: ("topics", "replay-dlq"),
         access: access::of("/danube.control.v1.Control/ReplayDeadLetters"),
         effect: Effect::Destructive,
-        example: "/default/agent-jobs-dlq --only-failed-subscription --rate 100 --dry-run",
+        example: "/default/agent-jobs-dlq --rate 100 --dry-run",
     };
 
     fn warning(&self) -> Option<String> {
@@ -191,6 +196,13 @@ impl Operation for ReplayDlq {
             let next = response.next;
             let end = response.end;
             replay.add_batch(response);
+            if let Some(offset) = self.offset.filter(|_| !self.dry_run)
+                && replay.replayed_before > 0
+            {
+                let why =
+                    format!("dead letter {offset} of `{topic}` was already replayed or discarded");
+                return Err(OpError::refused(why).help("use --again to publish another copy"));
+            }
             if next >= end {
                 return replay.complete();
             }
@@ -225,8 +237,10 @@ impl ReplayDlq {
             subscription: subscription.map(|name| name.to_string()),
             filters: pairs(&self.filter)?,
             dry_run: self.dry_run,
-            again: self.again,
-            only_failed_subscription: self.only_failed_subscription,
+            again: self.again && self.offset.is_none(),
+            once: !self.again,
+            only_failed_subscription: self.only_failed_subscription.unwrap_or(self.to.is_none()),
+            all_subscriptions: self.only_failed_subscription == Some(false),
             offset: self.offset,
             payload: self.payload.clone().map(String::into_bytes),
             from_start: self.steps.from_start,
@@ -280,7 +294,6 @@ impl ReplayReport {
         self.not_matching += response.not_matching;
         self.resumed |= response.resumed;
         self.later = response.later;
-        self.other_subscriptions.extend(response.other_subscriptions);
         let published = response.letters.iter().filter(|letter| letter.error.is_none());
         let plans = published.clone().filter_map(|letter| letter.plan.as_ref());
         for warning in plans.clone().flat_map(|plan| &plan.warnings) {
@@ -352,14 +365,15 @@ impl Output for ReplayReport {
         }
         let verb = if self.dry_run { "would replay" } else { "replayed" };
         lines.push(format!(
-            "{verb} {} dead letters of {}; skipped: {} replayed before, {} not matching",
+            "{verb} {} dead letters of {}; skipped: {} replayed or discarded before, {} not \
+             matching",
             self.replayed, self.topic, self.replayed_before, self.not_matching
         ));
         lines.join("\n")
     }
 
     fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::from_iter(other_subscriptions_note(&self.other_subscriptions));
+        let mut notes = Vec::new();
         if self.resumed && self.later > 0 {
             notes.push(format!(
                 "resumed an interrupted replay and stopped at its end; {} dead letters \
@@ -402,18 +416,6 @@ impl Output for ReplayReport {
             first.error.as_deref().unwrap_or_default()
         ))
     }
-}
-
-/// Returns the note that names the subscriptions that get a copy without having failed.
-pub(crate) fn other_subscriptions_note(names: &BTreeSet<String>) -> Option<String> {
-    let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "the replay also goes to {}, which may have processed the original; \
-             --only-failed-subscription prevents that",
-            names.join(", ")
-        )
-    })
 }
 
 fn table(letters: &[DeadLetterOutcome]) -> Table {
@@ -467,9 +469,9 @@ mod tests {
             OFFSET  TO             KEY  SUBSCRIPTION  REPLAY  REASON
             0       /default/jobs  -    -             1       broken
             1       cannot         -    -             1       no such topic
-            would replay 1 dead letters of /n/t-dlq; skipped: 3 replayed before, 4 not matching"#]]
+            would replay 1 dead letters of /n/t-dlq; skipped: 3 replayed or discarded before, 4 not matching"#]]
         .assert_eq(&replay(true, &[None, Some("no such topic")]).text());
-        expect!["replayed 2 dead letters of /n/t-dlq; skipped: 3 replayed before, 4 not matching"]
+        expect!["replayed 2 dead letters of /n/t-dlq; skipped: 3 replayed or discarded before, 4 not matching"]
             .assert_eq(&replay(false, &[None, None]).text());
     }
 

@@ -41,9 +41,15 @@ impl TaskRetry {
     }
 
     /// Delivers the copy of a dead letter only to the subscription in which the task has failed.
-    /// By default every subscription of the topic gets it.
+    /// This is the default.
     pub fn only_failed_subscription(mut self) -> TaskRetry {
-        self.0.only_failed_subscription = true;
+        self.0.all_subscriptions = false;
+        self
+    }
+
+    /// Publishes the copy of a dead letter as a new message, for all subscriptions of the topic.
+    pub fn all_subscriptions(mut self) -> TaskRetry {
+        self.0.all_subscriptions = true;
         self
     }
 
@@ -98,7 +104,11 @@ impl Client {
     /// because a repeat could run the task again: after a transient error, check the task.
     pub async fn retry(&self, task: impl Display, how: TaskRetry) -> Result<Retried, Error> {
         let id = self.resolve(task.to_string(), "ManageTopic").await?;
-        let request = proto::RetryTaskRequest { task: id.to_string(), ..how.0 };
+        let request = proto::RetryTaskRequest {
+            task: id.to_string(),
+            only_failed_subscription: !how.0.all_subscriptions,
+            ..how.0
+        };
         let retried = self
             .call_once(id.topic.as_str(), request, |channel, request| async move {
                 TaskAdminClient::new(channel).retry_task(request).await

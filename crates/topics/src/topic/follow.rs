@@ -1,13 +1,14 @@
 //! Reads for clients that follow a topic's log without a subscription. They bypass the actor.
 //!
-//! Invariant: a message is returned only once a consumer could receive it.
+//! Invariant: a message is returned only once a consumer could receive it. The copy of a dead
+//! letter that was replayed to one subscription is not returned.
 //!
 //! A client's read reserves memory from the client's budget only while it reads the disk, not while
 //! it waits for messages or their replication. The broker's own reads have no budget.
 
 use super::TopicHandle;
 use super::stream::ActorSignals;
-use crate::scan;
+use crate::{replay_audience, scan};
 use bytes::Bytes;
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_node::CALL_TIMEOUT;
@@ -58,7 +59,7 @@ impl TopicHandle {
     /// As [`read_available`](Self::read_available).
     pub async fn read_next(
         &self,
-        from: Position,
+        mut from: Position,
         limit: ReadLimit,
         budget: Option<&ReadBudget>,
     ) -> Result<Option<FollowedBatch>, Fault> {
@@ -71,6 +72,24 @@ impl TopicHandle {
             let batch = self.read(from, limit, budget, Duration::MAX).await?;
             if !batch.records.is_empty() {
                 return Ok(Some(batch));
+            }
+            // Do not read the skipped copies again.
+            if let Position::Offset(offset) = &mut from {
+                *offset = batch.next.max(*offset);
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits, without a timeout, until the log has any record at or after `from`, or the topic is
+    /// unloaded.
+    pub async fn wait_for_record(&self, from: Offset) {
+        loop {
+            // Register before checking, so that no append is missed.
+            let changed = self.0.signals.followers.notified();
+            let has_record = self.0.log.as_ref().is_none_or(|log| log.end() > from);
+            if has_record || self.0.signals.stopping().is_some() {
+                return;
             }
             changed.await;
         }
@@ -98,6 +117,8 @@ impl TopicHandle {
         {
             if is_companion_topic(name) {
                 self.0.deps.route()?.filter_read(name, &mut batch).await?;
+            } else {
+                batch.records.retain(|(_, stored)| replay_audience::is_history(stored));
             }
             if !batch.records.is_empty() || batch.next <= next {
                 let batch = batch.compacted();

@@ -81,6 +81,10 @@ pub enum OperatorCommand {
     Resume { answer: Arc<[u8]> },
     /// Delivers a blocked task again, from its first attempt.
     Unblock,
+    /// Ends an unfinished message without an ack.
+    Skip,
+    /// Starts to copy a blocked message to the dead-letter topic.
+    DeadLetter,
     /// Records that the task's dead letter was replayed. The history gets the offset of the
     /// `retry`, if that is given.
     MarkReplayed { retry: Option<Offset> },
@@ -93,6 +97,8 @@ impl OperatorCommand {
                 EngineEvent::Resumed { offset, answer: Arc::clone(answer) }
             }
             OperatorCommand::Unblock => EngineEvent::Unblocked { offset },
+            OperatorCommand::Skip => EngineEvent::Skipped { offset },
+            OperatorCommand::DeadLetter => EngineEvent::DeadLetterRequested { offset },
             OperatorCommand::MarkReplayed { .. } => EngineEvent::Replayed { offset },
         }
     }
@@ -273,7 +279,11 @@ impl ClientSettlement {
     pub(super) fn principal(&self) -> Option<&Arc<str>> {
         match &self.disposition {
             ClientDisposition::Command {
-                command: OperatorCommand::MarkReplayed { .. }, ..
+                command:
+                    OperatorCommand::MarkReplayed { .. }
+                    | OperatorCommand::Skip
+                    | OperatorCommand::DeadLetter,
+                ..
             } => None,
             ClientDisposition::Settle(_, SettlementDetail::Principal(by))
             | ClientDisposition::Command { by, .. } => Some(by),

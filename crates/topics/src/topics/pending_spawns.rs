@@ -118,7 +118,9 @@ impl Topics {
             if only.is_none_or(|only| only == subscription) {
                 log.read_subscription(record.id, record.start, |progress| {
                     let all = progress.tasks().logs.deferrals.iter();
-                    tasks.extend(all.filter(|(_, one)| one.is_armed()).map(|(id, _)| id.task));
+                    let armed = all.filter(|(_, one)| one.is_armed()).map(|(id, _)| id.task);
+                    // A copied task publishes nothing when it is purged or deleted.
+                    tasks.extend(armed.filter(|task| *task >= topic.copies_end()));
                 });
             }
         }

@@ -22,7 +22,7 @@ pub(super) struct RetryRequest {
     again: Option<bool>,
     /// By default the first in which the task has failed.
     subscription: Option<String>,
-    /// Deliver the copy of a dead letter to no other subscription.
+    /// True by default. False publishes the copy of a dead letter for all subscriptions.
     only_failed_subscription: Option<bool>,
     /// Retry a named task although a later, finished task has its name.
     take_name: Option<bool>,
@@ -69,7 +69,8 @@ pub(super) async fn retry(call: Call) -> Result<Response, Fault> {
         from_step: body.from_step,
         new_keys: body.new_keys.unwrap_or_default(),
         again: body.again.unwrap_or(false),
-        only_failed_subscription: body.only_failed_subscription.unwrap_or(false),
+        only_failed_subscription: body.only_failed_subscription != Some(false),
+        all_subscriptions: body.only_failed_subscription == Some(false),
         take_name: body.take_name.unwrap_or(false),
     };
     let retried = call.backend.task_admin.retry_task(&call.credentials, request).await?;

@@ -55,6 +55,9 @@ pub const REPLAYED_FROM_DLQ: &str = "x-danube-replayed-from-dlq";
 pub const REPLAYED_SUBSCRIPTION: &str = "x-danube-replayed-subscription";
 /// On a replayed message, the only subscription that receives it. The others finish it undelivered.
 pub const REPLAYED_ONLY_FOR: &str = "x-danube-replayed-only-for";
+/// Identifies the subscription of [`REPLAYED_ONLY_FOR`] as `TOPIC_ID:SUBSCRIPTION_ID`, so that a
+/// later one of the same name does not receive the message.
+pub const REPLAYED_ONLY_FOR_ID: &str = "x-danube-replayed-only-for-id";
 /// Attribute with the number of times that the message has been replayed.
 pub const REPLAY_COUNT: &str = "x-replay-count";
 /// Attribute with the task id under which a replayed message failed again.

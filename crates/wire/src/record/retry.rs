@@ -1,7 +1,7 @@
 //! The attributes that carry a failed task's state to its dead letter, and from there to its
 //! *retry*: the message that a replay of the dead letter publishes.
 //!
-//! By default a retry goes to every subscription of its topic, but the task's checkpoint, the
+//! A retry can be sent to every subscription of its topic, but the task's checkpoint, the
 //! answer that resumed it and its step log belong to the subscription in which it failed. They are
 //! therefore stored in separate attributes. A delivery to that subscription gets the checkpoint and
 //! the answer in their usual attributes.
@@ -10,8 +10,8 @@ use super::encode::message_len;
 use super::header::{
     FIRST_TASK, NEEDS_STEPS, ORIGINAL_ANSWER, ORIGINAL_CHECKPOINT, ORIGINAL_DEFERRED,
     ORIGINAL_IDEMPOTENCY_KEY, ORIGINAL_STEPS, ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC,
-    ORIGINAL_TOPIC_OFFSET, POISON_POLICY, REPLAYED_AS, REPLAYED_ONLY_FOR, REPLAYED_SUBSCRIPTION,
-    RETRY_OPTIONS, TASK_NAME, is_reserved,
+    ORIGINAL_TOPIC_OFFSET, POISON_POLICY, REPLAYED_AS, REPLAYED_ONLY_FOR, REPLAYED_ONLY_FOR_ID,
+    REPLAYED_SUBSCRIPTION, RETRY_OPTIONS, TASK_NAME, is_reserved,
 };
 use super::{Record, encode_trusted};
 use crate::proto::danube::StreamMessage;
@@ -208,7 +208,26 @@ pub fn forget_origin(attributes: &mut Attributes) {
     attributes.extend(failed.map(|id| (REPLAYED_AS.to_owned(), id.to_string())));
 }
 
+/// Removes the attributes that limit a retry to one subscription.
+pub fn forget_audience(attributes: &mut Attributes) {
+    attributes.remove(REPLAYED_ONLY_FOR);
+    attributes.remove(REPLAYED_ONLY_FOR_ID);
+}
+
+/// Returns the subscription in which the task of a retry has failed, if that was in `topic` or
+/// another of its partitions.
+pub fn failed_in(attributes: &Attributes, topic: &TopicName) -> Option<SubscriptionName> {
+    let failed = failed_id(|name| attributes.get(name).map(String::as_str))?;
+    let subscription = SubscriptionName::parse(attributes.get(REPLAYED_SUBSCRIPTION)?).ok()?;
+    (failed.topic.base() == topic.base()).then_some(subscription)
+}
+
 impl Record {
+    /// Returns the message from which this retry descends, through any number of failures.
+    pub fn original(&self) -> Option<TaskId> {
+        origin_id(|name| self.attribute(name)).filter(|_| self.is_retry())
+    }
+
     /// Returns whether this task belongs to a session, that is, has a name or continues another
     /// task. A dead letter never does, although it carries the session's attributes for a retry.
     pub fn is_in_session(&self) -> bool {

@@ -53,7 +53,7 @@ fn restore(backup: &Catalog, current: &mut Catalog, target: &str) -> Result<(), 
     let number = current.topic_restores().last_number + 1;
     apply(current, plan.begin(current, NodeId::STANDALONE, number)?)?;
     let logs = plan.logs(current, WallMs(1_800_000_000_000))?;
-    apply(current, plan.finish(current, &logs, number)?)?;
+    apply(current, plan.finish(current, &logs, number, WallMs(0))?)?;
     assert_eq!(Catalog::decode(&current.encode()).as_ref(), Ok(&*current));
     Ok(())
 }
@@ -193,4 +193,41 @@ fn the_stored_form_of_a_restored_topic_is_pinned() {
     });
     let former: crate::FormerIds = serde_json::from_value(stored.clone()).unwrap();
     assert_eq!(serde_json::to_value(former).unwrap(), stored);
+}
+
+#[test]
+fn only_the_tasks_of_a_topic_under_another_name_are_copies() {
+    let backup = started(vec![create(QUEUE).into()]);
+    let mut current = started(Vec::new());
+    restore(&backup, &mut current, QUEUE).unwrap();
+    restore(&backup, &mut current, "/default/old").unwrap();
+    assert_eq!(current.topic(&topic(QUEUE)).unwrap().copies_end(), Offset(0));
+    let copy = current.topic(&topic("/default/old")).unwrap();
+    assert!(copy.first_offset > Offset(0));
+    assert_eq!(copy.copies_end(), copy.first_offset);
+}
+
+#[test]
+fn the_webhooks_of_a_copy_start_paused() {
+    let secret = || Some(danube_core::Secret::from("text".to_owned()));
+    let hook = subscription("hook");
+    let webhook = SetWebhook {
+        topic: topic(QUEUE),
+        subscription: hook.clone(),
+        create: Some(NewSubscription {
+            kind: danube_core::SubscriptionType::Shared,
+            starts: Default::default(),
+            set: Default::default(),
+        }),
+        set: Some(WebhookUpdate { url: secret(), secret: secret(), creator: None, seed: Some(1) }),
+    };
+    let mut backup = started(vec![create(QUEUE).into(), webhook.into()]);
+    let mut current = started(Vec::new());
+    for (target, is_paused) in [(QUEUE, false), ("/default/old", true)] {
+        restore(&backup, &mut current, target).unwrap();
+        assert_eq!(current.is_paused(&topic(target), &hook), is_paused, "{target}");
+    }
+    backup.pause_schedules_and_webhooks(WallMs(9));
+    assert!(backup.is_paused(&topic(QUEUE), &hook));
+    assert!(!backup.is_paused(&topic(QUEUE), &subscription("workers")));
 }

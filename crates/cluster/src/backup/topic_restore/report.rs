@@ -159,13 +159,6 @@ impl Restore {
                  its copy spares its children. Replay earlier dead letters only under one of the \
                  two names"
             ));
-            if after.partitions(target).iter().any(|partition| after.runs_tasks(partition)) {
-                notes.push(format!(
-                    "a copy that ends, also by a purge, a cancellation or expiry, publishes its \
-                     deferred tasks to their live queues; to drop the copies without that, run \
-                     danube ctl topics delete {target} --drop-deferred"
-                ));
-            }
         }
         let namespaces: BTreeSet<_> =
             self.plan.names().iter().map(|name| name.namespace()).collect();

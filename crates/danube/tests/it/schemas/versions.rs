@@ -180,7 +180,7 @@ async fn dead_letter(node: &Node, message: &str) {
 }
 
 fn replay(node: &Node, payload: &str) -> Run {
-    ctl(node, &["topics", "replay-dlq", "orders", "--offset", "0", "--payload", payload])
+    ctl(node, &["topics", "replay-dlq", "orders", "--offset", "0", "--again", "--payload", payload])
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -241,7 +241,9 @@ async fn a_replay_applies_its_filters_and_persists_its_progress() {
         let gone = topics(&node, &["replay-dlq", DEAD_LETTERS, "--again"]);
         refused(&gone, 1, "topic `/default/jobs` does not exist");
         topics_ok(&node, &["create", TOPIC, "--intent", "event_stream"]);
-        assert_eq!(topics_json(&node, &["replay-dlq", DEAD_LETTERS])["replayed"], 10);
+        refused(&topics(&node, &["replay-dlq", DEAD_LETTERS]), 1, "no subscription `workers`");
+        let to_all = ["replay-dlq", DEAD_LETTERS, "--only-failed-subscription=false"];
+        assert_eq!(topics_json(&node, &to_all)["replayed"], 10);
     });
 }
 

@@ -214,7 +214,7 @@ impl PendingDeadLetter {
             }
         }
         let attributes = &mut message.attributes;
-        attributes.remove(header::REPLAYED_ONLY_FOR);
+        retry::forget_audience(attributes);
         RetryOptions::forget_take_name(attributes);
         if let Some((_, record)) = deps.catalog.view().topic_by_id(topic.id) {
             let seed = KeySeed::new(topic.original_id, record.created_at);

@@ -30,10 +30,15 @@ use danube_wire::proto::control::TaskTimes;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Returns the journal records that store the seek generations of all subscriptions.
+/// Returns the journal records that store the seek generations and rewinds of all subscriptions.
 fn seek_records(log: &TopicLog, subscriptions: &SubscriptionSet) -> Vec<ProgressRecord> {
     let current = subscriptions.all().iter().map(|sub| (sub.id, sub.seek_generation));
-    log.read_entries(SubscriptionId::SEEKS, |stored| receipts::seek_records(stored, current))
+    let mut records =
+        log.read_entries(SubscriptionId::SEEKS, |stored| receipts::seek_records(stored, current));
+    for sub in subscriptions.all() {
+        records.extend(sub.rewind.iter().flat_map(|rewind| rewind.records(sub.id)));
+    }
+    records
 }
 
 impl Dispatch for ReliableTopic {

@@ -58,6 +58,7 @@ use danube_core::lazy_box::LazyBox;
 use danube_core::name::ConsumerName;
 use danube_core::prefetch::CacheLines;
 use danube_core::receipts;
+use danube_core::rewind::Rewind;
 use danube_core::small_map::SmallMap;
 use danube_core::{
     AttributeFilter, ConsumerId, FailurePolicy, Fault, Offset, SubscriptionId, SubscriptionName,
@@ -102,6 +103,8 @@ pub(super) struct ReliableSubscription {
     pub(super) start: Offset,
     /// Identifies the last seek in the [`receipts`] of dead letters.
     pub(super) seek_generation: u64,
+    /// Set once the subscription has been moved by a seek.
+    pub(super) rewind: Option<Box<Rewind>>,
     pub(super) kind: SubscriptionType,
     pub(super) engine: DeliveryEngine,
     window_max: u32,
@@ -189,6 +192,9 @@ impl ReliableSubscription {
             start: record.start,
             seek_generation: log.read_entries(SubscriptionId::SEEKS, |stored| {
                 receipts::seek_generation(stored, record.id)
+            }),
+            rewind: log.read_entries(SubscriptionId::SEEKS, |stored| {
+                Rewind::load(stored, record.id).map(Box::new)
             }),
             kind: record.kind,
             engine,
@@ -377,6 +383,7 @@ impl ReliableSubscription {
     /// are cancelled.
     pub(super) fn seek(&mut self, turn: &mut Turn<'_>, to: Offset) -> Offset {
         let old = self.engine.progress().cursor();
+        self.rewind.get_or_insert_default().on_seek(old, to, turn.log.bounds().next);
         if let Some(expiry) = &mut self.expiry {
             expiry.on_seek();
         }

@@ -31,11 +31,9 @@ use danube_broker_api::queues::{
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::REQUESTED_LEASES_MAX;
 use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT, EXPIRES_AT};
-use danube_core::{Fault, FaultKind, Offset, SubscriptionName, TopicId, TopicName, WallMs};
+use danube_core::{Fault, FaultKind, Offset, TopicId, TopicName, WallMs};
 use danube_wire::proto::control::ReplayDeadLettersRequest;
-use danube_wire::record::header::{
-    ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC, REPLAYED_ONLY_FOR, SQS_FIFO,
-};
+use danube_wire::record::header::{ORIGINAL_TOPIC, SQS_FIFO};
 use danube_wire::record::retry;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -355,7 +353,7 @@ impl Mover {
         })?;
         let source = self.queue(&self.source)?;
         self.queue(&destination.base())?;
-        let copies = leases.iter().map(|lease| copy_of(&source, lease, &destination)).collect();
+        let copies = leases.iter().map(|lease| copy_of(&source, lease)).collect();
         let request = Publish {
             if_missing: MissingTopic::Fail,
             must_store: true,
@@ -397,20 +395,9 @@ impl Mover {
     }
 }
 
-/// Returns the one subscription of `destination` that gets the copy of a dead letter: the queue's,
-/// unless the message returns to a topic where it failed in another one.
-fn receiver(source: &Queue, lease: &Lease, destination: &TopicName) -> SubscriptionName {
-    let attribute = |name: &str| lease.message.attributes.get(name);
-    let returns = attribute(ORIGINAL_TOPIC).is_some_and(|origin| origin == destination.as_str());
-    attribute(ORIGINAL_SUBSCRIPTION)
-        .and_then(|name| SubscriptionName::parse(name).ok())
-        .filter(|failed| returns && source.view.subscription(destination, failed).is_some())
-        .unwrap_or_else(|| SUBSCRIPTION.clone())
-}
-
 /// Converts a dead letter into a new message that retries its task. As in SQS, its id in the
 /// dead-letter queue becomes its deduplication id.
-fn copy_of(source: &Queue, lease: &Lease, destination: &TopicName) -> Message {
+fn copy_of(source: &Queue, lease: &Lease) -> Message {
     let mut copy = Message { publish_time: 0, ..lease.message.clone() };
     let published = WallMs(lease.message.publish_time);
     // Check for a reused task id only in dead letters from earlier releases, which could reuse ids.
@@ -425,8 +412,6 @@ fn copy_of(source: &Queue, lease: &Lease, destination: &TopicName) -> Message {
     );
     retry::forget_origin(&mut copy.attributes);
     copy.attributes.retain(|name, _| ![DELIVER_AT, EXPIRES_AT, DEDUP_KEY].contains(&name.as_str()));
-    let receiver = receiver(source, lease, destination);
-    copy.attributes.insert(REPLAYED_ONLY_FOR.to_owned(), receiver.to_string());
     if is_fifo(&source.topic) {
         let id = source.message_id(lease.receipt.topic.0, lease.receipt.offset.0);
         copy.attributes.insert(DEDUP_KEY.to_owned(), id.as_str().to_owned());

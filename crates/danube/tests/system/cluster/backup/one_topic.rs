@@ -227,8 +227,7 @@ fn a_restore_is_all_or_nothing_and_replaces_messages_only_on_request() {
 
     broker.ok(&format!("{restore} {}", ONE_QUEUE.quote("--as /default/jobs-old")));
     messages.assert_drains("/default/jobs-old", 5..250);
-    let delete = ONE_QUEUE.quote("topics delete NAME --drop-deferred");
-    broker.ok(&delete.replace("NAME", "/default/jobs-old"));
+    broker.ok("topics delete /default/jobs-old");
     broker.refused("topics describe /default/jobs-old", "not found");
 
     broker.create_queue("/shop/split", "--partitions 2");

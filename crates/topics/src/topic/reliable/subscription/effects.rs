@@ -10,7 +10,7 @@ use danube_broker_telemetry::Clock;
 use danube_core::delivery::records::{EndReason, TaskStep};
 use danube_core::delivery::task_log::{ParentEnd, TaskLog};
 use danube_core::delivery::{DeliveryNotice, EngineEffect, ProgressRecord, ProgressStep};
-use danube_core::{ConsumerId, Fault, Offset, WallMs};
+use danube_core::{ConsumerId, Fault, Offset, PoisonPolicy, WallMs};
 use danube_wire::record::Record;
 use danube_wire::stream::Delivered;
 
@@ -198,6 +198,12 @@ impl ReliableSubscription {
                 result,
             });
         };
+        let policy = &self.engine.config().policy;
+        let target = if policy.poison_policy == PoisonPolicy::DeadLetter {
+            policy.dead_letter_topic.clone()
+        } else {
+            turn.catalog.view().blocked_dead_letter_topic(&turn.topic.name, &self.name)
+        };
         turn.dead_letters.push(PendingDeadLetter {
             subscription: self.id,
             name: self.name.clone(),
@@ -206,7 +212,7 @@ impl ReliableSubscription {
             seek_generation: self.seek_generation,
             attempt,
             reason,
-            target: self.engine.config().policy.dead_letter_topic.clone(),
+            target,
             body: body.clone(),
             saved: self.engine.progress().tasks().saved.get(&offset),
             log: self.engine.task_log(offset).map(Box::new),

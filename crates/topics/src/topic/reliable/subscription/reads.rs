@@ -133,7 +133,7 @@ impl ReliableSubscription {
                             key = record_key.into();
                         }
                     }
-                    let mut task = self.task(&record, turn, &mut view);
+                    let mut task = self.task(offset, &record, turn, &mut view);
                     reorders |= task.as_ref().is_some_and(|task| task.reorders);
                     has_trees |= task.as_ref().is_some_and(|task| task.lineage().next().is_some());
                     if let Some(task) = task.as_mut().filter(|task| task.expires_at.is_some()) {

@@ -173,7 +173,7 @@ impl ReliableSubscription {
             self.summaries.insert(offset, record);
         }
         let mut view = None;
-        let task = self.task(record, turn, &mut view)?;
+        let task = self.task(offset, record, turn, &mut view)?;
         self.engine.track_lineage(offset, &task);
         let tombstone = view.as_ref()?.cancellation(&turn.topic.name, task.lineage())?;
         Some(Arc::clone(&tombstone.root))

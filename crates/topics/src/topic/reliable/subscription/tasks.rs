@@ -2,6 +2,7 @@
 //! options to the engine, and adds saved checkpoints to deliveries.
 
 use super::{ReliableSubscription, Turn};
+use crate::replay_audience;
 use crate::topic::selection::excludes;
 use crate::topic::{ClientSettlement, FeatureMark, TopicIdentity};
 use danube_catalog::{Catalog, Tombstones};
@@ -135,11 +136,14 @@ impl ReliableSubscription {
     /// task options no longer apply. `view` caches the catalog, which is read on first use.
     pub(super) fn task(
         &self,
+        offset: Offset,
         record: &Record,
         turn: &Turn<'_>,
         view: &mut Option<Arc<Catalog>>,
     ) -> Option<Box<TaskOptions>> {
-        if excludes(record, &self.name, self.filter.as_deref()) {
+        if excludes(record, &self.name, self.filter.as_deref())
+            || (record.only_for().is_some() && self.skips_copy(turn.topic, offset, record))
+        {
             return Some(Box::new(TaskOptions { is_excluded: true, ..TaskOptions::default() }));
         }
         let mut task = record.task().filter(|_| record.attribute(POISON_POLICY).is_none())?;
@@ -162,6 +166,14 @@ impl ReliableSubscription {
             task.scoped_dedup_key = record.attribute(DEDUP_KEY).map(scoped);
         }
         Some(task)
+    }
+
+    /// Returns whether a copy that bears the subscription's name is from before its creation, or is
+    /// void after a seek.
+    fn skips_copy(&self, topic: &TopicIdentity, offset: Offset, copy: &Record) -> bool {
+        let original = copy.original().filter(|id| id.topic == topic.name).map(|id| id.offset);
+        replay_audience::is_for_namesake(copy, topic.original_id, self.id)
+            || self.rewind.as_ref().is_some_and(|rewind| rewind.skips(offset, original))
     }
 
     /// Starts the timer for reassigning tasks that are queued for a busy worker while another is

@@ -100,7 +100,7 @@ fn a_replay_refuses_only_the_failures_that_the_restore_has_undone() {
         broker.ok(&format!("tasks retry {undone}"));
         assert_eq!(fixture.result(&undone), "continued");
     });
-    broker.ok(&format!("topics replay-dlq {JOBS} --offset 1"));
+    broker.ok(&format!("topics replay-dlq {JOBS} --offset 1 --again"));
 }
 
 #[test]
