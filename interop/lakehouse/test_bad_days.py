@@ -97,12 +97,12 @@ class BadDays(LakeCase):
         self.export()
         self.assertCountEqual(map(int, self.table().scan().to_arrow()["payload"].to_pylist()), range(8))
 
-    def test_the_slower_of_two_tables_holds_the_subscription(self) -> None:
+    def test_the_slower_of_two_tables_keeps_its_messages(self) -> None:
         self.create_topic()
         self.publish(3)
         slow = self.entry(table="slow") | {"compaction": {"max_flush_interval_seconds": 3600}}
         exporter = self.exporter(topics=[self.entry(), slow]).start()
         exporter.wait_until(lambda: exporter.metric("manifests") and exporter.metric("buffered_bytes"))
-        self.assertEqual(self.backlog(), 3)
+        exporter.wait_until(lambda: self.backlog() == 3)
         exporter.stop()
         self.assertEqual(self.backlog(), 0)

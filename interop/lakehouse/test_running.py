@@ -62,7 +62,17 @@ class Running(LakeCase):
         exporter.finish()
         self.assert_exactly_once()
         [subscription] = self.broker.ctl_json("topics", "describe", self.topic)["subscriptions"]
-        self.assertEqual([subscription[key] for key in ("name", "cursor", "backlog")], ["lakehouse", 10, 2])
+        name = f"lakehouse.{self.namespace}.events"
+        self.assertEqual([subscription[key] for key in ("name", "cursor", "backlog")], [name, 10, 2])
+
+    def test_a_table_takes_over_from_the_subscription_lakehouse(self) -> None:
+        self.create_topic()
+        self.publish(3)
+        self.export(broker={"address": self.broker.grpc, "subscription": "lakehouse"})
+        self.export()
+        self.assert_exactly_once()
+        [subscription] = self.broker.ctl_json("topics", "describe", self.topic)["subscriptions"]
+        self.assertEqual((subscription["name"], subscription["cursor"]), (f"lakehouse.{self.namespace}.events", 3))
 
     def test_sigterm_commits_what_is_buffered(self) -> None:
         self.create_topic()

@@ -29,7 +29,6 @@ const CANNOT_SERVE: &str = "connect to another broker";
 pub struct Broker {
     configured: Vec<String>,
     routing: Mutex<Routing>,
-    subscription: String,
     connector: Connector,
 }
 
@@ -74,8 +73,7 @@ impl Broker {
             current: Target::new(configured.first().cloned().unwrap_or_default()),
             refresh_at: Instant::now(),
         });
-        let subscription = config.subscription.clone();
-        Ok(Broker { configured, routing, subscription, connector })
+        Ok(Broker { configured, routing, connector })
     }
 
     pub async fn partitions(&self, topic: &str) -> Result<Vec<Partition>> {
@@ -89,29 +87,31 @@ impl Broker {
     pub async fn read(
         &self,
         of: &Partition,
+        subscription: &str,
         from: u64,
         max: u32,
     ) -> Result<Option<ExportResponse>> {
-        self.export(ExportRequest { from, max, ..self.request(of) }).await
+        self.export(ExportRequest { from, max, ..request(of, subscription) }).await
     }
 
     /// Moves the exporter's subscription on a partition to `offset`, or to the nearest stored
-    /// offset. Returns the new position, or `None` if the partition was deleted.
-    pub async fn hold(&self, of: &Partition, offset: u64) -> Result<Option<u64>> {
-        let request = ExportRequest { hold: Some(offset), ..self.request(of) };
-        Ok(self.export(request).await?.map(|response| response.cursor))
+    /// offset. With `takes_over`, it replaces the subscription `lakehouse`. Returns `None` if the
+    /// partition was deleted.
+    pub async fn hold(
+        &self,
+        of: &Partition,
+        subscription: &str,
+        offset: u64,
+        takes_over: bool,
+    ) -> Result<Option<ExportResponse>> {
+        let hold = Some(offset);
+        self.export(ExportRequest { hold, takes_over, ..request(of, subscription) }).await
     }
 
     pub async fn schema(&self, id: u64, version: Option<u32>) -> Result<Option<GetSchemaResponse>> {
         let client = |to| SchemasClient::new(to).max_decoding_message_size(usize::MAX);
         let request = GetSchemaRequest { which: Some(Which::SchemaId(id)), version };
         self.call(|to| async move { client(to).get_schema(request).await }).await
-    }
-
-    fn request(&self, partition: &Partition) -> ExportRequest {
-        let partition = Some(partition.clone());
-        let subscription = self.subscription.clone();
-        ExportRequest { partition, subscription, ..ExportRequest::default() }
     }
 
     async fn export(&self, request: ExportRequest) -> Result<Option<ExportResponse>> {
@@ -181,6 +181,11 @@ impl Broker {
             routing.known.learn(response.metadata());
         }
     }
+}
+
+fn request(partition: &Partition, subscription: &str) -> ExportRequest {
+    let partition = Some(partition.clone());
+    ExportRequest { partition, subscription: subscription.to_owned(), ..ExportRequest::default() }
 }
 
 /// Returns whether no call can succeed at the broker now. Only transport errors have a `source`.

@@ -24,18 +24,14 @@ pub struct Broker {
     pub address: String,
     pub token_file: Option<PathBuf>,
     pub ca_file: Option<PathBuf>,
-    #[serde(default = "default_subscription")]
-    pub subscription: String,
+    /// One subscription for all tables, instead of one for each.
+    pub subscription: Option<String>,
 }
 
 impl Broker {
     pub fn addresses(&self) -> impl Iterator<Item = &str> {
         self.address.split(',').map(str::trim)
     }
-}
-
-fn default_subscription() -> String {
-    danube_core::SubscriptionName::EXPORT.into()
 }
 
 #[derive(Deserialize)]

@@ -41,6 +41,8 @@ pub struct TableConfig {
     pub ident: TableIdent,
     /// The topics to export to this table, as full names or wildcard patterns.
     pub topics: Vec<String>,
+    /// The subscription that keeps the messages which the table lacks.
+    pub subscription: String,
     pub flush: Flush,
 }
 
@@ -90,12 +92,14 @@ impl Config {
         if catalog.signing.is_some() {
             storage.default_to_signing_properties(&properties)?;
         }
+        let default_flush = flush(file.compaction, DEFAULT_FLUSH)?;
+        let tables = tables(file.topics, default_flush, file.broker.subscription.as_deref())?;
         Ok(Config {
             broker: file.broker,
             secrets: secrets(properties.iter().chain(&options)),
             storage,
             catalog,
-            tables: tables(file.topics, flush(file.compaction, DEFAULT_FLUSH)?)?,
+            tables,
             snapshot_age_ms: (age.as_deref().map(finite_duration_ms).transpose())
                 .map_err(|fault| format!("snapshots.max_age: {fault}"))?,
             metrics_addr: (file.metrics_addr.map(|address| address.parse()).transpose()).map_err(
@@ -118,7 +122,8 @@ fn check_broker(broker: &Broker) -> Result<(), String> {
         let address = address.strip_prefix("https://").unwrap_or(address);
         connector.check(address).map_err(|error| format!("broker.address: {error}"))?;
     }
-    if SubscriptionName::parse(&broker.subscription).is_ok_and(|name| name.is_export()) {
+    let is_export = |name: &str| SubscriptionName::parse(name).is_ok_and(|name| name.is_export());
+    if broker.subscription.as_deref().is_none_or(is_export) {
         Ok(())
     } else {
         Err("broker.subscription: use `lakehouse` or `lakehouse.NAME`".into())
@@ -152,13 +157,18 @@ fn flush(given: Option<file::Compaction>, default: Flush) -> Result<Flush, Strin
 }
 
 /// Entries that name the same table are merged, with the lower of their thresholds.
-fn tables(entries: Vec<file::Topic>, default: Flush) -> Result<Vec<TableConfig>, String> {
+fn tables(
+    entries: Vec<file::Topic>,
+    default: Flush,
+    subscription: Option<&str>,
+) -> Result<Vec<TableConfig>, String> {
     if entries.is_empty() {
         return Err("topics: list at least one topic".into());
     }
     let mut tables: Vec<TableConfig> = Vec::new();
     for (index, entry) in entries.into_iter().enumerate() {
-        let new = table(entry, default).map_err(|why| format!("topics[{index}].{why}"))?;
+        let new =
+            table(entry, default, subscription).map_err(|why| format!("topics[{index}].{why}"))?;
         match tables.iter_mut().find(|table| table.ident == new.ident) {
             Some(table) => {
                 table.topics.extend(new.topics);
@@ -171,7 +181,11 @@ fn tables(entries: Vec<file::Topic>, default: Flush) -> Result<Vec<TableConfig>,
     Ok(tables)
 }
 
-fn table(entry: file::Topic, default: Flush) -> Result<TableConfig, String> {
+fn table(
+    entry: file::Topic,
+    default: Flush,
+    subscription: Option<&str>,
+) -> Result<TableConfig, String> {
     let file::Topic { namespace, topic, table_name, compaction } = entry;
     NamespaceName::parse(&namespace).map_err(|fault| format!("namespace: {fault}"))?;
     let topic = if topic.starts_with('/') { topic } else { format!("/{namespace}/{topic}") };
@@ -188,7 +202,12 @@ fn table(entry: file::Topic, default: Flush) -> Result<TableConfig, String> {
             "table_name: `{table_name}` must be 1 to 255 letters, digits, `_` or `-`"
         ));
     }
+    let own = || format!("{}.{namespace}.{table_name}", SubscriptionName::EXPORT);
+    let subscription = subscription.map_or_else(own, str::to_owned);
+    SubscriptionName::parse(&subscription)
+        .map_err(|fault| format!("table_name: {fault}; shorten it, or set broker.subscription"))?;
     Ok(TableConfig {
+        subscription,
         ident: TableIdent::new(NamespaceIdent::new(namespace), table_name),
         topics: vec![topic],
         flush: flush(compaction, default)?,

@@ -1,4 +1,4 @@
-//! What the tables of one process share: the memory for buffers, and each topic's subscription.
+//! What the tables of one process share: the memory for buffers, and perhaps a subscription.
 
 use crate::table::{Key, Progress};
 use danube_core::{TopicName, TopicPattern};
@@ -13,14 +13,15 @@ pub struct Ledger(pub Vec<Entry>);
 pub struct Entry {
     names: Vec<TopicName>,
     patterns: Vec<TopicPattern>,
+    subscription: String,
     pub buffered: u64,
     /// The topic offsets committed to the table, or `None` until the table has been loaded.
     pub progress: Option<Progress>,
 }
 
 impl Entry {
-    pub fn new(topics: &[String]) -> Entry {
-        let mut entry = Entry::default();
+    pub fn new(topics: &[String], subscription: &str) -> Entry {
+        let mut entry = Entry { subscription: subscription.to_owned(), ..Entry::default() };
         for topic in topics {
             match TopicName::parse(topic) {
                 Ok(name) => entry.names.push(name),
@@ -46,11 +47,14 @@ impl Ledger {
         largest.filter(|_| total > BUFFERED_BYTES_MAX)
     }
 
-    /// Returns the lowest next offset of `partition` among the tables that export it, or `None`
-    /// until all those tables have been loaded.
-    pub fn floor(&self, partition: &Partition) -> Option<u64> {
+    /// Returns the lowest next offset of `partition` among the tables that export it through
+    /// `subscription`, or `None` until all those tables have been loaded.
+    pub fn floor(&self, partition: &Partition, subscription: &str) -> Option<u64> {
         let name = TopicName::parse(&partition.topic).ok()?;
-        let tables = self.0.iter().filter(|entry| entry.selects(&name));
+        let tables = self
+            .0
+            .iter()
+            .filter(|entry| entry.subscription == subscription && entry.selects(&name));
         tables.map(|entry| Some(entry.progress.as_ref()?.next(Key::of(partition)))).min()?
     }
 }
@@ -61,7 +65,9 @@ mod tests {
     use crate::table::Mark;
 
     fn ledger() -> Ledger {
-        Ledger(["/n/a", "/n/*", "/n/b"].map(|topic| Entry::new(&[topic.into()])).into())
+        Ledger(
+            ["/n/a", "/n/*", "/n/b"].map(|topic| Entry::new(&[topic.into()], "lakehouse")).into(),
+        )
     }
 
     #[test]
@@ -71,8 +77,11 @@ mod tests {
         for (table, offset, floor) in [(0, 8, None), (1, 3, Some(4)), (1, 20, Some(9))] {
             let marks = [(Key::of(&partition), Mark { offset, hash: 0 })].into();
             ledger.0[table].progress.get_or_insert_default().committed(&marks);
-            assert_eq!(ledger.floor(&partition), floor);
+            assert_eq!(ledger.floor(&partition, "lakehouse"), floor);
         }
+        ledger.0.push(Entry::new(&["/n/a".into()], "lakehouse.n.other"));
+        assert_eq!(ledger.floor(&partition, "lakehouse"), Some(9));
+        assert_eq!(ledger.floor(&partition, "lakehouse.n.other"), None);
     }
 
     #[test]

@@ -40,8 +40,10 @@ pub async fn run(
     once: bool,
     stop: &CancellationToken,
 ) -> Vec<String> {
-    let ledger =
-        Ledger(config.tables.iter().map(|table| Entry::new(&table.topics)).collect()).into();
+    let ledger = Ledger(
+        config.tables.iter().map(|table| Entry::new(&table.topics, &table.subscription)).collect(),
+    )
+    .into();
     let crowded = config.tables.iter().map(|_| Default::default()).collect();
     let shared = Arc::new(Shared {
         config,
@@ -118,7 +120,9 @@ async fn open(context: &Context, catalog: &Arc<Rest>) -> Result<(Vec<Partition>,
     let partitions = context.discover().await?;
     let subscribe = |partition: Partition| async move {
         // Errors are ignored here: the partition's first regular read reports them.
-        if let Ok(Some(response)) = context.shared.broker.read(&partition, 0, 0).await {
+        let subscription = &context.table().subscription;
+        if let Ok(Some(response)) = context.shared.broker.read(&partition, subscription, 0, 0).await
+        {
             context.observe(Key::of(&partition), &response);
         }
     };

@@ -41,6 +41,8 @@ struct Source {
     /// The offset requested when the subscription was last moved, and the position at which the
     /// broker actually put it.
     held: Option<(u64, u64)>,
+    /// Whether the table's own subscription has yet to replace the subscription `lakehouse`.
+    takes_over: bool,
 }
 
 pub struct Reader {
@@ -73,7 +75,16 @@ impl Reader {
         self.sources.entry(Key::of(&partition)).or_insert_with_key(|key| {
             self.due.insert((Instant::now(), *key));
             let read_at = Instant::now();
-            Source { partition, position, is_behind: false, read_at, cursor: None, held: None }
+            let takes_over = self.context.shared.config.broker.subscription.is_none();
+            Source {
+                partition,
+                position,
+                is_behind: false,
+                read_at,
+                cursor: None,
+                held: None,
+                takes_over,
+            }
         });
     }
 
@@ -173,7 +184,8 @@ impl Source {
         self.read_at = Instant::now();
         let read = async move {
             let broker = &context.shared.broker;
-            let response = broker.read(&partition, position.next, READ_MAX).await?;
+            let subscription = &context.table().subscription;
+            let response = broker.read(&partition, subscription, position.next, READ_MAX).await?;
             let Some(response) = response else { return Ok(None) };
             let is_short = response.end < position.next;
             // If the log ends before the read position and there is no hash of the last message,
@@ -188,7 +200,8 @@ impl Source {
             let continuity = match position.last.filter(|_| resumes) {
                 _ if is_short => Continuity::Short,
                 Some(last) => {
-                    continuity::check(last, |from| broker.read(&partition, from, 1)).await?
+                    continuity::check(last, |from| broker.read(&partition, subscription, from, 1))
+                        .await?
                 }
                 None => Continuity::Intact,
             };
@@ -198,12 +211,15 @@ impl Source {
     }
 
     async fn hold(&mut self, context: &Context) -> Result<()> {
-        let floor = context.shared.ledger.lock().floor(&self.partition);
+        let subscription = &context.table().subscription;
+        let floor = context.shared.ledger.lock().floor(&self.partition, subscription);
         if let Some((floor, cursor)) = floor.zip(self.cursor)
-            && floor != cursor
-            && self.held != Some((floor, cursor))
+            && (self.takes_over || (floor != cursor && self.held != Some((floor, cursor))))
         {
-            self.cursor = context.shared.broker.hold(&self.partition, floor).await?;
+            let broker = &context.shared.broker;
+            let held = broker.hold(&self.partition, subscription, floor, self.takes_over).await?;
+            self.takes_over &= !held.as_ref().is_some_and(|held| held.has_taken_over);
+            self.cursor = held.map(|held| held.cursor);
             self.held = self.cursor.map(|cursor| (floor, cursor));
         }
         Ok(())
