@@ -140,6 +140,7 @@ class Console(Scene):
         # What is behind it goes on once it is out of the way.
         await page.go_back()
         await page.get_by_role("button", name="Move to the dead-letter topic").click()
+        await page.get_by_role("button", name="Confirm", exact=True).click()
         await expect(page.locator(".notice.good")).to_contain_text("Done")
         await expect(page.locator(".why").first).to_contain_text("Drained")
         await expect(page.locator("#pulse")).to_have_text("Live")

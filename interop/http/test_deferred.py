@@ -237,15 +237,12 @@ class Deferred(WorkflowCase):
         self.parent().park(0)
         location = Path(self.enterContext(tempfile.TemporaryDirectory())).as_uri()
         self.broker.ctl("cluster", "backup", "--to", location)
-        copy = f"{self.topic}-copy"
-        self.assertIn(
-            "--drop-deferred", str(self.broker.ctl_json("topics", "restore", self.topic, "--from", location, "--as", copy))
-        )
-        self.assertEqual(self.broker.ctl_json("topics", "purge", copy, "--dry-run")["deferring_tasks"], 1)
-        with self.assertRaisesRegex(AssertionError, "--drop-deferred"):
-            self.broker.ctl("topics", "delete", copy, "--yes")
-        self.broker.ctl("topics", "delete", copy, "--drop-deferred", "--yes")
-        self.assertNotIn(copy, self.broker.ctl("topics", "list", "--namespace", "default"))
+        for verbs in (["delete"], ["purge", "delete"]):
+            copy = f"{self.topic}-{verbs[0]}"
+            self.broker.ctl("topics", "restore", self.topic, "--from", location, "--as", copy)
+            for verb in verbs:
+                self.broker.ctl("topics", verb, copy, "--yes")
+            self.assertNotIn(copy, self.broker.ctl("topics", "list", "--namespace", "default"))
         self.assertEqual(self.api.depth(self.target)["ready"], 0)
 
     def test_an_expiry_is_refused_and_a_retry_warns_of_a_dedup_key(self) -> None:

@@ -104,6 +104,7 @@ class Side:
     def stored(self, topic: str) -> list[Any]:
         """Returns the messages of a topic, and learns their offsets."""
         messages: list[Any] = []
+        copies: list[int] = []
         position: dict[str, Any] = {"earliest": True}
 
         def read() -> Any:
@@ -113,11 +114,26 @@ class Side:
             while (page := self.retry(read))["messages"]:
                 messages += page["messages"]
                 position = {"offset": page["next"]}
+            if int(page["next"]) > len(messages) and not topic.startswith("/system/"):
+                # A read leaves out the copies that were replayed to one subscription.
+                copies = [offset for offset, found in self.attributes(topic).items() if "x-danube-replayed-only-for" in found]
         except Refused as error:
             if error.kind != "NOT_FOUND":
                 raise
-        self.offsets[topic] = sorted({*self.offsets[topic], *(int(message["offset"]) for message in messages)})
+        self.offsets[topic] = sorted({*self.offsets[topic], *copies, *(int(message["offset"]) for message in messages)})
         return messages
+
+    def attributes(self, topic: str) -> dict[int, dict[str, str]]:
+        """Returns the attributes of all records in a topic's log, by their offsets."""
+        found: dict[int, dict[str, str]] = {}
+
+        def peek() -> Any:
+            position = f"offset:{max(found) + 1}" if found else "earliest"
+            return self.client.rpc("Control/PeekMessages", name=topic, position=position, limit=1000)
+
+        while records := self.retry(peek)["messages"]:
+            found.update((int(record["offset"]), record["attributes"]) for record in records)
+        return found
 
     def rank(self, topic: str, offset: int) -> int:
         known = self.offsets[topic]

@@ -210,7 +210,7 @@ class Round:
     async def _replay(self, subscription: Subscription) -> None:
         self._replayed[subscription.name] = (await self._dead_letters([self._topic])).get(subscription.name, set())
         self._open_gate(f"fixed-{subscription.name}")
-        await self._site.ctl("topics", "replay-dlq", self._topic, "-s", subscription.name, "--only-failed-subscription", "--yes")
+        await self._site.ctl("topics", "replay-dlq", self._topic, "-s", subscription.name, "--yes")
 
     async def _drain(self, subscription: Subscription) -> None:
         for topic in self._topics:

@@ -461,7 +461,7 @@ async def closing_an_auto_ack_loop_waits_for_its_acks(lab: Lab) -> None:
 # One subscription only
 
 
-async def a_replay_can_go_only_to_the_subscription_that_failed(lab: Lab) -> None:
+async def a_replay_goes_only_to_the_subscription_that_failed(lab: Lab) -> None:
     await _create(lab)
     forms = {"billing": "handler", "shipping": "loop", "mailer": "handler"}
     for name, form in forms.items():
@@ -472,13 +472,13 @@ async def a_replay_can_go_only_to_the_subscription_that_failed(lab: Lab) -> None
     lab.test.assertEqual(await _dead_letters(lab), [("billing", 1), ("shipping", 1)])
     for name in forms:
         lab.open_gate(f"fixed-{name}")
-    await lab.broker.ctl("topics", "replay-dlq", lab.queue, "--only-failed-subscription", "--yes")
+    await lab.broker.ctl("topics", "replay-dlq", lab.queue, "--yes")
     await _reach(lab, forms, backlog=0)
     for name in forms:
         lab.test.assertEqual(sorted(_numbers(lab, name, "done")), [0, 1, 2], name)
 
-    again = await lab.broker.ctl("topics", "replay-dlq", lab.queue, "-s", "billing", "--again", "--yes", "--output=json")
-    lab.test.assertEqual(json.loads(again)["other_subscriptions"], ["mailer", "shipping"])
+    to_all = ["--again", "--only-failed-subscription=false", "--yes"]
+    await lab.broker.ctl("topics", "replay-dlq", lab.queue, "-s", "billing", *to_all)
     await _reach(lab, forms, backlog=0)
     for name in forms:
         lab.test.assertEqual(sorted(_numbers(lab, name, "done")), [0, 1, 1, 2], name)

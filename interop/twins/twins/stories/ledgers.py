@@ -39,7 +39,7 @@ class Ledgers(AdministeredStory):
 
     def background_work(self, side: Side, unfinished: list[Any]) -> Iterator[str]:
         yield from super().background_work(side, unfinished)
-        attributes = {int(stored["offset"]): stored["message"]["attributes"] for stored in side.stored(self.topic)}
+        attributes = side.attributes(self.topic)
         for task in unfinished:
             name = task["subscription"]
             found = attributes[offset_in(task["id"])]
@@ -98,21 +98,28 @@ class Ledgers(AdministeredStory):
             self.fail()
         if way == "replay_dlq":
             self.dead_letter()
-            self.tool(way, topic=self.dead_letters, only_failed_subscription=True, confirm_destructive=True)
+            self.tool(way, topic=self.dead_letters, only_failed_subscription=self.chance(0.8), confirm_destructive=True)
         else:
             failed = self.get(f"/tasks?topic={self.topic}&state=failed")["tasks"]
             task, subscription = self.pick((each["id"], each["subscription"]) for each in failed)
-            self.tool(way, task=task, subscription=subscription, only_failed_subscription=True)
+            self.tool(way, task=task, subscription=subscription)
         self.learn_offsets()
         self.changed()
 
-    @operation(2)
-    def release_block(self) -> None:
+    @operation(2, "retry_task", "skip_task", "dead_letter_task", "rpc")
+    def release_block(self, way: str) -> None:
         if not self.get(f"/topics{self.topic}:depth")["blocked"]:
             self.fail()
         blocked = self.get(f"/tasks?topic={self.topic}&state=blocked")["tasks"]
         task, subscription = self.pick((each["id"], each["subscription"]) for each in blocked)
-        self.tool("retry_task", task=task, subscription=subscription)
+        if way == "retry_task":
+            self.tool(way, task=task, subscription=subscription)
+            return
+        if way == "rpc":
+            self.rpc("Tasks/SkipTask", task=task, subscription=subscription, dead_letter=self.chance(0.5))
+        else:
+            self.tool(way, task=task, subscription=subscription, confirm_destructive=True)
+        self.changed()
 
     @operation(2, "loop", "worker", "stream", "pull")
     def consume_new_ledger(self, way: str) -> None:
