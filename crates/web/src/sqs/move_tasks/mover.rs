@@ -33,7 +33,7 @@ use danube_core::delivery::REQUESTED_LEASES_MAX;
 use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT, EXPIRES_AT};
 use danube_core::{Fault, FaultKind, Offset, TopicId, TopicName, WallMs};
 use danube_wire::proto::control::ReplayDeadLettersRequest;
-use danube_wire::record::header::{ORIGINAL_TOPIC, SQS_FIFO};
+use danube_wire::record::header::{ORIGINAL_TOPIC, REPLAYED_ONLY_FOR, SQS_FIFO};
 use danube_wire::record::retry;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -412,6 +412,8 @@ fn copy_of(source: &Queue, lease: &Lease) -> Message {
     );
     retry::forget_origin(&mut copy.attributes);
     copy.attributes.retain(|name, _| ![DELIVER_AT, EXPIRES_AT, DEDUP_KEY].contains(&name.as_str()));
+    // If the message returns to the topic where it failed, the broker names that subscription.
+    copy.attributes.insert(REPLAYED_ONLY_FOR.to_owned(), SUBSCRIPTION.to_string());
     if is_fifo(&source.topic) {
         let id = source.message_id(lease.receipt.topic.0, lease.receipt.offset.0);
         copy.attributes.insert(DEDUP_KEY.to_owned(), id.as_str().to_owned());
