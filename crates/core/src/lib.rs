@@ -20,6 +20,7 @@ pub mod idle;
 pub mod ids;
 pub mod input;
 pub mod intent;
+pub mod key_moves;
 pub mod lazy_box;
 pub mod liveness;
 pub mod name;

@@ -270,6 +270,7 @@ impl DeliveryEngine {
             Some(SlotState::Blocked { .. } | SlotState::DeadLettering { .. }) => {
                 return State::Blocked;
             }
+            Some(SlotState::Delayed { .. }) if self.order.waits.is_delayed(offset) => None,
             Some(SlotState::Delayed { until }) => Some(self.clock.wall_at(until)),
             None if self.is_stuck(offset) => return State::Blocked,
             None if delay_ms > 0 => Some(restored_at),

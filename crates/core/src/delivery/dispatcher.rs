@@ -1,7 +1,7 @@
 //! Dispatchers, which decide which ready message of a subscription is delivered next.
 //!
 //! [`InOrderDispatcher`] (`Exclusive`, `Failover`, `Shared`) delivers in offset order up to the
-//! first blocked message. [`PerKeyDispatcher`] (`KeyShared`) delivers one message per key at a
+//! first message that stops its partition. [`PerKeyDispatcher`] (`KeyShared`) delivers one message per key at a
 //! time, so a stuck message holds up only its key. [`FairDispatcher`] replaces the in-order one in
 //! a `Shared` subscription once its topic uses priorities or fairness keys.
 //!
@@ -129,7 +129,8 @@ impl Dispatcher {
             }
             Dispatcher::InOrder(dispatcher) => {
                 let slot = slots.get(id);
-                let is_read_first = was_delayed && !slot.has_body;
+                let is_read_first =
+                    was_delayed && !slot.has_body && dispatcher.kind == SubscriptionType::Shared;
                 let ready =
                     if is_read_first { &mut dispatcher.due } else { &mut dispatcher.returned };
                 ready.insert(slot.offset, id);
@@ -163,7 +164,7 @@ impl Dispatcher {
         }
     }
 
-    /// Records whether the poison message at `offset` blocks the messages after it.
+    /// Records whether the message at `offset` blocks the messages after it.
     pub fn set_blocked(&mut self, offset: Offset, is_blocked: bool) {
         // In `KeyShared`, any message that is not ready already holds up its key.
         if let Dispatcher::InOrder(dispatcher) = self {
@@ -378,7 +379,8 @@ pub(super) struct InOrderDispatcher {
     /// Messages that are ready for redelivery.
     returned: BTreeMap<Offset, SlotId>,
     /// Messages whose redelivery delay has ended but whose bodies are evicted. They move to
-    /// `returned` once read, so that other messages do not wait for that disk read.
+    /// `returned` once read, so that other messages of a `Shared` subscription do not wait for that
+    /// disk read.
     due: BTreeMap<Offset, SlotId>,
     blocked: BTreeSet<Offset>,
 }
@@ -418,8 +420,7 @@ impl InOrderDispatcher {
         (is_next && self.may_pass(*offset)).then_some(*due)
     }
 
-    /// Returns whether the message at `offset` precedes every poison message that blocks the
-    /// subscription.
+    /// Returns whether the message at `offset` precedes every message that blocks the subscription.
     fn may_pass(&self, offset: Offset) -> bool {
         self.blocked.first().is_none_or(|blocked| offset < *blocked)
     }

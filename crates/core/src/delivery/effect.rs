@@ -51,7 +51,7 @@ pub enum EngineEffect {
         attempt: AttemptId,
     },
     /// The broker must tell the consumers that report starts to give back what their applications
-    /// have not received, after a block, a seek or a purge.
+    /// have not received, after a failure, a seek or a purge.
     RecallBuffers,
     /// The broker must drop a message's body from its cache, because the engine is done with the
     /// message. A send queue that still holds the message must keep its own reference.

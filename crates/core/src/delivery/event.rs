@@ -222,6 +222,12 @@ pub enum EngineEvent {
     /// The subscription has become ordered, or has stopped being so. This must follow `Withdrawn`.
     /// It undoes `Reorders`, which an ordered subscription ignores.
     OrderChanged { is_ordered: bool },
+    /// [`is_audit_log`](super::EngineConfig::is_audit_log) has changed. This must follow
+    /// `Withdrawn`.
+    AuditLogChanged { is_audit_log: bool },
+    /// The other partitions have finished the messages for which these, which were read with
+    /// [`awaits_partition`](TaskOptions::awaits_partition), had to wait.
+    PartitionsCaughtUp { offsets: Vec<Offset> },
     /// The broker has cancelled every entry of the send queues, so those messages are ready again.
     /// It must first report all that it has sent with `Drained`, in the same batch of events.
     Withdrawn,

@@ -324,6 +324,11 @@ impl FairDispatcher {
             .filter(|limit| needs_token || !matches!(limit, KeyLimit::Rate { .. }))
     }
 
+    pub fn limits_concurrency(&self, key: KeyId) -> bool {
+        let queue = &self.queues[key as usize];
+        self.policy.limits(&queue.key).or(queue.requested_limits).concurrency.is_some()
+    }
+
     /// Returns whether a fairness key has neither a concurrency limit nor a rate limit.
     pub fn is_unlimited(&self, key: &str) -> bool {
         let requested = self.key_ids.get(key).map(|id| self.queues[*id as usize].requested_limits);

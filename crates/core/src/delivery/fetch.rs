@@ -299,6 +299,9 @@ impl DeliveryEngine {
         }
         self.dispatcher.insert(&mut self.slots, id, task.as_deref());
         self.mark_continuation(id);
+        if let Some(task) = &task {
+            self.note_waits(offset, task);
+        }
         if attempts == 0 {
             return;
         }
@@ -360,6 +363,9 @@ impl DeliveryEngine {
                 .is_some_and(|failed| failed.blocked);
         if task.is_some_and(|task| self.deduplicate(offset, task, out)) {
             return false;
+        }
+        if self.waits_in_place() {
+            return true;
         }
         if let Some(task) = task
             && let Some(at) = task.due_at(self.clock.wall())

@@ -107,7 +107,7 @@ impl DeliveryEngine {
     /// has failed or must wait. Takes time linear in the number of tracked messages.
     pub fn holdup(&self) -> Option<Holdup> {
         let is_per_key = self.config.kind == SubscriptionType::KeyShared && !self.config.is_ordered;
-        let (offset, cause) = self.blocking().or_else(|| self.delaying(is_per_key))?;
+        let (offset, cause) = self.blocking().or_else(|| self.delaying())?;
         let scope =
             if is_per_key { self.key_scope(offset) } else { self.subscription_scope(offset) };
         Some(Holdup { offset, scope, cause })
@@ -122,8 +122,8 @@ impl DeliveryEngine {
         Some((offset, cause))
     }
 
-    fn delaying(&self, is_per_key: bool) -> Option<(Offset, HoldupCause)> {
-        if !is_per_key && !self.config.keeps_order() {
+    fn delaying(&self) -> Option<(Offset, HoldupCause)> {
+        if !self.config.keeps_order() {
             return None;
         }
         let retried =

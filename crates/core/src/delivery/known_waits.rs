@@ -85,6 +85,7 @@ impl DeliveryEngine {
         let tasks = self.progress.tasks();
         if !self.config.are_many_waits(tasks.saved.len() + tasks.due_times.len())
             || !self.members.any_open()
+            || self.waits_in_place()
         {
             return;
         }

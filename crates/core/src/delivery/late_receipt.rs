@@ -161,6 +161,7 @@ impl DeliveryEngine {
         if let Some(id) = self.slots.find(offset) {
             let keeps_order = self.dispatcher.may_revive(&self.slots, id)
                 && !self.may_overtake_unread(id)
+                && !self.has_wait(id)
                 && self.order_allows(id);
             return keeps_order.then_some(id);
         }

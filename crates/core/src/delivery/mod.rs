@@ -23,7 +23,7 @@
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
 //!   [`lease_epochs`], [`lease_token`], [`lease_offer`], [`lineages`], [`fifo_groups`].
 //! - Durable steps and output: [`task_log`].
-//! - Order, and who is blamed for a lost consumer: [`order`], [`blame`], [`suspects`].
+//! - Order, and who is blamed for a lost consumer: [`order`], [`turn`], [`blame`], [`suspects`].
 //! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`], [`true_status`],
 //!   [`depth`], [`survey`], [`holdup`].
 //!
@@ -106,6 +106,7 @@ mod task_status;
 mod tests;
 mod timers;
 mod true_status;
+mod turn;
 mod unattended;
 mod wait_reason;
 
@@ -131,7 +132,6 @@ pub use on_deadline::PAUSE_MS_MIN;
 pub use on_discard::OutcomeRecords;
 pub use on_log::NoDraft;
 pub use on_nack::REASON_LEN_MAX;
-pub use order::Overtaking;
 pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
 pub use pull::{PULLED_LEASES_MAX, PullDemand, REQUESTED_LEASES_MAX};
 pub use settlement::{
@@ -213,6 +213,10 @@ pub struct EngineConfig {
     pub is_sqs: bool,
     /// Whether only one message is in flight at a time, in offset order, also across retries.
     pub is_ordered: bool,
+    /// Whether the subscription keeps the order of an audit log: also with a consumer that cannot
+    /// give back its buffer, and behind a message that is parked or not due. A `Shared` one must be
+    /// ordered too.
+    pub is_audit_log: bool,
 }
 
 impl EngineConfig {
@@ -232,14 +236,20 @@ impl EngineConfig {
             many_waits: MANY_WAITS,
             is_sqs: false,
             is_ordered: false,
+            is_audit_log: false,
         };
         config.set_window(window_max);
         config
     }
 
-    /// Returns whether a failed message holds up all later ones until it is finished. This is the
-    /// case in an ordered subscription, and with one active consumer and a window of 1.
+    /// Returns whether a failed message holds up the later ones of its partition or key.
     pub fn keeps_order(&self) -> bool {
+        self.is_ordered || self.kind != SubscriptionType::Shared
+    }
+
+    /// Returns whether only one message is unfinished at a time. This is the case in an ordered
+    /// subscription, and with one active consumer and a window of 1.
+    pub fn is_serial(&self) -> bool {
         let has_one_consumer =
             matches!(self.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
         self.is_ordered || (has_one_consumer && self.window_max <= 1)
@@ -539,6 +549,10 @@ impl DeliveryEngine {
             EngineEvent::RateChanged(per_second) => self.rate.set(per_second),
             EngineEvent::PauseChanged { is_paused } => self.config.is_paused = is_paused,
             EngineEvent::OrderChanged { is_ordered } => self.on_order_changed(is_ordered, out),
+            EngineEvent::AuditLogChanged { is_audit_log } => {
+                self.on_audit_log_changed(is_audit_log, out)
+            }
+            EngineEvent::PartitionsCaughtUp { offsets } => self.on_partitions_caught_up(&offsets),
             EngineEvent::Withdrawn => self.on_withdrawn(out),
             EngineEvent::UsesExpiry => _ = self.expiries.get_or_insert_default(),
             EngineEvent::MemoryChanged { is_short } => self.on_memory_changed(is_short, out),
@@ -626,6 +640,7 @@ impl DeliveryEngine {
     fn dispatch(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         self.paused_until = None;
         self.discard_expired(now, out);
+        self.prune_recalled();
         let is_catching_up = self.is_catching_up();
         if let Dispatcher::Fair(dispatcher) = &mut self.dispatcher {
             dispatcher.wake(now, is_catching_up || self.slots.counts().blocked > 0);
@@ -641,6 +656,12 @@ impl DeliveryEngine {
                 return;
             }
             let decision = self.dispatcher.next(&self.slots, &mut self.members, &self.streams);
+            if let DispatchDecision::Send(id, _) | DispatchDecision::Read(id) = decision
+                && self.order_allows(id)
+                && self.delay_if_waiting(id, out)
+            {
+                continue;
+            }
             if let DispatchDecision::Send(id, _) = decision {
                 if !self.order_allows(id) {
                     return;
@@ -757,9 +778,14 @@ impl DeliveryEngine {
         if !next.is_out() && (next != SlotState::Ready || self.slots.get(id).attempts > 0) {
             self.dispatcher.mark_failed(&self.slots, id);
         }
-        let is_blocked = matches!(next, SlotState::Blocked { .. });
-        if is_blocked || matches!(before, SlotState::Blocked { .. }) {
-            self.dispatcher.set_blocked(self.slots.get(id).offset, is_blocked);
+        if matches!(before, SlotState::Delayed { .. })
+            && let Some(order) = self.order.allocated_mut()
+        {
+            order.waits.end_delay(self.slots.get(id).offset);
+        }
+        let stops_partition = self.stops_partition(next);
+        if stops_partition || self.stops_partition(before) {
+            self.dispatcher.set_blocked(self.slots.get(id).offset, stops_partition);
         }
     }
 
@@ -798,6 +824,9 @@ impl DeliveryEngine {
         self.end_in_flight(slot.state());
         if let Some(blame) = self.blame.allocated_mut() {
             blame.forget(slot.offset);
+        }
+        if let Some(order) = self.order.allocated_mut() {
+            order.waits.forget(slot.offset);
         }
         if !self.failed_copies.is_empty() {
             self.failed_copies.remove(&slot.offset);

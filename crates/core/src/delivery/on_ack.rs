@@ -32,6 +32,9 @@ impl DeliveryEngine {
             (Some(id), None) if !self.slots.get(id).was_dispatched && !maybe_delivered => {
                 EventOutcome::Unchanged
             }
+            (Some(_), None) if self.waits_in_place() && self.parked(offset).is_some() => {
+                EventOutcome::Unchanged
+            }
             (Some(id), Some(attempt)) if !self.is_current(id, attempt) => EventOutcome::Stale,
             (Some(id), _) => {
                 if let SlotState::Queued { stream, ticket } = self.slots.get(id).state() {
@@ -50,7 +53,6 @@ impl DeliveryEngine {
                     self.report_ending(offset, Ending::Succeeded { attempt }, out);
                 }
                 self.note_attempt_end(now, id, |ran_ms| AttemptNotice::Succeeded { ran_ms }, out);
-                self.check_overtaking(offset);
                 self.finish(id, out);
                 EventOutcome::Applied
             }

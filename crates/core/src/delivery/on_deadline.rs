@@ -62,6 +62,7 @@ impl DeliveryEngine {
                 out.push(EngineEffect::Note(DeliveryNotice::AckTimeout(offset)));
                 self.end_by_death(now, id, Death::AckTimeout, out);
                 self.release_prefetched(stream, offset, out);
+                self.recall_behind_failure(offset);
             }
             SlotState::Delayed { .. } => self.transition(id, SlotState::Ready),
             SlotState::DeadLettering { .. } => self.dead_letter(id, out),

@@ -48,6 +48,7 @@ impl DeliveryEngine {
         };
         let reason = truncate_reason(reason.unwrap_or_default(), self.reason_len_max());
         self.fail(now, id, reason, delay_ms, out);
+        self.recall_behind_failure(offset);
         // Journal when an exact delay ends, because it can be too long to start over after each
         // broker restart.
         if matches!(delay, RetryDelay::Exactly(_))

@@ -82,7 +82,12 @@ impl DeliveryEngine {
                 self.cancel_queued(id, out);
                 self.release_delivery(id, out);
             }
-            self.untrack(id, out);
+            if self.waits_in_place() {
+                self.wake_waiting(offset);
+                self.recall_behind_failure(offset);
+            } else {
+                self.untrack(id, out);
+            }
         }
         out.extend(
             holder
@@ -179,6 +184,7 @@ impl DeliveryEngine {
         });
         self.deferred.release(offset);
         self.note_ready(offset, self.clock.wall());
+        self.wake_waiting(offset);
     }
 
     /// Returns since when, until when and why a task is parked (suspended), or `None` if it is not

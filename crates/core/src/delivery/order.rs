@@ -1,81 +1,96 @@
 //! Keeps later messages from overtaking an earlier one, where the subscription promises that.
 //!
-//! An *ordered* subscription delivers only the message at its cursor, whatever its type. A blocked
-//! subscription takes back what waits in send queues and in the consumers' buffers. Any other
-//! overtaking of a failed message is allowed, but is reported once under the `block` policy.
+//! An *ordered* subscription delivers only the message at its cursor, whatever its type. Exclusive
+//! and Failover ones send a whole window, but nothing behind a message that waits for its retry.
+//! After a failure they take back what waits in send queues and in the consumers' buffers, as every
+//! type does after a block. In an audit log, a consumer that cannot give back its buffer gets one
+//! message at a time.
 //!
 //! Invariant: an ordered subscription dispatches a message only if all earlier ones are finished
 //! and no other is in flight.
 
+use super::blame::Buffer;
 use super::dispatcher::Dispatcher;
 use super::records::Isolation;
-use super::slot::{Slot, SlotId, SlotState};
+use super::slot::{DISCONNECTED, Slot, SlotId, SlotState};
+use super::turn::Waits;
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
-use crate::intent::PoisonPolicy;
 use crate::lazy_box::SharedDefault;
 use crate::policy::SubscriptionType;
-
-/// A message that was acknowledged while an earlier one had failed and was still being retried.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Overtaking {
-    pub failed: Offset,
-    pub by: Offset,
-}
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Order {
     /// The deferred message at the cursor that has been read again, to see whether it is due.
     checked: Option<Offset>,
-    /// Whether a block has yet to take back the deliveries that no application has.
+    /// Whether a failure has yet to take back the deliveries that no application has.
     needs_recall: bool,
     /// Whether the send queues must be emptied, for that or to restore the order.
     needs_withdrawal: bool,
-    has_been_overtaken: bool,
-    unreported: Option<Overtaking>,
+    /// The recalled deliveries. Nothing is sent until each has come back or has reached the
+    /// application, because new deliveries would overtake those that are still on their way.
+    recalled: Vec<Offset>,
+    pub waits: Waits,
 }
 
 impl SharedDefault for Order {
     fn shared_default() -> &'static Order {
-        const {
-            &Order {
-                checked: None,
-                needs_recall: false,
-                needs_withdrawal: false,
-                has_been_overtaken: false,
-                unreported: None,
-            }
-        }
+        static EMPTY: Order = Order {
+            checked: None,
+            needs_recall: false,
+            needs_withdrawal: false,
+            recalled: Vec::new(),
+            waits: Waits::new(),
+        };
+        &EMPTY
     }
 }
 
 impl DeliveryEngine {
-    /// Returns the first overtaking of a failed message under the `block` policy, once.
-    pub fn take_overtaking(&mut self) -> Option<Overtaking> {
-        self.order.allocated_mut()?.unreported.take()
+    /// Returns whether one consumer gets all messages, in offset order.
+    #[inline]
+    pub(super) fn has_one_receiver(&self) -> bool {
+        matches!(self.config.kind, SubscriptionType::Exclusive | SubscriptionType::Failover)
     }
 
-    /// Checks whether the ack of `offset` overtakes a failed message.
+    /// Returns whether a message in `state` stops the later ones of its partition. The lease of a
+    /// lost worker does, because its task may come back.
     #[inline]
-    pub(super) fn check_overtaking(&mut self, offset: Offset) {
-        if offset == self.progress.cursor()
-            || self.config.policy.poison_policy != PoisonPolicy::Block
-            || self.config.kind == SubscriptionType::KeyShared
-            || self.order.has_been_overtaken
-        {
-            return;
+    pub(super) fn stops_partition(&self, state: SlotState) -> bool {
+        match state {
+            SlotState::Blocked { .. } => true,
+            SlotState::Delayed { .. } | SlotState::InFlight { stream: DISCONNECTED, .. } => {
+                self.has_one_receiver()
+            }
+            _ => false,
         }
-        let Some((failed, _)) = self.progress.failures().next() else { return };
-        let Some(slot) = self.slots.find(failed).map(|id| self.slots.get(id)) else { return };
-        let is_retried = match slot.state() {
-            SlotState::Ready | SlotState::Queued { .. } => slot.attempts > 0,
-            SlotState::InFlight { .. } => slot.attempts > 1,
-            SlotState::Delayed { .. } => true,
-            SlotState::Blocked { .. } | SlotState::DeadLettering { .. } => false,
-        };
-        if failed < offset && is_retried && !self.config.is_ordered {
-            self.order.has_been_overtaken = true;
-            self.order.unreported = Some(Overtaking { failed, by: offset });
+    }
+
+    /// Returns whether later messages wait until the delivery of `offset` has ended, for their
+    /// order or for the concurrency limit of its key.
+    pub fn is_awaited(&self, offset: Offset) -> bool {
+        match &self.dispatcher {
+            Dispatcher::Fair(dispatcher) => self
+                .slots
+                .find(offset)
+                .is_some_and(|id| dispatcher.limits_concurrency(self.slots.get(id).key)),
+            _ => self.config.keeps_order(),
+        }
+    }
+
+    /// Returns whether an audit log's later messages wait for the ack of the one in flight.
+    pub fn audit_log_awaits_ack(&self) -> bool {
+        let is_serial = self.config.is_ordered || self.lacks_recall();
+        self.config.is_audit_log && is_serial && self.progress.backlog(self.tail) > 1
+    }
+
+    /// Arranges for the deliveries behind a nacked or timed-out message to be taken back.
+    pub(super) fn recall_behind_failure(&mut self, offset: Offset) {
+        let is_retried = self.slots.find(offset).is_some_and(|id| {
+            matches!(self.slots.get(id).state(), SlotState::Ready | SlotState::Delayed { .. })
+        });
+        if is_retried && self.has_one_receiver() {
+            self.recall_behind_block();
         }
     }
 
@@ -91,7 +106,7 @@ impl DeliveryEngine {
     /// Keeps the send queue from overtaking a message that has come back from a consumer's buffer,
     /// in the types that deliver in offset order.
     pub(super) fn restore_order_after_release(&mut self) {
-        if matches!(self.config.kind, SubscriptionType::Exclusive | SubscriptionType::Failover) {
+        if self.has_one_receiver() {
             self.order.needs_withdrawal = true;
         }
     }
@@ -100,14 +115,53 @@ impl DeliveryEngine {
         self.order.needs_withdrawal
     }
 
-    /// Completes a block's recall. The send queues must have been emptied.
+    /// Completes a recall. The send queues must have been emptied.
     pub(super) fn recall_buffers(&mut self, out: &mut Vec<EngineEffect>) {
         self.revoke_waiting_suspects(out);
         let Some(order) = self.order.allocated_mut() else { return };
         order.needs_withdrawal = false;
-        if std::mem::take(&mut order.needs_recall) {
+        if !std::mem::take(&mut order.needs_recall) {
+            return;
+        }
+        if self.has_one_receiver() {
+            let buffered = self.slots.iter().filter(|(id, _)| self.may_be_buffered(*id));
+            let recalled = buffered.map(|(_, slot)| slot.offset).collect();
+            self.order.recalled = recalled;
+        }
+        if !self.has_one_receiver() || !self.order.recalled.is_empty() {
             out.push(EngineEffect::RecallBuffers);
         }
+    }
+
+    /// Returns whether the message `id` may be in a buffer from which it can be recalled.
+    fn may_be_buffered(&self, id: SlotId) -> bool {
+        self.buffer_of(id) == Buffer::Reporting && !self.blame.is_started(self.slots.get(id).offset)
+    }
+
+    /// Stops waiting for the recalled deliveries that have come back or reached the application.
+    #[inline]
+    pub(super) fn prune_recalled(&mut self) {
+        while let Some(offset) = self.order.recalled.last()
+            && !self.slots.find(*offset).is_some_and(|id| self.may_be_buffered(id))
+        {
+            self.order.recalled.pop();
+        }
+    }
+
+    /// Returns whether an audit log has a delivery with a consumer that could not give back further
+    /// ones.
+    #[inline]
+    fn lacks_recall(&self) -> bool {
+        self.config.is_audit_log
+            && self.has_one_receiver()
+            && self.slots.counts().has_deliveries()
+            && !self.streams.iter().any(|own| own.buffer == Buffer::Reporting && own.held() > 0)
+    }
+
+    /// Returns whether a subscription that is not ordered must wait for a delivery to end.
+    #[inline]
+    pub(super) fn awaits_delivery(&self) -> bool {
+        !self.order.recalled.is_empty() || self.lacks_recall()
     }
 
     /// After a block, takes back the leases that wait in a worker for their turn to run alone. A
@@ -131,7 +185,11 @@ impl DeliveryEngine {
     /// Returns whether the order allows any message to be dispatched now.
     #[inline]
     pub(super) fn order_allows_dispatch(&self) -> bool {
-        !self.config.is_ordered || self.next_in_order().is_some()
+        if self.config.is_ordered {
+            self.next_in_order().is_some()
+        } else {
+            !self.awaits_delivery()
+        }
     }
 
     /// Returns whether the order allows the message `id` to be dispatched now.
@@ -153,6 +211,7 @@ impl DeliveryEngine {
             Dispatcher::InOrder(_) | Dispatcher::Fair(_) => true,
         };
         (!self.config.is_ordered || self.next_in_order().is_some_and(has_owner))
+            && !self.awaits_delivery()
             && self.dispatcher.has_sendable(&self.slots)
     }
 
@@ -167,6 +226,7 @@ impl DeliveryEngine {
             is_first && !self.slots.get(id).is_body_requested
         };
         (!self.config.is_ordered || self.next_in_order().is_some_and(is_offered))
+            && !self.awaits_delivery()
             && self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams)
     }
 
@@ -197,9 +257,19 @@ impl DeliveryEngine {
     /// Switches the order on or off, and rereads the backlog. The switch ends fair scheduling and
     /// SQS order, which pick other messages than the oldest.
     pub(super) fn on_order_changed(&mut self, is_ordered: bool, out: &mut Vec<EngineEffect>) {
-        if std::mem::replace(&mut self.config.is_ordered, is_ordered) == is_ordered {
-            return;
+        if std::mem::replace(&mut self.config.is_ordered, is_ordered) != is_ordered {
+            self.reread_for_order(out);
         }
+    }
+
+    pub(super) fn on_audit_log_changed(&mut self, is_audit_log: bool, out: &mut Vec<EngineEffect>) {
+        if std::mem::replace(&mut self.config.is_audit_log, is_audit_log) != is_audit_log {
+            self.reread_for_order(out);
+        }
+    }
+
+    fn reread_for_order(&mut self, out: &mut Vec<EngineEffect>) {
+        self.wake_all_waiting();
         for id in self.find_slots(Slot::is_ready) {
             self.untrack_ready(id, out);
         }
@@ -210,8 +280,9 @@ impl DeliveryEngine {
             for id in self.find_slots(|_| true) {
                 let slot = self.slots.get_mut(id);
                 slot.key = 0;
-                let is_blocked = matches!(slot.state(), SlotState::Blocked { .. });
-                self.dispatcher.set_blocked(slot.offset, is_blocked);
+                let offset = slot.offset;
+                let state = slot.state();
+                self.dispatcher.set_blocked(offset, self.stops_partition(state));
             }
         }
         if let Some(deferred) = self.deferred.allocated_mut() {

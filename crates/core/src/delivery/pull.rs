@@ -76,7 +76,7 @@ impl DeliveryEngine {
         mut demand: PullDemand,
         out: &mut Vec<EngineEffect>,
     ) {
-        demand.batches_keys &= !self.config.is_ordered;
+        demand.batches_keys &= !self.config.is_ordered && !self.config.is_audit_log;
         if self.streams.number(ConsumerId::PULL).is_none() {
             self.on_opened(now, ConsumerId::PULL, 0, ConsumerKind::Unbuffered, out);
         }
@@ -137,6 +137,7 @@ impl DeliveryEngine {
                 && self.has_window()
                 && self.rate.wait_ms(now) == 0
                 && self.slots.get(follower).has_body
+                && !self.has_wait(follower)
                 && !self.may_overtake_unread(follower);
             if !is_allowed {
                 return self.request_batch_bodies(follower, batch_len);

@@ -43,6 +43,9 @@ pub struct AttemptTerms {
     /// Whether a consumer that reports starts must wait for the confirmation of this one; see
     /// [`DeliveryEngine::awaits_start`].
     pub awaits_start: bool,
+    /// Whether a worker may settle the attempt only once its handler has ended; see
+    /// [`DeliveryEngine::is_awaited`].
+    pub is_awaited: bool,
 }
 
 /// Why an attempt ended without an ack or a nack from its consumer.
@@ -76,6 +79,7 @@ impl DeliveryEngine {
             is_last_attempt: self.is_last_attempt(offset, attempt),
             runs_alone: attempt > 1 && self.suspicion(offset).isolation != Isolation::None,
             awaits_start: false,
+            is_awaited: false,
         }
     }
 

@@ -151,6 +151,7 @@ impl DeliveryEngine {
             return TaskPhase::Running { consumer: holder.consumer, lease };
         }
         match (slot.state(), &self.dispatcher) {
+            _ if self.order.waits.is_delayed(offset) => TaskPhase::Waiting,
             (SlotState::Delayed { .. }, _) => TaskPhase::Retrying(until.unwrap_or_default()),
             (SlotState::Ready, Dispatcher::Fair(dispatcher)) => {
                 dispatcher.limit_of(&self.slots, id).map_or(TaskPhase::Waiting, TaskPhase::Limited)

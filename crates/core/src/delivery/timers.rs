@@ -93,7 +93,7 @@ impl DeliveryEngine {
     /// Returns how many of the messages waiting for redelivery are exempt from the limit on
     /// unacknowledged messages and from the read-ahead limit.
     pub(super) fn delayed_outside_window(&self) -> u32 {
-        if self.config.keeps_order() {
+        if self.config.is_serial() {
             0
         } else {
             (self.slots.counts().delayed + self.blocked_keys()).min(self.config.delayed_max)
@@ -113,7 +113,9 @@ impl DeliveryEngine {
     /// Returns the number of messages that count against the limit on unacknowledged messages.
     pub(super) fn window_used(&self) -> u32 {
         let counts = self.slots.counts();
-        counts.out() + counts.delayed - self.delayed_outside_window()
+        // A message that waits for its turn never counts, or it could stop what it waits for.
+        let retried = counts.delayed - self.order.waits.delayed_len();
+        counts.out() + retried - self.delayed_outside_window().min(retried + self.blocked_keys())
     }
 
     /// Returns whether the limit on unacknowledged messages allows another delivery.

@@ -111,6 +111,8 @@ pub enum WaitReason {
         /// Milliseconds until the redelivery.
         in_ms: u64,
     },
+    /// The oldest pending message waits for earlier messages of its key in another partition.
+    AwaitingPartition { offset: Offset },
     /// The oldest pending message is in a consumer's send queue, but the consumer is not reading
     /// from its connection.
     AwaitingDrain { offset: Offset, consumer: ConsumerId },
@@ -164,6 +166,7 @@ impl WaitReason {
             WaitReason::DeadLetterFailing { .. } => "dead_letter_failing",
             WaitReason::DeadLettering { .. } => "dead_lettering",
             WaitReason::AwaitingRetry { .. } => "awaiting_retry",
+            WaitReason::AwaitingPartition { .. } => "awaiting_partition",
             WaitReason::AwaitingDrain { .. } => "awaiting_drain",
             WaitReason::AwaitingAck { .. } => "awaiting_ack",
             WaitReason::NoConsumerForKey { .. } => "no_consumer_for_key",
@@ -265,6 +268,11 @@ impl fmt::Display for WaitReason {
             WaitReason::AwaitingRetry { offset, in_ms } => {
                 write!(f, "offset {offset} will be redelivered in {}", DisplaySeconds(*in_ms))
             }
+            WaitReason::AwaitingPartition { offset } => write!(
+                f,
+                "offset {offset} waits until its key's earlier messages are finished in the \
+                 partition that the key had before partitions were added"
+            ),
             WaitReason::AwaitingDrain { offset, consumer } => write!(
                 f,
                 "offset {offset} is queued for consumer `{consumer}`, whose connection is \
@@ -375,7 +383,7 @@ impl DeliveryEngine {
             ready: counts.ready.into(),
             queued: counts.queued.into(),
             in_flight: counts.in_flight.into(),
-            waiting_redelivery: counts.delayed.into(),
+            waiting_redelivery: (counts.delayed - self.order.waits.delayed_len()).into(),
             blocked: count(self.progress.failure_totals().blocked),
             dead_lettering: counts.dead_lettering.into(),
             consumers: count(consumers),
@@ -420,7 +428,7 @@ impl DeliveryEngine {
             };
         }
         if has_sendable && !self.has_window() {
-            if counts.out() < max && !self.config.keeps_order() {
+            if counts.out() < max && !self.config.is_serial() {
                 return WaitReason::DelayedFull { max: self.config.delayed_max };
             }
             // If only poison or delayed messages fill the window, report the more specific reason
@@ -491,10 +499,14 @@ impl DeliveryEngine {
         {
             return WaitReason::KeyLimited { key: dispatcher.key(ready.key), limit };
         }
+        let awaits_delivery = self.awaits_delivery();
         let holding = || {
             // A ready message that waits for its key or for its body is not the cause.
             let is_idle = |id, slot: &Slot| {
-                has_sendable || slot.is_body_requested || self.dispatcher.is_behind(&self.slots, id)
+                has_sendable
+                    || awaits_delivery
+                    || slot.is_body_requested
+                    || self.dispatcher.is_behind(&self.slots, id)
             };
             let mut held = self.slots.iter();
             held.find(|(id, slot)| !slot.is_ready() || !is_idle(*id, slot)).map(|(_, slot)| slot)
@@ -524,7 +536,7 @@ impl DeliveryEngine {
         })
     }
 
-    fn park_reason(&self, offset: Offset) -> WaitReason {
+    pub(super) fn park_reason(&self, offset: Offset) -> WaitReason {
         match self.progress.tasks().parked(offset).filter(|_| self.is_waiting(offset)) {
             Some(parked) => {
                 WaitReason::WaitingInStep { offset, reason: Arc::clone(&parked.reason) }
@@ -552,7 +564,8 @@ impl DeliveryEngine {
                 WaitReason::AwaitingAck { offset, consumer: consumer(stream), in_ms }
             }
             SlotState::Delayed { until } => {
-                WaitReason::AwaitingRetry { offset, in_ms: millis_between(now, until) }
+                let retry = WaitReason::AwaitingRetry { offset, in_ms: millis_between(now, until) };
+                self.turn_wait_reason(now, offset).unwrap_or(retry)
             }
             SlotState::Blocked { since } => {
                 let for_ms = millis_between(since, now);

@@ -177,6 +177,9 @@ pub struct TaskOptions {
     pub is_cancelled: bool,
     /// Whether the message is not for this subscription, which finishes it undelivered.
     pub is_excluded: bool,
+    /// Whether the message's key has [moved](crate::key_moves) from another partition, which may
+    /// still have earlier messages of it.
+    pub awaits_partition: bool,
     /// The earliest time at which the message may be delivered.
     pub deliver_at: Option<WallMs>,
     /// The jump of the system clock that `deliver_at` includes, if the broker was ignoring one.

@@ -64,7 +64,7 @@ fn a_nack_counts_once_and_only_in_flight() {
 #[test]
 fn delivery_continues_while_a_message_waits_for_redelivery() {
     check(
-        "exclusive 5,30000,1000,60000,block window=3
+        "shared 5,30000,1000,60000,block window=3
         join a
         publish k*5
         nack 0

@@ -138,11 +138,11 @@ fn a_block_takes_back_the_send_queue_and_the_buffers() {
     check(
         "
         exclusive 0,30000,1000,60000,block
-        join a room=4; publish k*5; drain a 2; nack 0; withdraw
+        join a reports room=4; publish k*5; drain a 2; nack 0; withdraw
         claim a 1#1 extend=0; drain a 3; why; unblock 0
         ",
         expect![[r#"
-            join a room=4          |
+            join a reports room=4  |
             publish k*5            | a<-0#1 a<-1#1 a<-2#1 a<-3#1
             drain a 2              | a<-4#1
             nack 0                 | blocked:0#1
@@ -151,28 +151,6 @@ fn a_block_takes_back_the_send_queue_and_the_buffers() {
             drain a 3              |
             why                    | blocked by offset 0 for 0.0 s at attempt 1
             unblock 0              | a<-0#1 a<-1#1 a<-2#1 a<-3#1
-        "#]],
-    );
-}
-
-#[test]
-fn only_the_first_overtaking_under_block_is_reported() {
-    check(
-        "
-        shared 5,30000,1000,60000,block
-        join a; publish k*5; ack 1; overtaking
-        nack 0; ack 2; overtaking; ack 3; overtaking
-        ",
-        expect![[r#"
-            join a                 |
-            publish k*5            | a<-0#1 a<-1#1 a<-2#1 a<-3#1 a<-4#1
-            ack 1                  | done:1
-            overtaking             |
-            nack 0                 | failed:0#1
-            ack 2                  | done:2
-            overtaking             | 0 by 2
-            ack 3                  | done:3
-            overtaking             |
         "#]],
     );
 }
@@ -243,6 +221,188 @@ fn key_filters_cannot_make_an_ordered_subscription_skip_a_message() {
             publish x y            |
             why                    | offset 0 has key `x`, which waits for a consumer whose key filters match
             join b                 | b<-0#1
+        "#]],
+    );
+}
+
+#[test]
+fn an_exclusive_subscription_sends_nothing_behind_a_retry_also_after_a_restart() {
+    check(
+        "
+        exclusive 2,30000,1000,60000,dlq
+        join a; publish k; nack 0; publish k*2; why; holdup
+        restart; join a; +1s
+        ",
+        expect![[r#"
+            join a                 |
+            publish k              | a<-0#1
+            nack 0                 | failed:0#1
+            publish k*2            |
+            why                    | offset 0 will be redelivered in 1.0 s
+            holdup                 | offset 0 holds back 2 later messages: it failed, and is retried after attempt 1. Fix the consumer, or wait until the message has used its attempts. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            restart                |
+            join a                 |
+            +1s                    | 1.000s:a<-0#2 1.000s:a<-1#1 1.000s:a<-2#1
+        "#]],
+    );
+}
+
+#[test]
+fn a_retry_is_sent_once_the_recalled_buffer_has_come_back() {
+    check(
+        "
+        failover 2,30000,0,0,dlq
+        join a reports room=3; publish k*4; drain a 3; claim a 0#1 nack; withdraw; drain a 2; why
+        claim a 2#1 extend=0; claim a 1#1 extend=0
+        ",
+        expect![[r#"
+            join a reports room=3  |
+            publish k*4            | a<-0#1 a<-1#1 a<-2#1
+            drain a 3              | a<-3#1
+            claim a 0#1 nack       | failed:0#1 a<-0#2 Applied
+            withdraw               | void:a<-0 void:a<-3 recall
+            drain a 2              |
+            why                    | offset 1 is in flight to consumer `1`; its ack timeout expires in 30.0 s
+            claim a 2#1 extend=0   | Applied
+            claim a 1#1 extend=0   | a<-0#2 a<-1#1 a<-2#1 Applied
+        "#]],
+    );
+}
+
+#[test]
+fn a_recalled_message_that_the_application_holds_does_not_stop_the_retry() {
+    check(
+        "
+        exclusive 2,30000,1000,60000,dlq
+        join a reports; publish k*2; claim a 0#1 nack; withdraw; claim a 1#1 start; +1s
+        ",
+        expect![[r#"
+            join a reports         |
+            publish k*2            | a<-0#1 a<-1#1
+            claim a 0#1 nack       | failed:0#1 Applied
+            withdraw               | recall
+            claim a 1#1 start      | Extended { for_ms: 30000 }
+            +1s                    | 1.000s:a<-0#2
+        "#]],
+    );
+}
+
+#[test]
+fn an_audit_log_sends_a_window_only_to_a_consumer_that_can_give_it_back() {
+    check(
+        "
+        failover 2,30000,1000,60000,block audit
+        join a; join b reports; publish k*4; why; ack 0; close a
+        ",
+        expect![[r#"
+            join a                 |
+            join b reports         |
+            publish k*4            | a<-0#1
+            why                    | offset 0 is in flight to consumer `1`; its ack timeout expires in 30.0 s
+            ack 0                  | done:0 a<-1#1
+            close a                | b<-1#1 b<-2#1 b<-3#1
+        "#]],
+    );
+}
+
+#[test]
+fn a_delayed_or_parked_entry_of_an_audit_log_holds_back_only_its_key() {
+    check(
+        "
+        keyshared 2,30000,1000,60000,block audit
+        join a; publish x@5000 x y y z; ack 4; park 2; why; stats; ack 2
+        restart; join a; +5s; ack 0; ack 1; why; resume 2; ack 2
+        ",
+        expect![[r#"
+            join a                 |
+            publish x@5000 x y y z | a<-2#1 a<-4#1
+            ack 4                  | done:4
+            park 2                 | Saved(Offset(2), SavedTaskState { reported: WallMs(0), status: "", checkpoint: [], answer: Some([]), parked: Some(ParkState { since: WallMs(0), until: None, reason: "" }), is_yes_or_no: false, hold: None })
+            why                    | nothing is due: offset 0 is next, in 5.0 s
+            stats                  | backlog=4 ready=2 consumers=1 attached=1
+            ack 2                  |
+            restart                |
+            join a                 |
+            +5s                    | 5.000s:a<-0#1
+            ack 0                  | done:0 a<-1#1
+            ack 1                  | done:1
+            why                    | offset 2 is parked until it is resumed
+            resume 2               | Saved(Offset(2), SavedTaskState { reported: WallMs(0), status: "", checkpoint: [], answer: Some([]), parked: None, is_yes_or_no: false, hold: None }) a<-2#1
+            ack 2                  | done:2 a<-3#1
+        "#]],
+    );
+}
+
+#[test]
+fn a_fifo_message_waits_behind_a_delayed_one_of_its_group_and_not_for_a_later_one() {
+    check(
+        "
+        keyshared 2,30000,1000,60000,block sqs
+        join a; publish x@3000 x x@20000 y; why; +3s; ack 0; ack 1; ack 3; +17s
+        ",
+        expect![[r#"
+            join a                 |
+            publish x@3000 x x@20000 y | a<-3#1
+            why                    | nothing is due: offset 0 is next, in 3.0 s
+            +3s                    | 3.000s:a<-0#1
+            ack 0                  | done:0 a<-1#1
+            ack 1                  | done:1
+            ack 3                  | done:3
+            +17s                   | 20.000s:a<-2#1
+        "#]],
+    );
+}
+
+#[test]
+fn a_moved_key_waits_for_its_former_partition_while_other_keys_go_on() {
+    check(
+        "
+        keyshared 2,30000,1000,60000,dlq window=1
+        join a; publish moved*2 x; why; ack 2; caught-up 0..2; ack 0
+        ",
+        expect![[r#"
+            join a                 |
+            publish moved*2 x      | a<-2#1
+            why                    | offset 0 waits until its key's earlier messages are finished in the partition that the key had before partitions were added
+            ack 2                  | done:2
+            caught-up 0..2         | a<-0#1
+            ack 0                  | done:0 a<-1#1
+        "#]],
+    );
+}
+
+#[test]
+fn a_moved_key_holds_back_the_partition_of_an_exclusive_subscription() {
+    check(
+        "
+        exclusive 2,30000,1000,60000,dlq
+        join a; publish x moved y; ack 0; why; caught-up 1
+        ",
+        expect![[r#"
+            join a                 |
+            publish x moved y      | a<-0#1
+            ack 0                  | done:0
+            why                    | offset 1 waits until its key's earlier messages are finished in the partition that the key had before partitions were added
+            caught-up 1            | a<-1#1 a<-2#1
+        "#]],
+    );
+}
+
+#[test]
+fn a_moved_key_holds_back_an_ordered_subscription_again_after_a_restart() {
+    check(
+        "
+        shared 2,30000,1000,60000,block ordered
+        join a; publish moved y; restart; join a; why; caught-up 0; ack 0
+        ",
+        expect![[r#"
+            join a                 |
+            publish moved y        |
+            restart                |
+            join a                 |
+            why                    | offset 0 waits until its key's earlier messages are finished in the partition that the key had before partitions were added
+            caught-up 0            | a<-0#1
+            ack 0                  | done:0 a<-1#1
         "#]],
     );
 }

@@ -2,13 +2,14 @@
 //!
 //! The first line of a script has the subscription type, the policy
 //! `max,timeout,base,max_delay,poison`, and the options `window=N`, `lookahead=N`, `delayed=N`,
-//! `lease=MS`, `total=MS`, `bytes=N` (each message has 100), `ordered`, and `all` (also trace
-//! `Delivered` and `Delayed` records). The other lines are commands:
+//! `lease=MS`, `total=MS`, `bytes=N` (each message has 100), `ordered`, `audit`, `sqs`, and `all`
+//! (also trace `Delivered` and `Delayed` records). The other lines are commands:
 //! - `join a [room=N] [filters=x*,y]`: subscribe and open a stream with a send queue of N messages;
 //!   without `room`, the queue drains automatically. With `silent` or `reports`, the consumer has a
 //!   buffer, and with `upstream` it is an upstream client
 //! - `attach`, `open`, `drain a N`, `kill a`, `close a` (graceful), `detach a`
-//! - `publish k1 k2*3`: publish one message per key; `@MS` is due then, and `excluded` is filtered
+//! - `publish k1 k2*3`: publish one message per key; `@MS` or `k@MS` is due then, and `excluded` is
+//!   filtered. One whose key begins with `moved` waits for another partition until `caught-up 0..2`
 //! - `gap N`: add offsets that are missing from the log; `promised N`: also report them to the
 //!   engine
 //! - `ack 0 3..5`, `nack 0 [delay=ms] [reason]`, `extend 0 MS`
@@ -21,7 +22,7 @@
 //!   `order on|off`, `reorders`, `withdraw`, `behind a`
 //! - `limit`, `limit-far`, `unlimit`: the namespace exceeds its share of memory, by far, or not
 //! - `skip 0`, `dead-letter 0`: an operator's commands
-//! - `why`, `holdup`, `overtaking`, `failing`, `stats`, `progress`: print diagnostics
+//! - `why`, `holdup`, `failing`, `stats`, `progress`: print diagnostics
 //! - `hold`, `answer`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
 //!   `lost`: fail the first suspended refetch
 //! - `forget N`: remove an offset from the log
@@ -247,9 +248,9 @@ impl ScriptRunner {
                 let holdup = self.subscription.holdup();
                 self.shown.extend(holdup.map(|holdup| holdup.explain(&topic, &name)));
             }
-            "overtaking" => {
-                let overtaking = self.subscription.take_overtaking();
-                self.shown.extend(overtaking.map(|own| format!("{} by {}", own.failed, own.by)));
+            "caught-up" => {
+                let offsets = range(rest[0]).map(Offset).collect();
+                self.step(EngineEvent::PartitionsCaughtUp { offsets });
             }
             "admits" => {
                 let outcome = self.subscription.admits(self.now, consumer(rest[0]));
@@ -486,9 +487,16 @@ impl ScriptRunner {
         let end = Offset(from.0.saturating_add(u64::from(max)).min(self.log.len() as u64));
         let items = (from.0..end.0).filter_map(|offset| {
             let key = self.log[offset as usize].clone()?;
-            let deliver_at = key.strip_prefix('@').map(|ms| WallMs(num(ms)));
-            let task =
-                TaskOptions { deliver_at, is_excluded: &*key == "excluded", ..Default::default() };
+            let (key, deliver_at) = match key.split_once('@') {
+                Some((name, ms)) => (Arc::from(name), Some(WallMs(num(ms)))),
+                None => (key, None),
+            };
+            let task = TaskOptions {
+                deliver_at,
+                is_excluded: &*key == "excluded",
+                awaits_partition: key.starts_with("moved"),
+                ..Default::default()
+            };
             let task = (task != TaskOptions::default()).then(|| Box::new(task));
             Some(FetchedMessage { offset: Offset(offset), key, len: 100, task })
         });
@@ -557,6 +565,8 @@ pub(super) fn config(setup: &str) -> EngineConfig {
         body_bytes_max: option(&words, "bytes=").map_or(BODY_BYTES_MAX, num),
         queue: Arc::new(queue),
         is_ordered: words.contains(&"ordered"),
+        is_audit_log: words.contains(&"audit"),
+        is_sqs: words.contains(&"sqs"),
         ..EngineConfig::new(kind, policy, limit("window="))
     }
 }

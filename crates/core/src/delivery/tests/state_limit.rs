@@ -17,7 +17,8 @@ fn new_messages_wait_until_earlier_ones_are_finished() {
         assert_eq!(after("stats").wait_reason(Tick(0)), WaitReason::StateLimited);
         assert_eq!(in_flight("nack 0..16"), 0, "a failure makes no room");
         assert_eq!(in_flight("nack 0..16;+2s"), 16, "redeliveries go on");
-        assert_eq!(in_flight("nack 0..15;ack 15"), 1);
+        assert_eq!(in_flight("nack 0..15;ack 15"), u64::from(kind != "exclusive"));
+        assert_eq!(in_flight("nack 0..15;ack 15;+2s"), 16);
         assert_eq!(after("ack 0..40").wait_reason(Tick(0)), WaitReason::Drained);
         assert_eq!(in_flight("unlimit"), 40);
     }

@@ -8,14 +8,30 @@ const WORKER: ConsumerId = ConsumerId(1);
 const TASK: Offset = Offset(0);
 const LEASE_MS: u64 = 30_000;
 const HOUR_MS: u64 = 3_600_000;
-const ORDINARY: AttemptTerms =
-    AttemptTerms { is_last_attempt: false, runs_alone: false, awaits_start: false };
-const LAST: AttemptTerms =
-    AttemptTerms { is_last_attempt: true, runs_alone: false, awaits_start: false };
-const ALONE: AttemptTerms =
-    AttemptTerms { is_last_attempt: false, runs_alone: true, awaits_start: false };
-const LAST_ALONE: AttemptTerms =
-    AttemptTerms { is_last_attempt: true, runs_alone: true, awaits_start: false };
+const ORDINARY: AttemptTerms = AttemptTerms {
+    is_last_attempt: false,
+    runs_alone: false,
+    awaits_start: false,
+    is_awaited: false,
+};
+const LAST: AttemptTerms = AttemptTerms {
+    is_last_attempt: true,
+    runs_alone: false,
+    awaits_start: false,
+    is_awaited: false,
+};
+const ALONE: AttemptTerms = AttemptTerms {
+    is_last_attempt: false,
+    runs_alone: true,
+    awaits_start: false,
+    is_awaited: false,
+};
+const LAST_ALONE: AttemptTerms = AttemptTerms {
+    is_last_attempt: true,
+    runs_alone: true,
+    awaits_start: false,
+    is_awaited: false,
+};
 
 /// A queue without backoff, whose first task is `TASK`. Its wall clock equals its monotonic one.
 struct Queue {

@@ -1,9 +1,9 @@
 //! Which message may be delivered, to whom and when.
 
 use super::{Observation, State, Verdict};
-use crate::engine::ledger::Phase;
-use danube_core::SubscriptionType;
+use crate::engine::ledger::{Ledger, Phase, Stage};
 use danube_core::delivery::EngineEffect::{DeadLetter, Deliver};
+use danube_core::{Offset, SubscriptionType};
 
 /// A message that has ended is neither delivered nor dead-lettered again, except after a seek or
 /// after a crash that lost the journal record of its end.
@@ -32,7 +32,8 @@ pub fn one_holder(State { ledger, env, .. }: &State<'_>, observation: Observatio
 
 /// In KeyShared, a message is delivered only after all earlier ones with its key are finished. In
 /// the other types, first deliveries are in offset order and stop at a blocking poison message.
-/// Tasks are exempt, because scheduling, parking and deduplication reorder them. An ordered
+/// Exclusive and Failover deliver nothing behind a message that waits, also for its retry. Tasks
+/// that are not due, parked or duplicates may be passed, except in an audit log. An ordered
 /// subscription delivers only its first unfinished message, whatever that is.
 pub fn order(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Effect(Deliver { offset, .. }) = observation else { return Ok(()) };
@@ -45,7 +46,7 @@ pub fn order(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>
         let mut earlier = ledger.unfinished.range(..offset).copied();
         earlier.find(|earlier| !ledger.step.may_finish.contains(earlier))
     } else if ledger.has_tasks {
-        None
+        overtaken_task(ledger, *offset)
     } else if ledger.config.kind == SubscriptionType::KeyShared {
         let mut earlier = ledger.unfinished.range(..offset).copied();
         earlier.find(|earlier| ledger.message(*earlier).key() == message.key())
@@ -53,10 +54,38 @@ pub fn order(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>
         let newest = ledger.newest;
         let is_in_order = message.was_dispatched || newest < Some(*offset);
         ensure!(is_in_order, "offset {offset} is delivered after {newest:?}");
-        env.first_blocked().filter(|blocked| blocked < offset)
+        let has_order = ledger.config.kind != SubscriptionType::Shared;
+        let is_waiting = |earlier: &Offset| {
+            has_order && !ledger.out.contains_key(earlier) && !ledger.is_exhausted(*earlier)
+        };
+        let waiting = ledger.unfinished.range(..offset).copied().find(is_waiting);
+        waiting.or(env.first_blocked().filter(|blocked| blocked < offset))
     };
+    if ledger.config.is_audit_log && ledger.config.kind != SubscriptionType::KeyShared {
+        ensure!(ledger.out.is_empty(), "offset {offset} is delivered beside {:?}", ledger.out);
+    }
     ensure!(overtaken.is_none(), "offset {offset} overtakes {overtaken:?}");
     Ok(())
+}
+
+/// Returns an earlier task that the delivery of `offset` must not pass.
+fn overtaken_task(ledger: &Ledger, offset: Offset) -> Option<Offset> {
+    let kind = ledger.config.kind;
+    let holds_back = |earlier: &Offset| {
+        let message = ledger.message(*earlier);
+        if kind == SubscriptionType::KeyShared && message.key() != ledger.message(offset).key() {
+            return false;
+        }
+        let is_left_out = ledger.step.may_finish.contains(earlier)
+            || ledger.is_exhausted(*earlier)
+            || message.phase == Phase::Cancelled
+            || message.task().is_some_and(|task| task.dedup_key.is_some());
+        let is_with_lost_worker =
+            ledger.out.get(earlier).is_some_and(|out| out.stage == Stage::Disconnected);
+        !is_left_out && (ledger.config.is_audit_log || is_with_lost_worker)
+    };
+    let earlier = ledger.unfinished.range(..offset).copied();
+    earlier.filter(|_| kind != SubscriptionType::Shared).find(holds_back)
 }
 
 /// A delivery never raises the number of messages that are out above the window size.

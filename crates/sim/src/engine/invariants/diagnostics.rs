@@ -59,6 +59,7 @@ pub fn wait_reason(state: &State<'_>, observation: Observation<'_>) -> Verdict {
         WaitReason::KeyLimited { .. }
         | WaitReason::NotDue { .. }
         | WaitReason::DeferredFull
+        | WaitReason::AwaitingPartition { .. }
         | WaitReason::StateLimited
         | WaitReason::WaitingInStep { .. }
         | WaitReason::Parked { .. } => false,

@@ -57,11 +57,11 @@ pub fn makes_progress(state: &State<'_>, observation: Observation<'_>) -> Verdic
 }
 
 /// Checks that up to `delayed_max` messages can wait for a retry without blocking others. They may
-/// block everything in an ordered subscription with one message in flight. For KeyShared,
+/// block everything in a subscription that keeps order. For KeyShared,
 /// [`stuck_keys_do_not_block`] covers this, and for tasks [`makes_progress`].
 pub fn delays_do_not_block(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let State { engine, env, ledger } = state;
-    if ledger.config.kind == SubscriptionType::KeyShared || !is_idle(state, observation) {
+    if ledger.config.keeps_order() || !is_idle(state, observation) {
         return Ok(());
     }
     let is_delayed = |offset: &&Offset| {
@@ -110,7 +110,7 @@ fn is_idle(State { engine, env, ledger }: &State<'_>, observation: Observation<'
     matches!(observation, Observation::Stepped { .. })
         && !ledger.has_tasks
         && !ledger.config.is_paused
-        && !engine.config().keeps_order()
+        && !engine.config().is_serial()
         && ledger.out.is_empty()
         && !env.streams.is_empty()
         && env.streams.values().all(Stream::has_capacity)

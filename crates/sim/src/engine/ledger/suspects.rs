@@ -24,6 +24,7 @@ impl Ledger {
             is_last_attempt,
             runs_alone: is_suspect && isolates_suspects,
             awaits_start: false,
+            is_awaited: false,
         }
     }
 

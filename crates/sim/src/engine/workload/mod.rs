@@ -10,6 +10,7 @@ use super::invariants::Observation;
 use super::{Driver, Mutant, Report};
 use crate::Failure;
 use crate::rng::Rng;
+use danube_core::SubscriptionType;
 use streams::StreamWorkload;
 use tasks::TaskWorkload;
 
@@ -20,6 +21,12 @@ const TASKS_ONE_IN: u64 = 6;
 /// Returns whether the subscription of a history is ordered.
 fn is_ordered(seed: u64) -> bool {
     seed % 5 == 4
+}
+
+/// Returns whether a history is that of an audit log with default settings.
+fn is_audit_log(seed: u64, kind: SubscriptionType) -> bool {
+    // A shared subscription of an audit log is an ordered one.
+    seed % 5 == 2 && kind != SubscriptionType::Shared
 }
 
 /// A pair of a relative frequency and an operation of the workload `W`.

@@ -1,7 +1,7 @@
 //! Random runs with plain consumers, which may prefetch. Sends and reads complete late, partly or
 //! not at all. Faults range from none to every fourth operation.
 
-use super::{Weighted, Workload, choose, is_ordered};
+use super::{Weighted, Workload, choose, is_audit_log, is_ordered};
 use crate::engine::driver::Mode;
 use crate::engine::operations::ReadResult;
 use crate::engine::{Driver, Mutant, Receipt, Record};
@@ -83,6 +83,7 @@ impl StreamWorkload {
             body_bytes_max: *rng.pick(&[100, 400, 1_000, 100_000, 100_000]),
             queue: queue.into(),
             is_ordered: is_ordered(seed),
+            is_audit_log: is_audit_log(seed, kind),
             ..EngineConfig::new(kind, policy(&mut rng), window_max)
         };
         StreamWorkload {

@@ -2,7 +2,7 @@
 //! a slow disk, pull requests, leases journaled with a publish, pauses and manual retries. A
 //! restart or failover can come between any two operations.
 
-use super::{Weighted, Workload, choose, is_ordered};
+use super::{Weighted, Workload, choose, is_audit_log, is_ordered};
 use crate::engine::driver::Mode;
 use crate::engine::{Driver, LEASE_MS, Mutant, Receipt, pull_demand, task_config};
 use crate::rng::Rng;
@@ -86,6 +86,7 @@ impl TaskWorkload {
         config.policy.poison_policy = *rng.pick(&poison_policies);
         config.policy.max_redelivery_count = *rng.pick(&[1, 3]);
         config.is_ordered = is_ordered(seed);
+        config.is_audit_log = is_audit_log(seed, config.kind);
         let driver = Driver::new(Mode::Tasks, config, seed, mutant);
         TaskWorkload { driver, rng, cancellations: 0 }
     }
