@@ -61,7 +61,7 @@ pub(super) async fn create(
     let subscription = SubscriptionName::parse(&request.subscription)?;
     let kind = request.r#type.as_deref().map(SubscriptionType::parse).transpose()?;
     let position = request.position.as_deref().map(Position::parse).transpose()?;
-    let set = parse_update(request.set)?;
+    let set = parse_update(deps, &topic, request.set)?;
     let view = deps.catalog.view();
     let has = |partition: &TopicName| view.subscription(partition, &subscription).is_some();
     let (existing, missing): (Vec<_>, Vec<_>) =
@@ -117,12 +117,16 @@ pub(super) async fn create(
     Ok(control::CreateSubscriptionResponse {
         topics: created.iter().map(ToString::to_string).collect(),
         r#type: record.map(|record| record.kind.as_str().to_owned()).unwrap_or_default(),
-        is_ordered: view.first_partition(&topic).is_some_and(|one| one.is_ordered(&subscription)),
+        is_ordered: view
+            .first_partition(&topic)
+            .is_some_and(|one| view.order(one, &subscription).is_ordered),
         filter: filter.iter().flat_map(|filter| filter.conditions()).collect(),
     })
 }
 
 pub(super) fn parse_update(
+    deps: &AdminDeps,
+    topic: &TopicName,
     update: Option<control::SubscriptionUpdate>,
 ) -> Result<SubscriptionUpdate, Fault> {
     let control::SubscriptionUpdate { ordered, filter, remove_filter } = update.unwrap_or_default();
@@ -131,7 +135,8 @@ pub(super) fn parse_update(
         (false, true) => return Err(Fault::invalid("either give a filter, or remove it")),
         _ => Some(Arc::new(AttributeFilter::parse(&filter)?)),
     };
-    Ok(SubscriptionUpdate { ordered, filter })
+    let order = SubscriptionUpdate::of_order(&deps.catalog.view(), topic, ordered);
+    Ok(SubscriptionUpdate { filter, ..order })
 }
 
 /// Fails if the subscription would get the type `kind` while it has connected consumers.

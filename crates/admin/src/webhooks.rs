@@ -25,7 +25,7 @@ pub(super) async fn set(
             let kind = create.r#type.as_deref().map(SubscriptionType::parse).transpose()?;
             let position = create.position.as_deref().map(Position::parse).transpose()?;
             let starts = super::start_offsets(deps, &topic, position).await?;
-            let set = super::subscriptions::parse_update(create.set)?;
+            let set = super::subscriptions::parse_update(deps, &topic, create.set)?;
             Some(NewSubscription { kind: kind.unwrap_or(SubscriptionType::Shared), starts, set })
         }
         None => None,

@@ -208,6 +208,9 @@ fn subscription_document(name: &str, record: &Subscription) -> Value {
     if record.is_ordered {
         document["ordered"] = true.into();
     }
+    if record.is_unordered {
+        document["unordered"] = true.into();
+    }
     if let Some(filter) = &record.filter {
         document["filter"] = render(filter);
     }

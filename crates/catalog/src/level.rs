@@ -35,6 +35,7 @@ impl Catalog {
         self.scope_existing_dedup_keys();
         self.adopt_template_intents();
         self.forget_copied_persistence();
+        self.adopt_audit_log_order();
     }
 }
 

@@ -243,8 +243,8 @@ fn subscription_fields(
     if let Some(max) = record.max_unacked_messages {
         fields.insert("dispatch.max_unacked_messages".to_owned(), json!(max));
     }
-    if record.is_ordered {
-        fields.insert("ordered".to_owned(), json!(true));
+    if record.is_ordered || record.is_unordered {
+        fields.insert("ordered".to_owned(), json!(record.is_ordered));
     }
     if let Some(filter) = &record.filter {
         fields.insert("filter".to_owned(), json!(filter));

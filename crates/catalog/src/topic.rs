@@ -207,13 +207,6 @@ impl Topic {
         self.subscriptions.keys().any(|name| !self.is_for_export(name))
     }
 
-    /// Returns whether the subscription `name` is ordered, by its own setting or by the topic's. It
-    /// need not exist yet.
-    pub fn is_ordered(&self, name: &SubscriptionName) -> bool {
-        self.overrides.ordered == Some(true)
-            || self.subscriptions.get(name).is_some_and(|record| record.is_ordered)
-    }
-
     /// Returns whether the record needs format level 22.
     pub(crate) fn needs_order_level(&self) -> bool {
         self.overrides.ordered.is_some()
@@ -494,6 +487,7 @@ impl Topic {
             max_unacked_messages: None,
             webhook: None,
             is_ordered: false,
+            is_unordered: false,
             filter: None,
             consumers: Map::new_sync(),
         };
@@ -551,22 +545,6 @@ impl Catalog {
         let added = self.topic(partition).filter(|topic| topic.delivery == Delivery::Reliable)?;
         let is_later = first.subscriptions.get(subscription)?.created_at < added.created_at;
         is_later.then_some(added.first_offset.max(added.unsubscribed_from))
-    }
-
-    /// Fails if the subscription is ordered, and so cannot run workflows.
-    pub fn check_runs_workflows(
-        &self,
-        name: &TopicName,
-        subscription: &SubscriptionName,
-    ) -> Result<(), Fault> {
-        if self.topic(name).is_some_and(|topic| topic.is_ordered(subscription)) {
-            return Err(Fault::precondition(format!(
-                "subscription `{subscription}` of `{name}` is ordered, so it cannot run a \
-                 workflow: each of its waits would stop all later messages. Use a plain handler, \
-                 which can submit a workflow's task to another queue"
-            )));
-        }
-        Ok(())
     }
 
     /// Resolves `name` to the topic that holds its dead letters. Returns `name` itself if it is a
@@ -708,10 +686,13 @@ pub struct Subscription {
     /// Where the topic's owner posts the messages. Needs format level 19.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub webhook: Option<Arc<Webhook>>,
-    /// Whether the subscription itself is declared as ordered; see [`Topic::is_ordered`]. Needs
+    /// Whether the subscription itself is declared as ordered; see [`Catalog::order`]. Needs
     /// format level 22.
     #[serde(rename = "ordered", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_ordered: bool,
+    /// Whether the subscription is exempt from an audit log's order. Needs format level 23.
+    #[serde(rename = "unordered", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unordered: bool,
     /// The messages that the subscription delivers; `None` means all. Needs format level 22.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<Arc<AttributeFilter>>,
@@ -727,7 +708,7 @@ impl Subscription {
     /// Returns whether a partition that a producer creates gets a copy of this subscription. The
     /// others are created there by their consumers, which bring no webhook, order or filter.
     pub(crate) fn is_inherited(&self) -> bool {
-        self.webhook.is_some() || self.has_order_or_filter()
+        self.webhook.is_some() || self.has_order_or_filter() || self.is_unordered
     }
 
     /// Records a consumer, evicting the one that attached longest ago if the subscription has

@@ -187,6 +187,12 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "This is normal for workers at their concurrency. If the backlog keeps growing, add \
              consumers, or find out why they are slow.",
         ),
+        "awaiting_partition" => (
+            StatusLevel::Info,
+            "Waiting for another partition",
+            "Partitions were added, and this message's key has earlier messages in its former \
+             partition. It is delivered once they are finished there.",
+        ),
         "awaiting_drain" => (
             StatusLevel::Warn,
             "Consumer not reading",

@@ -404,6 +404,7 @@ mod tests {
         SubscriptionDescription {
             name: SubscriptionName::parse("s").expect("well formed"),
             kind: SubscriptionType::KeyShared,
+            is_ordered: false,
             cursor: Offset(0),
             backlog: 1,
             in_flight: 0,

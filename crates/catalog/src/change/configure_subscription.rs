@@ -38,6 +38,9 @@ pub struct ConfigureSubscription {
 pub struct SubscriptionUpdate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ordered: Option<bool>,
+    /// Whether the subscription is exempt from an audit log's order. Needs format level 23.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unordered: Option<bool>,
     /// Replaces the whole filter. An empty one removes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<Arc<AttributeFilter>>,
@@ -46,7 +49,18 @@ pub struct SubscriptionUpdate {
 impl SubscriptionUpdate {
     /// Returns the values that `record` has.
     pub(super) fn of(record: &Subscription) -> SubscriptionUpdate {
-        SubscriptionUpdate { ordered: Some(record.is_ordered), filter: record.filter.clone() }
+        SubscriptionUpdate {
+            ordered: Some(record.is_ordered),
+            unordered: Some(record.is_unordered),
+            filter: record.filter.clone(),
+        }
+    }
+
+    /// Returns the update for a user who sets `ordered` on a subscription of `topic`. In an audit
+    /// log, `false` also exempts it from the log's order.
+    pub fn of_order(catalog: &Catalog, topic: &TopicName, ordered: Option<bool>) -> Self {
+        let is_exempt = ordered == Some(false) && catalog.orders_as_audit_log(topic);
+        SubscriptionUpdate { ordered, unordered: is_exempt.then_some(true), filter: None }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -63,6 +77,7 @@ impl SubscriptionUpdate {
         let topic = catalog.topic_mut(partition).expect("the caller has found the topic");
         let record = topic.subscriptions.get_mut(name).expect("the caller has created it");
         record.is_ordered = self.ordered.unwrap_or(record.is_ordered);
+        record.is_unordered = !record.is_ordered && self.unordered.unwrap_or(record.is_unordered);
         let Some(filter) = &self.filter else { return Ok(()) };
         filter.check()?;
         let before = filter_bytes(record.filter.as_deref());
@@ -84,6 +99,7 @@ impl ConfigureSubscription {
         // Partitions that lack the subscription get the values that the others keep.
         let set = SubscriptionUpdate {
             ordered: self.set.ordered.or(existing.map(|record| record.is_ordered)),
+            unordered: self.set.unordered.or(existing.map(|record| record.is_unordered)),
             filter: self.set.filter.clone().or_else(|| existing?.filter.clone()),
         };
         let create = CreateSubscription {

@@ -342,7 +342,7 @@ pub enum Change {
 impl Change {
     /// Returns the catalog format level that a broker must support to apply this change.
     pub fn level(&self) -> u32 {
-        if self.names_dedup_scope() {
+        if self.names_dedup_scope() || self.exempts_from_order() {
             return crate::DEFAULTS_LEVEL;
         }
         if self.needs_order_level() {
@@ -362,6 +362,20 @@ impl Change {
                 content.topics.values().any(|topic| {
                     topic.dedups_by_routing_key || topic.overrides.queue.contains_key(DEDUP_SCOPE)
                 })
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether a change of an earlier level carries `unordered`.
+    fn exempts_from_order(&self) -> bool {
+        match self {
+            Change::ConfigureSubscription(change) => change.set.unordered.is_some(),
+            Change::SetWebhook(SetWebhook { create: Some(create), .. }) => {
+                create.set.unordered.is_some()
+            }
+            Change::RestoreTopics(RestoreTopics::Finish { content, .. }) => {
+                content.topics.values().any(crate::Topic::has_unordered_subscription)
             }
             _ => false,
         }

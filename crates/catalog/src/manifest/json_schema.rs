@@ -380,8 +380,9 @@ fn subscription() -> Value {
                 "description": "earliest, latest, offset:N, an RFC 3339 time or a date; used only \
                     when the subscription is created. By default, the earliest retained message, \
                     or a task queue's earliest unfinished one"},
-            "ordered": {"type": "boolean", "default": false,
-                "description": "Deliver one message of a partition at a time, also across retries"},
+            "ordered": {"type": "boolean",
+                "description": "Deliver one message of a partition at a time, also across retries. \
+                    In an audit log, false gives up its order"},
             "filter": {"type": "object",
                 "additionalProperties": {"type": ["array", "string", "number", "boolean"],
                     "items": {"type": ["string", "number", "boolean"]}, "minItems": 1},

@@ -276,7 +276,7 @@ fn fields_that_are_no_longer_declared_revert_to_their_defaults() {
           retention.time_ms: 259200000 -> 345600000
           retention.bytes: 1073741824 -> -
           wal_sync: "fsync_batch" -> -
-          warning: with 4 partitions instead of 2, keys move between partitions, and upstream clients must reconnect
+          warning: with 4 partitions instead of 2, upstream clients must reconnect
         update subscription `/shop/orders:billing`
           failure_policy.max_redelivery_count: 8 -> -
     "#]]
@@ -906,6 +906,27 @@ fn a_plan_is_refused_until_the_cluster_has_its_level() {
         let plan = plan_of(&catalog, &text, &PlanOptions::default());
         assert_eq!(plan.is_refused(), is_refused, "{setting}");
         assert_eq!(render(&plan).contains("cluster finalize-upgrade"), is_refused, "{setting}");
+    }
+}
+
+#[test]
+fn only_a_declared_false_exempts_a_subscription_from_the_order_of_an_audit_log() {
+    let mut catalog = Catalog::default();
+    catalog.raise_level(crate::DEFAULTS_LEVEL);
+    let name = danube_core::SubscriptionName::parse("s").expect("a name");
+    for (setting, is_ordered) in [
+        ("ordered: false", false),
+        ("type: shared", true),
+        ("ordered: false", false),
+        ("ordered: true", true),
+        ("type: shared", true),
+    ] {
+        let subscription = format!("{{name: s, {setting}}}");
+        let text =
+            format!("topics: [{{name: t, intent: audit_log, subscriptions: [{subscription}]}}]");
+        apply(&mut catalog, &text, &PlanOptions::default());
+        let record = catalog.topic(&topic("/default/t")).expect("created");
+        assert_eq!(catalog.order(record, &name).is_ordered, is_ordered, "{setting}");
     }
 }
 

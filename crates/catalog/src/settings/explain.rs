@@ -47,7 +47,7 @@ pub fn explain(
     let mut lines = topic_lines(catalog, &settings, name, topic);
     let mut failures = Vec::new();
     for (subscription, record) in topic.subscriptions.iter() {
-        lines.extend(order_and_filter_lines(subscription, record, topic));
+        lines.extend(order_and_filter_lines(subscription, record, settings.order));
         lines.extend(window_lines(subscription, record, broker));
         if let Some(policy) = &record.failure_policy {
             lines.extend(policy_lines(subscription, policy, name, topic));
@@ -111,7 +111,7 @@ fn topic_lines(
             let origin = if is_set { Origin::Override } else { Origin::Intent };
             lines.push(line("dead_letter_topic", target.to_string(), "", origin));
         }
-        if settings.is_ordered {
+        if settings.order.is_ordered {
             lines.push(line("ordered", true.to_string(), "", Origin::Override));
         }
         let Setting { value, origin } = settings.drop_finished;
@@ -144,7 +144,7 @@ fn topic_lines(
 fn order_and_filter_lines(
     subscription: &SubscriptionName,
     record: &Subscription,
-    topic: &Topic,
+    topic_order: crate::Order,
 ) -> impl Iterator<Item = SettingExplanation> {
     let line = |name, value| SettingExplanation {
         subscription: Some(subscription.clone()),
@@ -153,7 +153,12 @@ fn order_and_filter_lines(
         unit: "",
         origin: Origin::Override,
     };
-    let ordered = topic.is_ordered(subscription).then(|| line("ordered", true.to_string()));
+    let order = topic_order.of_subscription(record.kind, record.declared_order());
+    let mut ordered = line("ordered", order.is_ordered.to_string());
+    if !topic_order.is_ordered && !record.is_ordered && !record.is_unordered {
+        ordered.origin = Origin::Intent;
+    }
+    let ordered = (order.is_ordered || record.is_unordered).then_some(ordered);
     let filter = record.filter.as_ref().map(|filter| line("filter", filter.to_string()));
     ordered.into_iter().chain(filter)
 }

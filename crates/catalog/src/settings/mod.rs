@@ -130,8 +130,8 @@ pub struct TopicSettings {
     pub dedups_across_partitions: bool,
     /// What an operator has paused, if anything.
     pub pause: Option<Box<Pause>>,
-    /// Whether all subscriptions are ordered.
-    pub is_ordered: bool,
+    /// The order that the topic gives its subscriptions.
+    pub order: crate::Order,
     /// Whether retention limits are suspended while the topic has no subscription.
     waits_for_subscription: bool,
     /// Whether the topic is a broker's audit log, in which missing messages would look like
@@ -210,7 +210,7 @@ impl TopicSettings {
             keeps_pending: default_retention.keeps_pending,
             queue: Arc::new(QueuePolicy { copies_end: topic.copies_end(), ..queue }),
             pause: catalog.pause(name).cloned().map(Box::new),
-            is_ordered: topic.overrides.ordered == Some(true),
+            order: catalog.topic_order(topic),
             limits: LIMITS.map(limit),
         }
     }

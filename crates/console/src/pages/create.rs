@@ -54,7 +54,7 @@ const INTENT_CHOICES: [IntentChoice; 4] = [
         about: "No message may be lost or reordered, as with payments or an audit trail.",
         guarantees: &[
             "No message is skipped: one that keeps failing blocks until you resolve it",
-            "If you also choose Ordered, no message overtakes one that is retried",
+            "No message overtakes one that is retried",
             "Survives a power loss",
         ],
     },

@@ -115,9 +115,8 @@ impl Operation for Configure {
 
         let warning = match (response.previous_partitions, change.partitions) {
             (Some(before), Some(now)) if before < now => Some(format!(
-                "topic `{topic}` grew from {before} to {now} partitions. Keys now map to other \
-                 partitions, so per-key order does not hold across the resize. Upstream clients \
-                 must reconnect to use the new partitions"
+                "topic `{topic}` grew from {before} to {now} partitions. Upstream clients must \
+                 reconnect to use the new partitions"
             )),
             _ => None,
         };

@@ -8,7 +8,7 @@ use crate::error::OpError;
 use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use danube_catalog::access::{self, Effect};
-use danube_core::{Delivery, Intent};
+use danube_core::Delivery;
 use danube_wire::proto::control::{CreateTopicRequest, DescribeTopicResponse};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -74,9 +74,6 @@ pub struct Created {
     /// Why the topic is not replicated, or not fully, although it stores messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     replication_warning: Option<String>,
-    /// What can still break the order of an audit log or an ordered topic, and the remedy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    order_note: Option<String>,
     #[serde(skip)]
     topic: String,
 }
@@ -112,12 +109,10 @@ impl Operation for Create {
             Some(_) => super::describe_topic(&topic, admin).await.ok(),
             None => None,
         };
-        let order_note = described.as_ref().and_then(order_note);
         let response = outcome.unwrap_or_default();
         Ok(Created {
             created: response.topics,
             summary: described.as_ref().map(summary),
-            order_note,
             replication_warning: response.replication_warning,
             topic: topic.to_string(),
         })
@@ -140,17 +135,6 @@ fn summary(topic: &DescribeTopicResponse) -> String {
     format!("{name} is a reliable {kind}. A stored message survives {}", super::survives(topic))
 }
 
-fn order_note(topic: &DescribeTopicResponse) -> Option<String> {
-    let is_audit_log = topic.intent.as_ref()?.intent == Intent::AuditLog.as_str();
-    (is_audit_log && !topic.is_ordered).then(|| {
-        format!(
-            "it is not ordered, so later entries overtake one that is being retried. To prevent \
-             that: danube ctl topics configure {} --ordered",
-            topic.name
-        )
-    })
-}
-
 impl Output for Created {
     fn text(&self) -> String {
         if self.created.is_empty() {
@@ -163,6 +147,6 @@ impl Output for Created {
     fn notes(&self) -> Vec<String> {
         let warning =
             self.replication_warning.iter().map(|warning| format!("the topic is {warning}"));
-        self.summary.iter().chain(&self.order_note).cloned().chain(warning).collect()
+        self.summary.iter().cloned().chain(warning).collect()
     }
 }

@@ -52,7 +52,7 @@ struct UpdateArgs {
     /// Deliver one message of a partition at a time, so that none overtakes one that is retried
     #[arg(long)]
     ordered: bool,
-    /// Undo --ordered
+    /// Undo --ordered. In an audit log, also give up the order that it keeps by default
     #[arg(long, conflicts_with = "ordered")]
     no_ordered: bool,
     /// Deliver only messages whose attribute has one of these values, such as type=paid,refunded;

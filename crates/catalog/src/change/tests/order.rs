@@ -15,7 +15,7 @@ pub(super) fn update(ordered: Option<bool>, filter: Option<&[&str]>) -> Configur
         subscription: subscription("s"),
         kind: None,
         starts: Default::default(),
-        set: SubscriptionUpdate { ordered, filter },
+        set: SubscriptionUpdate { ordered, unordered: None, filter },
     }
 }
 
@@ -138,8 +138,39 @@ fn later_partitions_get_the_order_and_the_filter() {
         let changes = vec![first, both().into(), order_topic(), second];
         assert_eq!(state(changes.clone(), added), "failover true type=paid,refunded");
         let catalog = after(changes);
-        assert!(catalog.topic(&topic(added)).expect("added").is_ordered(&subscription("other")));
+        let added = catalog.topic(&topic(added)).expect("added");
+        assert!(catalog.order(added, &subscription("other")).is_ordered);
     }
+}
+
+#[test]
+fn an_audit_log_takes_its_order_with_the_new_defaults_unless_it_has_run_workflows() {
+    for has_workflows in [false, true] {
+        let audit_log = CreateTopic { intent: Some(Intent::AuditLog), ..create(T) };
+        let mut catalog = after(vec![audit_log.into(), update(None, None).into()]);
+        let queue = catalog.topic(&topic(T)).expect("it exists").id;
+        if has_workflows {
+            let steps = UpdateQueue::KeepSteps { topic: queue };
+            catalog.apply(&Command::new(steps.into(), WallMs(1))).expect("accepted");
+        }
+        let is_ordered = |catalog: &Catalog| {
+            let record = catalog.topic(&topic(T)).expect("it exists");
+            catalog.order(record, &subscription("s")).is_ordered
+        };
+        assert!(!is_ordered(&catalog));
+        catalog.raise_level(crate::DEFAULTS_LEVEL);
+        assert_eq!(is_ordered(&catalog), !has_workflows);
+        let runs_workflows = catalog.check_runs_workflows(&topic(T), &subscription("s"));
+        assert_eq!(runs_workflows.is_ok(), has_workflows);
+        assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+    }
+}
+
+#[test]
+fn an_exemption_needs_the_level_of_the_new_defaults() {
+    let mut exempt = update(Some(false), None);
+    exempt.set.unordered = Some(true);
+    assert_eq!(Change::from(exempt).level(), crate::DEFAULTS_LEVEL);
 }
 
 #[test]

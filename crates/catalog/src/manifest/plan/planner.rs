@@ -140,6 +140,7 @@ impl<'a> Planner<'a> {
         if matches!(key, ObjectKey::Schema(_)) {
             schema::forget_default_mode(&mut difference);
         }
+        subscription::note_exemption(&self.scratch, &mut difference);
         let reclaimed = reclaim::fields(&self.scratch, &mut difference, &self.options.super_admins);
         let reverted = facts.as_ref().and_then(|facts| self.reverted(declared, facts));
         if let Some(reverted) = &reverted

@@ -3,12 +3,12 @@
 use super::FieldChange;
 use super::planner::{ObjectDiff, PlannedChanges};
 use super::topic::as_u32;
-use crate::Catalog;
 use crate::change::{
     Change, ConfigureSubscription, CreateDeadLetterTopic, CreateSubscription, SetDispatchConfig,
     SetFailurePolicy, Stamp, SubscriptionUpdate,
 };
 use crate::object_fields;
+use crate::{Catalog, ObjectKey};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::intent::PoisonPolicy;
@@ -40,7 +40,7 @@ pub(super) fn plan(
         };
         planned.changes.push(create.into());
     }
-    let set = order_and_filter(difference)?;
+    let set = order_and_filter(catalog, topic, difference)?;
     if !set.is_empty() {
         let configure = ConfigureSubscription {
             topic: topic.clone(),
@@ -71,11 +71,32 @@ pub(super) fn plan(
     Ok(planned)
 }
 
-/// Returns the changed order and filter. One that is no longer declared is switched off.
-fn order_and_filter(difference: &ObjectDiff<'_>) -> Result<SubscriptionUpdate, Fault> {
+/// Counts `ordered: false` as a change for a subscription that has an audit log's order by default.
+pub(super) fn note_exemption(catalog: &Catalog, difference: &mut ObjectDiff<'_>) {
+    let ObjectKey::Subscription(topic, _) = &difference.declared.key else { return };
+    let has_own = difference.live.as_ref().is_some_and(|live| live.contains_key("ordered"));
+    let declared = difference.wanted.get("ordered").filter(|value| **value == false);
+    if let Some(value) = declared.filter(|_| !has_own && catalog.orders_as_audit_log(topic)) {
+        let new = Some(value.clone());
+        difference.changes.push(FieldChange { field: "ordered".to_owned(), old: None, new });
+    }
+}
+
+/// Returns the changed order and filter. One that is no longer declared returns to its default.
+fn order_and_filter(
+    catalog: &Catalog,
+    topic: &TopicName,
+    difference: &ObjectDiff<'_>,
+) -> Result<SubscriptionUpdate, Fault> {
     let mut set = SubscriptionUpdate::default();
     if difference.has("ordered") {
-        set.ordered = Some(difference.new_value("ordered") == Some(&Value::Bool(true)));
+        let declared = difference.new_value("ordered").and_then(Value::as_bool);
+        set = SubscriptionUpdate::of_order(catalog, topic, declared);
+        if declared.is_none() {
+            let live = difference.live.as_ref().and_then(|live| live.get("ordered"));
+            set.ordered = Some(false);
+            set.unordered = (live == Some(&Value::Bool(false))).then_some(false);
+        }
     }
     if difference.has("filter") {
         let filter = difference.new_value("filter").cloned().map(serde_json::from_value);

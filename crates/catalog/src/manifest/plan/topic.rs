@@ -152,8 +152,7 @@ fn update(
         }
         planned.changes.push(AddPartitions { topic: name.clone(), partitions: wanted }.into());
         planned.warnings.push(format!(
-            "with {wanted} partitions instead of {current}, keys move between partitions, \
-             and upstream clients must reconnect"
+            "with {wanted} partitions instead of {current}, upstream clients must reconnect"
         ));
     }
     Ok(())
