@@ -25,7 +25,9 @@ use danube_wire::connect::Channel;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::peer::partition_call::Operation;
 use danube_wire::peer::peer_client::PeerClient;
-use danube_wire::peer::{Copies, CopiesStored, Empty, PartitionCall, not_here};
+use danube_wire::peer::{
+    Copies, CopiesStored, EarlierKeysPage, Empty, FindEarlierKeys, PartitionCall, not_here,
+};
 use danube_wire::receipt;
 use danube_wire::unary::{Client, Outgoing, decode};
 use futures::FutureExt;
@@ -245,6 +247,22 @@ impl RemoteTopics for Peers {
             }
         });
         async move { published.await? }.boxed()
+    }
+
+    fn earlier_keys(
+        &self,
+        owner: NodeId,
+        partition: TopicName,
+        request: FindEarlierKeys,
+    ) -> BoxFuture<'_, Result<EarlierKeysPage, Fault>> {
+        let operation = Some(Operation::FindEarlierKeys(request));
+        let call = PartitionCall { partition: partition.to_string(), operation };
+        let called = self.call(owner, |mut peer| async move { peer.partition(call).await });
+        called
+            .map(|result| {
+                decode(result?.body).map_err(|status| danube_wire::status::from_status(&status))
+            })
+            .boxed()
     }
 
     fn time_to_expiry(

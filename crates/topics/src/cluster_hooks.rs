@@ -1,7 +1,7 @@
 //! The traits through which topics use the cluster. A standalone broker implements none of them.
 
 use danube_core::{Fault, NodeId, TopicId, TopicName};
-use danube_wire::peer::{Copies, CopiesStored};
+use danube_wire::peer::{Copies, CopiesStored, EarlierKeysPage, FindEarlierKeys};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::futures::OwnedNotified;
@@ -20,6 +20,15 @@ pub trait RemoteTopics: Send + Sync {
     /// Sends dead letters or other copies to `owner`, and resolves once they are as durable as
     /// their topic promises.
     fn publish(&self, owner: NodeId, copies: Copies) -> BoxFuture<'_, Result<CopiesStored, Fault>>;
+
+    /// Returns [`Topics::earlier_keys_page`](crate::Topics::earlier_keys_page) at the `owner` of
+    /// `partition`.
+    fn earlier_keys(
+        &self,
+        owner: NodeId,
+        partition: TopicName,
+        request: FindEarlierKeys,
+    ) -> BoxFuture<'_, Result<EarlierKeysPage, Fault>>;
 
     /// Returns [`Topics::time_to_expiry`](crate::Topics::time_to_expiry) at the `owner` of
     /// `partition`.

@@ -13,6 +13,7 @@ mod companions;
 mod copies;
 mod depth;
 mod dormant;
+mod earlier_keys;
 mod erasing_sweep;
 #[cfg(test)]
 mod expired_logs;
@@ -68,6 +69,7 @@ use danube_catalog::change::CreateTopic;
 use danube_core::Incarnation;
 use danube_core::delivery::task_log::{LogHead, Predecessor};
 use danube_core::idle::IdleTopics;
+use danube_core::key_moves::EarlierKeys;
 use danube_core::ownership::{DrainReason, LifecycleEvent, LifecycleState};
 use danube_core::task::KeyHash;
 use danube_core::{
@@ -169,6 +171,14 @@ impl TopicRouter for Topics {
         kind: catalog::Companion,
     ) -> BoxFuture<'_, Result<(), Fault>> {
         self.serve_companion(queue, kind).boxed()
+    }
+
+    fn earlier_keys<'a>(
+        &'a self,
+        partition: &'a TopicName,
+        subscription: &'a danube_core::SubscriptionName,
+    ) -> BoxFuture<'a, Result<EarlierKeys, Fault>> {
+        self.find_earlier_keys(partition, subscription).boxed()
     }
 
     fn hand_over_task(

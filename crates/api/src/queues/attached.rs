@@ -127,6 +127,7 @@ fn open_request(request: &Attach) -> proto::OpenConsumer {
         concurrency: worker.map_or(0, |worker| worker.concurrency.get()),
         isolates_suspects: request.isolates_suspects,
         is_default_subscription: worker.is_some_and(|worker| worker.is_default_subscription),
+        has_default_concurrency: worker.is_some_and(|worker| worker.has_default_concurrency),
         runs_workflows: worker.is_some_and(|worker| worker.runs_workflows),
         ..Default::default()
     }

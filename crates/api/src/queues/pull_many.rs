@@ -324,7 +324,7 @@ impl ManyPull<'_> {
             let Pull { subscription, options, .. } = &self.request;
             if is_local
                 && deps.topics.is_drained(name, topic, subscription)
-                && !options.needs_visit(topic, subscription)
+                && !options.needs_visit(&view, topic, subscription)
             {
                 window.has_skipped = window.has_skipped || self.may_pull(name);
             } else if self.may_pull(name) {

@@ -3,7 +3,7 @@
 use super::SubscriptionOptions;
 use super::deps::QueueDeps;
 use danube_broker_topics::IfMissing;
-use danube_catalog::Topic;
+use danube_catalog::{Catalog, Topic};
 use danube_core::{Fault, Position, SubscriptionName, SubscriptionType, TopicId, TopicName};
 
 impl SubscriptionOptions {
@@ -40,12 +40,17 @@ impl SubscriptionOptions {
 
     /// Returns whether a pull would create the subscription or may be refused, so that it must not
     /// skip the topic for being empty.
-    pub(super) fn needs_visit(self, topic: &Topic, subscription: &SubscriptionName) -> bool {
+    pub(super) fn needs_visit(
+        self,
+        view: &Catalog,
+        topic: &Topic,
+        subscription: &SubscriptionName,
+    ) -> bool {
         let Some(stored) = topic.subscriptions.get(subscription) else { return true };
         stored.kind == SubscriptionType::Exclusive
             || self.kind.is_some_and(|kind| kind != stored.kind)
             || (self.is_default_subscription && !topic.has_default_subscription())
-            || (self.runs_workflows && topic.is_ordered(subscription))
+            || (self.runs_workflows && view.order(topic, subscription).waits_for_parked())
     }
 }
 

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 
 /// Maximum number of subscriptions that one call settles concurrently at one broker.
 const CONCURRENT_MAX: usize = 256;
-const STALE: Settled = Settled { is_stale: true, lease_ms: 0, refusal: None, warning: None };
+const STALE: Settled = Settled { is_stale: true, lease_ms: 0, refusal: None };
 
 /// The positions of a request's settlements, by the subscription that their receipts name.
 type Groups = BTreeMap<(TopicId, SubscriptionId), Vec<usize>>;
@@ -211,7 +211,6 @@ pub(super) async fn at_owner(
         is_stale: !outcome.stale.is_empty(),
         lease_ms: outcome.held_ms.unwrap_or(0),
         refusal: outcome.refusal,
-        warning: outcome.warning,
     });
     Ok(outcomes.collect())
 }

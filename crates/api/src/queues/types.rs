@@ -247,8 +247,6 @@ pub struct Settled {
     /// Why the task's steps or output were refused. It is set in the outcome of every settlement of
     /// that task.
     pub refusal: Option<Box<AppendRefusal>>,
-    /// A warning for the user of the client.
-    pub warning: Option<Box<str>>,
 }
 
 /// Reads one partition without a subscription.
@@ -311,6 +309,8 @@ pub struct AttachedWorker {
     pub concurrency: NonZeroU32,
     /// As in [`SubscriptionOptions`].
     pub is_default_subscription: bool,
+    /// Whether `concurrency` is only what the worker can run, and not its user's choice.
+    pub has_default_concurrency: bool,
     /// As in [`SubscriptionOptions`].
     pub runs_workflows: bool,
 }

@@ -76,6 +76,7 @@ fn terms_of(leased: &proto::Leased) -> AttemptTerms {
         is_last_attempt: leased.is_last_attempt,
         runs_alone: leased.runs_alone,
         awaits_start: leased.awaits_start,
+        is_awaited: leased.is_awaited,
     }
 }
 
@@ -236,6 +237,7 @@ pub(super) fn encode_pulled(pulled: Pulled) -> proto::PullResponse {
         is_last_attempt: terms.is_last_attempt,
         runs_alone: terms.runs_alone,
         awaits_start: terms.awaits_start,
+        is_awaited: terms.is_awaited,
     };
     let messages = pulled.leases.into_iter().map(encode).collect();
     proto::PullResponse {
@@ -320,18 +322,16 @@ impl RoutedRequest for Settle {
 pub(super) fn encode_settled(outcomes: Vec<Settled>) -> proto::SettleResponse {
     let mut response = proto::SettleResponse::default();
     response.outcomes.reserve_exact(outcomes.len());
-    for (position, Settled { is_stale, lease_ms, refusal, warning }) in (0..).zip(outcomes) {
+    for (position, Settled { is_stale, lease_ms, refusal }) in (0..).zip(outcomes) {
         response.outcomes.push(proto::Settled { is_stale, lease_ms });
-        response.warnings.extend(warning.map(|warning| (position, warning.into())));
         response.refusals.extend(refusal.map(|refusal| (position, *refusal)));
     }
     response
 }
 
 pub(super) fn decode_settled(response: Response<Bytes>) -> Result<Vec<Settled>, Fault> {
-    let proto::SettleResponse { outcomes, mut refusals, mut warnings } = decode_message(response)?;
+    let proto::SettleResponse { outcomes, mut refusals, .. } = decode_message(response)?;
     let decode = |(position, proto::Settled { is_stale, lease_ms })| Settled {
-        warning: warnings.remove(&position).map(String::into_boxed_str),
         is_stale,
         lease_ms,
         refusal: refusals.remove(&position).map(Box::new),
@@ -387,6 +387,7 @@ pub(super) fn parse_attach(request: proto::AttachRequest) -> Result<Attach, Faul
     let worker = NonZeroU32::new(request.concurrency).map(|concurrency| AttachedWorker {
         concurrency,
         is_default_subscription: request.is_default_subscription,
+        has_default_concurrency: request.has_default_concurrency,
         runs_workflows: request.runs_workflows,
     });
     Ok(Attach {
@@ -418,6 +419,7 @@ impl RoutedRequest for Attach {
             key_filters: self.key_filters.clone(),
             reports_starts: self.reports_starts,
             concurrency: self.worker.map_or(0, |worker| worker.concurrency.get()),
+            has_default_concurrency: self.worker.is_some_and(|own| own.has_default_concurrency),
             retry: self.retry.map(encode_retry),
             isolates_suspects: self.isolates_suspects,
             is_default_subscription: self
@@ -479,6 +481,7 @@ pub(super) fn encode_received(reply: ReceiveReply) -> proto::ReceiveResponse {
             is_last_attempt: terms.is_last_attempt,
             runs_alone: terms.runs_alone,
             awaits_start: terms.awaits_start,
+            is_awaited: terms.is_awaited,
         };
     let messages = reply.messages.into_iter().map(encode).collect();
     proto::ReceiveResponse { messages, recalled: reply.recalled }
@@ -618,7 +621,12 @@ mod tests {
         }
         let receipt = RECEIPT.parse().unwrap();
         let key_seed = KeySeed::parse(&[7; 12]);
-        let terms = AttemptTerms { is_last_attempt: true, runs_alone: true, awaits_start: false };
+        let terms = AttemptTerms {
+            is_last_attempt: true,
+            runs_alone: true,
+            awaits_start: false,
+            is_awaited: true,
+        };
         let lease =
             Lease { topic: topic(), receipt, lease_ms: 30, terms, message: message(), key_seed };
         let pulled = Pulled {
@@ -656,15 +664,7 @@ mod tests {
         assert_eq!(parse_settle(decode(settle.to_wire().encoded()).unwrap()), Ok(settle));
         let refusal = stream::AppendRefusal { r#type: "Busy".into(), ..Default::default() };
         let refused = Settled { refusal: Some(Box::new(refusal)), ..Settled::default() };
-        let outcomes = vec![
-            Settled {
-                is_stale: true,
-                lease_ms: 3,
-                refusal: None,
-                warning: Some("overtaken".into()),
-            },
-            refused,
-        ];
+        let outcomes = vec![Settled { is_stale: true, lease_ms: 3, refusal: None }, refused];
         assert_eq!(decode_settled(response(encode_settled(outcomes.clone()))), Ok(outcomes));
         for from in [Position::Earliest, Position::Offset(Offset(4)), Position::Time(WallMs(9))] {
             let read = Read { topic: topic(), from, max: Some(3), wait_ms: 5 };
@@ -690,6 +690,7 @@ mod tests {
             worker: Some(AttachedWorker {
                 concurrency: NonZeroU32::MIN,
                 is_default_subscription: true,
+                has_default_concurrency: true,
                 runs_workflows: true,
             }),
             retry: Some(RetryPolicy { retries: Some(0), backoff_ms: None }),
@@ -710,8 +711,12 @@ mod tests {
         assert_eq!(parse_receive(decode(receive.to_wire().encoded()).unwrap()), Ok(receive));
         for receipt in [None, Some(RECEIPT.parse().unwrap())] {
             let id = MessageId { topic: topic(), topic_id: TopicId(3), offset: Offset(17) };
-            let terms =
-                AttemptTerms { is_last_attempt: true, runs_alone: true, awaits_start: true };
+            let terms = AttemptTerms {
+                is_last_attempt: true,
+                runs_alone: true,
+                awaits_start: true,
+                is_awaited: true,
+            };
             let key_seed = KeySeed::parse(&[7; 12]);
             let received = Received {
                 id,

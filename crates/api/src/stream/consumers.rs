@@ -41,6 +41,7 @@ pub(super) struct ConsumerOptions {
     requested_type: Option<SubscriptionType>,
     runs_workflows: bool,
     is_default_subscription: bool,
+    has_default_concurrency: bool,
 }
 
 impl ConsumerOptions {
@@ -83,7 +84,23 @@ impl ConsumerOptions {
             requested_type: request.r#type.map(convert::stream_subscription_type).transpose()?,
             runs_workflows: request.runs_workflows,
             is_default_subscription: request.is_default_subscription,
+            has_default_concurrency: request.has_default_concurrency,
         })
+    }
+
+    /// Returns the protocol for a subscription of the type `kind`. Only a concurrency that the user
+    /// has chosen gives up the order of a type with one active consumer.
+    fn protocol(&self, kind: SubscriptionType) -> ConsumerProtocol {
+        let mut wire = self.wire;
+        if self.has_default_concurrency
+            && matches!(kind, SubscriptionType::Exclusive | SubscriptionType::Failover)
+            && let ConsumerProtocol::Native {
+                kind: ConsumerKind::Worker { concurrency, .. }, ..
+            } = &mut wire
+        {
+            *concurrency = 1;
+        }
+        wire
     }
 
     /// Returns the consumer's weight under the limit on stream members: one, plus one per KiB of
@@ -197,7 +214,7 @@ pub(super) async fn join(
         }
         None => None,
     };
-    let OpenedStream { reader, cursor, .. } = topic.open(id, *wire, token).await?;
+    let OpenedStream { reader, cursor, .. } = topic.open(id, options.protocol(kind), token).await?;
     let is_reliable = topic.identity().delivery == Delivery::Reliable;
     let client_kind = match kind {
         SubscriptionType::Shared | SubscriptionType::KeyShared if is_reliable => {

@@ -252,13 +252,6 @@ impl Outbox {
         self.update_and_wake(|state| state.settled(settled, Vec::new()));
     }
 
-    pub(super) fn warn(&self, queue: u32, text: String) {
-        self.update_and_wake(|state| {
-            state.text_bytes += text.len();
-            state.ready.warnings.push(proto::QueueWarning { queue, text });
-        });
-    }
-
     /// Closes a consumer once all its pending settlements have a response.
     pub(super) fn close_consumer(&self, consumer: u32) {
         self.update_and_wake(|state| match state.consumers.get_mut(&consumer) {
@@ -302,8 +295,7 @@ impl OutboxState {
             + ready.consumers_closed.len()
             + ready.withdrawn.len()
             + ready.demands.len()
-            + ready.recalls.len()
-            + ready.warnings.len();
+            + ready.recalls.len();
         of_producers + of_consumers
     }
 

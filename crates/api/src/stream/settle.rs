@@ -57,9 +57,6 @@ pub(super) async fn settle(
             Ok(outcomes) => {
                 for (range, mut outcome) in ranges.into_iter().zip(outcomes) {
                     refused.extend(outcome.refusal.take().map(|refusal| *refusal));
-                    if let Some(warning) = outcome.warning.take() {
-                        pending.warn(warning.into());
-                    }
                     add_outcome(&mut settled, range, outcome);
                 }
                 refused.sort_by_key(|refusal| refusal.offset);

@@ -96,7 +96,7 @@ fn subscription(
         dropped: described.dropped,
         max_unacked_messages: described.window_max,
         name: described.name.to_string(),
-        is_ordered: topic.is_ordered(&described.name),
+        is_ordered: described.is_ordered,
         filter: filter.iter().flat_map(|filter| filter.conditions()).collect(),
         holdup: described.holdup.map(|holdup| holdup.explain(partition, &described.name)),
         push_url: None,

@@ -75,6 +75,9 @@ impl Partitions {
                 Operation::TimeToExpiry(_) => {
                     topics.time_to_expiry(&name.base()).await?.encode_to_vec()
                 }
+                Operation::FindEarlierKeys(request) => {
+                    topics.earlier_keys_page(name, request).await?.encode_to_vec()
+                }
                 Operation::FindDescendants(request) => {
                     self.find_local_descendants(request).await?.encode_to_vec()
                 }

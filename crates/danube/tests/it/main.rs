@@ -35,6 +35,7 @@ mod lost_tail;
 mod mcp;
 mod messages;
 mod official;
+mod order;
 mod platform;
 mod publish_read;
 mod pull;

@@ -33,7 +33,7 @@ fn holdup(node: &Node, topic: &str) -> String {
 async fn each_printed_command_releases_a_blocked_audit_log() {
     let node = Node::start();
     let puller = Puller::connect(&node).await;
-    for (shape, flags) in ["--ordered", "--ordered --partitions 3"].into_iter().enumerate() {
+    for (shape, flags) in ["", "--partitions 3"].into_iter().enumerate() {
         for (verb, next_offset) in [("retry", 0), ("dead-letter", 1), ("skip", 1)] {
             let topic = format!("/default/{verb}{shape}");
             let partition = block(&node, &topic, flags, "shared").await;

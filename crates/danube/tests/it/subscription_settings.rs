@@ -68,16 +68,17 @@ fn a_topic_that_stores_nothing_has_neither() {
 }
 
 #[test]
-fn only_an_audit_log_without_order_gets_a_note() {
+fn an_audit_log_keeps_order_unless_a_subscription_is_exempted_by_name() {
     let node = Node::start();
-    for (line, has_note) in [
-        ("a --intent audit_log", true),
-        ("b --intent audit_log --ordered", false),
-        ("c --intent event_stream", false),
-    ] {
-        let created = run(&node, &format!("topics create {line}"));
-        assert_eq!((created.code, created.stderr.contains("--ordered")), (0, has_note), "{line}");
-    }
+    let created = run(&node, "topics create orders --intent audit_log");
+    assert!(created.code == 0 && !created.stderr.contains("--ordered"), "{}", created.stderr);
+    let is_ordered = || ctl(&node, "topics describe orders").contains("shared,ordered");
+    ctl(&node, "topics create-subscription orders -s a");
+    assert!(is_ordered());
+    ctl(&node, "topics create-subscription orders -s a --no-ordered");
+    assert!(!is_ordered() && ctl(&node, "export").contains("ordered: false"));
+    ctl(&node, "topics create-subscription orders -s a --ordered");
+    assert!(is_ordered());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -22,7 +22,8 @@ use danube_broker_telemetry::traces::Traces;
 use danube_catalog::Companion;
 use danube_core::Incarnation;
 use danube_core::delivery::task_log::{LogHead, Predecessor};
-use danube_core::{Epoch, Fault, FaultKind, Offset, TopicId, TopicName};
+use danube_core::key_moves::EarlierKeys;
+use danube_core::{Epoch, Fault, FaultKind, Offset, SubscriptionName, TopicId, TopicName};
 use danube_store::{ReadBatch, Store};
 use danube_wire::peer::Copies;
 use danube_wire::proto::task::HandoverRecord;
@@ -64,6 +65,13 @@ pub(crate) trait TopicRouter: Send + Sync {
         queue: TopicId,
         of: Predecessor,
     ) -> BoxFuture<'_, Result<HandoverRecord, Fault>>;
+
+    /// Returns the messages in other partitions for which `subscription` of `partition` must wait.
+    fn earlier_keys<'a>(
+        &'a self,
+        partition: &'a TopicName,
+        subscription: &'a SubscriptionName,
+    ) -> BoxFuture<'a, Result<EarlierKeys, Fault>>;
 
     /// Publishes to a topic on whichever broker owns it.
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;

@@ -22,6 +22,8 @@ pub struct TopicDescription {
 pub struct SubscriptionDescription {
     pub name: SubscriptionName,
     pub kind: SubscriptionType,
+    /// Whether one message of the partition is in flight at a time.
+    pub is_ordered: bool,
     /// Offset of the subscription's first unacknowledged message.
     pub cursor: Offset,
     /// Number of messages that the subscription has not finished processing.

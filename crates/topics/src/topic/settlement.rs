@@ -215,8 +215,6 @@ pub struct SettlementOutcome {
     /// Why the steps or output that the settlement carried for a task were refused. The settlement
     /// had no effect on that task.
     pub refusal: Option<Box<AppendRefusal>>,
-    /// A warning for the user of the client.
-    pub warning: Option<Box<str>>,
 }
 
 impl ClientSettlement {

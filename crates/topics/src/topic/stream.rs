@@ -445,6 +445,7 @@ pub(super) struct ConsumerQueue {
     /// Whether the consumer uses the compatible API, whose clients limit a message's size.
     pub(super) is_compatible: bool,
     pub(super) reports_starts: bool,
+    pub(super) is_worker: bool,
 }
 
 /// The receiving half of a consumer's delivery queue, owned by its connection.
@@ -490,6 +491,7 @@ impl ConsumerQueue {
             connection: None,
             is_compatible: false,
             reports_starts: false,
+            is_worker: false,
         }
     }
 

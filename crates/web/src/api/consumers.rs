@@ -3,7 +3,7 @@
 
 use super::call::Call;
 use super::json::messages::{LeasedMessage, Message, StoredType, SubscriptionType, TopicKind};
-use super::leases::{DEFAULT_SUBSCRIPTION, ISOLATES_SUSPECTS, RUNS_WORKFLOWS};
+use super::leases::{DEFAULT_CONCURRENCY, DEFAULT_SUBSCRIPTION, ISOLATES_SUSPECTS, RUNS_WORKFLOWS};
 use super::response::json_response;
 use super::url::flag;
 use axum::http::HeaderMap;
@@ -133,9 +133,14 @@ fn parse_attach(source: &str, headers: &HeaderMap, body: AttachRequest) -> Resul
     let kind = body.r#type.and_then(SubscriptionType::kind);
     let isolates_suspects = flag(headers, ISOLATES_SUSPECTS)?;
     let runs_workflows = flag(headers, RUNS_WORKFLOWS)?;
+    let has_default_concurrency = flag(headers, DEFAULT_CONCURRENCY)?;
     let is_default_subscription = flag(headers, DEFAULT_SUBSCRIPTION)?;
-    let worker =
-        |concurrency| AttachedWorker { concurrency, runs_workflows, is_default_subscription };
+    let worker = |concurrency| AttachedWorker {
+        concurrency,
+        has_default_concurrency,
+        runs_workflows,
+        is_default_subscription,
+    };
     Ok(Attach {
         start: body.position.as_deref().map(Position::parse).transpose()?,
         subscription: SubscriptionName::parse(&body.subscription)?,

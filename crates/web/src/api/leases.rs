@@ -24,6 +24,8 @@ pub(super) const ISOLATES_SUSPECTS: &str = "X-Danube-Isolates-Suspects";
 pub(super) const RUNS_WORKFLOWS: &str = "X-Danube-Runs-Workflows";
 /// With this header, a worker says that its application has not named the subscription.
 pub(super) const DEFAULT_SUBSCRIPTION: &str = "X-Danube-Default-Subscription";
+/// Marks a `concurrency` that the worker's user has not chosen.
+pub(super) const DEFAULT_CONCURRENCY: &str = "X-Danube-Default-Concurrency";
 
 /// The response header that advertises the pull options. The libraries of 0.4.0 read it.
 const PULL_OPTIONS: &str = "x-danube-pull-options";

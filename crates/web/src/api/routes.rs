@@ -92,6 +92,11 @@ const DEFAULT_SUBSCRIPTION: Parameter = text(
     leases::DEFAULT_SUBSCRIPTION,
     "`true` if the application has not named the subscription, which only a task queue accepts.",
 );
+const DEFAULT_CONCURRENCY: Parameter = text(
+    leases::DEFAULT_CONCURRENCY,
+    "`true` if `concurrency` is only what the worker can run. It then gets one message at a time \
+     of an exclusive or failover subscription.",
+);
 
 const PUBLISH_ENTRIES: Target<'static> = Target::Fixed("/v1/publish");
 
@@ -174,7 +179,13 @@ pub(super) static ROUTES: &[Route] = &[
         rpc: Some(of_method("Queues", "attach")),
         description: "Attaches a named consumer to a subscription. Needs `Consume`.",
         query: &[],
-        headers: &[PROCESS, ISOLATES_SUSPECTS, RUNS_WORKFLOWS, DEFAULT_SUBSCRIPTION],
+        headers: &[
+            PROCESS,
+            ISOLATES_SUSPECTS,
+            RUNS_WORKFLOWS,
+            DEFAULT_SUBSCRIPTION,
+            DEFAULT_CONCURRENCY,
+        ],
         request: Content::Json(schema::<consumers::AttachRequest>),
         response: Content::Json(schema::<consumers::AttachResponse>),
         handler: |call| Box::pin(consumers::attach(call)),

@@ -30,7 +30,6 @@ pub(super) async fn settle(call: Call) -> Result<Response, Fault> {
     let mut response = SettleResponse::default();
     let mut refused = BTreeSet::new();
     for (index, (receipt, outcome)) in receipts.into_iter().zip(outcomes).enumerate() {
-        response.warnings.extend(outcome.warning.map(String::from));
         if let Some(refusal) = outcome.refusal {
             if refused.insert(receipt.clone()) {
                 let stream::AppendRefusal { r#type, message, .. } = *refusal;

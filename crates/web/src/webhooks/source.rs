@@ -92,7 +92,7 @@ impl Source {
             is_ordered: match record.kind {
                 SubscriptionType::Exclusive | SubscriptionType::Failover => true,
                 SubscriptionType::Shared | SubscriptionType::KeyShared => {
-                    topic.is_ordered(&self.subscription)
+                    view.order(topic, &self.subscription).is_ordered
                 }
             },
         })

@@ -23,6 +23,7 @@ const MESSAGE: u32 = 3;
 const IS_LAST_ATTEMPT: u32 = 4;
 const RUNS_ALONE: u32 = 5;
 const AWAITS_START: u32 = 6;
+const IS_AWAITED: u32 = 30;
 
 /// A frame that the broker sends to a client (`danube.stream.v1.BrokerFrame`). The delivered
 /// messages in it are kept as encoded bytes.
@@ -80,6 +81,7 @@ impl Delivered {
             + usize::from(self.terms.is_last_attempt) * protobuf::number_len(IS_LAST_ATTEMPT, 1)
             + usize::from(self.terms.runs_alone) * protobuf::number_len(RUNS_ALONE, 1)
             + usize::from(self.terms.awaits_start) * protobuf::number_len(AWAITS_START, 1)
+            + usize::from(self.terms.is_awaited) * protobuf::number_len(IS_AWAITED, 1)
     }
 
     /// Encodes the delivered message as an entry of `Deliveries.messages`.
@@ -97,6 +99,9 @@ impl Delivered {
         if self.terms.awaits_start {
             protobuf::put_number(out, AWAITS_START, 1);
         }
+        if self.terms.is_awaited {
+            protobuf::put_number(out, IS_AWAITED, 1);
+        }
     }
 
     fn decode(bytes: &Bytes, range: Range<usize>) -> Result<Delivered, MalformedProtobuf> {
@@ -113,6 +118,7 @@ impl Delivered {
                 (IS_LAST_ATTEMPT, Value::Number(number)) => terms.is_last_attempt = number != 0,
                 (RUNS_ALONE, Value::Number(number)) => terms.runs_alone = number != 0,
                 (AWAITS_START, Value::Number(number)) => terms.awaits_start = number != 0,
+                (IS_AWAITED, Value::Number(number)) => terms.is_awaited = number != 0,
                 _ => {}
             }
         }

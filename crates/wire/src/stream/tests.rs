@@ -134,6 +134,7 @@ proptest! {
                     is_last_attempt: offset & 1 != 0,
                     runs_alone: offset & 2 != 0,
                     awaits_start: offset & 4 != 0,
+is_awaited: offset & 8 != 0,
                 },
                 record: record(&message.encode_to_vec()).expect("well formed"),
             })

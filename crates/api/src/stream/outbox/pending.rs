@@ -127,11 +127,6 @@ impl PendingSettlement {
         self.refused = refused;
     }
 
-    /// Queues a warning about the settlement's subscription for the client.
-    pub(in crate::stream) fn warn(&self, text: String) {
-        self.outbox.warn(self.request.0, text);
-    }
-
     /// Tells the client that the settlement has failed.
     pub(in crate::stream) fn fail(mut self, fault: Fault) {
         self.settled = Some(Err(fault));

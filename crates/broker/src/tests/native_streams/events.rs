@@ -70,17 +70,21 @@ async fn a_block_is_confirmed_after_its_recall_and_stops_the_send_queue() {
 }
 
 #[tokio::test]
-async fn the_first_ack_that_overtakes_a_failed_message_under_block_gets_a_warning() {
+async fn a_default_concurrency_does_not_weaken_the_order_of_an_exclusive_subscription() {
     let fixture = Fixture::open().await;
-    fixture.set_policy(TOPIC, 3, PoisonPolicy::Block).await;
-    fixture.publish_to(TOPIC, &["a", "b", "c"]).await;
-    let mut consumer = fixture.consumer("c", 10).await;
-    consumer.take(3).await;
-    consumer.nack(0).await;
-    consumer.ack(2, vec![range(1, 1, 1)]).await;
-    consumer.ack(3, vec![range(2, 1, 1)]).await;
-    let [warning] = &consumer.received.warnings[..] else { panic!("{:?}", consumer.received) };
-    assert!(warning.text.contains("offset 1 before offset 0"), "{warning:?}");
+    fixture.publish_to(TOPIC, &["a", "b"]).await;
+    let mut worker = fixture.stream().await;
+    let open = proto::OpenConsumer {
+        r#type: proto::SubscriptionType::Exclusive.into(),
+        concurrency: 2,
+        has_default_concurrency: true,
+        ..consumer_of("c")
+    };
+    worker.consume_as(open, &[TOPIC], 2).await;
+    assert_eq!(worker.take(1).await, [(0, 1, "a".to_owned())]);
+    let name = TopicName::parse(TOPIC).expect("well formed");
+    let described = fixture.parts.topics.describe(&name).await.expect("described");
+    assert_eq!(described.subscriptions[0].in_flight, 1);
     fixture.broker.stop().await.expect("stops");
 }
 

@@ -145,6 +145,8 @@ async fn without_a_majority_nothing_is_acknowledged_or_delivered() {
     let client = cluster.client(owner);
     let followers = [1, 2].map(|step| (owner + step) % 3);
     let producer = client.producer(JOBS).timeout(TIMEOUT).open().await.unwrap();
+    // Only the missing copies may hold the second message back.
+    cluster.ok(&format!("topics create-subscription {JOBS} -s workers --no-ordered"));
     let consumer = client.consumer(JOBS, "workers").subscribe().await.unwrap();
     cluster.ctl_target = owner;
     pause(&cluster.nodes[followers[0]]);

@@ -319,6 +319,7 @@ impl FanoutSubscription {
         SubscriptionDescription {
             name: self.name.clone(),
             kind: self.kind,
+            is_ordered: false,
             cursor: next,
             backlog: 0,
             in_flight: 0,

@@ -8,6 +8,7 @@ use crate::step_retry::DeadCopy;
 use crate::topic::stream::ActorSignals;
 use danube_core::delivery::LeaseReceipt;
 use danube_core::delivery::task_log::LogKind;
+use danube_core::key_moves::EarlierKeys;
 use danube_core::{Fault, Offset, SubscriptionId, Tick};
 use danube_store::{ReadBatch, ReadError};
 use parking_lot::Mutex;
@@ -15,8 +16,8 @@ use std::sync::Arc;
 
 /// The result of asynchronous work, sent back to the topic actor. The queue is bounded by the work
 /// in progress: one progress rewrite per topic and, per subscription, one fetch, one read of the
-/// oldest message, one search for expired messages, a few re-reads, and one dead letter per message
-/// in the in-flight window.
+/// oldest message, one search for expired messages and one for moved keys, a few re-reads, and one
+/// dead letter per message in the in-flight window.
 pub(super) enum Completion {
     Fetched {
         subscription: SubscriptionId,
@@ -47,6 +48,12 @@ pub(super) enum Completion {
         age_ms: u64,
         search: ExpirySearch,
         result: Result<Offset, ReadError>,
+    },
+    /// The search `number` of the other partitions has ended.
+    EarlierKeysFound {
+        subscription: SubscriptionId,
+        number: u64,
+        result: Result<Box<EarlierKeys>, Fault>,
     },
     DeadLettered {
         subscription: SubscriptionId,
@@ -125,6 +132,11 @@ impl ReliableTopic {
             Completion::DeadLettered { subscription, offset, result } => {
                 self.with_id(now, subscription, |sub, turn| {
                     sub.dead_lettered(turn, offset, result);
+                });
+            }
+            Completion::EarlierKeysFound { subscription, number, result } => {
+                self.with_id(now, subscription, |sub, turn| {
+                    sub.earlier_keys_found(turn, number, result);
                 });
             }
             Completion::FirstRead { subscription, from, result } => {

@@ -335,7 +335,10 @@ impl Dispatch for ReliableTopic {
         }
         self.number_deferrals(now);
         self.start_handovers();
-        self.with_each(now, |sub, turn| sub.check_stall(turn));
+        self.with_each(now, |sub, turn| {
+            sub.search_earlier_keys(turn);
+            sub.check_stall(turn);
+        });
         Vec::new()
     }
 

@@ -10,6 +10,7 @@ mod events;
 mod expiry;
 mod last_retries;
 mod memory;
+mod moved_keys;
 mod notes;
 mod offers;
 mod order;
@@ -47,7 +48,7 @@ use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::SubscriptionMetrics;
 use danube_broker_telemetry::traces::DeliverySpans;
-use danube_catalog::Tombstones;
+use danube_catalog::{Order, Tombstones};
 use danube_core::clock::BrokerTime;
 use danube_core::delivery::task_log::LogDraft;
 use danube_core::delivery::{
@@ -156,6 +157,8 @@ pub(super) struct ReliableSubscription {
     /// Measures the wait and run times of tasks. Set once a task queue has a consumer.
     timer: Option<Box<TaskTimer>>,
     order: order::OrderSettings,
+    /// Set if the topic is a partition.
+    moved_keys: Option<Box<moved_keys::MovedKeys>>,
     filter: Option<Arc<AttributeFilter>>,
     last_retries: last_retries::LeadRetries,
 }
@@ -176,11 +179,13 @@ impl ReliableSubscription {
             .max(1);
         let progress = log.subscription(record.id, record.start);
         let order = order::OrderSettings::new(topic, record);
+        let Order { is_ordered, is_audit_log } = order.resolve(topic, record.kind);
         let config = EngineConfig {
             queue: Arc::clone(&topic.settings.load().queue),
             outcome_records: outcome_records(deps, topic),
             is_sqs: name.as_str() == SubscriptionName::SQS,
-            is_ordered: order.is_ordered(topic),
+            is_ordered,
+            is_audit_log,
             ..EngineConfig::new(record.kind, policy, window_max)
         };
         let mut engine = DeliveryEngine::new(config, progress, log.bounds().next);
@@ -230,6 +235,7 @@ impl ReliableSubscription {
             lease_workers: None,
             timer: None,
             order,
+            moved_keys: moved_keys::MovedKeys::new(deps, topic),
             filter: record.filter.clone(),
             last_retries: last_retries::LeadRetries::new(&deps.last_retries),
         }
@@ -299,7 +305,6 @@ impl ReliableSubscription {
             self.add_retry_to_history(turn, settlement.first, *retry, by);
         }
         self.perform_all(turn, effects);
-        outcome.warning = self.warn_of_overtaking(turn);
         outcome
     }
 
@@ -360,7 +365,7 @@ impl ReliableSubscription {
             self.set_window(turn, window_max);
         }
         self.filter.clone_from(&record.filter);
-        self.set_declared_order(turn, record.is_ordered);
+        self.set_declared_order(turn, record.declared_order());
     }
 
     fn set_policy(&mut self, turn: &mut Turn<'_>, policy: FailurePolicy) {
@@ -386,6 +391,9 @@ impl ReliableSubscription {
         self.rewind.get_or_insert_default().on_seek(old, to, turn.log.bounds().next);
         if let Some(expiry) = &mut self.expiry {
             expiry.on_seek();
+        }
+        if let Some(moved) = &mut self.moved_keys {
+            moved.on_seek();
         }
         // A seek can make a finished task run and end again. Drop the summaries of finished tasks
         // now, so that its new history event does not depend on when they were last pruned.

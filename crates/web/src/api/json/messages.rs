@@ -290,6 +290,10 @@ pub(crate) struct LeasedMessage {
     /// `start`. Only for a consumer with `reports_starts`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub awaits_start: Option<bool>,
+    /// True if later messages wait for this one, for their order or for its key's concurrency
+    /// limit. Keep its lease until its handler has ended, also after a time limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_awaited: Option<bool>,
 }
 
 impl LeasedMessage {
@@ -320,6 +324,7 @@ impl LeasedMessage {
             is_last_attempt: None,
             runs_alone: None,
             awaits_start: None,
+            is_awaited: None,
         }
     }
 
@@ -329,6 +334,7 @@ impl LeasedMessage {
             is_last_attempt: terms.is_last_attempt.then_some(true),
             runs_alone: terms.runs_alone.then_some(true),
             awaits_start: terms.awaits_start.then_some(true),
+            is_awaited: terms.is_awaited.then_some(true),
             ..self
         }
     }

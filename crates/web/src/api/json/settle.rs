@@ -239,10 +239,6 @@ pub(crate) struct SettleResponse {
     /// The tasks whose steps or output were refused. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<Refused>,
-    /// Warnings for the user, for example that an ack has overtaken a failed message. Absent if
-    /// there are none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
 }
 
 /// Why the steps or the output of a task were not appended. Nothing else that the request asks for

@@ -15,10 +15,7 @@ async fn running_clients_follow_and_miss_no_message() {
     let producer = client.producer(JOBS).open().await.expect("opens");
     let grow = format!("topics configure {JOBS} --partitions 6");
     let grown = cluster.ctl(&grow);
-    assert!(
-        grown.stderr.contains("must reconnect") && grown.stderr.contains("per-key order"),
-        "{grown:?}"
-    );
+    assert!(grown.stderr.contains("must reconnect"), "{grown:?}");
     publish(&client.producer(&partition(5)).open().await.expect("opens"), 0..3).await;
     assert_eq!(cluster.spread(), [2, 2, 2]);
     cluster.until("the producer follows", |_| producer.partition_count() == 6);

@@ -110,6 +110,7 @@ impl ReliableSubscription {
         let kind = wire.kind();
         events.push(EngineEvent::Opened { consumer, capacity: wire.queue_len_max(), kind });
         queue.reports_starts = matches!(kind, ConsumerKind::Buffers { reports_starts: true, .. });
+        queue.is_worker = kind.is_worker();
         if let ConsumerProtocol::Compatible(connection) = wire {
             queue.connection = connection;
             queue.is_compatible = true;

@@ -158,6 +158,7 @@ impl ReliableSubscription {
         let mut terms = self.engine.attempt_terms(offset, attempt);
         terms.awaits_start = queue.reports_starts && self.engine.awaits_start(offset, attempt);
         terms.runs_alone |= terms.awaits_start && self.engine.is_alone_in_hand(consumer, offset);
+        terms.is_awaited = queue.is_worker && self.engine.is_awaited(offset);
         if queue.stage(ticket, Delivered { offset, attempt, terms, record }) {
             self.filled.push(consumer);
         }

@@ -1,13 +1,14 @@
-//! Applies a subscription's setting `ordered`, and warns of a subscription that seems to need it.
+//! Applies a subscription's order, which follows from its type, its own settings and its topic's.
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::TopicIdentity;
-use danube_core::delivery::{EngineEvent, Overtaking};
+use danube_catalog::{DeclaredOrder, Order};
+use danube_core::delivery::{EngineEvent, WaitReason};
+use danube_core::{Offset, SubscriptionType};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct OrderSettings {
-    /// The subscription's own setting. The topic's can also make it ordered.
-    is_declared: bool,
+    declared: DeclaredOrder,
     /// Whether each delivery waits until the acks before it are journaled. After a crash, only the
     /// last message is then repeated. A stream cannot stop doing so, so this is never reset.
     pub(super) awaits_acks: bool,
@@ -15,51 +16,63 @@ pub(super) struct OrderSettings {
 
 impl OrderSettings {
     pub(super) fn new(topic: &TopicIdentity, record: &danube_catalog::Subscription) -> Self {
-        let mut settings = OrderSettings { is_declared: record.is_ordered, awaits_acks: false };
-        settings.awaits_acks = settings.is_ordered(topic);
+        let mut settings = OrderSettings { declared: record.declared_order(), awaits_acks: false };
+        settings.awaits_acks = settings.resolve(topic, record.kind).is_ordered;
         settings
     }
 
-    pub(super) fn is_ordered(self, topic: &TopicIdentity) -> bool {
-        self.is_declared || topic.settings.load().is_ordered
+    pub(super) fn resolve(self, topic: &TopicIdentity, kind: SubscriptionType) -> Order {
+        topic.settings.load().order.of_subscription(kind, self.declared)
     }
 }
 
 impl ReliableSubscription {
-    pub(super) fn set_declared_order(&mut self, turn: &mut Turn<'_>, is_declared: bool) {
-        if std::mem::replace(&mut self.order.is_declared, is_declared) != is_declared {
+    pub(super) fn set_declared_order(&mut self, turn: &mut Turn<'_>, declared: DeclaredOrder) {
+        if std::mem::replace(&mut self.order.declared, declared) != declared {
             self.apply_queue_policy(turn);
         }
     }
 
-    /// Tells the engine and the streams if the subscription has become ordered or unordered.
+    /// Tells the engine and the streams if the subscription's order has changed.
     pub(super) fn apply_order(&mut self, turn: &mut Turn<'_>) {
-        let is_ordered = self.order.is_ordered(turn.topic);
-        if is_ordered == self.engine.config().is_ordered {
+        let Order { is_ordered, is_audit_log } = self.order.resolve(turn.topic, self.kind);
+        let config = self.engine.config();
+        if is_ordered == config.is_ordered && is_audit_log == config.is_audit_log {
             return;
         }
         let mut events = self.withdraw_all();
         events.push(EngineEvent::OrderChanged { is_ordered });
+        events.push(EngineEvent::AuditLogChanged { is_audit_log });
         self.streams.values().for_each(|queue| queue.set_ordered(is_ordered));
         self.order.awaits_acks |= is_ordered;
         self.reorders = false;
         self.step_all(turn, events);
     }
 
-    /// Logs and returns a warning if an ack has overtaken a failed message for the first time.
-    pub(super) fn warn_of_overtaking(&mut self, turn: &Turn<'_>) -> Option<Box<str>> {
-        let Overtaking { failed, by } = self.engine.take_overtaking()?;
-        let topic = &turn.topic.name;
-        let subscription = &self.name;
-        let warning = format!(
-            "subscription `{subscription}` of `{topic}` has processed offset {by} before offset \
-             {failed}, which has failed and is still being retried: the policy `block` applies \
-             only after the last retry. To keep the order, run `danube ctl topics \
-             create-subscription {} -s {subscription} --type {} --ordered`",
-            topic.base(),
-            self.kind.as_str()
-        );
-        tracing::warn!(%topic, %subscription, "{warning}");
-        Some(warning.into())
+    /// Describes `reason`, and why later messages wait for a delivery to end.
+    pub(super) fn explain_wait(&self, reason: &WaitReason) -> String {
+        let awaits_ack = matches!(reason, WaitReason::AwaitingAck { .. });
+        let awaits_worker = awaits_ack
+            || matches!(reason, WaitReason::ConsumersFull | WaitReason::KeyLimited { .. });
+        if awaits_worker && let Some((offset, status)) = self.awaited_status() {
+            return format!("{reason}. The worker of offset {offset} reports: {status}");
+        }
+        if awaits_ack && self.engine.audit_log_awaits_ack() {
+            return format!(
+                "{reason}. An audit log sends the next message after that ack. A consumer that \
+                 acks in batches needs the type `exclusive`, or with an upstream client \
+                 `create-subscription --no-ordered`"
+            );
+        }
+        reason.to_string()
+    }
+
+    /// Returns the oldest running task that holds others back and has a status, with that status.
+    fn awaited_status(&self) -> Option<(Offset, String)> {
+        let tasks = self.engine.progress().tasks();
+        tasks.leases.keys().filter(|offset| self.engine.is_awaited(**offset)).find_map(|offset| {
+            let status = tasks.saved.get(offset)?.status;
+            (!status.is_empty()).then(|| (*offset, status.replace(char::is_control, " ")))
+        })
     }
 }

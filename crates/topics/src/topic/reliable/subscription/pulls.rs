@@ -117,7 +117,7 @@ impl ReliableSubscription {
     fn widen_window(&mut self, turn: &mut Turn<'_>, window_min: u32) {
         if self.window_max < window_min
             && self.native_window.is_some()
-            && !self.engine.config().keeps_order()
+            && !self.engine.config().is_serial()
         {
             self.window_max = window_min;
             self.step(turn, EngineEvent::WindowChanged(window_min));
@@ -260,7 +260,8 @@ impl ReliableSubscription {
             epoch: lease.epoch,
         };
         let lease_ms = lease.until.0.saturating_sub(lease.since.0);
-        let terms = self.engine.attempt_terms(offset, lease.attempt);
+        let mut terms = self.engine.attempt_terms(offset, lease.attempt);
+        terms.is_awaited = self.engine.is_awaited(offset);
         self.metrics.delivered(1, record.bytes().len());
         self.pulls().staged.push(PulledMessage { receipt, lease_ms, terms, record });
     }

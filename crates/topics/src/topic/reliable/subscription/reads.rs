@@ -117,6 +117,7 @@ impl ReliableSubscription {
         let mut reorders = false;
         let mut has_trees = false;
         let mut view = None;
+        let may_have_moved = self.may_have_moved_keys(turn);
         let mut items = Vec::with_capacity(batch.records.len());
         let mut bodies = Few::with_capacity(batch.records.len());
         for (offset, bytes) in batch.records {
@@ -134,6 +135,9 @@ impl ReliableSubscription {
                         }
                     }
                     let mut task = self.task(offset, &record, turn, &mut view);
+                    if may_have_moved && self.awaits_partition(turn, offset, &record) {
+                        task.get_or_insert_default().awaits_partition = true;
+                    }
                     reorders |= task.as_ref().is_some_and(|task| task.reorders);
                     has_trees |= task.as_ref().is_some_and(|task| task.lineage().next().is_some());
                     if let Some(task) = task.as_mut().filter(|task| task.expires_at.is_some()) {

@@ -88,11 +88,12 @@ impl ReliableSubscription {
                 let refusal = self.memory.refusal.as_ref();
                 (refusal.map_or_else(|| why.to_string(), |fault| fault.message.clone()), why.code())
             }
-            why => (why.to_string(), why.code()),
+            why => (self.explain_wait(&why), why.code()),
         };
         SubscriptionDescription {
             name: self.name.clone(),
             kind: self.kind,
+            is_ordered: self.engine.config().is_ordered,
             cursor: self.engine.progress().cursor(),
             backlog: stats.backlog,
             in_flight: stats.queued + stats.in_flight,
