@@ -226,7 +226,7 @@ class Types(EventCase):
             self.assertEqual(runner._concurrency, concurrency)
 
     async def test_an_ordered_subscription_refuses_a_workflow(self) -> None:
-        await self.broker.ctl("topics", "create", "ledger", "--intent", "audit_log", "--ordered")
+        await self.broker.ctl("topics", "create", "ledger", "--intent", "audit_log")
         with self.assertRaisesRegex(Refused, "ordered"):
             await self.enterAsyncContext(self.client.working(workflow("ledger", subscription="ledger")(lambda ctx: None)))
 
@@ -464,7 +464,28 @@ class Hangs(EventCase):
         async with self.client.working(worker("orders", subscription="billing", timeout=0.05)(lambda ctx: ended.wait())):
             await self.eventually(lambda: warnings)
             ended.set()
-        self.assertRegex(warnings[0], "time limit.*still runs.*may overlap with its retry and later events")
+        self.assertRegex(warnings[0], "time limit.*still runs.*may overlap with its retry")
+
+    async def test_a_timed_out_entry_of_an_audit_log_is_retried_once_its_handler_has_stopped(self) -> None:
+        await self.broker.ctl("topics", "create", "ledger", "--intent", "audit_log")
+        for entry in (1, 2):
+            await self.client.publish("ledger", entry)
+        written: list[int] = []
+        gate = threading.Event()
+        self.addCleanup(gate.set)
+
+        def apply(ctx: Any) -> None:
+            if (ctx.data, ctx.attempt) == (1, 1):
+                gate.wait()
+            written.append(ctx.data)
+
+        async with self.client.working(worker("ledger", subscription="books", timeout=0.2, retries=1, backoff=0.01)(apply)):
+            async with asyncio.timeout(PATIENCE_S):
+                while "once its handler has stopped" not in await self.broker.ctl("topics", "why", "ledger"):
+                    await asyncio.sleep(0.05)
+            gate.set()
+            await self.eventually(lambda: len(written) == 3)
+        self.assertEqual(written, [1, 1, 2])
 
 
 class Recalls(EventCase):

@@ -199,13 +199,38 @@ for (const prefetch of [1, 100]) {
   });
 }
 
-test("an ack that overtakes a failed entry is reported", async (t) => {
+for (const [intent, type] of [
+  ["audit_log", "shared"],
+  ["event_stream", "exclusive"],
+]) {
+  test(`nothing overtakes a retry in a ${type} subscription of an ${intent}`, async (t) => {
+    const client = connect(t, broker);
+    const topic = `retried-${type}`;
+    await prepare(client, topic, { intent, type, count: 5 });
+    await policy(topic, ...QUICK_RETRIES);
+    const messages = await client.subscribe(topic, "s", { type });
+    assert.deepEqual(await take(messages, 1), [0]);
+    await (await messages.receive()).nack("later");
+    assert.deepEqual(await take(messages, 4), [1, 2, 3, 4]);
+  });
+}
+
+test("a timed-out entry of an audit log is retried once its handler has stopped", async (t) => {
   const client = connect(t, broker);
-  await prepare(client, "overtaken", { intent: "audit_log", count: 2 });
-  const messages = await client.subscribe("overtaken", "s");
-  await (await messages.receive()).nack("later", { delay: "10 min" });
-  await take(messages, 1);
-  await logs(client, /processed offset 1 before offset 0/);
+  await prepare(client, "slow-ledger", { intent: "audit_log", count: 2 });
+  const { promise: gate, resolve: open } = Promise.withResolvers();
+  const written = [];
+  const options = { subscription: "s", timeout: 0.2, retries: 1, backoff: 0.01 };
+  const ledger = worker("slow-ledger", options, async (ctx) => {
+    if (ctx.data === 0 && ctx.attempt === 1) await gate;
+    written.push(ctx.data);
+  });
+  t.after(open);
+  await client.working(ledger);
+  await until(async () => /once its handler has stopped/.test(await topics("why", "slow-ledger")));
+  open();
+  await until(() => written.length === 3);
+  assert.deepEqual(written, [0, 0, 1]);
 });
 
 test("a seek takes back what is buffered", async (t) => {

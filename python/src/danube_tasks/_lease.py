@@ -69,6 +69,8 @@ class Lease:
         self.range: dict[str, int] = {"first": self.offset, "count": 1, "attempt": delivered.attempt, "epoch": deliveries.epoch}
         self._is_marked_last: bool = delivered.is_last_attempt
         self.runs_alone: bool = delivered.runs_alone
+        # Whether later messages wait for this one, so that its handler must end before it is settled.
+        self.is_awaited: bool = delivered.is_awaited
         self.is_stored = bool(deliveries.lease_ms)
         # The latest deadline of a step's try, by the I/O loop's clock.
         self.allowed_until = 0.0

@@ -24,6 +24,7 @@ import type { Decoder } from "./decoder.js";
 
 /** The interval at which added partitions, a pattern's new topics and those that were left out are looked for. */
 const REFRESH_MS = 2_000;
+const DEFAULT_CONCURRENCY = { "x-danube-default-concurrency": "true" };
 
 /** The options that apply only to a topic's first attachment, or to the listings after the first. */
 type Start = Optional<{ position: string; create_as: "reliable" | "non_reliable"; is_refresh: boolean }>;
@@ -33,6 +34,8 @@ type AsWorker = { concurrency: number } & WorkerTraits &
     retries: number;
     backoff_ms: number;
     lease_ms: number;
+    /** Whether `concurrency` is only what the worker can run, which must not weaken the order of the stored type. */
+    hasDefaultConcurrency: boolean;
   }>;
 
 export type Target = { topic: string; subscription: string; consumer: string; type: SubscriptionType } & Subscribing &
@@ -222,7 +225,9 @@ export class Consumer implements Feed, Owner {
     const loopHeaders = reportsStarts ? ISOLATES_SUSPECTS : {};
     return this.transport.once(topicPath(topic, "attach"), body, {
       signal: this.closed,
-      headers: worker ? workerHeaders(worker) : loopHeaders,
+      headers: worker
+        ? { ...workerHeaders(worker), ...(worker.hasDefaultConcurrency && DEFAULT_CONCURRENCY) }
+        : loopHeaders,
     });
   }
 

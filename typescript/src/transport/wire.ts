@@ -73,6 +73,8 @@ export interface Leased extends Stored {
   runs_alone?: boolean;
   /** Whether the application may get the message only after the broker has confirmed its start. */
   awaits_start?: boolean;
+  /** Whether later messages wait for this one, so that its handler must end before it is settled. */
+  is_awaited?: boolean;
 }
 
 export interface Failure extends TaskError {

@@ -35,6 +35,8 @@ const CLEANUP_MS = 1_000;
 const MARKING_MS = 250;
 /** The smallest extension of a handler's time limit to make up for time in which the scheduler paused it. */
 const EXTENSION_MS_MIN = 100;
+/** How long a timed-out handler may take to stop before its task's status says that it still runs. */
+const OVERDUE_REPORT_MS = 500;
 
 export class Runner implements Intake, Receiver, ScheduledWorker {
   readonly source: Source;
@@ -75,7 +77,8 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     this.source = { topic, subscription, worker: name, ...subscribing, retries, backoff_ms, lease_ms, ...traits };
     this.#puller = new Puller(transport, settler, decoder, this.source, this);
     const target = { topic, subscription, consumer: name, ...subscribing, type: type ?? "keep" };
-    const asWorker = { concurrency: this.concurrency, retries, backoff_ms, lease_ms, ...traits };
+    const hasDefaultConcurrency = worker.options.concurrency === undefined;
+    const asWorker = { concurrency: this.concurrency, hasDefaultConcurrency, retries, backoff_ms, lease_ms, ...traits };
     const attached = new Consumer(transport, settler, decoder, { ...target, worker: asWorker }, this);
     // All pulls count as one consumer, so they can serve neither filters nor a type that selects one consumer.
     if (subscribing.key_filters || (type && type !== "shared" && type !== "key_shared")) {
@@ -187,10 +190,14 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     this.#feed.changed.notify();
   }
 
-  /** A handler in this process cannot be stopped, so its attempt fails as soon as its time is up. */
+  /**
+   * A handler in this process cannot be stopped, so its attempt fails as soon as its time is up. If later messages wait
+   * for it, it fails only when the handler has ended, so that it overlaps neither them nor its retry.
+   */
   async #runHere(task: ScheduledTask): Promise<Verdict | undefined> {
     const { ctx, lease } = task;
     let excusedMs = 0;
+    let timedOut: Verdict | undefined;
     const expire = () => {
       const { pausedMs } = task;
       if (pausedMs > excusedMs) {
@@ -198,7 +205,11 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
         excusedMs = pausedMs;
         return;
       }
-      const timedOut = this.#timeOut(ctx);
+      timedOut = this.#timeOut(ctx);
+      if (lease.message.is_awaited) {
+        if (timedOut) cancelTimer = after(OVERDUE_REPORT_MS, () => this.#reportOverdue(ctx, lease));
+        return;
+      }
       if (timedOut) void this.#settle(ctx, lease, timedOut);
       if (update().overdue(task)) return;
       const cause = `${OVERDUE_MAX} timed-out handlers are still running`;
@@ -207,7 +218,14 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     let cancelTimer = this.#limit(lease, this.#timeoutMs, expire);
     const verdict = await attempt(this.worker, ctx, this.#logger);
     cancelTimer();
-    return verdict;
+    return lease.message.is_awaited ? (timedOut ?? verdict) : verdict;
+  }
+
+  /** Tells operators why the attempt goes on after its time limit. */
+  #reportOverdue(ctx: Context, lease: Lease): void {
+    const exceeded = `attempt ${ctx.attempt} has exceeded its time limit of ${this.#timeoutMs / 1000} s`;
+    // The report fails only if the lease is lost, which is logged.
+    lease.report({ status: `${exceeded}, and fails once its handler has stopped` }).catch(() => undefined);
   }
 
   /** A timed-out attempt fails only when its process has ended, so it cannot overlap its retry. */

@@ -47,7 +47,6 @@ interface Answer {
   stale: string[];
   extended?: { receipt: string; lease_ms: number }[];
   refused?: (Refusal & { receipt: string })[];
-  warnings?: string[];
 }
 
 export interface LeaseChange {
@@ -140,7 +139,6 @@ export class Settler {
       // Without this, a broker of 0.4.0 would cap a nack's delay.
       headers: batch.some(({ action }) => action === "nack") ? { "x-danube-exact-delays": "true" } : {},
     });
-    for (const warning of answer.warnings ?? []) this.transport.logger.warn(warning);
     const stale = new Set(answer.stale);
     const granted = new Map(answer.extended?.map(({ receipt, lease_ms }) => [receipt, lease_ms]));
     const refused = new Map(answer.refused?.map(({ receipt, type, message }) => [receipt, { type, message }]));

@@ -41,9 +41,11 @@ from .slots import Member, Slots
 if TYPE_CHECKING:
     from .._client import Client
 
-_STILL_RUNS = "; the handler still runs in its thread, so it may overlap with its retry and later events"
+_STILL_RUNS = "; the handler still runs in its thread, so it may overlap with its retry"
 # Handlers that may outlive their time limit without counting against the concurrency. Python cannot stop a thread.
 OVERDUE_MAX = 32
+# How long a timed-out handler may take to stop before its task's status says that it still runs, in seconds.
+_OVERDUE_REPORT_S = 0.5
 # How long a worker waits before it releases a task because its `reader_version` does not exist, in seconds.
 _READER_POLL_S = 2.0
 # The time between the errors that report this, in seconds.
@@ -98,6 +100,7 @@ class Runner:
         worker, cluster = self._worker, self._backend.cluster
         fields: dict[str, Any] = {**self._fields, "subscription": worker.subscription, "concurrency": self._concurrency}
         fields["isolates_suspects"] = True
+        fields["has_default_concurrency"] = not worker._declares_concurrency
         fields["runs_workflows"] = worker.is_workflow
         fields["is_default_subscription"] = isinstance(worker.subscription, DefaultName)
         if worker.retries is not None or worker.backoff is not None:
@@ -229,19 +232,22 @@ class Runner:
         if self._worker.is_workflow and (deadline := job.ctx._lease.allowed_until + limit_s) > loop.time():
             job.timer = loop.call_at(deadline, self._time_out, job, limit_s)
             return
+        awaits_handler = self._pool is not None or job.ctx._lease.is_awaited
         if not job.ctx.cancelled:
             failure = Failure("TimeoutError", f"the handler exceeded its time limit of {limit_s:g} s")
             if self._worker._review:
                 failure = self._worker._review(job.ctx.attempt, failure, None)
-            report_failure(job.ctx, failure, note=_STILL_RUNS if self._worker.is_blocking and not self._pool else "")
+            report_failure(job.ctx, failure, note=_STILL_RUNS if self._worker.is_blocking and not awaits_handler else "")
             job.ctx._has_timed_out = True
             job.ctx._lease.on_lost = None
             self._interrupt(job)
-            if self._pool:
+            if awaits_handler:
                 job.overdue = failure
             else:
                 self._settle(job, failure)
-        if self._pool:
+            if awaits_handler and not self._pool:
+                spawn(_report_overdue(job.ctx, limit_s))
+        if awaits_handler:
             return
         if len(self._overdue) < OVERDUE_MAX:
             self._overdue.add(job)
@@ -364,6 +370,16 @@ async def fetch_schema(backend: Backend, schemas: ReaderSchemas, ctx: Context[An
     except Exception as error:
         return Failure(type(error).__name__, f"cannot fetch the schema: {error!r}")
     return None
+
+
+async def _report_overdue(ctx: Context[Any], limit_s: float) -> None:
+    """Tells operators why the attempt goes on after its time limit."""
+    await asyncio.sleep(_OVERDUE_REPORT_S)
+    if ctx._lease.is_settling:
+        return
+    status = f"attempt {ctx.attempt} has exceeded its time limit of {limit_s:g} s, and fails once its handler has stopped"
+    with suppress(LeaseLost, DanubeError):
+        await ctx._lease.say(lambda settle: settle.reports.add(range=ctx._lease.range, status=status), size=1024)
 
 
 def _has_reply_topic(ctx: Context[Any]) -> bool:
