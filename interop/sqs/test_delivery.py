@@ -183,6 +183,16 @@ class OnStandalone(AcrossBrokers, DeliveryCase, Standalone):
         self.send_group(url, "abc")
         self.assertEqual(in_order(self.receive(url)), list("abc"))
 
+    def test_a_message_waits_behind_a_delayed_one_of_its_group(self) -> None:
+        url = self.queue(".fifo", ContentBasedDeduplication="true", DelaySeconds="900")
+        self.send(url, "delayed", MessageGroupId="g")
+        self.sqs.set_queue_attributes(QueueUrl=url, Attributes={"DelaySeconds": "0"})
+        self.send(url, "behind", MessageGroupId="g")
+        self.send(url, "other", MessageGroupId="h")
+        self.assertEqual(in_order(self.receive(url)), ["other"])
+        self.assertEqual(self.poll(url), [])
+        self.expect_counts(url, visible=1, in_flight=1, delayed=1)
+
     def test_only_a_retention_period_that_was_set_is_enforced(self) -> None:
         self.queue("-set", MessageRetentionPeriod="60")
         self.assertIn("sqs=60s", self.explain("-set"))

@@ -6,11 +6,12 @@ from typing import Any
 
 from events.checks import CHECKS, violations
 from events.history import Entry, History, Position, Record
-from events.plan import Subscription
+from events.plan import Consumer, Subscription
 
 SHARED = Subscription("billing", "shared")
 EXCLUSIVE = Subscription("billing", "exclusive")
 KEY_SHARED = Subscription("billing", "key_shared")
+CONCURRENT = replace(EXCLUSIVE, consumers=(Consumer("python", "handler", False, {"concurrency": 4}),))
 ORDERED = replace(SHARED, is_ordered=True)
 ORDERED_HANDLERS = replace(ORDERED, has_handlers=True)
 WITHOUT_RETRIES = replace(SHARED, retries=0)
@@ -53,6 +54,14 @@ def with_replay(subscription: str) -> list[Entry]:
     return [*LOG, Entry(at(3), 0, "ann", "paid", replayed_for=subscription)]
 
 
+def moved(*numbers: int) -> History:
+    """Returns a history in which the key of the event 0 has moved before the event 20."""
+    log = [Entry(Position(f"orders-part-{number}", 0), number, "ann", "paid") for number in (0, 20)]
+    positions = {entry.number: entry.position for entry in log}
+    records = [Record(what, positions[number], 1, 1, number) for number in numbers for what in ("saw", "done")]
+    return History(KEY_SHARED, {0, 20}, log, records)
+
+
 OUTAGE = [Record("outage"), Record("recovered")]
 SECOND_LAUNCH = [Record("launched", pid=2)]
 RELEASE = [Record("release", at(0))]
@@ -61,8 +70,9 @@ DEAD = {at(0)}
 
 ALLOWED = {
     "any order when shared": history(SHARED, done(2, 0, 1)),
-    "overtaking during a retry": history(EXCLUSIVE, saw(0, "nack") + done(1, 2) + done(0, attempt=2)),
+    "a declared concurrency": history(CONCURRENT, saw(0, "nack") + done(1, 2) + done(0, attempt=2)),
     "another key overtakes": history(KEY_SHARED, saw(0, "nack") + done(1) + done(0, attempt=2) + done(2)),
+    "a key moves": moved(0, 20),
     "a suffix is repeated": history(ORDERED, done(0, 1) + OUTAGE + done(0, 1, 2)),
     "a seek repeats": history(ORDERED, done(0) + acked(0) + done(1, 2) + seek(0) + done(0, 1, 2)),
     "a seek skips": history(ORDERED, HELD_ACROSS_SEEK + acked(0, False) + done(2)),
@@ -90,7 +100,9 @@ FAULTS = [
     ("overtaken", history(ORDERED, saw(0, "nack") + done(1) + done(0, attempt=2) + done(1, 2))),
     ("overtaken", history(ORDERED, saw(0) + done(1, pid=2) + [Record("done", at(0), 1)] + done(2))),
     ("overtaken", history(KEY_SHARED, saw(0, "nack") + done(2) + done(0, attempt=2) + done(1, 2))),
-    ("overtaken", history(EXCLUSIVE, done(0, 2, 1))),
+    ("overtaken", history(EXCLUSIVE, saw(0, "nack") + done(1) + done(0, attempt=2) + done(1, 2))),
+    ("overtaken", history(replace(CONCURRENT, is_audit_log=True), done(1, 0, 1, 2))),
+    ("overtaken_in_former_partition", moved(20, 0)),
     ("reordered", history(ORDERED, done(0, 1) + OUTAGE + done(0, 2))),
     ("reordered", history(ORDERED, done(0, 1, 2) + seek(0) + done(1, 0, 2))),
     ("reordered", history(ORDERED, OUTAGE + done(0, 1, 2) + SECOND_LAUNCH + done(0, pid=2))),

@@ -215,9 +215,6 @@ class Client:
             raise Refused(response["error"]["kind"], response["error"]["message"])
         if path == "/settle" and is_all_busy(body, response):
             raise Unavailable(str(response))
-        if path == "/settle":
-            # Allowed.COUNTERS: a subscription warns of overtaking once each time that it is loaded.
-            response["warnings"] = [warning for warning in response.get("warnings", []) if "--ordered" not in warning]
         self.note_success(route_name(method, path), response)
         return response
 

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 
 from .history import FAILURES, History, Position, Record
+from .plan import BATCH_SIZE
 
 
 def missed(history: History) -> Iterator[str]:
@@ -22,10 +23,8 @@ def missed(history: History) -> Iterator[str]:
 
 
 def overtaken(history: History) -> Iterator[str]:
-    """No event begins before the earlier ones of its lane have ended, or without a promise for retries, have begun."""
-    subscription = history.subscription
-    is_across_retries = _keeps_order_across_retries(history)
-    if not is_across_retries and (subscription.type == "shared" or subscription.has_handlers):
+    """No event begins before the earlier ones of its lane have ended."""
+    if not _keeps_order(history):
         return
     waiting = [entry.position for entry in history.expected() if entry.position not in history.dead_letters]
     for index, record in history.found("saw", "done"):
@@ -36,13 +35,30 @@ def overtaken(history: History) -> Iterator[str]:
                 if is_ahead and not history.is_skipped(earlier, index):
                     yield f"{position} overtook {earlier} at record {index}"
                     return
-        if position in waiting and (record.what == "done" or not is_across_retries):
+        if position in waiting and record.what == "done":
             waiting.remove(position)
+
+
+def overtaken_in_former_partition(history: History) -> Iterator[str]:
+    """No event begins before its key's events in the partition that the key had before one was added have ended."""
+    if not _keeps_order(history) or history.found("seek"):
+        return
+    # The first batch is published before the partition is added.
+    waiting = [entry for entry in history.expected() if entry.number < BATCH_SIZE and entry.replayed_for is None]
+    waiting = [entry for entry in waiting if "-part-" in entry.position.partition and entry.position not in history.dead_letters]
+    for index, record in history.found("saw", "done"):
+        if record.what == "done":
+            waiting = [entry for entry in waiting if entry.position != record.position]
+            continue
+        for earlier in waiting:
+            if earlier.key == history.entries[record.position].key and earlier.position.partition != record.position.partition:
+                yield f"{record.position} overtook {earlier.position} at record {index}"
+                return
 
 
 def reordered(history: History) -> Iterator[str]:
     """Events may be repeated, but their last deliveries are in order, so that the latest event has the last word."""
-    if not _keeps_order_across_retries(history):
+    if not _keeps_order(history):
         return
     last_seen = {record.position: index for index, record in history.found("saw") if not _is_superseded(history, index)}
     previous: dict[tuple[str, ...], Position] = {}
@@ -156,6 +172,7 @@ CHECKS: dict[str, Callable[[History], Iterator[str]]] = {
     for check in (
         missed,
         overtaken,
+        overtaken_in_former_partition,
         reordered,
         repeated,
         after_block,
@@ -179,8 +196,12 @@ def violations(history: History) -> dict[str, list[str]]:
     return {name: found for name, check in CHECKS.items() if (found := list(check(history)))}
 
 
-def _keeps_order_across_retries(history: History) -> bool:
-    return history.subscription.is_ordered or history.subscription.type == "key_shared"
+def _keeps_order(history: History) -> bool:
+    """Only `shared` has no order. A declared concurrency gives up that of one active consumer, except in an audit log."""
+    subscription = history.subscription
+    if subscription.is_ordered or subscription.is_audit_log or subscription.type == "key_shared":
+        return True
+    return subscription.type != "shared" and all(each.options.get("concurrency", 1) == 1 for each in subscription.consumers)
 
 
 def _seen(history: History) -> list[Position]:

@@ -34,7 +34,10 @@ class Subscription:
     name: str
     type: str
     plot: str = "replay"
+    #: Whether it has one event of a partition in flight, and whether that is its own setting.
     is_ordered: bool = False
+    declares_order: bool = False
+    is_audit_log: bool = False
     #: The values of the attribute `kind` that it receives. If there are none, it receives all events.
     kinds: tuple[str, ...] = ()
     retries: int = RETRIES
@@ -59,8 +62,8 @@ class Event:
 @dataclass(frozen=True)
 class Plan:
     layout: str
-    #: Whether the topics give the order to all their subscriptions.
-    is_ordered: bool
+    #: `audit_log`, `event_stream`, or `ordered` for an event stream with that setting.
+    preset: str
     subscriptions: list[Subscription]
     events: list[Event]
     #: The batch during which a broker is killed.
@@ -70,7 +73,8 @@ class Plan:
 def draw_plan(number: int, dice: random.Random) -> Plan:
     """Layouts, types and plots come in turn, so that a few rounds have them all."""
     layout = LAYOUTS[number % len(LAYOUTS)]
-    is_ordered = dice.random() < 0.2
+    # A pattern's later topic would get an audit log's failure policy, which the plots do not expect.
+    preset = dice.choice(["event_stream", "event_stream", "ordered" if layout == "pattern" else "audit_log"])
     events = [
         Event(index, dice.choice(KEYS), dice.choice(KINDS), dice.choice([0, 0, 1, 5])) for index in range(BATCHES * BATCH_SIZE)
     ]
@@ -78,23 +82,26 @@ def draw_plan(number: int, dice: random.Random) -> Plan:
     for index in range(number * SUBSCRIPTIONS, (number + 1) * SUBSCRIPTIONS):
         kind = TYPES[index % len(TYPES)]
         plot = PLOTS[(index + index // len(TYPES)) % len(PLOTS)]
-        subscription = _draw_subscription(kind, plot, layout, is_ordered, dice)
+        subscription = _draw_subscription(kind, plot, layout, preset, dice)
         _draw_fates(subscription, events, dice)
         subscriptions.append(subscription)
     has_fault = number % ROUNDS_PER_BROKER_FAULT == 1
-    return Plan(layout, is_ordered, subscriptions, events, dice.randrange(BATCHES) if has_fault else None)
+    return Plan(layout, preset, subscriptions, events, dice.randrange(BATCHES) if has_fault else None)
 
 
-def _draw_subscription(kind: str, plot: str, layout: str, is_topic_ordered: bool, dice: random.Random) -> Subscription:
+def _draw_subscription(kind: str, plot: str, layout: str, preset: str, dice: random.Random) -> Subscription:
     # The subscriptions of a pattern's later topic are created by their consumers, and have no settings of their own.
     has_settings = layout != "pattern"
     has_handlers = dice.random() < 0.4
     count = 1 if kind == "exclusive" else dice.choice([1, 2])
+    declares_order = has_settings and preset == "event_stream" and dice.random() < 0.15
     return Subscription(
         name=f"{kind}-{plot}",
         type=kind,
         plot=plot,
-        is_ordered=is_topic_ordered or (has_settings and dice.random() < 0.35),
+        is_ordered=declares_order or preset == "ordered" or (preset == "audit_log" and kind == "shared"),
+        declares_order=declares_order,
+        is_audit_log=preset == "audit_log",
         kinds=FILTER if has_settings and dice.random() < 0.3 else (),
         retries=dice.choice([0, 0, RETRIES]) if plot == "block" else RETRIES,
         has_handlers=has_handlers,

@@ -6,6 +6,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack
 from dataclasses import fields
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,8 @@ class Round:
         self.problem: str | None = None
         self._site = site
         self._client = client
+        self._publisher = client
+        self._resources = AsyncExitStack()
         self._directory = directory
         self._topic = f"/default/{name}/first/orders"
         self._later_topic = f"/default/{name}/later/orders"
@@ -58,7 +61,7 @@ class Round:
         self._read_length = 0
         directory.mkdir()
         (directory / "records").touch()
-        (directory / "plan").write_text("\n".join(map(repr, [plan.layout, *plan.subscriptions, *plan.events])))
+        (directory / "plan").write_text("\n".join(map(repr, [plan.layout, plan.preset, *plan.subscriptions, *plan.events])))
 
     async def play(self, packages: dict[str, Package], dice: random.Random) -> list[History]:
         await self._create_topic(self._topic)
@@ -73,7 +76,7 @@ class Round:
         if self._site.down:
             self._mark("outage")
         try:
-            async with asyncio.TaskGroup() as group:
+            async with self._resources, asyncio.TaskGroup() as group:
                 running = [group.create_task(supervisor.run(self._mark_launch)) for supervisor in supervisors]
                 await self._run_until_drained(dice)
                 for task in running:
@@ -115,6 +118,8 @@ class Round:
             elif batch == BATCHES - 1 and self.plan.layout == "pattern":
                 await self._add_topic_during_absence(events, dice)
             else:
+                if batch == 1 and self.plan.layout == "partitioned":
+                    await self._add_partition()
                 await self._publish(self._topic, events)
             if batch == self.plan.broker_fault_at:
                 strike()
@@ -123,6 +128,12 @@ class Round:
                 await self._disturb(subscription, subscription.disturbances[batch])
                 self._supervisors[subscription.name][-1].join()
             await asyncio.sleep(dice.uniform(0, 0.5))
+
+    async def _add_partition(self) -> None:
+        """Moves keys between partitions. A new client follows at once, while the earlier events are still unfinished."""
+        await self._site.ctl("topics", "configure", self._topic, f"--partitions={PARTITIONS}")
+        client = Client(self._site.brokers[0].url, timeout=PATIENCE_S)
+        self._publisher = await self._resources.enter_async_context(client)
 
     async def _disturb(self, subscription: Subscription, disturbance: str) -> None:
         if not disturbance:
@@ -249,10 +260,10 @@ class Round:
                     raise Stuck(f"{task} has failed {count} times in {name}")
 
     async def _create_topic(self, topic: str) -> None:
-        flags = ["--intent=event_stream", "--if-not-exists"]
+        flags = [f"--intent={'audit_log' if self.plan.preset == 'audit_log' else 'event_stream'}", "--if-not-exists"]
         if self.plan.layout == "partitioned":
-            flags.append(f"--partitions={PARTITIONS}")
-        if self.plan.is_ordered:
+            flags.append(f"--partitions={PARTITIONS - 1}")
+        if self.plan.preset == "ordered":
             flags.append("--ordered")
         await self._site.ctl("topics", "create", topic, *flags)
         self._topics.append(topic)
@@ -260,7 +271,7 @@ class Round:
     async def _create_subscription(self, subscription: Subscription) -> None:
         target = [self._topic, f"--subscription={subscription.name}"]
         flags = [f"--type={subscription.type}", "--if-not-exists"]
-        if subscription.is_ordered and not self.plan.is_ordered:
+        if subscription.declares_order:
             flags.append("--ordered")
         if subscription.kinds:
             flags.append(f"--filter=kind={','.join(subscription.kinds)}")
@@ -276,7 +287,7 @@ class Round:
     async def _publish(self, topic: str, events: list[Event]) -> None:
         async def publish(event: Event) -> None:
             data = {"number": event.number, "pause_ms": event.pause_ms, "fates": event.fates}
-            message_id = await self._client.publish(topic, data, key=event.key, attributes={"kind": event.kind})
+            message_id = await self._publisher.publish(topic, data, key=event.key, attributes={"kind": event.kind})
             self._published[event.number] = Position.parse(message_id)
 
         await asyncio.gather(*map(publish, events))

@@ -263,7 +263,7 @@ async def key_filters_divide_the_keys_among_handlers_and_loops(lab: Lab) -> None
 
 
 async def an_ordered_subscription_of_any_type_waits_for_each_retry(lab: Lab) -> None:
-    await _create(lab, intent="audit_log")
+    await _create(lab)
     pairs = _with_types(_consumers(lab, *FORMS))
     for name, (_, kind) in pairs.items():
         await _subscribe(lab, name, kind, "--ordered")
@@ -276,8 +276,8 @@ async def an_ordered_subscription_of_any_type_waits_for_each_retry(lab: Lab) -> 
         lab.test.assertEqual(_numbers(lab, name), [0, 1, 2, 2, 2, 3, 4, 5], name)
 
 
-async def an_ordered_topic_orders_a_new_subscription_and_refuses_a_workflow(lab: Lab) -> None:
-    await _create(lab, "--ordered", intent="audit_log")
+async def an_audit_log_orders_a_new_subscription_and_refuses_a_workflow(lab: Lab) -> None:
+    await _create(lab, intent="audit_log")
     await _publish(lab, range(4), {1: _fate(["ledger"], "raise", until=1)})
     await _start(lab, Consumer("ledger", "handler", options={"concurrency": 4}))
     await _has(lab, "ledger", "done", 3)
@@ -286,17 +286,17 @@ async def an_ordered_topic_orders_a_new_subscription_and_refuses_a_workflow(lab:
     lab.test.assertIn("is ordered, so it cannot run a workflow", (await lab.recorded("refused"))[0]["message"])
 
 
-async def overtaking_a_failed_entry_of_an_audit_log_is_warned_of(lab: Lab) -> None:
-    await _create(lab, intent="audit_log")
-    for form in FORMS:
-        await _subscribe(lab, form, "shared")
-        await _set_policy(lab, form, "--base-redelivery-delay-ms=600s", "--max-redelivery-delay-ms=600s")
-    await _publish(lab, [0], {0: _fate(FORMS, "nack")})
-    processes = [await _start(lab, Consumer(form, form)) for form in FORMS]
-    await _until_described(lab, FORMS, lambda described: described["failing"] and not described["in_flight"])
-    await _publish(lab, [1])
-    for process in processes:
-        await process.prints("has processed offset 1 before offset 0")
+async def exclusive_and_failover_keep_their_order_across_retries(lab: Lab) -> None:
+    await _create(lab)
+    pairs = _with_types(_consumers(lab, *FORMS), ("exclusive", "failover"))
+    for name, (_, kind) in pairs.items():
+        await _subscribe(lab, name, kind)
+    await _publish(lab, range(6), {2: _fate(pairs, "nack", until=2)})
+    for consumer, kind in pairs.values():
+        await _start(lab, replace(consumer, options={"type": kind}))
+    await _reach(lab, pairs, backlog=0)
+    for name in pairs:
+        lab.test.assertEqual(_numbers(lab, name), [0, 1, 2, 2, 2, 3, 4, 5], name)
 
 
 async def a_blocked_subscription_delivers_nothing_until_it_is_released(lab: Lab) -> None:
