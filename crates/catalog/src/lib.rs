@@ -143,6 +143,8 @@ pub use write_buffer::{OnWaitTimeout, WriteBuffer};
 
 use applied::Applied;
 use danube_core::fault::Fault;
+#[cfg(any(doc, test))]
+use danube_core::fault::FaultKind;
 use danube_core::ids::{Incarnation, NodeId, Offset, SchemaId, TopicId, WallMs};
 use danube_core::name::{NamespaceName, SubscriptionName, TopicName};
 use danube_core::pattern::TopicPattern;
