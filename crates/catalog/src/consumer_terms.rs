@@ -3,8 +3,9 @@
 //! Invariant: on a topic that stores messages, a consumer neither changes the type of a
 //! subscription, nor creates one that was deleted.
 
+use crate::topic::DeletedSubscription;
 use crate::{Catalog, Topic};
-use danube_core::{Delivery, Fault, Intent, SubscriptionName, SubscriptionType, TopicName};
+use danube_core::{Delivery, Fault, Offset, SubscriptionName, SubscriptionType, TopicName};
 
 /// Maximum number of deleted subscriptions that a topic keeps consumers from creating again. The
 /// oldest is forgotten first.
@@ -61,7 +62,7 @@ impl Catalog {
         }
         // A partition that was added after the deletion has no record of its own.
         let base = partition.base();
-        let has_retired = |topic: &Topic| topic.retired_subscriptions.contains(subscription);
+        let has_retired = |topic: &Topic| topic.has_retired(subscription);
         if has_retired(topic) || self.first_partition(&base).is_some_and(has_retired) {
             return Err(Fault::precondition(format!(
                 "subscription `{subscription}` of `{base}` was deleted, so no consumer creates it \
@@ -75,7 +76,7 @@ impl Catalog {
     /// Fails unless a worker that names no subscription may use `partition`. Elsewhere than on a
     /// task queue, two services would share the default one, and each would miss messages.
     pub fn check_default_subscription(&self, partition: &TopicName) -> Result<(), Fault> {
-        if self.topic(partition).is_none_or(Topic::has_default_subscription) {
+        if self.topic(partition).is_none_or(Topic::has_task_intent) {
             return Ok(());
         }
         Err(Fault::precondition(format!(
@@ -87,9 +88,8 @@ impl Catalog {
 }
 
 impl Topic {
-    /// Returns whether workers need not name their subscription on this topic.
-    pub fn has_default_subscription(&self) -> bool {
-        self.settings.as_ref().is_some_and(|settings| settings.intent == Intent::TaskQueue)
+    fn has_retired(&self, name: &SubscriptionName) -> bool {
+        self.deleted_subscriptions.iter().any(|deleted| deleted.is_retired && deleted.name == *name)
     }
 
     /// Keeps consumers from creating the subscription `name`, which was just deleted.
@@ -97,17 +97,17 @@ impl Topic {
         if self.delivery != Delivery::Reliable {
             return;
         }
-        self.end_retirement(name);
-        let retired = &mut *self.retired_subscriptions;
-        if retired.len() >= RETIRED_SUBSCRIPTIONS_MAX {
-            retired.remove(0);
+        let deleted = &mut *self.deleted_subscriptions;
+        deleted.retain(|earlier| earlier.name != *name);
+        if deleted.len() >= RETIRED_SUBSCRIPTIONS_MAX {
+            deleted.remove(0);
         }
-        retired.push(name.clone());
+        deleted.push(DeletedSubscription { name: name.clone(), end: Offset(0), is_retired: true });
     }
 
     pub(crate) fn end_retirement(&mut self, name: &SubscriptionName) {
-        if self.retired_subscriptions.contains(name) {
-            self.retired_subscriptions.retain(|retired| retired != name);
+        if self.has_retired(name) {
+            self.deleted_subscriptions.retain(|deleted| deleted.name != *name);
         }
     }
 }
@@ -120,7 +120,7 @@ mod tests {
         AttachConsumer, Change, Command, CreateSubscription, CreateTopic, DeleteSubscription,
     };
     use danube_core::name::ConsumerName;
-    use danube_core::{FaultKind, Offset, WallMs};
+    use danube_core::{FaultKind, WallMs};
     use std::collections::BTreeMap;
 
     fn orders() -> TopicName {

@@ -73,6 +73,6 @@ impl Topic {
         if deleted.len() >= DELETED_SUBSCRIPTIONS_MAX {
             deleted.remove(0);
         }
-        deleted.push(DeletedSubscription { name: name.clone(), end });
+        deleted.push(DeletedSubscription { name: name.clone(), end, is_retired: false });
     }
 }

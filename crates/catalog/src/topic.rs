@@ -98,10 +98,6 @@ pub struct Topic {
     /// The most recently deleted subscriptions, oldest first. Needs format level 22.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) deleted_subscriptions: LazyBox<Vec<DeletedSubscription>>,
-    /// The deleted subscriptions that no consumer may create again, oldest first. Needs format
-    /// level 23.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) retired_subscriptions: LazyBox<Vec<SubscriptionName>>,
     /// The source topic and branch point, if this topic is a branch (a fork of another topic).
     /// Needs format level 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -324,7 +320,6 @@ impl Topic {
             ids_from: no_offset(),
             unsubscribed_from: no_offset(),
             deleted_subscriptions: LazyBox::default(),
-            retired_subscriptions: LazyBox::default(),
             branch_of: None,
             cancelled: Tombstones::default(),
             restored_from: None,
@@ -650,13 +645,16 @@ pub struct TopicSchemaRecord {
     pub to: SchemaConfig,
 }
 
-/// A subscription that was deleted while its topic kept another one.
+/// A subscription that was deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DeletedSubscription {
     pub(crate) name: SubscriptionName,
-    /// The topic's end offset at the deletion.
+    /// The topic's end offset at the deletion, or 0 if the subscription is retired.
     pub(crate) end: Offset,
+    /// Whether no consumer may create it again. Needs format level 23.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_retired: bool,
 }
 
 /// The catalog's record of a subscription on a topic.

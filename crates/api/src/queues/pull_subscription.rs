@@ -49,7 +49,7 @@ impl SubscriptionOptions {
         let Some(stored) = topic.subscriptions.get(subscription) else { return true };
         stored.kind == SubscriptionType::Exclusive
             || self.kind.is_some_and(|kind| kind != stored.kind)
-            || (self.is_default_subscription && !topic.has_default_subscription())
+            || (self.is_default_subscription && !topic.has_task_intent())
             || (self.runs_workflows && view.order(topic, subscription).waits_for_parked())
     }
 }

@@ -56,8 +56,8 @@ impl DeleteSubscription {
         }
         // A lone broker may stay at a lower level, but has no older replica that would disagree.
         let knows_exports = catalog.level >= EXPORT_LEVEL || catalog.brokers().count() <= 1;
-        let remembers_deletions = catalog.level >= ORDER_LEVEL;
         let retires = catalog.has_safe_defaults();
+        let remembers_deletions = catalog.level >= ORDER_LEVEL && !retires;
         let mut deleted = Vec::new();
         for name in partitions {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
