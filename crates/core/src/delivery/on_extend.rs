@@ -40,10 +40,11 @@ impl DeliveryEngine {
             return EventOutcome::Stale;
         }
         if by_ms == 0 {
-            if self.buffer_of(id) == Buffer::Reporting {
-                self.restore_order_after_release();
-            }
+            let is_reporting = self.buffer_of(id) == Buffer::Reporting;
             self.release_delivery(id, out);
+            if is_reporting {
+                self.recall_behind_release(offset);
+            }
             return EventOutcome::Applied;
         }
         if let Some(stream) = self.streams.get_mut(stream) {

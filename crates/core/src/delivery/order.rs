@@ -103,6 +103,15 @@ impl DeliveryEngine {
         }
     }
 
+    /// Arranges for the deliveries behind a message that a reporting consumer gave back to be taken
+    /// back too, unless a recall is the reason.
+    pub(super) fn recall_behind_release(&mut self, offset: Offset) {
+        self.restore_order_after_release();
+        if self.order.recalled.is_empty() {
+            self.recall_behind_failure(offset);
+        }
+    }
+
     /// Keeps the send queue from overtaking a message that has come back from a consumer's buffer,
     /// in the types that deliver in offset order.
     pub(super) fn restore_order_after_release(&mut self) {

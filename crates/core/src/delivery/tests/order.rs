@@ -239,7 +239,7 @@ fn an_exclusive_subscription_sends_nothing_behind_a_retry_also_after_a_restart()
             nack 0                 | failed:0#1
             publish k*2            |
             why                    | offset 0 will be redelivered in 1.0 s
-            holdup                 | offset 0 holds back 2 later messages: it failed, and is retried after attempt 1. Fix the consumer, or wait until the message has used its attempts. To skip it, run `danube ctl topics seek /default/t -s s --to offset:1`
+            holdup                 | offset 0 holds back 2 later messages: it failed, and is retried after attempt 1. Fix the consumer, or wait until the message has used its attempts. To skip it, run `danube ctl tasks skip /default/t@0 -s s`
             restart                |
             join a                 |
             +1s                    | 1.000s:a<-0#2 1.000s:a<-1#1 1.000s:a<-2#1
@@ -265,6 +265,27 @@ fn a_retry_is_sent_once_the_recalled_buffer_has_come_back() {
             why                    | offset 1 is in flight to consumer `1`; its ack timeout expires in 30.0 s
             claim a 2#1 extend=0   | Applied
             claim a 1#1 extend=0   | a<-0#2 a<-1#1 a<-2#1 Applied
+        "#]],
+    );
+}
+
+#[test]
+fn a_message_that_the_application_gives_back_recalls_the_buffer_once() {
+    check(
+        "
+        exclusive 2,30000,1000,60000,dlq
+        join a reports room=2; publish k*2; drain a 2; claim a 0#1 extend=0; withdraw; drain a 1
+        claim a 1#1 extend=0; withdraw
+        ",
+        expect![[r#"
+            join a reports room=2  |
+            publish k*2            | a<-0#1 a<-1#1
+            drain a 2              |
+            claim a 0#1 extend=0   | a<-0#1 Applied
+            withdraw               | void:a<-0 recall
+            drain a 1              |
+            claim a 1#1 extend=0   | a<-0#1 a<-1#1 Applied
+            withdraw               | void:a<-1 void:a<-0
         "#]],
     );
 }
