@@ -275,7 +275,12 @@ impl DeliveryEngine {
         if !self.members.any_open() {
             self.unattended.count(item.len);
         }
-        if !self.needs_slot(now, &item, is_recalled, out) || self.leave_in_log(&item, out) {
+        // A message that is to be dead-lettered needs no consumer for its key.
+        let is_requested =
+            is_recalled && self.deferred.requested_dead_letters.contains_key(&item.offset);
+        if !self.needs_slot(now, &item, is_recalled, out)
+            || (!is_requested && self.leave_in_log(&item, out))
+        {
             return self.release_untracked(item.offset, out);
         }
         self.add_slot(now, item, out);
