@@ -29,6 +29,7 @@ pub(crate) fn ephemeral(topic: &TopicIdentity, request: &Subscribe) -> Option<Su
         max_unacked_messages: None,
         webhook: None,
         is_ordered: false,
+        is_unordered: false,
         filter: None,
         consumers: Default::default(),
     })
