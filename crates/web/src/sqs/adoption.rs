@@ -73,14 +73,14 @@ pub(super) fn check_dedup_scope(
     Ok(())
 }
 
-/// Returns the start position for a new SQS subscription, or `None` for a task queue's default,
-/// which skips finished tasks. A queue that is created again is empty.
+/// Returns the start position for a new SQS subscription, or `None` for the default, which skips
+/// finished tasks and what a branch has inherited. A queue that is created again is empty.
 pub(super) fn start_position(view: &Catalog, topic: &TopicName) -> Option<String> {
     let record = first_partition(view, topic)?;
     if was_deleted(&record.overrides.labels) {
         return Some("latest".to_owned());
     }
-    (!is_task_queue(record)).then(|| "earliest".to_owned())
+    (!is_task_queue(record) && !view.has_safe_defaults()).then(|| "earliest".to_owned())
 }
 
 /// Returns the WAL sync mode to give an SQS queue's topic if it has none configured, by intent or
