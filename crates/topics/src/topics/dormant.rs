@@ -7,10 +7,12 @@
 use super::Topics;
 use crate::topic::TopicDescription;
 use danube_broker_node::CALL_TIMEOUT;
+use danube_core::small_map::SmallMap;
 use danube_core::{Fault, TopicId, TopicName};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Waker;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -18,8 +20,9 @@ use tokio::time::timeout;
 /// Registry of the connected consumers of unloaded topics.
 #[derive(Default)]
 pub(super) struct DormantConsumers {
-    /// One entry for each consumer that is dormant or is reattaching.
-    consumers: Mutex<HashMap<TopicId, Vec<DormantEntry>>>,
+    /// One entry for each consumer that is dormant or is reattaching, by its number.
+    consumers: Mutex<HashMap<TopicId, SmallMap<u64, DormantEntry>>>,
+    next_number: AtomicU64,
     /// Notified when a consumer reattaches or disconnects.
     reattached: Notify,
 }
@@ -28,13 +31,14 @@ impl DormantConsumers {
     pub(super) fn wake(&self, id: TopicId) {
         let woken: Vec<Waker> = {
             let consumers = self.consumers.lock();
-            consumers.get(&id).into_iter().flatten().map(|entry| entry.waker.clone()).collect()
+            let entries = consumers.get(&id).into_iter().flat_map(SmallMap::values);
+            entries.map(|entry| entry.waker.clone()).collect()
         };
         woken.into_iter().for_each(Waker::wake);
     }
 
     fn count(&self, id: TopicId) -> usize {
-        self.consumers.lock().get(&id).map_or(0, Vec::len)
+        self.consumers.lock().get(&id).map_or(0, SmallMap::len)
     }
 
     /// Waits until all dormant consumers of a loaded topic have reattached.
@@ -59,14 +63,14 @@ struct DormantEntry {
 pub struct DormantRegistration {
     dormant: Arc<DormantConsumers>,
     id: TopicId,
-    waker: Waker,
+    number: u64,
 }
 
 impl Drop for DormantRegistration {
     fn drop(&mut self) {
         let mut consumers = self.dormant.consumers.lock();
         if let Some(entries) = consumers.get_mut(&self.id) {
-            entries.retain(|other| !other.waker.will_wake(&self.waker));
+            entries.remove(&self.number);
             if entries.is_empty() {
                 consumers.remove(&self.id);
             }
@@ -86,11 +90,12 @@ impl Topics {
         waker: Waker,
         is_named: bool,
     ) -> (DormantRegistration, bool) {
-        let consumer = DormantEntry { waker: waker.clone(), is_named };
-        self.dormant.consumers.lock().entry(id).or_default().push(consumer);
+        let consumer = DormantEntry { waker, is_named };
+        let number = self.dormant.next_number.fetch_add(1, Relaxed);
+        self.dormant.consumers.lock().entry(id).or_default().insert(number, consumer);
         let is_needed =
             self.table.serving(id).is_some() || self.deps.catalog.view().topic_by_id(id).is_none();
-        (DormantRegistration { dormant: Arc::clone(&self.dormant), id, waker }, is_needed)
+        (DormantRegistration { dormant: Arc::clone(&self.dormant), id, number }, is_needed)
     }
 
     /// Returns the number of dormant consumers of the topic.
@@ -101,7 +106,7 @@ impl Topics {
     /// Returns whether a dormant consumer subscribed to the topic by name.
     pub(super) fn has_named_dormant_consumer(&self, id: TopicId) -> bool {
         let consumers = self.dormant.consumers.lock();
-        consumers.get(&id).is_some_and(|entries| entries.iter().any(|consumer| consumer.is_named))
+        consumers.get(&id).is_some_and(|entries| entries.values().any(|consumer| consumer.is_named))
     }
 
     /// Loads a topic, waits for its dormant consumers to reattach, and returns its description.
