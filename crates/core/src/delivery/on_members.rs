@@ -51,7 +51,7 @@ impl DeliveryEngine {
     /// Returns whether a message that matches no attached consumer is skipped. Any consumer can set
     /// key filters, and must not be able to make a ledger skip an entry.
     pub(super) fn skips_unmatched(&self) -> bool {
-        self.members.has_only_upstream() && !self.config.is_ordered
+        self.members.has_only_upstream() && !self.config.is_ordered && !self.config.is_audit_log
     }
 
     /// Finishes a message that matches no consumer.

@@ -242,6 +242,21 @@ fn only_a_subscription_of_upstream_consumers_skips_unmatched_keys() {
 }
 
 #[test]
+fn an_upstream_consumer_cannot_make_an_audit_log_skip_a_key() {
+    check(
+        "keyshared 5,30000,1000,60000,block audit
+        join a upstream filters=a
+        publish x a
+        why",
+        expect![[r#"
+            join a upstream filters=a |
+            publish x a            | a<-1#1
+            why                    | offset 0 has key `x`, which waits for a consumer whose key filters match
+        "#]],
+    );
+}
+
+#[test]
 fn blocked_keys_do_not_fill_the_window() {
     check(
         "keyshared 0,30000,1000,60000,block window=2 lookahead=4

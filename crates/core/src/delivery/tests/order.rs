@@ -214,10 +214,10 @@ fn key_filters_cannot_make_an_ordered_subscription_skip_a_message() {
     check(
         "
         keyshared 2,30000,1000,60000,block ordered
-        join a filters=y; publish x y; why; join b
+        join a upstream filters=y; publish x y; why; join b
         ",
         expect![[r#"
-            join a filters=y       |
+            join a upstream filters=y |
             publish x y            |
             why                    | offset 0 has key `x`, which waits for a consumer whose key filters match
             join b                 | b<-0#1

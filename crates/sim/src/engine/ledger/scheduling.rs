@@ -110,9 +110,11 @@ impl Ledger {
         !self.accepting(key).any(|consumer| self.clients.contains_key(&consumer))
     }
 
-    /// Returns whether all consumers are upstream clients, and none of them accepts `key`.
+    /// Returns whether all consumers are upstream clients, and none of them accepts `key`. An audit
+    /// log never skips.
     pub fn may_skip(&self, key: &str) -> bool {
-        self.is_upstream.values().all(|is_upstream| *is_upstream)
+        !self.config.is_audit_log
+            && self.is_upstream.values().all(|is_upstream| *is_upstream)
             && self.accepting(key).next().is_none()
     }
 
