@@ -10,6 +10,11 @@ use danube_core::task::{
 };
 
 impl Topic {
+    /// Returns whether this topic, named `name`, is a partition that stores messages.
+    pub(crate) fn is_stored_partition(&self, name: &TopicName) -> bool {
+        self.delivery == Delivery::Reliable && name.partition().is_some()
+    }
+
     /// Returns the scope of the topic's deduplication keys, given its parsed queue settings.
     pub(crate) fn dedup_scope(&self, queue: &QueuePolicy) -> DedupScope {
         if self.dedups_by_routing_key && !self.overrides.queue.contains_key(DEDUP_SCOPE) {
@@ -29,9 +34,8 @@ impl Catalog {
         queue: &QueuePolicy,
     ) -> bool {
         self.has_safe_defaults()
-            && topic.delivery == Delivery::Reliable
             && topic.dedup_scope(queue) == DedupScope::Topic
-            && name.partition().is_some()
+            && topic.is_stored_partition(name)
     }
 
     /// Returns the key that selects the partition which fires `schedule`. Below level 23 only the
@@ -63,9 +67,7 @@ impl Catalog {
     pub(crate) fn scope_existing_dedup_keys(&mut self) {
         let partitions: Vec<TopicName> = self
             .topics()
-            .filter(|(name, topic)| {
-                topic.delivery == Delivery::Reliable && name.partition().is_some()
-            })
+            .filter(|(name, topic)| topic.is_stored_partition(name))
             .map(|(name, _)| name.clone())
             .collect();
         for name in partitions {

@@ -220,6 +220,11 @@ impl RestorePlan {
             subjects: self.missing_schemas(current)?,
             ..RestoredContent::default()
         };
+        if current.has_safe_defaults() && !self.backup.has_safe_defaults() {
+            for (name, topic) in &mut content.topics {
+                topic.dedups_by_routing_key = topic.is_stored_partition(name);
+            }
+        }
         for (target, source) in &self.sources {
             if let Some(count) = self.backup.partition_count(source) {
                 content.partitioned.insert(target.clone(), count);

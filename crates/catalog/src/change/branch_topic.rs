@@ -98,6 +98,7 @@ impl BranchTopic {
                 let mut branch = Topic::new(id, stamp.at, topic.delivery, settings, subject);
                 branch.schema = topic.schema.clone();
                 branch.overrides = topic.overrides.clone();
+                branch.dedups_by_routing_key = topic.dedups_by_routing_key;
                 // Schedules are not copied, or they would fire twice.
                 branch.overrides.schedules.clear();
                 branch.overrides.schedule_creators.clear();
