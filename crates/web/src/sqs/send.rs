@@ -14,7 +14,7 @@ use crate::digest::{BodyDigest, Md5Digest};
 use danube_broker_api::queues::{Message, MissingTopic, Publish};
 use danube_broker_telemetry::Clock;
 use danube_catalog::access::{Access, of_method};
-use danube_core::task::attribute::{DEDUP_KEY, DELAY, DELIVER_AT, FAIRNESS_KEY};
+use danube_core::task::attribute::{self, DEDUP_KEY, DELIVER_AT, FAIRNESS_KEY};
 use danube_core::{Fault, WallMs};
 use danube_wire::record::header::SQS_FIFO;
 use ring::digest::{SHA256, digest};
@@ -227,7 +227,7 @@ impl SendRules {
             message
                 .attributes
                 .insert(DELIVER_AT.to_owned(), (self.now.0 + seconds * 1_000).to_string());
-            message.attributes.insert(DELAY.to_owned(), (seconds * 1_000).to_string());
+            message.attributes.insert(attribute::DELAY.to_owned(), (seconds * 1_000).to_string());
         }
         Ok(())
     }
