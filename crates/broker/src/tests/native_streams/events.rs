@@ -75,7 +75,7 @@ async fn a_default_concurrency_does_not_weaken_the_order_of_an_exclusive_subscri
     fixture.publish_to(TOPIC, &["a", "b"]).await;
     let mut worker = fixture.stream().await;
     let open = proto::OpenConsumer {
-        r#type: proto::SubscriptionType::Exclusive.into(),
+        r#type: Some(proto::SubscriptionType::Exclusive.into()),
         concurrency: 2,
         has_default_concurrency: true,
         ..consumer_of("c")
