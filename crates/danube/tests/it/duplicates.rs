@@ -62,7 +62,7 @@ async fn every_client_routes_by_the_deduplication_key() {
             format!("produce -s {broker} -t {JOBS} -m job --count 4 -a {attribute} --wire {wire}");
         danube_ok(&line.split_whitespace().collect::<Vec<_>>());
     }
-    let producer = client.producer(JOBS).build().await.unwrap();
+    let producer = client.producer(JOBS).open().await.unwrap();
     let job = || NewMessage::new("job").dedup("c", Keep::First);
     for _ in 0..4 {
         producer.enqueue_all([job()]).await.unwrap().await.unwrap();
