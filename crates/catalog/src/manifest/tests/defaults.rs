@@ -65,11 +65,14 @@ fn a_key_that_leaves_the_manifest_returns_to_its_inherited_value() {
     settle(
         &mut catalog,
         "schemas: [{subject: s, type: string, compatibility: none}]
-topics: [{name: t, dlq: failed, subscriptions: [{name: a, dispatch: {max_unacked_messages: 3}}]}]",
+topics:
+  - {name: failed}
+  - {name: t, dlq: failed, subscriptions: [{name: a, dispatch: {max_unacked_messages: 3}}]}",
     );
     settle(
         &mut catalog,
-        "schemas: [{subject: s, type: string}]\ntopics: [{name: t, subscriptions: [{name: a}]}]",
+        "schemas: [{subject: s, type: string}]
+topics: [{name: failed}, {name: t, subscriptions: [{name: a}]}]",
     );
     let name = SubscriptionName::parse("a").expect("well formed");
     let record = catalog.subscription(&topic("/default/t"), &name).expect("it exists");
