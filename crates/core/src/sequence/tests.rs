@@ -29,17 +29,17 @@ fn memory_follows_the_ranges_that_producers_have() {
     let mut sequences = ProducerSequences::default();
     sequences.mark_stored(&origin(1, 1), 1, Offset(0));
     sequences.mark_stored(&origin(1, 2), 1, Offset(1));
-    assert_eq!(sequences.memory_bytes(), 152);
+    assert_eq!(sequences.memory_bytes(), 160);
     for sequence in 3..200 {
         sequences.mark_stored(&origin(1, sequence), 1, Offset(2 * sequence));
     }
-    assert_eq!(sequences.memory_bytes(), 1_664);
+    assert_eq!(sequences.memory_bytes(), 2_176);
 
     let mut restored = ProducerSequences::default();
     for (id, epoch, last, runs) in sequences.export() {
         restored.import(id, epoch, last, runs.collect());
     }
-    assert_eq!(restored.memory_bytes(), 1_664);
+    assert_eq!(restored.memory_bytes(), 2_176);
     for other in 0..PRODUCERS_MAX as u64 {
         restored.open(ProducerId(100 + other));
     }

@@ -24,7 +24,9 @@ async fn count_running(node: &Node, partitions: usize) -> usize {
         let partition = format!("{JOBS}-part-{index}");
         // A last task without a key shows that the partition has been read to its end.
         Queues::connect(node).await.store(batch(&partition, &["end"])).await;
-        while puller.take(&partition, 1).await[0].message.as_ref().unwrap().payload != "end" {
+        while puller.take(&partition, 1).await[0].message.as_ref().expect("it has one").payload
+            != "end"
+        {
             count += 1;
         }
     }
