@@ -9,9 +9,22 @@ fn a_skip_repeats_no_finished_message() {
         "
         keyshared 0,30000,1000,60000,block
         join a; publish k l m l; ack 0; ack 2; nack 1 bad
-        skip 1; skip 1; skip 2; skip 9; ack 3; restart; join a; progress
+        skip 1; skip 1; skip 2; skip 9; ack 3; restart; join a
         ",
-        expect![[r#""#]],
+        expect![[r#"
+            join a                 |
+            publish k l m l        | a<-0#1 a<-1#1 a<-2#1
+            ack 0                  | done:0
+            ack 2                  | done:2
+            nack 1 bad             | blocked:1#1(bad)
+            skip 1                 | ended:1(Discarded(Skipped)) done:1 a<-3#1
+            skip 1                 |
+            skip 2                 |
+            skip 9                 |
+            ack 3                  | done:3
+            restart                |
+            join a                 |
+        "#]],
     );
 }
 
@@ -46,7 +59,18 @@ fn a_blocked_message_is_dead_lettered_without_a_consumer() {
         join a; publish k l l; nack 0 bad; nack 1 bad; close a; restart
         dead-letter 1; dead ok 1; join a; why
         ",
-        expect![[r#""#]],
+        expect![[r#"
+            join a                 |
+            publish k l l          | a<-0#1 a<-1#1
+            nack 0 bad             | blocked:0#1(bad)
+            nack 1 bad             | blocked:1#1(bad)
+            close a                |
+            restart                |
+            dead-letter 1          | read:1..2 failed:1#1(bad) DLQ:1#1(bad)
+            dead ok 1              | ended:1(DeadLettered) done:1
+            join a                 | a<-2#1
+            why                    | key `k` is blocked by offset 0 for 0.0 s at attempt 1: bad
+        "#]],
     );
 }
 
