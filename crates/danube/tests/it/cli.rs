@@ -175,8 +175,8 @@ fn help_of_produce() {
               -c, --count <N>                 How many times to publish the text or file [default: once]
               -i, --interval <MS>             Pause between two messages, in milliseconds [default: 500; none
                                               for standard input]
-              -r, --reliable                  If the topic does not exist, create it as reliable: messages
-                                              survive a crash
+              -r, --reliable                  Ask for reliable delivery: create a missing topic as reliable, and
+                                              fail if the topic stores nothing and has no intent
               -o, --output <FORMAT>           How to print the acknowledgement of each message [default: text]
                                               [possible values: text, json, jsonl, yaml]
                   --wire <WIRE>               Client protocol: streamed batches, or one RPC per message as the
@@ -224,9 +224,10 @@ fn help_of_consume() {
                                               with it, sets where a new subscription starts
                   --subscription-type <TYPE>  Who receives a message: the only consumer (exclusive), each in
                                               turn (shared), the oldest (fail-over), or the one that owns its
-                                              key (key-shared). Changes an existing subscription's type, unless
-                                              it is keep [default: shared] [aliases: --type, --sub-type]
-                                              [possible values: exclusive, shared, fail-over, key-shared, keep]
+                                              key (key-shared). A subscription of another type refuses the
+                                              consumer; keep accepts any, and creates a shared one [default:
+                                              keep] [aliases: --type, --sub-type] [possible values: exclusive,
+                                              shared, fail-over, key-shared, keep]
                   --key-filter <PATTERN>      key-shared: receive only keys that match; may be given several
                                               times
                   --in-flight-max <N>         Maximum unacknowledged messages per topic, over all consumers of
@@ -351,7 +352,7 @@ fn help_of_ctl() {
               delete                 Delete a topic with all its messages and subscriptions
               subscriptions          List the names of a topic's subscriptions
               create-subscription    Create a subscription before its first consumer connects, or change its
-                                     order or filter
+                                     type, order or filter
               unsubscribe            Delete a subscription and disconnect its consumers
               get-failure-policy     Show a subscription's failure policy: ack timeout, retries, backoff and
                                      dead-lettering
@@ -372,7 +373,7 @@ fn help_of_ctl() {
               seek                   Move a subscription's cursor; unacknowledged deliveries are cancelled
               branch                 Create a topic that starts with the messages of another topic and then
                                      continues independently; no data is copied
-              replay-dlq             Republish a topic's dead letters to the topic where they failed; an
+              replay-dlq             Return a topic's dead letters to the subscriptions where they failed; an
                                      interrupted replay resumes when it is run again
               discard                Discard one dead letter, so that it is not replayed
               purge                  Delete all messages of a topic, or those before a position; the topic is
@@ -431,17 +432,19 @@ fn help_of_ctl() {
             Options:
                   --namespace <NAMESPACE>         Namespace for a topic name without one [default: default]
                   --intent <INTENT>               What the topic is for; selects the defaults for delivery,
-                                                  durability, retries and retention [possible values: realtime,
-                                                  event_stream, task_queue, audit_log]
+                                                  durability, retries and retention [default: event_stream]
+                                                  [possible values: realtime, event_stream, task_queue,
+                                                  audit_log]
                   --partitions <N>                Number of partitions; 0 creates an unpartitioned topic
                   --dispatch-strategy <STRATEGY>  Whether messages are stored (reliable) or only reach connected
-                                                  consumers; --intent sets it [default: non_reliable] [possible
-                                                  values: non_reliable, reliable]
+                                                  consumers, for a topic without an intent [possible values:
+                                                  non_reliable, reliable]
                   --persistence <LEVEL>           Where a publish is stored before it is acknowledged: on the
                                                   broker's disk (wal), also copied shortly after (wal_shipped),
                                                   or on a majority of the replicas or in remote storage (tier,
-                                                  also spelled replicated) [possible values: wal, wal_shipped,
-                                                  wal_buffered, tier]
+                                                  also spelled replicated) [default: tier where the topic can
+                                                  fail over] [possible values: wal, wal_shipped, wal_buffered,
+                                                  tier]
                   --ordered                       Make every subscription ordered: one message of a partition at
                                                   a time, also across retries
                   --schema-subject <SUBJECT>      Schema subject that the topic's messages must match

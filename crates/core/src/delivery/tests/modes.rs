@@ -268,7 +268,7 @@ fn blocked_keys_do_not_fill_the_window() {
             join a                 |
             publish x y x*9 y*9 z  | a<-0#1 a<-1#1
             nack 0..2              | blocked:0#1 blocked:1#1 a<-20#1
-            holdup                 | offset 0 holds back 9 later messages of key `x`: it failed at attempt 1, and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl topics set-failure-policy /default/t -s s --poison-policy dead_letter`
+            holdup                 | offset 0 holds back 9 later messages of key `x`: it failed at attempt 1, and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl tasks dead-letter /default/t@0 -s s`. To skip it, run `danube ctl tasks skip /default/t@0 -s s`
         "#]],
     );
 }
