@@ -473,7 +473,10 @@ test("a worker on a pattern without topics reads one that appears between two pu
     if (url.endsWith(":pull") && ++pulls === 2) await connect(t, broker).publish("/default/between/a", "first");
     return fetch(url, init);
   };
-  const { next } = await puppet(connect(t, broker, { fetch: between }), "/default/between/*", { subscription: "workers", start: "latest" });
+  const { next } = await puppet(connect(t, broker, { fetch: between }), "/default/between/*", {
+    subscription: "workers",
+    start: "latest",
+  });
   assert.equal((await next()).data, "first");
 });
 
