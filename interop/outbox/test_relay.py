@@ -125,7 +125,7 @@ class Rows(Case):
             )
         kept = "SELECT round(extract(epoch FROM kept_until - now()) / 86400) FROM danube_outbox WHERE payload = '' ORDER BY id"
         self.assertEqual(self.sql(kept), [(1,), (1,), (8,), (1,), (1,)])
-        with SyncClient(self.broker.url) as client, client.working(worker(self.topic, concurrency=1)(lambda ctx: None)):
+        with SyncClient(self.broker.url) as client, client.working(worker(self.topic, concurrency=1)(lambda ctx: "done")):
             client.result(f"{self.topic}@0", timeout=TIMEOUT_S)
         self.broker.ctl("topics", "delete", topics[3], "--yes")
         for subscription in "a", "b":
