@@ -24,8 +24,11 @@ use super::slot::SlotId;
 use super::{DeliveryEngine, EngineEffect, ProgressStep, PullDemand};
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::SubscriptionType;
-use crate::task::TaskOptions;
+use crate::task::{KeyLimits, Priority, TaskOptions};
 use std::sync::Arc;
+
+/// How long a task must have left until it expires, to take an offer, in milliseconds.
+const EXPIRY_MARGIN_MS: u64 = 500;
 
 /// The lease that the engine expects to grant on the next message that it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,10 +66,21 @@ pub struct TakenOffer {
 impl LeaseOffer {
     /// Returns whether the predicted lease may be journaled with this message. A restart would
     /// restore the lease without reading the message, so nothing in the message may delay, limit,
-    /// cancel or drop the task.
-    pub fn accepts(&self, task: Option<&TaskOptions>, fairness_key: &str) -> bool {
+    /// cancel or drop the task. An expiry time well after `now` cannot, because the lease starts
+    /// the task in time. Every request has one.
+    pub fn accepts(&self, task: Option<&TaskOptions>, fairness_key: &str, now: WallMs) -> bool {
+        let only_expires_later = |task: &TaskOptions| {
+            task.expires_at.is_some_and(|at| at.0.saturating_sub(now.0) >= EXPIRY_MARGIN_MS)
+                && task.deliver_at.is_none()
+                && task.priority == Priority::default()
+                && task.limits == KeyLimits::default()
+                && task.dedup_key.is_none()
+                && fairness_key.is_empty()
+        };
         let is_plain = |task: &TaskOptions| {
-            !task.reorders && !task.is_retry && task.lineage().next().is_none()
+            (!task.reorders || only_expires_later(task))
+                && !task.is_retry
+                && task.lineage().next().is_none()
         };
         task.is_none_or(is_plain) && (!self.is_fair || fairness_key.is_empty())
     }

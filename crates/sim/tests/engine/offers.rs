@@ -157,12 +157,26 @@ fn nothing_is_offered_where_more_than_a_free_worker_decides() {
 #[test]
 fn only_a_task_that_nothing_holds_back_takes_an_offer() {
     let offer = shared_queue().engine.lease_offer(|| None).unwrap();
+    let now = danube_core::WallMs(1_000);
     let accepts = |name: &str, value: &str| {
         let mut task = TaskOptions::default();
         task.apply_attribute(name, value).unwrap();
-        offer.accepts(Some(&task), "")
+        offer.accepts(Some(&task), "", now)
     };
     assert!(accepts(attribute::REPLY_TO, "/default/replies"));
+    assert!(accepts(attribute::EXPIRES_AT, "1500") && !accepts(attribute::EXPIRES_AT, "1499"));
+    for (name, value) in [
+        (attribute::DELIVER_AT, "1"),
+        (attribute::PRIORITY, "high"),
+        (attribute::CONCURRENCY, "1"),
+        (attribute::DEDUP_KEY, "1"),
+    ] {
+        let mut task = TaskOptions::default();
+        task.apply_attribute(attribute::EXPIRES_AT, "60000").unwrap();
+        assert!(!offer.accepts(Some(&task), "key", now));
+        task.apply_attribute(name, value).unwrap();
+        assert!(!offer.accepts(Some(&task), "", now), "{name}");
+    }
     for name in [
         attribute::DELIVER_AT,
         attribute::EXPIRES_AT,
@@ -173,7 +187,7 @@ fn only_a_task_that_nothing_holds_back_takes_an_offer() {
     ] {
         assert!(!accepts(name, "1"), "{name}");
     }
-    assert!(offer.accepts(None, "key"));
+    assert!(offer.accepts(None, "key", now));
     let fair = idle_queue(SubscriptionType::Shared, "priorities=strict");
-    assert!(!fair.engine.lease_offer(|| None).unwrap().accepts(None, "key"));
+    assert!(!fair.engine.lease_offer(|| None).unwrap().accepts(None, "key", now));
 }

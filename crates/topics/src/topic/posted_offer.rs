@@ -116,15 +116,16 @@ impl OfferSlot {
 
     fn take_for(&self, record: &Record) -> Option<(ConditionalProgress, OfferWrite)> {
         let task = record.task();
+        let now = Clock::wall();
         let accepts = |posted: &mut Arc<PostedOffer>| {
             record.only_for().is_none()
-                && posted.offer.accepts(task.as_deref(), record.fairness_key())
+                && posted.offer.accepts(task.as_deref(), record.fairness_key(), now)
         };
         let mut slot = self.posted.lock();
         let posted = slot.take_if(accepts)?;
         self.is_filled.store(false, Ordering::Relaxed);
         drop(slot);
-        let taken = TakenOffer { offer: posted.offer, since: Clock::wall() };
+        let taken = TakenOffer { offer: posted.offer, since: now };
         let subscription = posted.subscription;
         let claimed = Arc::clone(&posted);
         let progress = ConditionalProgress {
