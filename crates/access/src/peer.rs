@@ -261,6 +261,13 @@ impl Peer {
         self.0.slot.as_ref().map_or(Ok(()), |slot| slot.grow_buffers(len))
     }
 
+    /// Keeps the kernel from buffering megabytes for a client that does not read.
+    pub(crate) fn limit_unsent(&self) {
+        if let Some(slot) = &self.0.slot {
+            slot.limit_unsent();
+        }
+    }
+
     /// Closes the connection, which cancels its calls.
     pub(crate) fn close(&self) {
         if let Some(slot) = &self.0.slot {

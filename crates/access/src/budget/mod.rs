@@ -73,6 +73,16 @@ impl CallBudget {
         access.shares().try_take(Resource::ConnectionBytes, self.holder(), STREAM_LEN)
     }
 
+    /// Like [`open_stream`](Self::open_stream), for server-sent events. They are encoded for each
+    /// reader, so the connection takes no more of them than its client is about to read.
+    ///
+    /// # Errors
+    /// `Exhausted`, with the name of the setting.
+    pub fn open_event_stream(&self, access: &AccessControl) -> Result<Permit, Fault> {
+        self.peer.limit_unsent();
+        self.open_stream(access)
+    }
+
     /// Charges the memory of an HTTP/2 request that announces no body, until the result is dropped.
     /// Other requests are charged with their body, or are alone on their HTTP/1 connection.
     ///

@@ -286,6 +286,10 @@ impl Slot {
         permits.memory.try_grow_to(len)
     }
 
+    pub(crate) fn limit_unsent(&self) {
+        self.stream.limit_unsent();
+    }
+
     /// Closes the connection and frees its slot. Its pending reads and writes fail.
     pub(crate) fn close(&self) {
         // Leave the list of evictable connections first, so that none is listed without its

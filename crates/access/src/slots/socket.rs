@@ -18,6 +18,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a blocked write is tried again. The kernel reports a socket as writable only once a
 /// third of its buffer is free, which takes a slow reader longer than `WRITE_TIMEOUT`.
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How much the kernel buffers for an event stream whose client does not read, in bytes.
+#[cfg(target_os = "linux")]
+const UNSENT_LEN: u32 = 128 << 10;
 
 /// A TCP stream whose descriptor is freed by `close`, even if its task never polls it again.
 pub(super) struct SharedStream(Mutex<Option<OpenStream>>);
@@ -43,6 +46,16 @@ impl SharedStream {
         }
         drop(stream);
         reader.into_iter().chain(writer).for_each(Waker::wake);
+    }
+
+    /// Lets the kernel hold little data that it cannot send yet. Data in flight is
+    /// not limited. Other systems than Linux keep their whole send buffer.
+    pub(super) fn limit_unsent(&self) {
+        #[cfg(target_os = "linux")]
+        if let Some(OpenStream { stream, .. }) = &*self.0.lock() {
+            // An error is ignored, because the connection works without the limit.
+            let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_LEN);
+        }
     }
 
     fn poll_reading<T>(

@@ -152,7 +152,7 @@ impl<C: Cursor> Follower<C> {
         let access = &call.backend.access;
         let budget = CallBudget::of(access, &call.credentials)?;
         Ok(Follower {
-            _buffers: budget.open_stream(access)?,
+            _buffers: budget.open_event_stream(access)?,
             expected_len: has_backlog.then_some(PAGE_LEN),
             cursor: Some(cursor),
             failures: 0,

@@ -123,7 +123,7 @@ impl LiveStream {
         let access = &self.backend.access;
         Ok(StreamPermits {
             _watcher: access.shares().try_take(Resource::Watchers, self.budget.holder(), 1)?,
-            _buffers: self.budget.open_stream(access)?,
+            _buffers: self.budget.open_event_stream(access)?,
         })
     }
 
