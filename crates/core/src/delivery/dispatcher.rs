@@ -1,9 +1,9 @@
 //! Dispatchers, which decide which ready message of a subscription is delivered next.
 //!
 //! [`InOrderDispatcher`] (`Exclusive`, `Failover`, `Shared`) delivers in offset order up to the
-//! first message that stops its partition. [`PerKeyDispatcher`] (`KeyShared`) delivers one message per key at a
-//! time, so a stuck message holds up only its key. [`FairDispatcher`] replaces the in-order one in
-//! a `Shared` subscription once its topic uses priorities or fairness keys.
+//! first message that stops its partition. [`PerKeyDispatcher`] (`KeyShared`) delivers one message
+//! per key at a time, so a stuck message holds up only its key. [`FairDispatcher`] replaces the in-
+//! order one in a `Shared` subscription once its topic uses priorities or fairness keys.
 //!
 //! Invariant: a message is dispatched only while its body is cached.
 
@@ -32,7 +32,7 @@ pub(super) fn interned_bytes<Queue>(key: &str) -> usize {
 pub(super) enum DispatchDecision {
     /// Send this message to this consumer.
     Send(SlotId, ConsumerId),
-    /// The message's key matches the filters of no attached consumer. It waits unless it is skipped.
+    /// The message's key matches no attached consumer. It waits unless it is skipped.
     Unmatched(SlotId),
     /// The message is next in line, but its body was evicted from memory and must be reloaded
     /// first; see [`Dispatcher::to_read`].

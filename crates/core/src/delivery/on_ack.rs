@@ -25,7 +25,7 @@ impl DeliveryEngine {
         has_result: bool,
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
-        // A `KeyShared` subscription delivers past any number of messages that it leaves in the log.
+        // `KeyShared` delivers past any number of messages that it leaves in the log.
         let maybe_delivered = offset < self.maybe_delivered_end
             || (offset < self.first_tail && self.config.kind == SubscriptionType::KeyShared);
         match (self.slots.find(offset), attempt) {
