@@ -460,7 +460,7 @@ class Hangs(EventCase):
     async def test_the_timeout_of_a_thread_says_that_it_still_runs(self) -> None:
         warnings, ended = self.warnings(), threading.Event()
         self.addCleanup(ended.set)
-        await self.stream(1, "key_shared")
+        await self.stream(1)
         async with self.client.working(worker("orders", subscription="billing", timeout=0.05)(lambda ctx: ended.wait())):
             await self.eventually(lambda: warnings)
             ended.set()
@@ -523,14 +523,15 @@ class Recalls(EventCase):
             await self.client.publish("orders", "new")
             self.assertEqual((await soon(events.receive())).data, "new")
 
-    async def test_an_overtaken_entry_is_logged(self) -> None:
-        warnings = self.warnings()
-        await self.stream(2, "exclusive", "--poison-policy block")
-        async with self.client.subscribe("orders", "billing", type="keep") as entries:
-            first, second = await soon(entries.receive()), await soon(entries.receive())
-            await first.nack(delay="1h")
-            await second.ack()
-        self.assertRegex("".join(warnings), "processed offset 1 before offset 0")
+    async def test_a_nack_recalls_the_buffer_of_an_exclusive_loop(self) -> None:
+        await self.stream(5, "exclusive")
+        seen = []
+        async with self.client.subscribe("orders", "billing") as entries:
+            while len(seen) < 6:
+                entry = await soon(entries.receive())
+                seen.append(entry.data)
+                await (entry.nack() if seen == [0, 1] else entry.ack())
+        self.assertEqual(seen, [0, 1, 1, 2, 3, 4])
 
 
 class AutomaticAcks(EventCase):

@@ -63,12 +63,8 @@ fn finished(driver: &Driver) -> u64 {
 
 #[test]
 fn ten_thousand_delayed_messages_do_not_block_new_ones() {
-    for kind in [
-        SubscriptionType::Exclusive,
-        SubscriptionType::Failover,
-        SubscriptionType::Shared,
-        SubscriptionType::KeyShared,
-    ] {
+    // The other types send nothing behind a retry.
+    for kind in [SubscriptionType::Shared, SubscriptionType::KeyShared] {
         let mut driver = subscription(kind);
         publish(&mut driver, DELAYED);
         assert_eq!(driver.engine.stats(driver.env.now()).waiting_redelivery, DELAYED, "{kind:?}");
