@@ -158,8 +158,8 @@ pub(super) async fn issue_token(
     };
     if let Err(why) = key.verify(&issued.token, now) {
         return Err(Fault::retry(format!(
-            "cannot issue a token for `{}` now: {why}; if a wrong clock dated the last revocation of \
-             that subject, revoke it again",
+            "cannot issue a token for `{}` now: {why}; if a wrong clock dated the last revocation \
+             of that subject, revoke it again",
             request.subject
         )));
     }

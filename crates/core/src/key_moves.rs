@@ -6,7 +6,8 @@
 //! stored for it, and it holds again after a restart, a move or a seek.
 //!
 //! Invariant: waits form no cycle. Within a key they lead to earlier stays. Where a waiting message
-//! holds back its whole partition, only messages that were stored after it wait for those behind it.
+//! holds back its whole partition, only messages that were stored after it wait for those behind
+//! it.
 
 use crate::ids::{FNV_OFFSET_BASIS, WallMs, fnv1a_64};
 use std::collections::{BTreeMap, BTreeSet};

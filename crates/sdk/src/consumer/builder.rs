@@ -215,8 +215,8 @@ impl ConsumerBuilder {
     /// topic, counted across all its consumers, so that a topic with a large backlog cannot starve
     /// the others.
     ///
-    /// The limit ends when this consumer leaves. Among several, the most recent one wins. A limit that an operator has
-    /// set with `danube ctl topics set-dispatch-config` takes precedence.
+    /// The limit ends when this consumer leaves. Among several, the most recent one wins. A limit
+    /// that an operator has set with `danube ctl topics set-dispatch-config` takes precedence.
     pub fn in_flight_max(mut self, messages: u32) -> ConsumerBuilder {
         self.in_flight_max = messages;
         self

@@ -157,8 +157,8 @@ impl Consumer {
     /// zero after the failure policy's backoff. `reason` is shown to operators and recorded in
     /// the dead-letter headers.
     ///
-    /// If the subscription is exclusive or failover, or this blocks it, the consumer returns none of
-    /// its buffered messages once the nack has been awaited.
+    /// If the subscription is exclusive or failover, or this blocks it, the consumer returns none
+    /// of its buffered messages once the nack has been awaited.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {

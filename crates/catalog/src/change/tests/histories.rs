@@ -154,7 +154,8 @@ fn any_change() -> impl Strategy<Value = Change> {
         1 => any_namespace().prop_map(|name| CreateNamespace { name }.into()),
         1 => any_namespace().prop_map(|name| DeleteNamespace { name }.into()),
         1 => Just(StartIncarnation {}.into()),
-        1 => (0_u32..9).prop_map(|id| OpenLog { incarnation: Incarnation(id), log_id: None }.into()),
+        1 => (0_u32..9)
+            .prop_map(|id| OpenLog { incarnation: Incarnation(id), log_id: None }.into()),
         1 => (0_u32..9, any::<bool>()).prop_map(|(id, is_empty)| {
             AcceptLog { last_start: Incarnation(id), is_empty, is_complete: false }.into()
         }),

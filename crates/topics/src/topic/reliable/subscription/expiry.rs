@@ -5,8 +5,8 @@
 //! an idle topic can be unloaded. While the last result is outdated, any work that could involve an
 //! expired message waits.
 //!
-//! While the broker's downtime is in doubt, there are two prefixes. The shorter one has expired even
-//! if the clock is wrong, and is dropped. The rest of the longer one is held.
+//! While the broker's downtime is in doubt, there are two prefixes. The shorter one has expired
+//! even if the clock is wrong, and is dropped. The rest of the longer one is held.
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::reliable::Completion;
