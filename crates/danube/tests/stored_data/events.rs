@@ -115,9 +115,10 @@ fn assert_filters_and_replays_apply(node: &Node) {
 /// The pattern of the shops matched no topic when its consumer subscribed.
 fn assert_patterns_know_their_new_topics(node: &Node) {
     assert_eq!(consume(node, "/default/shops/*", "stock", 1), ["shops/new"]);
+    succeeds(node, &format!("topics publish /default/depots/old -m {END}"));
     let mut depots = consume(node, "/default/depots/*", "stock", 2);
     depots.sort();
-    assert_eq!(depots, ["depots/new", "depots/old"]);
+    assert_eq!(depots, ["depots/new", END]);
 }
 
 /// The queue `jobs` and the template of the agents have the setting `blame=reported`.
