@@ -31,7 +31,7 @@ async fn lost_offsets_are_logged_and_a_subscription_beyond_them_gets_new_message
     let queues = Queues::connect(&node).await;
     queues.store(batch(EVENTS, &["kept-0", "kept-1"])).await;
     queues.store(batch(EVENTS, &["lost-2", "lost-3", "lost-4"])).await;
-    ctl(&node, &format!("topics create-subscription {EVENTS} --subscription workers"));
+    ctl(&node, &format!("topics create-subscription {EVENTS} -s workers --start latest"));
     node.kill();
     cut_journal(&node, "lost-2");
     node.restart();

@@ -175,8 +175,14 @@ fn messages() {
         "--intent",
         "task_queue",
     ]);
-    for subscription in ["one", "two", "three", "four", "danube_sub"] {
-        let create = ["topics", "create-subscription", "/default/jobs", "-s", subscription];
+    for (name, kind) in [
+        ("one", "shared"),
+        ("two", "exclusive"),
+        ("three", "failover"),
+        ("four", "key_shared"),
+        ("danube_sub", "shared"),
+    ] {
+        let create = ["topics", "create-subscription", "/default/jobs", "-s", name, "--type", kind];
         danube_ok(&[&["ctl", "--endpoint", &node.addresses().admin], &create[..]].concat());
     }
     shell.page(
