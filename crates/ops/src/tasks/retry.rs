@@ -19,13 +19,13 @@ use serde::Serialize;
 pub struct Retry {
     #[command(flatten)]
     task: TaskArg,
-    /// Subscription in which the task failed [default: the first]
+    /// Subscription in which it failed [default: the first]
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
     /// Retry even if already retried or discarded
     #[arg(long)]
     again: bool,
-    /// With false, publish the copy for all subscriptions [default: true]
+    /// If false, all subscriptions get it
     #[arg(
         long,
         value_name = "BOOL",
