@@ -1,8 +1,9 @@
 //! Decides which order a subscription keeps beyond that of its type.
 
-use crate::{Catalog, Companion, Subscription, Topic};
+use crate::{Catalog, Companion, ObjectKey, Subscription, Topic};
 use danube_core::key_moves::PartitionHistory;
 use danube_core::{Fault, Intent, SubscriptionName, SubscriptionType, TopicName};
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Producers create a topic's partitions one by one. Those that follow each other within this many
@@ -117,8 +118,9 @@ impl Catalog {
         PartitionHistory::of(created, if is_declared { 0 } else { CREATED_TOGETHER_MS })
     }
 
-    /// Exempts the subscriptions of the audit logs that have run workflows from their order. Every
-    /// audit log counts as changed, so that its owner applies the order.
+    /// Exempts a subscription from its audit log's order if the log has run workflows, or if a
+    /// manifest declares `ordered: false`. Every audit log counts as changed, so that its owner
+    /// applies the order.
     pub(crate) fn adopt_audit_log_order(&mut self) {
         let audit_logs = self.topics().filter(|(_, topic)| topic.has_audit_log_intent());
         let audit_logs: Vec<TopicName> = audit_logs.map(|(name, _)| name.clone()).collect();
@@ -128,16 +130,25 @@ impl Catalog {
         let with_workflows: BTreeSet<TopicName> =
             audit_logs.iter().filter(has_steps).map(TopicName::base).collect();
         for name in &audit_logs {
+            let base = name.base();
+            let is_exempt = |subscription: &&SubscriptionName| {
+                with_workflows.contains(&base) || self.is_declared_unordered(&base, subscription)
+            };
+            let topic = self.topic(name).filter(|topic| topic.overrides.ordered != Some(true));
+            let subscriptions = topic.into_iter().flat_map(|topic| topic.subscriptions.keys());
+            let exempt: Vec<SubscriptionName> = subscriptions.filter(is_exempt).cloned().collect();
             let Some(topic) = self.topic_mut(name) else { continue };
-            if topic.overrides.ordered == Some(true) || !with_workflows.contains(&name.base()) {
-                continue;
-            }
-            let subscriptions: Vec<_> = topic.subscriptions.keys().cloned().collect();
-            for subscription in &subscriptions {
+            for subscription in &exempt {
                 if let Some(record) = topic.subscriptions.get_mut(subscription) {
                     record.is_unordered = !record.is_ordered;
                 }
             }
         }
+    }
+
+    fn is_declared_unordered(&self, topic: &TopicName, subscription: &SubscriptionName) -> bool {
+        let key = ObjectKey::Subscription(topic.clone(), subscription.clone());
+        let mut records = self.owners().filter_map(|(_, objects)| objects.get(&key));
+        records.any(|record| record.fields.get("ordered") == Some(&Value::Bool(false)))
     }
 }

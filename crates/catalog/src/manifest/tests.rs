@@ -931,6 +931,21 @@ fn only_a_declared_false_exempts_a_subscription_from_the_order_of_an_audit_log()
 }
 
 #[test]
+fn an_exemption_that_was_declared_before_the_new_defaults_stays() {
+    let mut catalog = Catalog::default();
+    let text = "topics:\n  - name: t\n    intent: audit_log\n    \
+                subscriptions: [{name: a, ordered: false}, {name: b}]\n";
+    apply(&mut catalog, text, &PlanOptions::default());
+    catalog.raise_level(crate::DEFAULTS_LEVEL);
+    let record = catalog.topic(&topic("/default/t")).expect("created");
+    let is_ordered = ["a", "b"].map(|name| {
+        let name = danube_core::SubscriptionName::parse(name).expect("a name");
+        catalog.order(record, &name).is_ordered
+    });
+    assert_eq!(is_ordered, [false, true]);
+}
+
+#[test]
 fn the_lax_yaml_that_earlier_releases_accepted_is_read() {
     for text in ["a: [>=1]", "a: 1 # \u{80}", "a:\n  - \"x\n  y\""] {
         assert!(read::read("m.yml", text).is_ok(), "{text:?}");
