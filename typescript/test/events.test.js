@@ -161,6 +161,23 @@ test("an attached worker with child processes fails only the event that kills th
   assert.equal((await command.ended).code, 0);
 });
 
+test("child processes do not weaken the order of the stored type", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "pooled", { type: "exclusive", count: 4 });
+  writeFileSync(
+    "pooled.mjs",
+    `import { setTimeout } from "node:timers/promises";
+    import { worker } from "danube-tasks";
+    export default worker("pooled", { subscription: "s" }, async ({ data, client }) => {
+      await setTimeout(data % 2 ? 0 : 200);
+      await client.publish("pooled-done", data);
+    });`,
+  );
+  await prepare(client, "pooled-done");
+  launch(t, [CLI, "worker", "pooled.mjs", "--url", broker.url, "--processes", "2"]);
+  assert.deepEqual(await take(await client.subscribe("pooled-done", "s"), 4), range(4));
+});
+
 test("an attached worker keeps its task through a restart of the broker", async (t) => {
   const client = connect(t, broker);
   const { next } = await puppet(client, "kept", { type: "exclusive" });
