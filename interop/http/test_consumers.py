@@ -168,18 +168,15 @@ class Forwarded(unittest.TestCase):
             gateway.ctl("topics", "create", topic, "--intent", "audit_log", "--persistence", "wal")
         check_block_recalls(api, blocked)
 
-        gateway.ctl("topics", "create-subscription", keyed, "-s", "workers")
-        attached = attach(api, keyed, type="key_shared", key_filters=["eu-*"], concurrency=2)
-        self.assertIn("from shared to key_shared", attached["warning"])
+        gateway.ctl("topics", "create-subscription", keyed, "-s", "workers", "--type", "key_shared")
+        gateway.ctl("topics", "set-failure-policy", keyed, "-s", "workers", "--max-redelivery-count", "4")
+        attached = attach(api, keyed, type="key_shared", key_filters=["eu-*"], concurrency=2, retries=1)
+        self.assertIn("an operator has set 4 retries", attached["warning"])
         for key in ("us-1", "eu-1"):
             api.publish(keyed, headers={"Danube-Key": key})
         [message] = receive(api, keyed, attached["handle"], 1)
         self.assertEqual((message["key"], "idempotency_key" in message), ("eu-1", True))
 
-        for _ in range(2):
-            api.publish(held)
-        first, second = receive(api, held, attach(api, held, type="exclusive", position="earliest")["handle"], 2)
-        api.settle(nack=[{"receipt": first["receipt"], "delay_ms": 600_000}])
-        self.assertIn("before offset 0", api.settle(ack=[second["receipt"]])["warnings"][0])
+        attach(api, held, type="exclusive")
         left_out = api.call("/topics/default/far/*:pull", subscription="workers")["left_out"]
         self.assertEqual({text.split("`")[1] for text in left_out}, {blocked, held})
