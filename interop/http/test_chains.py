@@ -221,7 +221,8 @@ class Chains(OutputCase):
         self.api.call(f"/topics{self.topic}:start", task_name="other", message={"text": ""})
         self.broker.ctl("topics", "configure", self.topic, "--queue", "keep_finished=1s")
         assert_becomes(
-            lambda: self.api.post(f"/tasks{middle['id']}:cancel").json().get("error", {}).get("reason"), "cancel_incomplete"
+            lambda: self.api.post(f"/tasks{middle['id']}:cancel", json={}).json().get("error", {}).get("reason"),
+            "cancel_incomplete",
         )
 
     def test_a_subtree_is_paged_after_its_messages_are_gone(self) -> None:

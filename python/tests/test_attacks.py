@@ -59,9 +59,11 @@ class Attacks(Case):
         for foreign in (eve.cancel("run-7", JOBS), bob.cancel("run-7", JOBS), eve.get(task), eve.resume(task), wes.resume(task)):
             with self.assertRaisesRegex(Refused, "lacks"):
                 await foreign
-        for name in ("run-7", task):
-            await eve.submit("/eve/jobs", root=name)
-            self.assertEqual(await eve.cancel(name), 0, "her own, of the same name")
+        own = [await eve.submit("/eve/jobs", root=name) for name in ("run-7", task)]
+        self.assertEqual(await eve.cancel("run-7"), 0, "her own, of the same name")
+        with self.assertRaisesRegex(Refused, "may go on: the task itself .*lacks"):
+            await eve.cancel(task)
+        self.assertEqual([(await eve.get(one)).state for one in own], ["cancelled"] * 2)
         await ctx.progress("undisturbed")
 
     async def test_a_token_does_not_leave_the_machine_without_tls(self):

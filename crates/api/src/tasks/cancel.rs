@@ -151,7 +151,7 @@ pub(super) struct Cancellation {
     by: String,
     /// If set, cancelling a task of this namespace takes effect on all of the namespace's task
     /// queues.
-    covered: Option<NamespaceName>,
+    pub(super) covered: Option<NamespaceName>,
 }
 
 impl Cancellation {

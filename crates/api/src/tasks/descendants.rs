@@ -161,13 +161,15 @@ impl Search<'_> {
             let known = &self.plan.known;
             let found = self.deps.partitions.find_descendants(task, self.since, scope, known).await;
             if found.tasks.is_empty() {
-                if found.is_partial {
+                let is_covered = self.is_covered(scope);
+                if found.is_partial && !is_covered {
                     self.response.note_left(
                         "descendants that are too far back in a long queue to be found; cancel \
                          the task on that queue",
                     );
                 }
-                return found.gap.map_or(Ok(()), |gap| self.plan.give_up(gap, self.response));
+                let gap = found.gap.filter(|gap| gap.kind == FaultKind::Retry || !is_covered);
+                return gap.map_or(Ok(()), |gap| self.plan.give_up(gap, self.response));
             }
             let targets = self.permitted_targets(found.tasks);
             self.commit(targets).await?;
@@ -177,6 +179,15 @@ impl Search<'_> {
              descendants; cancel its tree by the root"
         ));
         self.plan.give_up(gap.because(Reason::CancelIncomplete), self.response)
+    }
+
+    /// Returns whether the task's own tombstone reaches the descendants in `scope` that are too
+    /// many or too old to be found: it covers the namespace, and all found ones pass the task on as
+    /// their children's ancestor.
+    fn is_covered(&self, scope: &DescendantScope) -> bool {
+        matches!(scope, DescendantScope::Namespace)
+            && self.cancellation.covered == Some(self.task.topic.namespace())
+            && self.plan.precautions == 0
     }
 
     fn permitted_targets(&mut self, found: Vec<Descendant>) -> Vec<Target> {

@@ -144,7 +144,8 @@ impl Partitions {
             let searches: Vec<_> = searches.collect();
             let answers = join_all(searches).await;
             let room = DESCENDANTS_MAX.saturating_sub(known.len());
-            let gap = if room == 0 {
+            let has_more = answers.iter().flatten().any(|found| !found.tasks.is_empty());
+            let gap = if room == 0 && has_more {
                 let why = format!(
                     "task `{task}` is cancelled, but only {DESCENDANTS_MAX} of its descendants \
                      were followed; cancel its tree by the root"

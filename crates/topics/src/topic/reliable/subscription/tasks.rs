@@ -20,7 +20,8 @@ use std::sync::Arc;
 const STRANDED_MS: u64 = 50;
 /// The largest message with its saved state that a client of the compatible API can receive, in
 /// bytes. The rest is for the message's id and the names of its topic and subscription.
-const COMPATIBLE_LEN_MAX: usize = DELIVERED_LEN_MAX - (8 << 10);
+const COMPATIBLE_LEN_MAX: usize = 4_088 << 10;
+const _: () = assert!(COMPATIBLE_LEN_MAX + (8 << 10) == DELIVERED_LEN_MAX);
 /// An upper bound on the names and framing of the two attributes with saved state, in bytes.
 const SAVED_FRAMING_LEN: usize = 128;
 
