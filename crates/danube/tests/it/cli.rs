@@ -431,10 +431,9 @@ fn help_of_ctl() {
 
             Options:
                   --namespace <NAMESPACE>         Namespace for a topic name without one [default: default]
-                  --intent <INTENT>               What the topic is for; selects the defaults for delivery,
-                                                  durability, retries and retention [default: event_stream]
-                                                  [possible values: realtime, event_stream, task_queue,
-                                                  audit_log]
+                  --intent <INTENT>               What the topic is for; selects its other defaults [default:
+                                                  event_stream] [possible values: realtime, event_stream,
+                                                  task_queue, audit_log]
                   --partitions <N>                Number of partitions; 0 creates an unpartitioned topic
                   --dispatch-strategy <STRATEGY>  Whether messages are stored (reliable) or only reach connected
                                                   consumers, for a topic without an intent [possible values:

@@ -18,8 +18,7 @@ use serde::Serialize;
 pub struct Create {
     #[command(flatten)]
     topic: TopicArg,
-    /// What the topic is for; selects the defaults for delivery, durability, retries and retention
-    /// [default: event_stream]
+    /// What the topic is for; selects its other defaults [default: event_stream]
     #[arg(long, value_name = "INTENT", value_parser = choices::intent())]
     intent: Option<String>,
     /// Number of partitions; 0 creates an unpartitioned topic
