@@ -55,7 +55,11 @@ fn set_queue(name: &str, value: &str) -> Change {
 fn it_stays_in_the_catalog_and_leaves_the_other_settings_in_effect() {
     let catalog = stored_catalog();
     assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog.clone()));
-    let expected = QueuePolicy { dedup_window_ms: 60_000, ..QueuePolicy::default() };
+    let expected = QueuePolicy {
+        dedup_window_ms: 60_000,
+        sqs_dedup_window_ms: 60_000,
+        ..QueuePolicy::default()
+    };
     assert_eq!(QueuePolicy::parse(queue_settings(&catalog)), Ok(expected));
 }
 
