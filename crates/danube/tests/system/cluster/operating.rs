@@ -74,10 +74,9 @@ fn a_manifest_has_the_same_effect_on_a_broker_that_does_not_own_its_topics() {
     assert_eq!(apply(&cluster, "{name: jobs, intent: event_stream}").0, 0);
     cluster.avoid(cluster.owner(JOBS));
     cluster.ok(&format!("topics publish {JOBS} -m early"));
-    assert_eq!(
-        apply(&cluster, "{name: jobs, intent: event_stream, subscriptions: [{name: s}]}").0,
-        0
-    );
+    let subscribed =
+        "{name: jobs, intent: event_stream, subscriptions: [{name: s, start: latest}]}";
+    assert_eq!(apply(&cluster, subscribed).0, 0);
     cluster.until("the subscription starts after the existing message", |cluster| {
         cluster.json(&format!("topics describe {JOBS}"))["subscriptions"][0]["cursor"] == 1
     });
