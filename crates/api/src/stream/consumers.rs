@@ -181,7 +181,11 @@ pub(super) async fn join(
     let view = deps.catalog.view();
     view.check_not_retired(&name, &subscribe.subscription)?;
     if options.is_default_subscription {
-        view.check_default_subscription(&name)?;
+        if view.topic(&name).is_none() {
+            // A template decides whether the topic is a task queue.
+            deps.topics.get_or_create_from_template(&name).await?;
+        }
+        deps.catalog.view().check_default_subscription(&name)?;
     }
     if *runs_workflows {
         view.check_runs_workflows(&name, &subscribe.subscription)?;
