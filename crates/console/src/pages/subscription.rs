@@ -300,15 +300,15 @@ fn remedies(shared: &ConsoleState, subscription: &Subscription, failing: &Failin
     let offset = failing.offset.to_string();
     let task = format!("{}@{offset}", subscription.topic);
     let message = [("task", task.as_str()), ("subscription", subscription.name.as_str())];
-    let action = |verb, label| button(shared, expect_op(("tasks", verb)), &message, &here, label);
+    let action = |op, label| button(shared, op, &message, &here, label);
     html! {
         div.actions {
             a.action href=(topic_path(
                 &subscription.topic, &["messages", &offset]
             )) { "Read the message" }
-            (action("retry", "Retry"))
-            (action("dead-letter", "Move to the dead-letter topic …"))
-            (action("skip", "Skip …"))
+            (action(expect_op(("tasks", "retry")), "Retry"))
+            (action(expect_op(("tasks", "dead-letter")), "Move to the dead-letter topic …"))
+            (action(expect_op(("tasks", "skip")), "Skip …"))
         }
     }
 }
