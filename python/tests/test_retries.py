@@ -128,8 +128,8 @@ class Retries(RetryCase):
         first.then(fail)
         with self.assertRaises(TaskFailed):
             await soon(self.client.result(task, subscription="workers"))
-        retry = await self.retry(puppet, task)
-        self.assertEqual(retry.checkpoint, "half")
+        await self.client.retry(task, only_failed_subscription=False)
+        self.assertEqual((await puppet.next()).checkpoint, "half")
         pulled = await self.http(f"/topics{JOBS}:pull", subscription="audit", max=2, wait_ms=30_000)
         self.assertEqual([message.get("checkpoint") for message in pulled["messages"]], [None, None])
 
