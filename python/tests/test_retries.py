@@ -54,7 +54,7 @@ class Keys(RetryCase):
         retry.then(done)
         child = await puppet.next()
         self.assertEqual((await self.client.get(child.id)).retry_of, "")
-        handler = await (await self.puppet(topic="jobs-dlq")).next()
+        handler = await (await self.puppet(topic="jobs-dlq", subscription="handlers")).next()
         self.assertEqual(len({key, child.idempotency_key, handler.idempotency_key}), 3)
 
     async def test_the_same_id_has_another_key_in_a_copy_of_the_broker(self) -> None:
