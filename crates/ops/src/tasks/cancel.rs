@@ -75,16 +75,21 @@ impl Operation for Cancel {
         }
         // Search until no new topic turns up: before it is interrupted, a task may submit a child
         // to a topic that had no task of this tree.
-        let is_partial = loop {
+        let gaps = loop {
             let found = find(admin, search.clone()).await?;
             if !self.cancel_on_all(admin, &found.topics, &mut done).await? {
-                break !found.gaps.is_empty();
+                break found.gaps;
             }
         };
         // The broker finds the descendants of a task, and reports those that may go on.
         let task = self.root.parse::<TaskId>();
-        if is_partial && !task.is_ok_and(|id| done.topics.contains(id.topic.base().as_str())) {
+        let has_task = task.is_ok_and(|id| done.topics.contains(id.topic.base().as_str()));
+        if !gaps.is_empty() && !has_task {
             while self.cancel_by_pages(admin, &search, &mut done).await? {}
+            if !done.gaps.is_empty() {
+                // Only the first search names the brokers that did not respond.
+                done.gaps.extend(gaps);
+            }
         }
         if done.topics.is_empty() {
             return Err(self.nothing_found(&done.gaps));
