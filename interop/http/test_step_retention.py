@@ -188,7 +188,7 @@ class Retention(BrokerCase):
         self.assertEqual((moved.get("steps"), names(self.api, moved["id"])), (None, []))
 
         self.api.call(f"{self.path}:pull", subscription="audit", wait_ms=0)
-        retry = self.retry(task, "--again")
+        retry = self.retry(task, "--again", "--only-failed-subscription=false")
         seen: dict[str, Any] = {}
         while retry not in seen:
             pulled = self.api.call(f"{self.path}:pull", subscription="audit", wait_ms=60_000)["messages"]

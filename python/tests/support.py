@@ -79,10 +79,10 @@ async def time_out_after(cause, call):
 class Puppet:
     """A worker whose tasks do what the test says: each waits for a function, and ends as that does."""
 
-    def __init__(self, topic=JOBS, concurrency=1):
+    def __init__(self, topic=JOBS, concurrency=1, **options):
         self.started = asyncio.Queue()
 
-        @worker(topic, concurrency=concurrency)
+        @worker(topic, concurrency=concurrency, **options)
         async def work(ctx):
             order, ctx.ended = asyncio.Queue(), asyncio.Event()
             ctx.then = order.put_nowait
