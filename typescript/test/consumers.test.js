@@ -58,7 +58,8 @@ test("a silent consumer is detached, and a busy one is not", async (t) => {
   const client = connect(t, broker);
   const busy = await client.subscribe("silent", "busy", { type: "exclusive", prefetch: 1 });
   await client.publish("silent", 1);
-  const { handle } = await post("silent:attach", { subscription: "s", consumer: "c", type: "failover" });
+  const silent = { subscription: "s", consumer: "c", type: "failover", position: "latest" };
+  const { handle } = await post("silent:attach", silent);
   const standby = await client.subscribe("silent", "s", { type: "failover" });
   await client.publish("silent", 2);
   assert.deepEqual(await take(standby, 1), [2]);
