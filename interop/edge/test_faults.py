@@ -265,7 +265,8 @@ class Cluster(unittest.TestCase):
 
     def test_a_secured_cluster_moves_the_topic_and_loses_its_owner(self) -> None:
         first, *_ = brokers = list(self.by_id.values())
-        first.ctl("topics", "create", TOPIC, "--intent", "event_stream")
+        # Only this level acknowledges a tail that a failover loses, and that the edge must send again.
+        first.ctl("topics", "create", TOPIC, "--intent", "event_stream", "--persistence", "wal_shipped")
         enforce_integers(first)
         keys = {"token": first.grant("plant", "Replicate", "namespace", "plant"), "ca_file": str(first.ca)}
         victim = self.owner(first)

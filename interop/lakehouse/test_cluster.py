@@ -8,7 +8,7 @@ class Cluster(LakeCase):
     def test_it_outlasts_the_broker_that_it_reads_from(self) -> None:
         victim, self.broker, _ = self.enterContext(Broker.cluster())
         self.new_namespace()
-        self.create_topic("--partitions", 6, "--persistence", "replicated")
+        self.create_topic("--partitions", 6)
         victim.wait_until(lambda: self.broker.ctl_json("cluster", "status")["health"] == "healthy")
         exporter = self.exporter(broker={"address": victim.grpc}).start()
         self.publish_to_each()

@@ -60,7 +60,7 @@ class Soak:
         admin = self.brokers[0]
         for topic, partitions in TOPICS.items():
             flags = [f"--partitions={partitions}"] if partitions else []
-            admin.ctl("topics", "create", topic, "--intent=task_queue", "--persistence=tier", *flags)
+            admin.ctl("topics", "create", topic, "--intent=task_queue", *flags)
         by_url = {broker.url: broker for broker in self.brokers}
         self._by_id = {row["broker_id"]: by_url[row["broker_addr"]] for row in admin.ctl_json("brokers", "list")}
         self._down: Broker | None = None
