@@ -42,7 +42,7 @@ CIRCUMSTANCES = {
 #: Each deployment chooses its own, but they must correspond one to one for the whole story.
 IDENTIFIERS = {
     *("idempotency_key", "x-original-idempotency-key", "danube-idempotency-key", "webhook-id", "key_seed"),
-    *("topic_id", "schema_id", "producer_id", "x-original-producer-id", "x-original-steps"),
+    *("topic_id", "schema_id", "producer_id", "x-original-producer-id", "x-original-steps", "x-danube-replayed-only-for-id"),
     *("event_id", "MessageId", "TaskHandle", "MessageDeduplicationId"),
 }
 #: Each deployment has its own, but one that stays the same on the standalone broker must stay the same on the cluster.
