@@ -85,7 +85,7 @@ class Tenants(unittest.TestCase):
         self.assertEqual(partner.call(f"/tasks{task}:cancel"), {"interrupted": 0}, "it does not learn of the others")
         self.assertEqual([self.globex.task(one)["state"] for one in (child, *hidden)], ["cancelled", "waiting", "waiting"])
 
-    def test_a_flood_of_subtasks_in_another_namespace_fails_no_cancel(self) -> None:
+    def test_a_flood_of_subtasks_in_another_namespace_stops_no_cancel(self) -> None:
         partner = self.partner("/globex/flood/**")
         flooded = self.queue(self.globex, "/globex/flood")
         own = self.queue(self.shop, "/shop")
@@ -95,7 +95,7 @@ class Tenants(unittest.TestCase):
         subtask = {"text": "", "attributes": {"x-danube-root-msg-id": task}}
         for _ in range(8):
             self.globex.call(f"/topics{flooded}:batch", messages=[subtask] * 512)
-        self.assertEqual(partner.post(f"/tasks{task}:cancel").json()["error"]["reason"], "cancel_incomplete")
+        self.assertEqual(partner.post(f"/tasks{task}:cancel", json={}).json()["error"]["reason"], "cancel_incomplete")
         self.assertEqual(self.shop.task(child)["state"], "cancelled")
 
     def test_a_task_is_not_cancelled_through_another_queue(self) -> None:

@@ -43,7 +43,12 @@ test("a busy worker that has not pulled since a restart still counts as a respon
   await broker.kill();
   await broker.start();
   await client.get("busy@0");
-  assert.deepEqual(await (await fetch(`${broker.url}/v1/topics/default/busy:probe`)).json(), { has_consumers: true });
+  assert.deepEqual(await (await fetch(`${broker.url}/v1/topics/default/busy:probe`)).json(), {
+    has_consumers: true,
+    result_subscription: "workers",
+    needs_subscription: false,
+    stores_tasks: true,
+  });
 });
 
 test("a lease is renewed while its handler runs", async (t) => {
