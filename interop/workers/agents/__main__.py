@@ -153,6 +153,17 @@ class Soak:
                 await asyncio.sleep(POLL_S)
                 self._read_records()
 
+    async def _cancel(self, task: str) -> None:
+        """Repeats a cancellation that a broker's outage has left incomplete."""
+        while True:
+            try:
+                await self.client.cancel(task)
+                return
+            except Refused as refusal:
+                if refusal.reason != "cancel_incomplete":
+                    raise
+                await asyncio.sleep(0.2)
+
     async def _signal(self, task: str, name: str, value: str | bool) -> None:
         try:
             await self.client.signal(task, name, value)
@@ -215,7 +226,7 @@ class Soak:
             self._read_records()
             played.records_before_end = len(played.records)
             if played.sandbox_end == "cancelled":
-                await self.client.cancel(played.sandbox)
+                await self._cancel(played.sandbox)
             else:
                 await self._signal(played.sandbox, "end", played.sandbox_end)
 
