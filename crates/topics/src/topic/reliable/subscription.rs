@@ -128,6 +128,7 @@ pub(super) struct ReliableSubscription {
     pub(super) memory: memory::MemoryCharge,
     /// A batch that was read from the log's cache and has not yet been passed to the engine.
     cached: Option<ReadBatch>,
+    cached_reads: reads::CachedReads,
     pub(super) envelope: Arc<Envelope>,
     /// Consumers that have deliveries staged in the current step and not yet pushed to their
     /// streams.
@@ -217,6 +218,7 @@ impl ReliableSubscription {
             reload: None,
             memory: memory::MemoryCharge::new(&deps.delivery_account(&topic.name, None)),
             cached: None,
+            cached_reads: reads::CachedReads::default(),
             envelope: Arc::new(Envelope::new(&topic.name, deps.broker_url.as_str(), name)),
             filled: Few::new(),
             generation: 0,

@@ -5,7 +5,7 @@ use crate::Few;
 use crate::topic::FeatureMark;
 use crate::topic::reliable::Completion;
 use danube_core::delivery::{EngineEvent, FetchedMessage, SHORT_MEMORY_BYTES};
-use danube_core::{Offset, SubscriptionType};
+use danube_core::{Offset, SubscriptionType, Tick};
 use danube_store::{ReadBatch, ReadError, ReadLimit};
 use danube_wire::record::Record;
 use std::ops::Range;
@@ -13,6 +13,27 @@ use std::sync::Arc;
 
 /// Maximum size of one log read, in bytes.
 const FETCH_BYTES_MAX: usize = 1 << 20;
+/// How many cached messages a subscription reads in one turn. A further read completes like one
+/// from disk, so that a search for a few keys in a long backlog stops no other topic, and the
+/// consumers that join meanwhile share the next search.
+const CACHED_PER_TURN: usize = 4_096;
+
+/// Counts the messages that a subscription has read from the log's cache in the current turn.
+#[derive(Default)]
+pub(super) struct CachedReads {
+    turn: Tick,
+    len: usize,
+}
+
+impl CachedReads {
+    /// Returns whether `len` more messages may be handled in the turn that began at `now`.
+    fn admit(&mut self, now: Tick, len: usize) -> bool {
+        let earlier = if self.turn == now { self.len } else { 0 };
+        let is_admitted = earlier + len <= CACHED_PER_TURN;
+        *self = CachedReads { turn: now, len: if is_admitted { earlier + len } else { 0 } };
+        is_admitted
+    }
+}
 
 impl ReliableSubscription {
     pub(super) fn fetch(&mut self, turn: &Turn<'_>, from: Offset, max: u32) {
@@ -25,12 +46,21 @@ impl ReliableSubscription {
             return;
         }
         self.cached = turn.log.read_deliverable_cached(from, self.read_limit(max));
-        if self.cached.is_some() {
+        if let Some(batch) = &self.cached
+            && self.cached_reads.admit(turn.now, batch.records.len())
+        {
             return;
         }
         let completions = turn.completions.clone();
         let subscription = self.id;
         let done = move |result| completions.send(Completion::Fetched { subscription, result });
+        if let Some(batch) = self.cached.take() {
+            tokio::spawn(async move {
+                tokio::task::yield_now().await;
+                done(Ok(batch));
+            });
+            return;
+        }
         self.awaits_replication =
             turn.log.read_deliverable(from, self.read_limit(max), Box::new(done));
     }
@@ -188,4 +218,17 @@ impl ReliableSubscription {
 
 pub(super) fn limit(records: u32) -> ReadLimit {
     ReadLimit { records_max: records as usize, bytes_max: FETCH_BYTES_MAX }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_search_yields_and_an_ordinary_read_does_not() {
+        let mut reads = CachedReads::default();
+        assert!((0..100).all(|turn| reads.admit(Tick(turn), 1_024)));
+        let admitted = [(); 10].map(|()| reads.admit(Tick(100), 1_024));
+        assert_eq!(admitted, [true, true, true, true, false, true, true, true, true, false]);
+    }
 }
