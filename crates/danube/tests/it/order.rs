@@ -112,7 +112,9 @@ async fn a_moved_key_waits_for_another_broker_while_other_keys_go_on() {
     ctl(node, &format!("topics create {TOPIC} --intent event_stream --partitions 2"));
     ctl(node, &format!("topics create-subscription {TOPIC} -s workers --type key_shared"));
     // The first two keys swap their partitions. The third has no earlier message.
-    let (left, right, idle) = (key(1, 0), key(0, 1), key(1, 2));
+    let left = key(1, 0);
+    let right = key(0, 1);
+    let idle = key(1, 2);
     publish(node, &[&left, &right], 0).await;
     let puller = Puller::connect(node).await;
     let held = puller.take(TOPIC, 2).await;
