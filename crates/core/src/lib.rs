@@ -59,7 +59,8 @@ pub use name::{
 };
 pub use pattern::TopicPattern;
 pub use policy::{
-    Backoff, FailurePolicy, PoisonPolicy, PolicySource, PolicySources, SubscriptionType,
+    Backoff, FailurePolicy, PoisonPolicy, PolicySource, PolicySources, RetryPolicy,
+    SubscriptionType,
 };
 pub use position::Position;
 pub use reason::Reason;

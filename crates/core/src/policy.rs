@@ -151,6 +151,31 @@ pub struct PolicySources {
     pub poison_policy: PolicySource,
 }
 
+/// The part of a failure policy that a worker may declare. `None` leaves that part as it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RetryPolicy {
+    pub retries: Option<u32>,
+    pub backoff_ms: Option<u64>,
+}
+
+/// The redelivery delay may grow to at least this many times a worker's first delay.
+const BACKOFF_GROWTH: u64 = 16;
+
+impl RetryPolicy {
+    /// Returns `policy` with the parts that are declared.
+    #[must_use]
+    pub fn applied_to(self, policy: &FailurePolicy) -> FailurePolicy {
+        let longest_ms = self.backoff_ms.unwrap_or(0).saturating_mul(BACKOFF_GROWTH);
+        FailurePolicy {
+            max_redelivery_count: self.retries.unwrap_or(policy.max_redelivery_count),
+            base_redelivery_delay_ms: self.backoff_ms.unwrap_or(policy.base_redelivery_delay_ms),
+            max_redelivery_delay_ms: longest_ms.max(policy.max_redelivery_delay_ms),
+            ..policy.clone()
+        }
+    }
+}
+
 impl Default for FailurePolicy {
     fn default() -> FailurePolicy {
         FailurePolicy {

@@ -17,6 +17,7 @@ use danube_broker_topics::topic::{self, ClientDisposition};
 use danube_core::delivery::task_log::RefusalKind;
 use danube_core::{Fault, FaultKind};
 use danube_wire::proto::stream::{Output, Step};
+use danube_wire::task_log::kind;
 use danube_wire::unary::Message as _;
 use serde_json::value::RawValue;
 
@@ -128,7 +129,7 @@ impl EntryAdmission<'_> {
             return refused;
         }
         if let Some(spawn) = &mut step.spawn
-            && let Err(fault) = self.admit_children(spawn).await
+            && let Err(fault) = self.admit_children(spawn, step.tag == kind::SPAWN).await
         {
             return refusal(fault.reworded(format!("step {:?}: {fault}", step.name)));
         }

@@ -11,15 +11,16 @@ use danube_broker_topics::topic::resolve_durations;
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
 use danube_core::task::attribute::DEDUP_KEY;
-use danube_core::task::check_routed_by_dedup_key;
-use danube_core::{Delivery, Fault, Intent, TopicName};
+use danube_core::task::{REPLY_FROM, WORKER_SUBSCRIPTION, check_routed_by_dedup_key};
+use danube_core::{Delivery, Fault, Intent, SubscriptionName, TopicName};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::proto::stream::{Message, Spawn};
 
 impl EntryAdmission<'_> {
     /// Authorizes and validates `spawn`, and creates its topic if that is missing. Gives it the
-    /// topic's full name, and tags its messages with the schema that the topic enforces.
-    pub(super) async fn admit_children(&self, spawn: &mut Spawn) -> Result<(), Fault> {
+    /// topic's full name, and tags its messages with the schema that the topic enforces. If the
+    /// parent `joins` them, each also gets the subscription whose outcome counts.
+    pub(super) async fn admit_children(&self, spawn: &mut Spawn, joins: bool) -> Result<(), Fault> {
         let name = TopicName::parse(&spawn.topic)?;
         self.auth.allow(self.access, Permission::Produce, &name)?;
         self.catalog.view().check_publishable(&name)?;
@@ -36,7 +37,35 @@ impl EntryAdmission<'_> {
             }
         }
         spawn.topic = name.to_string();
+        if joins {
+            self.choose_subscription(&name, &mut spawn.messages)?;
+        }
         self.check_rules(&name, &mut spawn.messages)
+    }
+
+    /// Names the subscription of each child now, so that one that is created later does not count.
+    fn choose_subscription(&self, name: &TopicName, messages: &mut [Message]) -> Result<(), Fault> {
+        let view = self.catalog.view();
+        let partitions = view.partitions(name);
+        let Some(topic) = partitions.first().and_then(|first| view.topic(first)) else {
+            return Ok(());
+        };
+        for message in messages {
+            if let Some(named) = message.attributes.get(REPLY_FROM) {
+                let named = SubscriptionName::parse(named)?;
+                if !topic.subscriptions.is_empty() && !topic.subscriptions.contains_key(&named) {
+                    return Err(Fault::precondition(format!(
+                        "topic `{name}` has subscriptions, but not `{named}`; create it, or start \
+                         its worker first"
+                    )));
+                }
+            } else if let Some(chosen) = topic.result_subscription(name)?
+                && chosen.as_str() != WORKER_SUBSCRIPTION
+            {
+                message.attributes.insert(REPLY_FROM.to_owned(), chosen.to_string());
+            }
+        }
+        Ok(())
     }
 
     fn is_missing(&self, name: &TopicName) -> bool {

@@ -64,13 +64,17 @@ pub(super) async fn at_owner(
 
 async fn list(deps: &QueueDeps, caller: &Caller, request: &Attach) -> Result<Attached, Fault> {
     let source = &request.source;
-    let selection = Selection::parse(&source.to_string())?;
+    let mut selection = Selection::parse(&source.to_string())?;
+    selection.split_by(&request.subscription);
     let view = deps.catalog.view();
+    let is_wanted = |name: &TopicName| {
+        !request.splits_pattern || view.topic(name).is_some_and(|topic| selection.leaves_out(topic))
+    };
     let may_consume =
         |name: &TopicName| caller.check(&deps.access, Permission::Consume, name).is_ok();
     let mut topics: Vec<TopicName> = selection
         .all(&view)
-        .filter(|name| may_consume(name))
+        .filter(|name| is_wanted(name) && may_consume(name))
         .take(PULLED_TOPICS_MAX + 1)
         .cloned()
         .collect();
@@ -94,7 +98,9 @@ async fn list(deps: &QueueDeps, caller: &Caller, request: &Attach) -> Result<Att
             subscription: request.subscription.clone(),
             principal: caller.restricted_principal(&deps.access),
         };
-        if let Some(record) = PendingRecord::of(&view, &followed, request.start) {
+        if !request.splits_pattern
+            && let Some(record) = PendingRecord::of(&view, &followed, request.start)
+        {
             record.commit(&deps.catalog).await;
         }
         let changes = new_subscriptions(deps, &view, &followed, &topics, request);

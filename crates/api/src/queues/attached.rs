@@ -126,6 +126,7 @@ fn open_request(request: &Attach) -> proto::OpenConsumer {
         retry: request.retry.map(wire::encode_retry),
         concurrency: worker.map_or(0, |worker| worker.concurrency.get()),
         isolates_suspects: request.isolates_suspects,
+        has_other_topics: request.has_other_topics,
         is_default_subscription: worker.is_some_and(|worker| worker.is_default_subscription),
         has_default_concurrency: worker.is_some_and(|worker| worker.has_default_concurrency),
         runs_workflows: worker.is_some_and(|worker| worker.runs_workflows),

@@ -7,7 +7,7 @@ use super::{
     pull_subscription, wire,
 };
 use crate::dispatch::CallFuture;
-use crate::retry_policy;
+use crate::retry_policy::{self, Declared};
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_access::token_ref::TokenRef;
 use danube_broker_node::CALL_TIMEOUT;
@@ -16,7 +16,7 @@ use danube_broker_topics::topic::{PullOrigin, PulledMessage};
 use danube_catalog::access::Permission;
 use danube_catalog::time_limits::check_duration;
 use danube_core::delivery::{PULLED_LEASES_MAX, PullDemand, REQUESTED_LEASES_MAX};
-use danube_core::{Fault, SubscriptionName, TopicName};
+use danube_core::{Fault, RetryPolicy, SubscriptionName, TopicName};
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout};
@@ -95,6 +95,7 @@ impl PullLimits {
             batches_keys: request.batches_keys,
             allows_overlap: request.allows_overlap,
             isolates_suspects: request.isolates_suspects,
+            retry: RetryPolicy::default(),
         };
         Ok(PullLimits { demand, deadline })
     }
@@ -146,14 +147,18 @@ pub(super) async fn at_owner(
         }
     }
     let if_missing = if may_create { options.if_missing() } else { IfMissing::Fail };
+    let is_new = retry.is_some()
+        && (deps.catalog.view().topic(&name))
+            .is_none_or(|topic| !topic.subscriptions.contains_key(&subscription));
     let kind = pull_subscription::prepare(deps, &name, &subscription, if_missing, options).await?;
-    let warning = match retry {
+    let Declared { retry, warning } = match retry {
         Some(retry) => {
-            retry_policy::apply(&deps.catalog, topics.id_of(&name)?, &name, &subscription, retry)
-                .await?
+            let id = topics.id_of(&name)?;
+            retry_policy::declare(&deps.catalog, id, &name, &subscription, retry, is_new).await?
         }
-        None => None,
+        None => Declared::default(),
     };
+    let demand = PullDemand { retry, ..demand };
     let mut in_progress = client.and_then(|client| deps.access.workers().begin_pull(client));
     if let Some(pull) = in_progress.as_mut().filter(|_| is_part) {
         pull.mark_as_part();

@@ -96,7 +96,10 @@ async fn run(
 ) -> Result<Pulled, Fault> {
     let deps = &this.deps;
     let limits = PullLimits::of(&request)?;
-    let selection = Selection::parse(&request.source.to_string())?;
+    let mut selection = Selection::parse(&request.source.to_string())?;
+    if request.options.splits_pattern {
+        selection.split_by(&request.subscription);
+    }
     // Keep a separate round-robin position for each principal, and for peeks. Requests that shared
     // a position would make each other skip topics.
     let principal = caller.token().map(|claims| claims.principal.to_string());

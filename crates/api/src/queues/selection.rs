@@ -1,7 +1,7 @@
 //! The topics that a pull from a pattern or a partitioned topic covers, as a ring in name order.
 
 use danube_catalog::{Catalog, Topic};
-use danube_core::{Delivery, Fault, TopicName, TopicPattern};
+use danube_core::{Delivery, Fault, SubscriptionName, SubscriptionType, TopicName, TopicPattern};
 
 /// A selection of up to this many topics is simply listed again after a catalog change. That is
 /// cheaper than examining all the changes of a failover.
@@ -15,6 +15,8 @@ pub(super) struct Selection {
     prefix: String,
     /// Completes `prefix` to the lowest name that can be selected.
     lowest: Option<&'static str>,
+    /// Set if the client attaches to the topics on which this subscription has one active consumer.
+    split_by: Option<SubscriptionName>,
 }
 
 enum Source {
@@ -27,7 +29,8 @@ impl Selection {
         let Some((fixed, _)) = text.split_once('*') else {
             let base = TopicName::parse(text)?;
             let prefix = format!("{base}-part-");
-            return Ok(Selection { source: Source::Partitioned(base), prefix, lowest: Some("") });
+            let source = Source::Partitioned(base);
+            return Ok(Selection { source, prefix, lowest: Some(""), split_by: None });
         };
         let pattern = TopicPattern::parse(text)?;
         let fixed = fixed.trim_end_matches('/');
@@ -37,7 +40,22 @@ impl Selection {
             Some(namespace) => (format!("/{namespace}/"), Some("-")),
             None => (String::new(), None),
         };
-        Ok(Selection { source: Source::Pattern(pattern), prefix, lowest })
+        Ok(Selection { source: Source::Pattern(pattern), prefix, lowest, split_by: None })
+    }
+
+    /// Keeps a pattern's pulls from the topics on which `subscription` is exclusive or failover.
+    /// All pulls count as one consumer, so they would not keep its order.
+    pub(super) fn split_by(&mut self, subscription: &SubscriptionName) {
+        self.split_by = Some(subscription.clone());
+    }
+
+    /// Returns whether a pull leaves out this topic, if it is selected.
+    pub(super) fn leaves_out(&self, topic: &Topic) -> bool {
+        let stored = self.split_by.as_ref().and_then(|name| topic.subscriptions.get(name));
+        let has_one_consumer = stored.is_some_and(|stored| {
+            matches!(stored.kind, SubscriptionType::Exclusive | SubscriptionType::Failover)
+        });
+        self.is_pattern() && (topic.delivery != Delivery::Reliable || has_one_consumer)
     }
 
     pub(super) fn is_pattern(&self) -> bool {
@@ -99,7 +117,7 @@ impl Selection {
     }
 
     fn can_pull(&self, view: &Catalog, name: &TopicName, topic: &Topic) -> bool {
-        (topic.delivery == Delivery::Reliable || !self.is_pattern()) && self.contains(view, name)
+        !self.leaves_out(topic) && self.contains(view, name)
     }
 
     fn after<'a>(&'a self, view: &'a Catalog, after: Option<&'a TopicName>) -> Entries<'a> {

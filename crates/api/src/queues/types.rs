@@ -134,6 +134,8 @@ pub struct SubscriptionOptions {
     pub runs_workflows: bool,
     /// Whether the application has not named the subscription, which only a task queue accepts.
     pub is_default_subscription: bool,
+    /// Whether a pattern leaves out the topics whose subscription has one active consumer.
+    pub splits_pattern: bool,
 }
 
 impl Pull {
@@ -296,6 +298,11 @@ pub struct Attach {
     /// Whether the client has listed this pattern before, so that each topic that lacks the
     /// subscription is new.
     pub is_refresh: bool,
+    /// Whether to list only the topics that a pull with the same [flag](SubscriptionOptions) leaves
+    /// out of this pattern.
+    pub splits_pattern: bool,
+    /// Whether the client's application also gets the messages of other topics.
+    pub has_other_topics: bool,
     /// Where a new subscription starts. `None` takes the topic's default.
     pub start: Option<Position>,
     /// Creates a missing topic with this delivery mode, if the caller may publish to it.

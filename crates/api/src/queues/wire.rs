@@ -68,6 +68,7 @@ pub(super) fn options_of_search(
         start: stream_position(request.start),
         runs_workflows: request.runs_workflows,
         is_default_subscription: request.is_default_subscription,
+        splits_pattern: false,
     })
 }
 
@@ -189,6 +190,7 @@ pub(super) fn parse_pull(request: proto::PullRequest) -> Result<Pull, Fault> {
             start: stream_position(request.start),
             runs_workflows: request.runs_workflows,
             is_default_subscription: request.is_default_subscription,
+            splits_pattern: request.splits_pattern,
         },
     })
 }
@@ -218,6 +220,7 @@ impl RoutedRequest for Pull {
             start: self.options.start.map(to_stream_position),
             runs_workflows: self.options.runs_workflows,
             is_default_subscription: self.options.is_default_subscription,
+            splits_pattern: self.options.splits_pattern,
         })
     }
 }
@@ -403,6 +406,8 @@ pub(super) fn parse_attach(request: proto::AttachRequest) -> Result<Attach, Faul
         worker,
         retry: request.retry.map(retry_policy::parse).transpose()?,
         is_refresh: request.is_refresh,
+        splits_pattern: request.splits_pattern,
+        has_other_topics: request.has_other_topics,
     })
 }
 
@@ -427,6 +432,8 @@ impl RoutedRequest for Attach {
                 .is_some_and(|worker| worker.is_default_subscription),
             runs_workflows: self.worker.is_some_and(|worker| worker.runs_workflows),
             is_refresh: self.is_refresh,
+            splits_pattern: self.splits_pattern,
+            has_other_topics: self.has_other_topics,
         })
     }
 }
@@ -614,6 +621,7 @@ mod tests {
                     start: Some(Position::Latest),
                     runs_workflows: true,
                     is_default_subscription: true,
+                    splits_pattern: true,
                 },
                 ..Pull::new(PullSource::Topic(topic()), SubscriptionName::parse("w").unwrap())
             };
@@ -695,6 +703,8 @@ mod tests {
             }),
             retry: Some(RetryPolicy { retries: Some(0), backoff_ms: None }),
             is_refresh: true,
+            splits_pattern: true,
+            has_other_topics: true,
         };
         assert_eq!(parse_attach(decode(attach.to_wire().encoded()).unwrap()), Ok(attach));
         let warning = Some("changed".into());

@@ -5,7 +5,7 @@ use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_access::token_ref::TokenRef;
 use danube_core::delivery::ConsumerKind;
 
-use crate::retry_policy;
+use crate::retry_policy::{self, Declared};
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{
     ClientHandle, ConsumerProtocol, OpenedStream, QueueReader, Subscribe, TopicClientKind,
@@ -68,13 +68,14 @@ impl ConsumerOptions {
             0 => ConsumerKind::Buffers {
                 reports_starts: request.reports_starts,
                 isolates_suspects: request.isolates_suspects,
+                has_other_topics: request.has_other_topics,
             },
             concurrency => {
                 ConsumerKind::Worker { concurrency, isolates_suspects: request.isolates_suspects }
             }
         };
         let in_flight_max = NonZeroU32::new(request.in_flight_max);
-        let wire = ConsumerProtocol::Native { in_flight_max, kind };
+        let wire = ConsumerProtocol::Native { in_flight_max, kind, retry: RetryPolicy::default() };
         let retry = request.retry.map(retry_policy::parse).transpose()?;
         Ok(ConsumerOptions {
             subscribe,
@@ -90,8 +91,19 @@ impl ConsumerOptions {
 
     /// Returns the protocol for a subscription of the type `kind`. Only a concurrency that the user
     /// has chosen gives up the order of a type with one active consumer.
-    fn protocol(&self, kind: SubscriptionType) -> ConsumerProtocol {
+    fn protocol(
+        &self,
+        topic: &TopicName,
+        kind: SubscriptionType,
+        declared: RetryPolicy,
+    ) -> ConsumerProtocol {
         let mut wire = self.wire;
+        if let ConsumerProtocol::Native { retry, kind: consumer, .. } = &mut wire {
+            *retry = declared;
+            if let ConsumerKind::Buffers { has_other_topics, .. } = consumer {
+                *has_other_topics |= topic.partition().is_some();
+            }
+        }
         if self.has_default_concurrency
             && matches!(kind, SubscriptionType::Exclusive | SubscriptionType::Failover)
             && let ConsumerProtocol::Native {
@@ -211,14 +223,17 @@ pub(super) async fn join(
     let subscription = subscribe.subscription.clone();
     let token = subscribe.token.clone();
     let (topic, id) = deps.topics.attach(&name, subscribe, start).await?;
-    let warning = match retry {
+    let Declared { retry, warning } = match *retry {
         Some(retry) => {
-            retry_policy::apply(&deps.catalog, topic.identity().id, &name, &subscription, *retry)
+            let topic_id = topic.identity().id;
+            let has_created = stored.is_none();
+            retry_policy::declare(&deps.catalog, topic_id, &name, &subscription, retry, has_created)
                 .await?
         }
-        None => None,
+        None => Declared::default(),
     };
-    let OpenedStream { reader, cursor, .. } = topic.open(id, options.protocol(kind), token).await?;
+    let protocol = options.protocol(&name, kind, retry);
+    let OpenedStream { reader, cursor, .. } = topic.open(id, protocol, token).await?;
     let is_reliable = topic.identity().delivery == Delivery::Reliable;
     let client_kind = match kind {
         SubscriptionType::Shared | SubscriptionType::KeyShared if is_reliable => {

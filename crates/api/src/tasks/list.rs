@@ -33,7 +33,7 @@ const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 /// The text that ends the warning about an unresponsive broker.
 pub(super) const UNRESPONSIVE: &str = "did not respond, so its topics are omitted";
-const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
+pub(super) const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 
 pub(super) async fn call(
     deps: &TaskDeps,

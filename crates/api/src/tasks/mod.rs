@@ -3,6 +3,7 @@
 
 pub(crate) mod cancel;
 mod chain;
+mod child_subscriptions;
 mod create_queue;
 mod deleted;
 mod deps;
@@ -369,7 +370,10 @@ pub(crate) async fn wait_for_ends(
     caller: Caller,
     request: proto::GetResultsRequest,
 ) -> Result<proto::GetResultsResponse, Fault> {
-    let find = move |request| retries::results_when(deps, caller, request, Awaited::Finished);
+    let find = move |request: proto::GetResultsRequest| async move {
+        let named = child_subscriptions::named_by(deps, &caller, &request).await?;
+        retries::results_when(deps, caller, request, named, Awaited::Finished).await
+    };
     deleted::results_or(deps, request, find).await
 }
 

@@ -55,7 +55,9 @@ pub(super) async fn call(
         enforces_expires: true,
         needs_subscription: chosen.is_err(),
         result_subscription: chosen.ok().flatten().map(ToString::to_string).unwrap_or_default(),
-        stores_tasks: topic.is_some_and(|topic| topic.delivery == Delivery::Reliable),
+        // Until the upgrade is finalized, another partition's owner may refuse the expiry.
+        expires_requests: view.has_safe_defaults()
+            || topic.is_some_and(|topic| topic.delivery == Delivery::Reliable),
         is_finished: is_lost && inspected.tasks.iter().all(has_ended),
     })
 }

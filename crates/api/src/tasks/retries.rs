@@ -63,24 +63,26 @@ pub(super) async fn results(
     caller: Caller,
     request: GetResultsRequest,
 ) -> Result<GetResultsResponse, Fault> {
-    results_when(deps, caller, request, Awaited::FinishedOrBlocked).await
+    results_when(deps, caller, request, BTreeMap::new(), Awaited::FinishedOrBlocked).await
 }
 
+/// For the offsets in `named`, it returns the task's state in the given subscription.
 pub(super) async fn results_when(
     deps: &TaskDeps,
     caller: Caller,
     mut request: GetResultsRequest,
+    named: BTreeMap<Offset, SubscriptionName>,
     awaited: Awaited,
 ) -> Result<GetResultsResponse, Fault> {
     let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms));
-    let mut response = look_up(deps, caller.clone(), &request, &BTreeMap::new(), awaited).await?;
+    let mut response = look_up(deps, caller.clone(), &request, &named, awaited).await?;
     let is_last = |task: &Task| task.retried_as.is_empty() && task.continued_as.is_empty();
     if request.ignores_retries || response.tasks.iter().all(is_last) {
         return Ok(response);
     }
     let waits = request.wait_ms > 0;
     let name = TopicName::parse(&request.topic)?;
-    let mut chains = Chains::new(&request.offsets);
+    let mut chains = Chains { subscriptions: named, ..Chains::new(&request.offsets) };
     let mut next = chains.advance(&deps.topics.get(&name).await?, &response.tasks);
     while !next.is_empty() {
         // First find each task's last retry or successor, without reading the other requested tasks

@@ -68,8 +68,13 @@ impl Fixture {
             .open(
                 id,
                 ConsumerProtocol::Native {
+                    retry: danube_core::RetryPolicy::default(),
                     in_flight_max: None,
-                    kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
+                    kind: ConsumerKind::Buffers {
+                        reports_starts: false,
+                        isolates_suspects: false,
+                        has_other_topics: false,
+                    },
                 },
                 None,
             )

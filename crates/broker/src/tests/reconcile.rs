@@ -208,8 +208,13 @@ async fn a_recreated_topic_inherits_no_messages_or_cursors() {
         .open(
             consumer,
             ConsumerProtocol::Native {
+                retry: danube_core::RetryPolicy::default(),
                 in_flight_max: None,
-                kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
+                kind: ConsumerKind::Buffers {
+                    reports_starts: false,
+                    isolates_suspects: false,
+                    has_other_topics: false,
+                },
             },
             None,
         )

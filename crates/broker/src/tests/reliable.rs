@@ -320,8 +320,13 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
         .open(
             first,
             ConsumerProtocol::Native {
+                retry: danube_core::RetryPolicy::default(),
                 in_flight_max: None,
-                kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
+                kind: ConsumerKind::Buffers {
+                    reports_starts: false,
+                    isolates_suspects: false,
+                    has_other_topics: false,
+                },
             },
             None,
         )
@@ -378,8 +383,13 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
         .open(
             first,
             ConsumerProtocol::Native {
+                retry: danube_core::RetryPolicy::default(),
                 in_flight_max: None,
-                kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
+                kind: ConsumerKind::Buffers {
+                    reports_starts: false,
+                    isolates_suspects: false,
+                    has_other_topics: false,
+                },
             },
             None,
         )
@@ -394,8 +404,13 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
         .open(
             first,
             ConsumerProtocol::Native {
+                retry: danube_core::RetryPolicy::default(),
                 in_flight_max: None,
-                kind: ConsumerKind::Buffers { reports_starts: false, isolates_suspects: false },
+                kind: ConsumerKind::Buffers {
+                    reports_starts: false,
+                    isolates_suspects: false,
+                    has_other_topics: false,
+                },
             },
             None,
         )

@@ -102,6 +102,7 @@ pub use create_namespace::CreateNamespace;
 pub use create_role::CreateRole;
 pub use create_subscription::CreateSubscription;
 pub use create_topic::{CreateTopic, PARTITIONS_MAX, SCHEMA_SUBJECT_LEN_MAX};
+pub use danube_core::policy::RetryPolicy;
 pub use delete_binding::DeleteBinding;
 pub use delete_namespace::DeleteNamespace;
 pub use delete_role::DeleteRole;
@@ -144,7 +145,7 @@ pub use set_webhook::{NewSubscription, SetWebhook, WebhookUpdate};
 pub use start_incarnation::StartIncarnation;
 pub use take_over::{CopiedTopic, TakeOver, VERIFIED_COPY_LEVEL};
 pub use update_backups::UpdateBackups;
-pub use update_queue::{RetryDecision, RetryPolicy, UpdateQueue};
+pub use update_queue::{RetryDecision, UpdateQueue};
 pub use update_replication::UpdateReplication;
 pub use use_tasks::{TASKS_LEVEL, UseTasks};
 

@@ -8,14 +8,11 @@ use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Offset, TopicId};
 use danube_core::intent::Delivery;
 use danube_core::name::{SubscriptionName, TopicName};
-use danube_core::policy::{FailurePolicy, SubscriptionType};
+use danube_core::policy::{FailurePolicy, RetryPolicy, SubscriptionType};
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["updated", "unknown topic: not_found"];
-
-/// The redelivery delay may grow to at least this many times a worker's first delay.
-const BACKOFF_GROWTH: u64 = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -47,14 +44,6 @@ pub enum UpdateQueue {
     Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
     /// Creates a `Shared` subscription. An existing one keeps its type.
     Subscribe { topic: TopicId, subscription: SubscriptionName, start: Offset },
-}
-
-/// The part of a failure policy that a worker may set. `None` takes the topic's default.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RetryPolicy {
-    pub retries: Option<u32>,
-    pub backoff_ms: Option<u64>,
 }
 
 /// What a worker's retry policy does to a subscription.
@@ -116,7 +105,7 @@ impl Catalog {
     }
 
     /// Returns whether an operator or a manifest has set a subscription's failure policy.
-    pub(super) fn has_own_policy(&self, name: &TopicName, subscription: &SubscriptionName) -> bool {
+    pub fn has_own_policy(&self, name: &TopicName, subscription: &SubscriptionName) -> bool {
         let record = self.topic(name).and_then(|topic| topic.subscriptions.get(subscription));
         let key = ObjectKey::Subscription(name.base(), subscription.clone());
         let mut declared = self
@@ -147,11 +136,11 @@ impl Catalog {
                 RetryDecision::Unchanged
             };
         }
-        let longest_ms = retry.backoff_ms.unwrap_or(0).saturating_mul(BACKOFF_GROWTH);
+        let declared = retry.applied_to(&default);
         let wanted = FailurePolicy {
-            max_redelivery_count: retry.retries.unwrap_or(default.max_redelivery_count),
-            base_redelivery_delay_ms: retry.backoff_ms.unwrap_or(default.base_redelivery_delay_ms),
-            max_redelivery_delay_ms: longest_ms.max(default.max_redelivery_delay_ms),
+            max_redelivery_count: declared.max_redelivery_count,
+            base_redelivery_delay_ms: declared.base_redelivery_delay_ms,
+            max_redelivery_delay_ms: declared.max_redelivery_delay_ms,
             ..current.clone()
         };
         if wanted == *current { RetryDecision::Unchanged } else { RetryDecision::Set(wanted) }

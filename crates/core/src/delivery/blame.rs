@@ -56,6 +56,8 @@ pub(super) struct Blame {
     /// The messages in flight whose start a consumer has reported.
     started: BTreeSet<Offset>,
     suspects: BTreeSet<Offset>,
+    /// The messages in flight that a loop had in hand when one of them timed out.
+    late_batch: BTreeSet<Offset>,
     /// When the isolation of each isolated stream lapses.
     isolations: BTreeMap<StreamId, Tick>,
 }
@@ -65,6 +67,7 @@ impl SharedDefault for Blame {
         static EMPTY: Blame = Blame {
             started: BTreeSet::new(),
             suspects: BTreeSet::new(),
+            late_batch: BTreeSet::new(),
             isolations: BTreeMap::new(),
         };
         &EMPTY
@@ -78,10 +81,19 @@ impl Blame {
 
     pub fn end_delivery(&mut self, offset: Offset) {
         self.started.remove(&offset);
+        self.late_batch.remove(&offset);
+    }
+
+    pub fn is_in_late_batch(&self, offset: Offset) -> bool {
+        self.late_batch.contains(&offset)
+    }
+
+    pub fn note_late_batch(&mut self, offsets: Vec<Offset>) {
+        self.late_batch.extend(offsets);
     }
 
     pub fn forget(&mut self, offset: Offset) {
-        self.started.remove(&offset);
+        self.end_delivery(offset);
         self.suspects.remove(&offset);
     }
 

@@ -17,6 +17,8 @@ pub enum ConsumerKind {
         /// Whether its application gets a suspect only while it holds no other message. Needs
         /// `reports_starts`.
         isolates_suspects: bool,
+        /// Whether its application also gets the messages of other topics or partitions.
+        has_other_topics: bool,
     },
     /// A task worker. It receives no more messages than it can run at once, and each delivery is a
     /// lease that survives reconnects and broker restarts.

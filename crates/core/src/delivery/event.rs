@@ -16,7 +16,7 @@ use super::task_log::{
     DeferralId, FirstLog, LogDraft, LogHead, LogRewrite, OutputCopy, SpawnId, TaskLog,
 };
 use crate::ids::{ConsumerId, Offset};
-use crate::policy::FailurePolicy;
+use crate::policy::{FailurePolicy, RetryPolicy};
 use crate::task::{QueuePolicy, TaskOptions};
 use std::sync::Arc;
 
@@ -212,6 +212,11 @@ pub enum EngineEvent {
     },
     /// The subscription's failure policy changed.
     PolicyChanged(FailurePolicy),
+    /// Like `PolicyChanged`, when an operator has first set the policy or no longer sets it.
+    PolicyOwnerChanged { policy: Box<FailurePolicy>, has_own_policy: bool },
+    /// The consumer has opened its stream with these retry options. Send it in the same step as
+    /// `Opened`.
+    RetryDeclared { consumer: ConsumerId, retry: RetryPolicy },
     /// The limit `max_unacked_messages` changed to this value; 0 is treated as 1. The read-ahead
     /// limit grows with it.
     WindowChanged(u32),

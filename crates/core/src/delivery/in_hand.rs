@@ -5,14 +5,24 @@
 //! passes on only while no other message is in hand. A library that sees the failure names them. If
 //! it is lost, they are those whose start it has reported.
 //!
-//! Invariant: the loss of a loop that isolates suspects uses no attempt if it has several messages
-//! of the partition in hand.
+//! No evidence exists against a message that the application never settles alone, as in a loop
+//! that waits for a full batch. So that such a loop ends, the messages of a batch that has failed
+//! more than [`STANDBY_DEATHS_MAX`] times use their attempts together.
+//!
+//! Invariant: below that limit, the loss or the timeout of a loop that isolates suspects uses an
+//! attempt only of a suspect, or of a message that is known to be the only one in hand.
 
 use super::blame::Buffer;
-use super::slot::{SlotId, SlotState};
+use super::event::EventOutcome;
+use super::records::Suspicion;
+use super::slot::{SlotId, SlotState, StreamId};
 use super::stream::ConsumerStream;
-use super::{DeliveryEngine, EngineEffect};
-use crate::ids::{ConsumerId, Offset};
+use super::suspects::SUSPECT_DEATHS;
+use super::{DeliveryEngine, EngineEffect, STANDBY_DEATHS_MAX};
+use crate::ids::{ConsumerId, Offset, Tick};
+
+const NEVER_ALONE: &str = "its batch keeps failing, and the loop settles no message alone; to \
+                           find the culprit, process a smaller batch when no further message comes";
 
 impl ConsumerStream {
     fn is_isolating_loop(&self) -> bool {
@@ -38,23 +48,104 @@ impl DeliveryEngine {
     }
 
     /// Makes suspects of the messages that a lost loop had in hand, among those that it `held`.
-    /// Returns whether there were several. A single one is a suspect too, because the loop may have
-    /// had others from another partition.
+    /// Without a report, that is the `presumed` one. Returns whether the culprit is unknown.
     pub(super) fn isolate_in_hand(
         &mut self,
         stream: &ConsumerStream,
         held: &[SlotId],
+        presumed: Option<SlotId>,
         out: &mut Vec<EngineEffect>,
     ) -> bool {
         if !stream.is_isolating_loop() {
             return false;
         }
-        let offsets = held.iter().map(|id| self.slots.get(*id).offset);
-        let in_hand: Vec<Offset> =
-            offsets.filter(|offset| self.blame.is_started(*offset)).collect();
-        for offset in &in_hand {
-            self.make_suspect(*offset, out);
+        let mut in_hand = self.started_among(held);
+        if stream.has_other_topics {
+            in_hand.extend(presumed.map(|id| self.slots.get(id).offset));
         }
-        in_hand.len() > 1
+        let is_culprit_unknown = match in_hand[..] {
+            [] => false,
+            [only] => stream.has_other_topics && !self.is_suspect(only),
+            _ => true,
+        };
+        for offset in in_hand {
+            if is_culprit_unknown {
+                self.count_failed_batch(offset, out);
+            } else {
+                self.make_suspect(offset, out);
+            }
+        }
+        is_culprit_unknown
+    }
+
+    /// Handles a library's report that its application has failed with the message `id` and others
+    /// in hand.
+    pub(super) fn on_failed_with_others(
+        &mut self,
+        now: Tick,
+        id: SlotId,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        self.count_failed_batch(self.slots.get(id).offset, out);
+        self.fail_if_never_alone(now, id, out);
+        EventOutcome::Applied
+    }
+
+    /// Fails the attempt of the message `id` if too many batches have failed with it. Returns
+    /// whether it did.
+    pub(super) fn fail_if_never_alone(
+        &mut self,
+        now: Tick,
+        id: SlotId,
+        out: &mut Vec<EngineEffect>,
+    ) -> bool {
+        let slot = self.slots.get(id);
+        let offset = slot.offset;
+        let fails = matches!(slot.state(), SlotState::InFlight { .. })
+            && self.blame.is_started(offset)
+            && self.suspicion(offset).standby_deaths > STANDBY_DEATHS_MAX;
+        if fails {
+            self.fail(now, id, NEVER_ALONE.to_owned(), 0, out);
+            self.recall_behind_failure(offset);
+        }
+        fails
+    }
+
+    /// Makes a suspect of a message in hand that has timed out on the stream `number`. Returns
+    /// whether another message may be to blame for that.
+    pub(super) fn isolate_timed_out(
+        &mut self,
+        offset: Offset,
+        number: StreamId,
+        out: &mut Vec<EngineEffect>,
+    ) -> bool {
+        let Some(stream) = self.streams.get(number).filter(|stream| stream.is_isolating_loop())
+        else {
+            return false;
+        };
+        if self.is_suspect(offset) {
+            return false;
+        }
+        let mut is_culprit_unknown = stream.has_other_topics || self.blame.is_in_late_batch(offset);
+        if !is_culprit_unknown {
+            let in_hand = self.started_among(&stream.find_in_flight(&self.slots, number));
+            is_culprit_unknown = in_hand.len() > 1;
+            // The last of them to time out will be the only one in hand.
+            self.blame.note_late_batch(in_hand);
+        }
+        self.make_suspect(offset, out);
+        is_culprit_unknown
+    }
+
+    fn started_among(&self, held: &[SlotId]) -> Vec<Offset> {
+        let offsets = held.iter().map(|id| self.slots.get(*id).offset);
+        offsets.filter(|offset| self.blame.is_started(*offset)).collect()
+    }
+
+    fn count_failed_batch(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
+        let before = self.suspicion(offset);
+        let standby_deaths = before.standby_deaths.saturating_add(1);
+        let after = Suspicion { deaths: SUSPECT_DEATHS, standby_deaths, ..before };
+        self.set_suspicion(offset, after, out);
     }
 }

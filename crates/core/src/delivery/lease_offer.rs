@@ -23,7 +23,7 @@ use super::records::{Lease, TaskStep};
 use super::slot::SlotId;
 use super::{DeliveryEngine, EngineEffect, ProgressStep, PullDemand};
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
-use crate::policy::SubscriptionType;
+use crate::policy::{RetryPolicy, SubscriptionType};
 use crate::task::{KeyLimits, Priority, TaskOptions};
 use std::sync::Arc;
 
@@ -46,6 +46,8 @@ pub struct LeaseOffer {
     /// sent in order, so queueing any other delivery invalidates the prediction.
     last_ticket: u64,
     is_fair: bool,
+    /// The retry options to journal with the lease.
+    retry: RetryPolicy,
 }
 
 /// The oldest pull request that is waiting for a message.
@@ -90,13 +92,15 @@ impl TakenOffer {
     /// Returns the progress steps that record the predicted lease. They must be journaled
     /// atomically with the message.
     pub fn steps(&self) -> impl Iterator<Item = ProgressStep> + use<> {
-        let LeaseOffer { offset, consumer, token, epoch, pulled_ms, .. } = self.offer;
+        let LeaseOffer { offset, consumer, token, epoch, pulled_ms, retry, .. } = self.offer;
         let since = self.since;
         let until = WallMs(pulled_ms.map_or(0, |ms| since.0.saturating_add(ms)));
         let key = Arc::default();
         let lease = Lease { consumer, attempt: 1, epoch, since, until, key, root: None };
         let held = token.map(|token| TaskStep::Held(offset, token));
-        std::iter::once(TaskStep::Leased(offset, lease)).chain(held).map(ProgressStep::from)
+        let declared = (retry != RetryPolicy::default()).then(|| TaskStep::Declared(offset, retry));
+        let steps = std::iter::once(TaskStep::Leased(offset, lease)).chain(held).chain(declared);
+        steps.map(ProgressStep::from)
     }
 }
 
@@ -145,15 +149,22 @@ impl DeliveryEngine {
 
     fn offer_to_stream(&self, offset: Offset, consumer: ConsumerId) -> Option<LeaseOffer> {
         let worker = self.streams.of(consumer).filter(|stream| stream.concurrency.is_some())?;
-        Some(self.offer(offset, consumer, worker.token))
+        Some(self.offer(offset, consumer, worker.token, worker.retry()))
     }
 
     fn offer_to_pull(&self, offset: Offset, pull: WaitingPull) -> LeaseOffer {
         let pulled_ms = Some(self.pulled_lease_ms(pull.demand));
-        LeaseOffer { pulled_ms, ..self.offer(offset, ConsumerId::PULL, pull.token) }
+        let offer = self.offer(offset, ConsumerId::PULL, pull.token, pull.demand.retry);
+        LeaseOffer { pulled_ms, ..offer }
     }
 
-    fn offer(&self, offset: Offset, consumer: ConsumerId, token: Option<LeaseToken>) -> LeaseOffer {
+    fn offer(
+        &self,
+        offset: Offset,
+        consumer: ConsumerId,
+        token: Option<LeaseToken>,
+        declared: RetryPolicy,
+    ) -> LeaseOffer {
         LeaseOffer {
             offset,
             consumer,
@@ -162,6 +173,7 @@ impl DeliveryEngine {
             pulled_ms: None,
             last_ticket: self.tickets,
             is_fair: self.is_fair(),
+            retry: self.retry_to_journal(declared, 0),
         }
     }
 

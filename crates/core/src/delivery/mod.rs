@@ -109,6 +109,7 @@ mod true_status;
 mod turn;
 mod unattended;
 mod wait_reason;
+mod worker_retry;
 
 pub use ack_records::AckRecording;
 pub use attempt_notice::AttemptNotice;
@@ -171,7 +172,7 @@ use records::TaskStep;
 use slot::{SlotId, SlotState, Slots, StreamId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use stream::{ConsumerStreams, SendEntry};
+use stream::{ConsumerStream, ConsumerStreams, SendEntry};
 use timers::SlotTimers;
 use unattended::UnattendedReads;
 
@@ -184,6 +185,8 @@ pub struct EngineConfig {
     /// The subscription type, which never changes.
     pub kind: SubscriptionType,
     pub policy: FailurePolicy,
+    /// Whether an operator has set `policy`, so that the retry options of workers do not apply.
+    pub has_own_policy: bool,
     /// `max_unacked_messages`: the maximum number of messages that are queued for sending, in
     /// flight, blocked or being dead-lettered. 0 is treated as 1.
     pub window_max: u32,
@@ -225,6 +228,7 @@ impl EngineConfig {
         let mut config = EngineConfig {
             kind,
             policy,
+            has_own_policy: false,
             window_max,
             lookahead_max: 0,
             delayed_max: DELAYED_MAX,
@@ -545,6 +549,13 @@ impl DeliveryEngine {
                 self.on_dead_letter_failed(now, offset, reason, out);
             }
             EngineEvent::PolicyChanged(policy) => self.on_policy_changed(now, policy, out),
+            EngineEvent::PolicyOwnerChanged { policy, has_own_policy } => {
+                self.config.has_own_policy = has_own_policy;
+                self.on_policy_changed(now, *policy, out);
+            }
+            EngineEvent::RetryDeclared { consumer, retry } => {
+                self.on_retry_declared(consumer, retry);
+            }
             EngineEvent::WindowChanged(window_max) => self.config.set_window(window_max),
             EngineEvent::RateChanged(per_second) => self.rate.set(per_second),
             EngineEvent::PauseChanged { is_paused } => self.config.is_paused = is_paused,
@@ -705,6 +716,9 @@ impl DeliveryEngine {
         }
         let is_durable = self.written_offer.is_some()
             && self.grant_offered_lease(now, id, consumer, out).is_some();
+        let declared = self.streams.get(number).map(ConsumerStream::retry).unwrap_or_default();
+        let slot = self.slots.get(id);
+        self.record_retry(slot.offset, slot.attempts, declared, out);
         self.tickets += 1;
         self.rate.take(1);
         let ticket = self.tickets;

@@ -54,8 +54,10 @@ impl DeliveryEngine {
                     self.restore_order_after_release();
                     return self.requeue_uncounted(id, out);
                 }
-                if self.is_held_by_isolating_loop(id) {
-                    self.make_suspect(offset, out);
+                if self.isolate_timed_out(offset, stream, out) {
+                    out.push(EngineEffect::Note(DeliveryNotice::AckTimeout(offset)));
+                    self.requeue_uncounted(id, out);
+                    return self.recall_behind_failure(offset);
                 }
                 let holder = self.lease(offset).and_then(|_| self.holder(id));
                 out.extend(holder.map(|attempt| EngineEffect::Revoke { offset, attempt }));

@@ -76,7 +76,7 @@ impl DeliveryEngine {
 
     /// Returns whether a message has no redeliveries left after this many `attempts`.
     pub(super) fn is_exhausted(&self, offset: Offset, attempts: u32) -> bool {
-        self.config.policy.is_exhausted(self.counted_attempts(offset, attempts))
+        self.is_last_attempt(offset, attempts)
             || self.progress.tasks().rejected.contains_key(&offset)
     }
 
@@ -84,7 +84,7 @@ impl DeliveryEngine {
     pub(super) fn redelivery_delay_ms(&self, id: SlotId, requested_ms: Option<u64>) -> u64 {
         let slot = self.slots.get(id);
         let attempts = self.counted_attempts(slot.offset, slot.attempts);
-        self.config.policy.redelivery_delay_ms(attempts, requested_ms)
+        self.policy_of(slot.offset).redelivery_delay_ms(attempts, requested_ms)
     }
 
     /// Journals a failed delivery attempt, then schedules a redelivery or applies the poison

@@ -48,7 +48,8 @@ impl DeliveryEngine {
                 stream.prefetched.get_or_insert_default();
                 self.reattach_prefetched(number);
             }
-            ConsumerKind::Buffers { reports_starts, isolates_suspects } => {
+            ConsumerKind::Buffers { reports_starts, isolates_suspects, has_other_topics } => {
+                stream.has_other_topics = has_other_topics;
                 stream.buffer = Buffer::new(reports_starts);
                 stream.isolates_suspects = reports_starts && isolates_suspects;
             }
@@ -263,14 +264,18 @@ impl DeliveryEngine {
         // extended it.
         let is_kept = |lease: &Lease| stream.prefetched.is_none() || lease.is_extended();
         let presumed = self.presumed_started(&held, stream.buffer);
-        let is_culprit_unknown = !clean && self.isolate_in_hand(&stream, &held, out);
+        let is_culprit_unknown = !clean && self.isolate_in_hand(&stream, &held, presumed, out);
         for id in held {
-            if clean || is_culprit_unknown {
+            if clean {
                 self.release_from(stream.buffer, id, out);
                 continue;
             }
             self.suspect(id, stream.buffer);
-            if self.lease(self.slots.get(id).offset).is_some_and(is_kept) {
+            if is_culprit_unknown {
+                if !self.fail_if_never_alone(now, id, out) {
+                    self.release_from(stream.buffer, id, out);
+                }
+            } else if self.lease(self.slots.get(id).offset).is_some_and(is_kept) {
                 self.keep_for_holder(now, id);
             } else if presumed == Some(id) || self.is_blamable(id, stream.buffer) {
                 self.consumer_gone(now, id, out);

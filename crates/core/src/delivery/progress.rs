@@ -14,6 +14,7 @@ use super::records::{SHORT_RECORD_BYTES, TaskRecords, TaskStep};
 use crate::chunk_map::ChunkMap;
 use crate::ids::{Offset, SubscriptionId};
 use crate::lazy_box::LazyBox;
+use crate::policy::RetryPolicy;
 use failures::Failures;
 use std::ops::Range;
 
@@ -263,6 +264,7 @@ impl Progress {
                 }
                 if let Some(tasks) = self.tasks.allocated_mut() {
                     tasks.rejected.remove(offset);
+                    tasks.set_declared_retry(*offset, RetryPolicy::default());
                 }
             }
             ProgressStep::Delivered { offset, attempt } => {
@@ -286,6 +288,7 @@ impl Progress {
                 | TaskStep::Started(offset)
                 | TaskStep::Suspected(offset, _)
                 | TaskStep::RetriesAt(offset, _)
+                | TaskStep::Declared(offset, _)
                 | TaskStep::Logged(offset, _)
                 | TaskStep::Rejected(offset)
                     if self.is_finished(offset) => {}

@@ -14,6 +14,7 @@ use super::records::Lease;
 use super::slot::{NIL, PULLED, SlotId, SlotState};
 use super::{AttemptNotice, DeliveryEngine, DeliveryNotice, EngineEffect};
 use crate::ids::{ConsumerId, Tick};
+use crate::policy::RetryPolicy;
 
 /// The default limit on a subscription's concurrent leases. Once it is reached, pull requests get
 /// no messages.
@@ -46,6 +47,8 @@ pub struct PullDemand {
     /// Whether the client runs each task that is suspected of crashing workers alone. Until such a
     /// task starts, losing the client costs it no attempt.
     pub isolates_suspects: bool,
+    /// The retry options for the messages of this pull.
+    pub retry: RetryPolicy,
 }
 
 impl DeliveryEngine {
@@ -172,6 +175,8 @@ impl DeliveryEngine {
         let consumer = ConsumerId::PULL;
         let lease_ms = self.pulled_lease_ms(self.pull);
         let offered_age_ms = self.grant_offered_lease(now, id, consumer, out);
+        let slot = self.slots.get(id);
+        self.record_retry(slot.offset, slot.attempts, self.pull.retry, out);
         let slot = self.slots.get_mut(id);
         let offset = slot.offset;
         let attempt = slot.attempts.saturating_add(1);

@@ -20,6 +20,7 @@ use super::task_log::{
 use crate::chunk_map::ChunkMap;
 use crate::ids::{ConsumerId, Offset, WallMs};
 use crate::lazy_box::{LazyBox, SharedDefault};
+use crate::policy::RetryPolicy;
 use crate::task::{DiscardReason, KeyHash, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,6 +78,8 @@ pub enum TaskStep {
     HandingOver(Offset, Option<Handover>),
     /// Records the initial step log of the new task at this offset, or forgets it if `None`.
     Beginning(Offset, Option<Box<FirstLog>>),
+    /// Replaces the retry options of the worker that last got the task at this offset.
+    Declared(Offset, RetryPolicy),
 }
 
 /// Tracks whether a task may be crashing its workers: how many it has lost, and how the next loss
@@ -278,6 +281,8 @@ pub struct TaskRecords {
     /// The unfinished tasks that have lost a worker, or whose lease is on standby (losing the
     /// worker would cost no attempt).
     pub suspicions: LazyBox<BTreeMap<Offset, Suspicion>>,
+    /// The [retry options](TaskStep::Declared) of the unfinished tasks that have their own.
+    pub declared_retries: LazyBox<BTreeMap<Offset, RetryPolicy>>,
     /// The times at which tasks become due, kept across restarts. They are recorded for retries
     /// whose delay must not start over, and for delayed tasks when there are many of them.
     pub due_times: LazyBox<ChunkMap<Offset, WallMs>>,
@@ -299,6 +304,7 @@ impl SharedDefault for TaskRecords {
             notes: TaskNotes::new(),
             started: ChunkMap::new(),
             suspicions: LazyBox::UNALLOCATED,
+            declared_retries: LazyBox::UNALLOCATED,
             due_times: LazyBox::UNALLOCATED,
             logs: LazyBox::UNALLOCATED,
         };
@@ -326,6 +332,7 @@ impl TaskRecords {
             TaskStep::Rejected(offset) => _ = self.rejected.insert(offset, ()),
             TaskStep::Started(offset) => _ = self.started.insert(offset, ()),
             TaskStep::Suspected(offset, suspicion) => self.set_suspicion(offset, suspicion),
+            TaskStep::Declared(offset, retry) => self.set_declared_retry(offset, retry),
             TaskStep::RetriesAt(offset, at) => _ = self.due_times.insert(offset, at),
             TaskStep::Logged(offset, log) => self.logs.set(offset, &log),
             TaskStep::Spawning(id, spawn) => self.logs.set_spawn(id, spawn),
@@ -361,6 +368,14 @@ impl TaskRecords {
         }
     }
 
+    pub(super) fn set_declared_retry(&mut self, offset: Offset, retry: RetryPolicy) {
+        if retry != RetryPolicy::default() {
+            self.declared_retries.insert(offset, retry);
+        } else if let Some(declared) = self.declared_retries.allocated_mut() {
+            declared.remove(&offset);
+        }
+    }
+
     /// Ends a message's lease and its redelivery delay, with all that belongs to them.
     pub(super) fn end_lease(&mut self, offset: Offset) {
         if let Some(suspicion) = self.suspicions.get(&offset).copied() {
@@ -380,6 +395,9 @@ impl TaskRecords {
         take_range(&mut self.rejected, first, end, drop);
         if let Some(suspicions) = self.suspicions.allocated_mut() {
             take_range(suspicions, first, end, drop);
+        }
+        if let Some(declared) = self.declared_retries.allocated_mut() {
+            take_range(declared, first, end, drop);
         }
         if let Some(due_times) = self.due_times.allocated_mut() {
             due_times.remove_range(first, end, drop);
@@ -405,6 +423,8 @@ impl TaskRecords {
         let suspicions =
             self.suspicions.iter().map(|(offset, value)| TaskStep::Suspected(*offset, *value));
         let due_times = self.due_times.iter().map(|(offset, at)| TaskStep::RetriesAt(*offset, *at));
+        let declared =
+            self.declared_retries.iter().map(|(offset, retry)| TaskStep::Declared(*offset, *retry));
         leases
             .chain(tokens)
             .chain(saved)
@@ -415,6 +435,7 @@ impl TaskRecords {
             .chain(rejected)
             .chain(started)
             .chain(suspicions)
+            .chain(declared)
             .chain(due_times)
             .chain(self.logs.snapshot_steps())
     }
@@ -432,6 +453,7 @@ impl TaskRecords {
             + self.rejected.len()
             + self.started.len()
             + self.suspicions.len()
+            + self.declared_retries.len()
             + self.due_times.len();
         short_records * SHORT_RECORD_BYTES
             + (self.leases.len() + self.keys.len()) * LONG_RECORD_BYTES

@@ -9,6 +9,7 @@ use super::lease_token::LeaseToken;
 use super::records::TaskRecords;
 use super::slot::{SlotId, SlotState, Slots, StreamId};
 use crate::ids::{ConsumerId, Offset};
+use crate::policy::RetryPolicy;
 use crate::small_map::SmallMap;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -51,14 +52,23 @@ pub(super) struct ConsumerStream {
     /// Whether the consumer runs each message that is suspected of crashing consumers alone in its
     /// process.
     pub isolates_suspects: bool,
+    /// Whether the consumer's application also gets the messages of other topics or partitions.
+    pub has_other_topics: bool,
     /// The token to journal with the consumer's leases.
     pub token: Option<LeaseToken>,
+    /// The retry options that the consumer has declared.
+    pub retry: Option<Box<RetryPolicy>>,
     /// Offsets of the messages that the consumer had leased before it reconnected, and whose leases
     /// it has not renewed since.
     pub unrenewed_leases: BTreeSet<Offset>,
 }
 
 impl ConsumerStream {
+    #[inline]
+    pub fn retry(&self) -> RetryPolicy {
+        self.retry.as_deref().copied().unwrap_or_default()
+    }
+
     pub fn has_capacity(&self) -> bool {
         self.capacity > 0
             && !self.is_full_of_bytes()
@@ -214,7 +224,9 @@ impl ConsumerStreams {
             concurrency: None,
             is_busy: false,
             isolates_suspects: false,
+            has_other_topics: false,
             token: None,
+            retry: None,
             unrenewed_leases: BTreeSet::new(),
         });
         self.numbers.insert(consumer, index as StreamId);

@@ -26,7 +26,7 @@ use crate::ids::{ConsumerId, Offset, Tick};
 pub const STANDBY_DEATHS_MAX: u8 = 20;
 /// The number of lost workers or expired leases after which a task must run alone, however many
 /// attempts it has left.
-const SUSPECT_DEATHS: u8 = 2;
+pub(super) const SUSPECT_DEATHS: u8 = 2;
 /// For this many milliseconds after a worker is lost or a lease expires, every task on its last
 /// retry runs alone in its process. Without a time limit, tasks with ordinary failures would each
 /// occupy a whole process.
@@ -85,10 +85,10 @@ impl DeliveryEngine {
 
     #[inline]
     pub(super) fn is_last_attempt(&self, offset: Offset, attempt: u32) -> bool {
-        self.config.policy.is_exhausted(self.counted_attempts(offset, attempt))
+        self.counted_attempts(offset, attempt) > self.retries_of(offset)
     }
 
-    fn suspicion(&self, offset: Offset) -> Suspicion {
+    pub(super) fn suspicion(&self, offset: Offset) -> Suspicion {
         self.progress.tasks().suspicions.get(&offset).copied().unwrap_or_default()
     }
 
@@ -195,8 +195,7 @@ impl DeliveryEngine {
             return self.on_started(now, id, attempt, out);
         }
         if self.is_held_by_isolating_loop(id) {
-            self.make_suspect(offset, out);
-            return EventOutcome::Applied;
+            return self.on_failed_with_others(now, id, out);
         }
         let mut suspicion = Suspicion { is_standby, ..self.suspicion(offset) };
         if !is_standby && suspicion.isolation == Isolation::Unstarted {

@@ -38,8 +38,8 @@ use std::sync::Arc;
 pub const CHECKPOINT_LEN_MAX: usize = 64 << 10;
 /// The default subscription of workers. If a topic has it, its results and replies count.
 pub const WORKER_SUBSCRIPTION: &str = "workers";
-/// Attribute with the subscription that replies to a request. To every other subscription, the
-/// request is a plain task. Only client libraries read it.
+/// Attribute with the subscription that replies to a request, or whose outcome a child's parent
+/// gets. To every other subscription, the message is a plain task.
 pub const REPLY_FROM: &str = "x-reply-from";
 /// Maximum size of the result of a task, in bytes.
 pub const RESULT_LEN_MAX: usize = 1 << 20;

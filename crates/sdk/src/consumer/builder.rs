@@ -316,6 +316,7 @@ impl ConsumerBuilder {
             retry: self.retry,
             isolates_suspects: true,
             reports_starts: !is_worker,
+            has_other_topics: topics.len() > 1 || !patterns.is_empty(),
             ..OpenConsumer::default()
         };
         let spec = ConsumerSpec {

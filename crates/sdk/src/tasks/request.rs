@@ -225,7 +225,7 @@ fn complete(
     if !has_subscription && !probe.result_subscription.is_empty() {
         request = request.reply_from(&probe.result_subscription);
     }
-    if probe.stores_tasks && !has_expiry && timeout <= EXPIRY_MAX {
+    if probe.expires_requests && !has_expiry && timeout <= EXPIRY_MAX {
         request = request.expires(timeout);
     }
     Ok(request)

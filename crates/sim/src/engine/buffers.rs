@@ -176,7 +176,11 @@ impl History {
         let kind = if self.bug == Some(BufferBug::CountsWhenSent) {
             ConsumerKind::Unbuffered
         } else {
-            ConsumerKind::Buffers { reports_starts, isolates_suspects: false }
+            ConsumerKind::Buffers {
+                reports_starts,
+                isolates_suspects: false,
+                has_other_topics: false,
+            }
         };
         self.send([EngineEvent::Opened { consumer, capacity: 8, kind }]);
     }

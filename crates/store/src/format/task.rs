@@ -12,7 +12,7 @@ use danube_core::delivery::records::{
 };
 use danube_core::delivery::task_log::{DeferralId, SpawnId};
 use danube_core::task::{DiscardReason, KeyHash};
-use danube_core::{ConsumerId, Offset, WallMs};
+use danube_core::{ConsumerId, Offset, RetryPolicy, WallMs};
 use std::sync::Arc;
 
 const LEASED: u8 = 6;
@@ -37,6 +37,7 @@ const DEFERRING: u8 = 24;
 const SPAWNING_DEFERRED: u8 = 25;
 const HANDING_OVER: u8 = 26;
 const BEGINNING: u8 = 27;
+const DECLARED: u8 = 28;
 /// The final outcomes of a task, indexed by their stored code. The codes of [`DiscardReason::ALL`]
 /// follow.
 const ENDINGS: [EndReason; 5] = [
@@ -143,6 +144,12 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
             put_numbers(out, [offset.0]);
             put_optional(out, first.as_deref(), log::put_first_log);
         }
+        TaskStep::Declared(offset, RetryPolicy { retries, backoff_ms }) => {
+            out.push(DECLARED);
+            put_numbers(out, [offset.0]);
+            put_optional(out, *retries, |out, retries| out.extend(retries.to_le_bytes()));
+            put_optional(out, backoff_ms.map(|ms| [ms]), put_numbers);
+        }
         TaskStep::Cancelling(offset, cancelled) => {
             out.push(CANCELLING);
             put_numbers(out, [offset.0]);
@@ -246,6 +253,10 @@ pub(super) fn decode(kind: u8, input: &mut ByteReader<'_>) -> Option<TaskStep> {
             TaskStep::Beginning(offset(input)?, optional(input, log::first_log)?.map(Box::new))
         }
         CANCELLING => TaskStep::Cancelling(offset(input)?, optional(input, log::cancelled)?),
+        DECLARED => TaskStep::Declared(
+            offset(input)?,
+            RetryPolicy { retries: optional(input, count)?, backoff_ms: optional(input, millis)? },
+        ),
         REJECTED => TaskStep::Rejected(offset(input)?),
         _ => return None,
     })
@@ -328,6 +339,14 @@ fn optional<T>(
     if input.flag()? { take(input).map(Some) } else { Some(None) }
 }
 
+fn count(input: &mut ByteReader<'_>) -> Option<u32> {
+    input.u32()
+}
+
+fn millis(input: &mut ByteReader<'_>) -> Option<u64> {
+    input.u64()
+}
+
 fn hold(input: &mut ByteReader<'_>) -> Option<Arc<Hold>> {
     Some(Arc::new(Hold { since: time(input)?, reason: input.text()?.into() }))
 }
@@ -400,6 +419,24 @@ mod tests {
             golden.push('\n');
         }
         expect_test::expect_file!["../../../../docs/formats/golden/task-suspects.hex"]
+            .assert_eq(&golden);
+    }
+
+    #[test]
+    fn declared_retries_match_the_golden_file_and_reject_truncation() {
+        let both = RetryPolicy { retries: Some(2), backoff_ms: Some(3) };
+        let mut golden = String::new();
+        for retry in [both, RetryPolicy::default()] {
+            let step = TaskStep::Declared(Offset(1), retry);
+            let mut bytes = Vec::new();
+            encode(&step, &mut bytes);
+            let decode_first = |len: usize| decode(bytes[0], &mut ByteReader(&bytes[1..len]));
+            assert_eq!(decode_first(bytes.len()), Some(step));
+            assert!((1..bytes.len()).all(|len| decode_first(len).is_none()));
+            golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
+            golden.push('\n');
+        }
+        expect_test::expect_file!["../../../../docs/formats/golden/task-declared.hex"]
             .assert_eq(&golden);
     }
 

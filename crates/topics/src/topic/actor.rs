@@ -340,7 +340,7 @@ impl TopicActor {
                 let _ = reply.send(self.attach(now, *request, &record));
             }
             TopicMessage::Open { consumer, wire, token, reply } => {
-                let _ = reply.send(self.open(now, consumer, wire, token));
+                let _ = reply.send(self.open(now, consumer, *wire, token));
             }
             TopicMessage::Settle { subscription, settlements, done } => {
                 self.dispatch.settle(now, &subscription, settlements, done);

@@ -424,6 +424,7 @@ impl TopicHandle {
         wire: ConsumerProtocol,
         token: Option<TokenRef>,
     ) -> Result<OpenedStream, Fault> {
+        let wire = Box::new(wire);
         self.call(|reply| TopicMessage::Open { consumer, wire, token, reply }).await
     }
 

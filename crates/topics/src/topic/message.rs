@@ -156,7 +156,7 @@ pub enum TopicMessage {
     /// Opens the stream of an attached consumer.
     Open {
         consumer: ConsumerId,
-        wire: ConsumerProtocol,
+        wire: Box<ConsumerProtocol>,
         token: Option<TokenRef>,
         reply: Reply<OpenedStream>,
     },

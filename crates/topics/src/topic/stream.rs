@@ -15,11 +15,12 @@ use super::ready_queue::ReadyQueueSlot;
 use crate::Few;
 use danube_broker_access::peer::Connection;
 use danube_broker_access::shares::Permit;
+use danube_broker_telemetry::Clock;
 use danube_core::delivery::{AttemptId, ConsumerKind};
 use danube_core::ownership::DrainReason;
 use danube_core::prefetch::CacheLines;
 use danube_core::task::attribute::ROOT;
-use danube_core::{ConsumerId, Fault, Offset, SubscriptionId};
+use danube_core::{ConsumerId, Fault, Offset, RetryPolicy, SubscriptionId};
 use danube_wire::status::to_status;
 use danube_wire::stream::Delivered;
 use futures::task::AtomicWaker;
@@ -44,6 +45,8 @@ pub enum ConsumerProtocol {
         /// Requested limit on the subscription's in-flight messages.
         in_flight_max: Option<NonZeroU32>,
         kind: ConsumerKind,
+        /// The retry options for the messages that this consumer gets.
+        retry: RetryPolicy,
     },
 }
 
@@ -415,6 +418,19 @@ impl Queue {
         }
     }
 
+    /// Removes the expired requests from the front of a non-reliable queue.
+    fn drop_expired(&mut self) {
+        let has_expired = |delivery: &Delivered| {
+            let expires_at = delivery.record.task().and_then(|task| task.expires_at);
+            expires_at.is_some_and(|at| at <= Clock::wall())
+        };
+        while let Some((_, Some(expired))) =
+            self.items.pop_front_if(|(_, first)| first.as_ref().is_some_and(has_expired))
+        {
+            self.bytes -= queued_len(&expired);
+        }
+    }
+
     /// Removes cancelled entries from the front of the queue and returns their number.
     fn skip_cancelled(&mut self) -> u32 {
         let mut skipped = 0;
@@ -759,6 +775,10 @@ impl QueueReader {
         let mut took = false;
         let (last, terms) = queue.next_terms();
         let unconfirmed = unconfirmed.map(|is_strict| is_strict || queue.is_ordered);
+        let drops_expired = terms.lease_ms == 0 && shared.signals.has(FeatureMark::Expiry);
+        if drops_expired {
+            queue.drop_expired();
+        }
         while let Some((ticket, Some(next))) = queue.items.front()
             && *ticket <= last
             && !unconfirmed
@@ -773,6 +793,9 @@ impl QueueReader {
             }
             queue.bytes -= queued_len(&delivery);
             drained += 1 + queue.skip_cancelled();
+            if drops_expired {
+                queue.drop_expired();
+            }
             took = true;
             take(delivery, queue.items.len());
         }

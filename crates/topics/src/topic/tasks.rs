@@ -154,6 +154,8 @@ impl TopicHandle {
         attributes: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Result<(), Fault> {
         let refuse = |why: String| Fault::invalid(format!("topic `{}`: {why}", self.0.topic.name));
+        let mut is_request = false;
+        let attributes = attributes.inspect(|(name, _)| is_request |= *name == attribute::REPLY_TO);
         let task = parse_task(&self.0.topic.name, attributes)?;
         if self.0.log.is_none() && task.deliver_at.is_some_and(|at| Clock::wall() < at) {
             return Err(refuse(format!(
@@ -165,8 +167,12 @@ impl TopicHandle {
         if task.reorders {
             self.check_task_memory(&task)?;
         }
-        if task.expires_at.is_some() && !self.0.signals.has(FeatureMark::Expiry) {
+        // Without a log, a message expires only until it is sent. That suffices for a request,
+        // because a worker takes no more than it can start.
+        if task.expires_at.is_some() && !is_request {
             self.check_may_expire()?;
+        }
+        if task.expires_at.is_some() && !self.0.signals.has(FeatureMark::Expiry) {
             self.0.signals.mark(FeatureMark::Expiry);
         }
         if task.reorders && !self.0.signals.has(FeatureMark::Reorders) {

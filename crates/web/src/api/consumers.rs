@@ -3,7 +3,10 @@
 
 use super::call::Call;
 use super::json::messages::{LeasedMessage, Message, StoredType, SubscriptionType, TopicKind};
-use super::leases::{DEFAULT_CONCURRENCY, DEFAULT_SUBSCRIPTION, ISOLATES_SUSPECTS, RUNS_WORKFLOWS};
+use super::leases::{
+    DEFAULT_CONCURRENCY, DEFAULT_SUBSCRIPTION, HAS_OTHER_TOPICS, ISOLATES_SUSPECTS, RUNS_WORKFLOWS,
+    SPLITS_PATTERN,
+};
 use super::response::json_response;
 use super::url::flag;
 use axum::http::HeaderMap;
@@ -64,6 +67,9 @@ pub(super) struct AttachResponse {
     /// `:attach` request. On the topics that are new to a pattern, the subscription has been
     /// created at their first own message.
     topics: Vec<String>,
+    /// True if `topics` has only those that a pull with `X-Danube-Splits-Pattern` leaves out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_split: Option<bool>,
     /// A warning for the user, for example that an operator's failure policy overrides `retries`.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
@@ -112,17 +118,27 @@ pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
     let request =
         call.backend.well_formed(Operation::Attach, &call.name, &call.credentials, request).await?;
     let reports_starts = request.reports_starts;
+    let splits_pattern = request.splits_pattern;
     let response = match call.backend.queues.attach(&call.credentials, request).await? {
         Attached::Consumer { handle, kind, warning, knows_starts } => AttachResponse {
             r#type: kind.map(StoredType::from),
             handle: Some(handle),
             topics: Vec::new(),
+            is_split: None,
             warning,
             knows_starts: (reports_starts && knows_starts).then_some(true),
         },
         Attached::Topics { topics, warning } => {
             let topics = topics.iter().map(ToString::to_string).collect();
-            AttachResponse { handle: None, topics, warning, knows_starts: None, r#type: None }
+            let is_split = splits_pattern.then_some(true);
+            AttachResponse {
+                handle: None,
+                topics,
+                is_split,
+                warning,
+                knows_starts: None,
+                r#type: None,
+            }
         }
     };
     Ok(json_response(&response))
@@ -154,6 +170,8 @@ fn parse_attach(source: &str, headers: &HeaderMap, body: AttachRequest) -> Resul
         retry: (retries.is_some() || backoff_ms.is_some())
             .then_some(RetryPolicy { retries, backoff_ms }),
         is_refresh: body.is_refresh.unwrap_or(false),
+        splits_pattern: flag(headers, SPLITS_PATTERN)?,
+        has_other_topics: flag(headers, HAS_OTHER_TOPICS)?,
         create_as: body.create_as.map(TopicKind::delivery),
     })
 }

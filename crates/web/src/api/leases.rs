@@ -24,6 +24,11 @@ pub(super) const ISOLATES_SUSPECTS: &str = "X-Danube-Isolates-Suspects";
 pub(super) const RUNS_WORKFLOWS: &str = "X-Danube-Runs-Workflows";
 /// With this header, a worker says that its application has not named the subscription.
 pub(super) const DEFAULT_SUBSCRIPTION: &str = "X-Danube-Default-Subscription";
+/// With this header, a worker says that it attaches to the topics of its pattern that pulls cannot
+/// serve.
+pub(super) const SPLITS_PATTERN: &str = "X-Danube-Splits-Pattern";
+/// With this header, a consumer says that its application also reads other topics.
+pub(super) const HAS_OTHER_TOPICS: &str = "X-Danube-Has-Other-Topics";
 /// Marks a `concurrency` that the worker's user has not chosen.
 pub(super) const DEFAULT_CONCURRENCY: &str = "X-Danube-Default-Concurrency";
 
@@ -111,6 +116,7 @@ fn parse_pull(source: &str, headers: &HeaderMap, body: PullRequest) -> Result<Pu
             start: body.position.as_deref().map(Position::parse).transpose()?,
             runs_workflows: flag(headers, RUNS_WORKFLOWS)?,
             is_default_subscription: flag(headers, DEFAULT_SUBSCRIPTION)?,
+            splits_pattern: flag(headers, SPLITS_PATTERN)?,
         },
     })
 }

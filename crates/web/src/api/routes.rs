@@ -92,6 +92,17 @@ const DEFAULT_SUBSCRIPTION: Parameter = text(
     leases::DEFAULT_SUBSCRIPTION,
     "`true` if the application has not named the subscription, which only a task queue accepts.",
 );
+const SPLITS_PATTERN: Parameter = text(
+    leases::SPLITS_PATTERN,
+    "`true` if the worker attaches to the topics of its pattern that store nothing, or whose \
+     subscription is exclusive or failover. `:pull` leaves them out, and `:attach` lists \
+     only them.",
+);
+const HAS_OTHER_TOPICS: Parameter = text(
+    leases::HAS_OTHER_TOPICS,
+    "`true` if the application also reads other topics. Its loss or timeout then uses an attempt \
+     only of a message that came with `runs_alone`.",
+);
 const DEFAULT_CONCURRENCY: Parameter = text(
     leases::DEFAULT_CONCURRENCY,
     "`true` if `concurrency` is only what the worker can run. It then gets one message at a time \
@@ -168,7 +179,13 @@ pub(super) static ROUTES: &[Route] = &[
         rpc: Some(of_method("Queues", "pull")),
         description: "Leases messages of a topic or a pattern. Needs `Consume`.",
         query: &[],
-        headers: &[PROCESS, ISOLATES_SUSPECTS, RUNS_WORKFLOWS, DEFAULT_SUBSCRIPTION],
+        headers: &[
+            PROCESS,
+            ISOLATES_SUSPECTS,
+            RUNS_WORKFLOWS,
+            DEFAULT_SUBSCRIPTION,
+            SPLITS_PATTERN,
+        ],
         request: Content::Json(schema::<messages::PullRequest>),
         response: Content::Json(schema::<messages::PullResponse>),
         handler: |call| Box::pin(leases::pull(call)),
@@ -185,6 +202,8 @@ pub(super) static ROUTES: &[Route] = &[
             RUNS_WORKFLOWS,
             DEFAULT_SUBSCRIPTION,
             DEFAULT_CONCURRENCY,
+            SPLITS_PATTERN,
+            HAS_OTHER_TOPICS,
         ],
         request: Content::Json(schema::<consumers::AttachRequest>),
         response: Content::Json(schema::<consumers::AttachResponse>),

@@ -51,8 +51,8 @@ pub(super) struct ProbeResponse {
     result_subscription: Option<String>,
     /// Whether the topic has several subscriptions, and none is `workers`.
     needs_subscription: bool,
-    /// Whether the topic stores messages. Only then can a task expire.
-    stores_tasks: bool,
+    /// Whether a request may have an expiry. On a topic that stores nothing, no other task may.
+    expires_requests: bool,
 }
 
 pub(super) async fn create(call: Call) -> Result<Response, Fault> {
@@ -98,6 +98,6 @@ pub(super) async fn probe(call: Call) -> Result<Response, Fault> {
         is_lost,
         result_subscription: Some(probe.result_subscription).filter(|name| !name.is_empty()),
         needs_subscription: probe.needs_subscription,
-        stores_tasks: probe.stores_tasks,
+        expires_requests: probe.expires_requests,
     }))
 }

@@ -118,6 +118,7 @@ impl Fifo {
             batches_keys: true,
             allows_overlap: true,
             isolates_suspects: false,
+            retry: crate::RetryPolicy { retries: None, backoff_ms: None },
         }))
     }
 

@@ -225,7 +225,7 @@ fn a_loop_that_is_lost_with_several_messages_in_hand_gets_them_alone() {
             publish k*3            | a<-0#1 a<-1#1 a<-2#1
             claim a 0#1 start      | Extended { for_ms: 30000 }
             claim a 1#1 start      | Extended { for_ms: 30000 }
-            kill a                 | Suspected(Offset(0), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false }) Suspected(Offset(1), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false })
+            kill a                 | Suspected(Offset(0), Suspicion { deaths: 2, standby_deaths: 1, isolation: None, is_standby: false }) Suspected(Offset(1), Suspicion { deaths: 2, standby_deaths: 1, isolation: None, is_standby: false })
             restart                |
             join a reports isolates | a<-0#1(alone) a<-1#1(alone) a<-2#1
             claim a 0#1 ack        | done:0 Applied
@@ -249,10 +249,34 @@ fn a_loop_names_the_messages_that_it_held_when_it_failed() {
         expect![[r#"
             join a reports isolates |
             publish k*3            | a<-0#1 a<-1#1 a<-2#1
-            claim a 0#1 standby    | Suspected(Offset(0), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false }) Applied
-            claim a 2#1 standby    | Suspected(Offset(2), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false }) Applied
+            claim a 0#1 standby    | Suspected(Offset(0), Suspicion { deaths: 2, standby_deaths: 1, isolation: None, is_standby: false }) Applied
+            claim a 2#1 standby    | Suspected(Offset(2), Suspicion { deaths: 2, standby_deaths: 1, isolation: None, is_standby: false }) Applied
             close a                |
             join a reports isolates | a<-0#1(alone) a<-1#1 a<-2#1(alone)
         "#]],
+    );
+}
+
+#[test]
+fn a_loop_of_several_partitions_uses_an_attempt_only_when_it_is_lost_with_a_suspect() {
+    check(
+        "
+        shared 0,30000,0,0,dlq
+        join a reports isolates spans; publish k; claim a 0#1 start; kill a
+        join a reports isolates spans; claim a 0#1 start; kill a
+        ",
+        expect![[r#""#]],
+    );
+}
+
+#[test]
+fn messages_that_time_out_together_use_an_attempt_only_when_they_time_out_alone() {
+    check(
+        "
+        shared 0,30000,0,0,dlq
+        join a reports isolates; publish k*2; claim a 0#1 start; claim a 1#1 start; +30s
+        claim a 0#1 start; claim a 0#1 ack; claim a 1#1 start; +30s
+        ",
+        expect![[r#""#]],
     );
 }

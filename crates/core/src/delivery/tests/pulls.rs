@@ -15,6 +15,7 @@ const ALL: PullDemand = PullDemand {
     batches_keys: false,
     allows_overlap: false,
     isolates_suspects: false,
+    retry: crate::RetryPolicy { retries: None, backoff_ms: None },
 };
 
 /// An engine on a log whose messages have 100 bytes and alternate between two keys.

@@ -185,6 +185,7 @@ fn events() -> impl Strategy<Value = EngineEvent> {
                 batches_keys,
                 allows_overlap: batches_keys,
                 isolates_suspects: true,
+                retry: crate::RetryPolicy { retries: None, backoff_ms: None },
             })
         ),
         (offsets(), pulled())

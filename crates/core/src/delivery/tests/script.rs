@@ -132,7 +132,12 @@ impl ScriptRunner {
                 let reports_starts = rest.contains(&"reports");
                 if reports_starts || rest.contains(&"silent") {
                     let isolates_suspects = rest.contains(&"isolates");
-                    let kind = ConsumerKind::Buffers { reports_starts, isolates_suspects };
+                    let has_other_topics = rest.contains(&"spans");
+                    let kind = ConsumerKind::Buffers {
+                        reports_starts,
+                        isolates_suspects,
+                        has_other_topics,
+                    };
                     self.open_buffered(consumer(rest[0]), capacity, kind);
                 } else if rest.contains(&"upstream") {
                     self.open_buffered(consumer(rest[0]), capacity, ConsumerKind::ReadsAhead);

@@ -3,6 +3,7 @@
 use super::super::*;
 use super::script::config;
 use crate::delivery::{ConsumerKind, Extension, RetryDelay, Settlement};
+use crate::policy::RetryPolicy;
 
 const WORKER: ConsumerId = ConsumerId(1);
 const TASK: Offset = Offset(0);
@@ -104,6 +105,16 @@ impl Queue {
             capacity: 8,
             kind: ConsumerKind::Worker { concurrency: 4, isolates_suspects: true },
         }]);
+    }
+
+    /// Replaces the worker, which shuts down, by one that has declared `retry`.
+    fn deploy(&mut self, retry: RetryPolicy) {
+        let kind = ConsumerKind::Worker { concurrency: 4, isolates_suspects: false };
+        self.send_all(vec![
+            EngineEvent::Closed { consumer: WORKER, clean: true },
+            EngineEvent::Opened { consumer: WORKER, capacity: 8, kind },
+            EngineEvent::RetryDeclared { consumer: WORKER, retry },
+        ]);
     }
 
     fn kill(&mut self) {
@@ -374,4 +385,87 @@ fn a_lease_that_waits_for_credit_uses_no_attempt_until_it_is_sent() {
         queue.join();
         assert_eq!(queue.delivery(), (next_attempt, ORDINARY));
     }
+}
+
+fn retries(count: u32) -> RetryPolicy {
+    RetryPolicy { retries: Some(count), backoff_ms: None }
+}
+
+#[test]
+fn the_retries_of_a_worker_hold_for_its_deliveries_also_after_a_restart() {
+    let mut queue = Queue::new(0, "dlq");
+    queue.deploy(retries(3));
+    assert_eq!(queue.delivery(), (1, ORDINARY));
+    queue.restart();
+    queue.wait(RECONNECT_GRACE_MS_MAX);
+    queue.restart();
+    queue.deploy(retries(3));
+    queue.nack();
+    queue.nack();
+    assert_eq!(queue.delivery(), (4, LAST));
+    assert!(queue.dead_letters.is_empty());
+    queue.nack();
+    assert_eq!(queue.engine.progress().cursor(), TASK.next());
+    assert!(queue.engine.progress().tasks().declared_retries.is_empty());
+}
+
+#[test]
+fn a_worker_without_retries_takes_none_from_a_task_that_it_gives_back() {
+    let mut queue = Queue::new(3, "dlq");
+    queue.join();
+    queue.nack();
+    queue.deploy(retries(0));
+    assert_eq!(queue.delivery(), (2, LAST));
+    queue.deploy(RetryPolicy::default());
+    assert_eq!(queue.delivery(), (2, ORDINARY));
+}
+
+#[test]
+fn the_backoff_of_a_pull_holds_for_its_messages() {
+    let mut queue = Queue::new(3, "dlq");
+    let retry = RetryPolicy { retries: None, backoff_ms: Some(HOUR_MS) };
+    let demand = PullDemand { messages: 1, bytes: 1, retry, ..PullDemand::default() };
+    // The first pull only makes the engine read the log.
+    queue.send(EngineEvent::Pulled(demand));
+    queue.send(EngineEvent::Pulled(demand));
+    queue.nack();
+    queue.join();
+    queue.wait(HOUR_MS - 1);
+    assert_eq!(queue.engine.lease(TASK), None);
+    queue.wait(1);
+    queue.nack();
+    assert_eq!(queue.delivery(), (3, ORDINARY));
+}
+
+#[test]
+fn the_policy_of_an_operator_overrides_the_retries_of_a_worker() {
+    let mut queue = Queue::new(2, "block");
+    queue.deploy(retries(0));
+    queue.nack();
+    assert_eq!(queue.engine.lease(TASK), None);
+    let policy = Box::new(queue.engine.config().policy.clone());
+    queue.send(EngineEvent::PolicyOwnerChanged { policy, has_own_policy: true });
+    assert_eq!(queue.delivery(), (2, ORDINARY));
+}
+
+#[test]
+fn a_batch_that_is_never_split_uses_attempts_only_after_many_failures() {
+    let mut queue = Queue::with_tasks(Offset(2), 0, "dlq");
+    let kind = ConsumerKind::Buffers {
+        reports_starts: true,
+        isolates_suspects: true,
+        has_other_topics: false,
+    };
+    let attempt = Some(AttemptId { number: 1, consumer: WORKER, epoch: 0 });
+    for _ in 0..=STANDBY_DEATHS_MAX {
+        assert!(queue.dead_letters.is_empty());
+        queue.send(EngineEvent::Opened { consumer: WORKER, capacity: 8, kind });
+        for offset in [Offset(0), Offset(1)] {
+            let start = Settlement::Extend(Extension::Standby { is_standby: false });
+            queue.send(start.event(offset, attempt));
+        }
+        queue.kill();
+    }
+    assert_eq!(queue.dead_letters.len(), 2);
+    assert!(queue.dead_letters[0].contains("process a smaller batch"));
 }

@@ -9,7 +9,7 @@ use crate::format::frame::FRAME_PAYLOAD_MAX;
 use crate::format::step;
 use danube_core::delivery::records::{Suspicion, TaskStep};
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
-use danube_core::{Offset, SubscriptionId};
+use danube_core::{Offset, RetryPolicy, SubscriptionId};
 use std::collections::{BTreeSet, HashSet};
 use std::hash::BuildHasher;
 
@@ -195,6 +195,11 @@ fn changed_tasks(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
     }
     for offset in old.suspicions.keys().filter(|offset| !new.suspicions.contains_key(offset)) {
         steps.push(TaskStep::Suspected(*offset, Suspicion::default()).into());
+    }
+    for offset in old.declared_retries.keys() {
+        if !new.declared_retries.contains_key(offset) {
+            steps.push(TaskStep::Declared(*offset, RetryPolicy::default()).into());
+        }
     }
     for (id, _) in old.logs.spawns().filter(|(id, _)| new.logs.spawn(*id).is_none()) {
         steps.push(TaskStep::Spawning(id, None).into());

@@ -182,6 +182,7 @@ impl ReliableSubscription {
         let order = order::OrderSettings::new(topic, record);
         let Order { is_ordered, is_audit_log } = order.resolve(topic, record.kind);
         let config = EngineConfig {
+            has_own_policy: deps.catalog.view().has_own_policy(&topic.name, name),
             queue: Arc::clone(&topic.settings.load().queue),
             outcome_records: outcome_records(deps, topic),
             is_sqs: name.as_str() == SubscriptionName::SQS,
@@ -356,10 +357,8 @@ impl ReliableSubscription {
         if record.kind != self.kind && !self.engine.has_live_consumers(turn.now) {
             self.change_kind(turn, record.kind);
         }
-        if let Some(policy) = &record.failure_policy
-            && *policy != self.engine.config().policy
-        {
-            self.set_policy(turn, policy.clone());
+        if let Some(policy) = &record.failure_policy {
+            self.apply_policy(turn, policy);
         }
         if let Some(window_max) = record.max_unacked_messages
             && (window_max != self.window_max || self.native_window.is_some())
@@ -370,9 +369,18 @@ impl ReliableSubscription {
         self.set_declared_order(turn, record.declared_order());
     }
 
-    fn set_policy(&mut self, turn: &mut Turn<'_>, policy: FailurePolicy) {
-        self.update_stream_terms(&policy);
-        self.step(turn, EngineEvent::PolicyChanged(policy));
+    fn apply_policy(&mut self, turn: &mut Turn<'_>, policy: &FailurePolicy) {
+        let has_own_policy = turn.catalog.view().has_own_policy(&turn.topic.name, &self.name);
+        let config = self.engine.config();
+        let event = if has_own_policy != config.has_own_policy {
+            EngineEvent::PolicyOwnerChanged { policy: Box::new(policy.clone()), has_own_policy }
+        } else if *policy != config.policy {
+            EngineEvent::PolicyChanged(policy.clone())
+        } else {
+            return;
+        };
+        self.update_stream_terms(policy);
+        self.step(turn, event);
     }
 
     pub(super) fn set_rate(&mut self, turn: &mut Turn<'_>, per_second: u32) {

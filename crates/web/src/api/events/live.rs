@@ -166,6 +166,8 @@ impl LiveStream {
             worker: None,
             retry: None,
             is_refresh: false,
+            splits_pattern: false,
+            has_other_topics: false,
             start: None,
             create_as: None,
         };

@@ -145,8 +145,8 @@ pub(crate) struct PullRequest {
     /// The duration of each message's lease, in milliseconds; by default the subscription's ack
     /// timeout.
     pub lease_ms: Option<u64>,
-    /// The maximum number of times that the subscription redelivers a failed message. Ignored if an
-    /// operator has set a failure policy.
+    /// The maximum number of redeliveries if a message of this pull fails. It also becomes the
+    /// policy of a subscription that the pull creates. Ignored if an operator has set a policy.
     pub retries: Option<u32>,
     /// The delay before the first redelivery of a failed message, in milliseconds. It doubles with
     /// each further redelivery.

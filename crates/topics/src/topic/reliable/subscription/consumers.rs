@@ -8,7 +8,7 @@ use crate::topic::stream::{
 use crate::wall_time;
 use danube_catalog::settings::Limit;
 use danube_core::delivery::{ConsumerKind, DeliveryEngine, EngineConfig, EngineEvent};
-use danube_core::{ConsumerId, FailurePolicy, Fault, SubscriptionType, Tick};
+use danube_core::{ConsumerId, FailurePolicy, Fault, RetryPolicy, SubscriptionType, Tick};
 use std::sync::Arc;
 
 /// How long a topic stays loaded after a consumer has disconnected. A consumer that restarts then
@@ -54,9 +54,17 @@ impl ReliableSubscription {
         self.kind = kind;
         self.bodies.clear();
         let EngineConfig {
-            policy, queue, outcome_records, state_limit, is_sqs, is_ordered, ..
+            policy,
+            has_own_policy,
+            queue,
+            outcome_records,
+            state_limit,
+            is_sqs,
+            is_ordered,
+            ..
         } = self.engine.config().clone();
         let config = EngineConfig {
+            has_own_policy,
             queue,
             outcome_records,
             state_limit,
@@ -109,6 +117,11 @@ impl ReliableSubscription {
         let reader = queue.reader();
         let kind = wire.kind();
         events.push(EngineEvent::Opened { consumer, capacity: wire.queue_len_max(), kind });
+        if let ConsumerProtocol::Native { retry, .. } = wire
+            && retry != RetryPolicy::default()
+        {
+            events.push(EngineEvent::RetryDeclared { consumer, retry });
+        }
         queue.reports_starts = matches!(kind, ConsumerKind::Buffers { reports_starts: true, .. });
         queue.is_worker = kind.is_worker();
         if let ConsumerProtocol::Compatible(connection) = wire {

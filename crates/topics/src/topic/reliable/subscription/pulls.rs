@@ -10,7 +10,7 @@ use danube_core::delivery::{
     EngineEvent, Extension, LeaseReceipt, PULLED_LEASES_MAX, PullDemand, Settlement,
 };
 use danube_core::name::ConsumerName;
-use danube_core::{ConsumerId, Fault, Offset, Tick};
+use danube_core::{ConsumerId, Fault, Offset, RetryPolicy, Tick};
 use danube_wire::record::Record;
 use std::collections::{HashMap, VecDeque};
 
@@ -44,16 +44,28 @@ struct Presence {
     until: Tick,
     /// The token of the worker's last pull.
     token: Option<TokenRef>,
+    /// The retry options that a named worker need not repeat in its next pull.
+    retry: RetryPolicy,
 }
 
 impl Pulls {
-    fn note_present(&mut self, now: Tick, call: &PullCall) {
+    fn note_present(&mut self, now: Tick, call: &mut PullCall) {
         let worker = call.worker.clone();
+        if worker.is_some()
+            && call.demand.retry == RetryPolicy::default()
+            && let Some(presence) = self.present.get(&worker)
+        {
+            call.demand.retry = presence.retry;
+        }
         if !self.present.contains_key(&worker) {
             self.present.retain(|_, presence| presence.until > now);
         }
         let fits = self.present.len() < RECENT_WORKERS || self.present.contains_key(&worker);
-        let presence = Presence { until: now.after_ms(DETACH_AFTER_MS), token: call.token.clone() };
+        let presence = Presence {
+            until: now.after_ms(DETACH_AFTER_MS),
+            token: call.token.clone(),
+            retry: call.demand.retry,
+        };
         self.present.insert(worker.filter(|_| fits), presence);
     }
 
@@ -82,7 +94,7 @@ impl ReliableSubscription {
         self.pulls.get_or_insert_default()
     }
 
-    pub(in crate::topic::reliable) fn add_pull(&mut self, turn: &mut Turn<'_>, call: PullCall) {
+    pub(in crate::topic::reliable) fn add_pull(&mut self, turn: &mut Turn<'_>, mut call: PullCall) {
         if call.leaves {
             self.remove_worker(turn, &call.worker);
             return drop(call.reply.send(Ok(None)));
@@ -98,7 +110,7 @@ impl ReliableSubscription {
             self.widen_window(turn, PULLED_LEASES_MAX);
         }
         if call.demand.messages > 0 {
-            self.pulls().note_present(turn.now, &call);
+            self.pulls().note_present(turn.now, &mut call);
         }
         let calls = match (call.waits, call.demand.messages) {
             (false, _) => &mut self.pulls().immediate,
