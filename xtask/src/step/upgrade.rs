@@ -1,7 +1,7 @@
 //! Step `upgrade` of `soak`: upgrades a cluster of the previous release one broker at a time, while
-//! workers with that release's libraries go on.
+//! workers with that release's libraries go on. Also tests today's libraries on its broker.
 
-use super::{build, interop, tools};
+use super::{build, interop, test_command, tools, typescript};
 use crate::node::Node;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result};
@@ -46,10 +46,27 @@ pub fn setup(workspace: &Workspace) -> Result<()> {
     let Node { program, npm } = &node;
     cmd!(shell, "{program} {npm} install --no-save --ignore-scripts --no-audit --no-fund").run()?;
     cmd!(shell, "{program} {npm} run build").run()?;
+    typescript::build_package(workspace)?;
     interop::tasks_python(workspace).map(drop)
 }
 
+/// Tests the Python and TypeScript libraries on a broker of the previous release.
+fn test_libraries(workspace: &Workspace) -> Result<()> {
+    let broker = release_dir(workspace).join("target/debug/danube");
+    let shell = workspace.shell()?;
+    shell.change_dir("python");
+    shell.set_var("DANUBE_BIN", &broker);
+    let arguments = ["discover", "-s", "tests", "-p", "previous_broker.py"];
+    test_command::python(&shell, &interop::tasks_python(workspace)?, &arguments)?;
+
+    let node = tools::node(workspace)?;
+    let shell = typescript::test_shell(workspace, &node)?;
+    shell.set_var("DANUBE_BIN", &broker);
+    test_command::typescript(&shell, &node, &["previous-broker.js"])
+}
+
 pub fn run(workspace: &Workspace) -> Result<()> {
+    test_libraries(workspace)?;
     let shell = workspace.shell()?;
     shell.set_var("PREVIOUS_RELEASE", release_dir(workspace));
     shell.set_var("NODE", tools::node(workspace)?.program);
