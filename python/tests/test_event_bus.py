@@ -46,6 +46,15 @@ with SyncClient(url) as client, client.subscribe("orders", "billing", type="keep
             print("end", flush=True)
 """
 
+KILLED_WITH_TWO = """
+import os, signal, sys
+from danube_tasks import SyncClient
+
+with SyncClient(sys.argv[1]) as client, client.subscribe("orders", "billing") as events:
+    batch = [events.receive(), events.receive()]
+    os.kill(os.getpid(), signal.SIGKILL)
+"""
+
 
 class Recorder(logging.Handler):
     def __init__(self) -> None:
@@ -325,6 +334,17 @@ class Blame(EventCase):
             clock.pass_ack_timeout(share=0.4)
             batch += [await soon(messages.receive()) for _ in range(2)]
             self.assertEqual([await message.ack() for message in batch], [True] * 3)
+
+    async def test_a_loop_that_is_killed_with_a_message_of_each_partition_uses_no_attempt(self) -> None:
+        await self.broker.ctl("topics", "create", "orders", "--intent", "event_stream", "--partitions", "2")
+        for number in range(2):
+            await self.client.publish(f"orders-part-{number}", number)
+        killed = await asyncio.create_subprocess_exec(sys.executable, "-c", KILLED_WITH_TWO, self.broker.url)
+        self.assertEqual(await soon(killed.wait()), -signal.SIGKILL)
+        async with self.client.subscribe("orders", "billing") as messages:
+            for _ in range(2):
+                message = await soon(messages.receive())
+                self.assertEqual((message.attempt, await message.ack()), (1, True))
 
     async def test_a_buffered_message_outlasts_its_ack_timeout(self) -> None:
         await self.stream(5, "exclusive", "--max-redelivery-count 0", ack_timeout_s=0.3)

@@ -5,9 +5,9 @@ from contextlib import suppress
 from typing import Any
 from unittest import mock
 
-from danube_tasks import Client, Queue, Refused, TaskFailed, worker
+from danube_tasks import Client, Queue, Refused, TaskFailed, worker, workflow
 from danube_tasks.testing import local_broker
-from support import PATIENCE_S, Case, done, soon
+from support import PATIENCE_S, Case, done, fail, soon
 
 
 def signing(subscription: str) -> Any:
@@ -50,6 +50,53 @@ class Defaults(Case):
             await self.client.result("jobs@1", timeout=PATIENCE_S)
         self.assertEqual(failed.exception.type, "NotStartedInTime")
         busy.then(done)
+
+    async def test_so_does_one_on_a_topic_that_stores_nothing(self) -> None:
+        await self.broker.ctl("topics", "create", "live", "--intent", "realtime")
+        puppet = await self.puppet(topic="live", subscription="s")
+        first = asyncio.create_task(self.client.request("live", "busy", timeout=PATIENCE_S))
+        busy = await puppet.next()
+        with self.assertRaises(TimeoutError):
+            await self.client.request("live", "late", timeout=0.2)
+        await asyncio.sleep(0.5)
+        await self.client.publish("live", "next")
+        busy.then(done)
+        await first
+        self.assertEqual(await puppet.take(1), ["next"])
+
+    async def test_a_parent_gets_the_outcome_of_the_target_or_the_only_subscription(self) -> None:
+        billing = signing("billing")
+
+        @workflow("parents")
+        async def parent(ctx: Any) -> Any:
+            return await ctx.join(await ctx.spawn("child", billing if ctx.data else "jobs", None))
+
+        async def outcome(names_target: bool) -> Any:
+            return await self.client.result(await self.client.submit(parent, names_target), timeout=PATIENCE_S)
+
+        await self.enterAsyncContext(self.client.working(parent, signing("audit")))
+        self.assertEqual(await outcome(False), "audit")
+        with self.assertRaisesRegex(TaskFailed, "but not `billing`"):
+            await outcome(True)
+        await self.enterAsyncContext(self.client.working(billing))
+        self.assertEqual(await outcome(True), "billing")
+        with self.assertRaisesRegex(TaskFailed, "several subscriptions"):
+            await outcome(False)
+
+    async def test_the_retries_of_a_worker_apply_only_to_its_own_attempts(self) -> None:
+        async def attempts(**declared: Any) -> int:
+            """Returns how often a task fails under a worker with these options."""
+            async with self.client.working(worker("jobs", **declared)(failing)):
+                task = await self.client.submit("jobs")
+                return int((await self.until(task, "dead_lettered")).attempts)
+
+        async def failing(ctx: Any) -> None:
+            await fail()
+
+        self.assertEqual(await attempts(retries=1, backoff="1ms"), 2)
+        self.assertEqual([await attempts(retries=0), await attempts(retries=3), await attempts()], [1, 4, 2])
+        await self.broker.ctl("topics", "set-failure-policy", "jobs", "-s", "workers", "--max-redelivery-count", "2")
+        self.assertEqual(await attempts(retries=0), 3)
 
     async def test_a_listing_has_all_tasks_or_fails(self) -> None:
         submitted = await asyncio.gather(*(self.client.submit("jobs") for _ in range(150)))

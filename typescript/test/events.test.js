@@ -571,3 +571,30 @@ for (const kind of ["loop", "worker"]) {
     assert.equal(client.logged.filter((line) => line.includes("left out")).length, 1);
   });
 }
+
+test("a worker on a pattern keeps the stored type, and gets the topics that store nothing", async (t) => {
+  const client = connect(t, broker);
+  await prepare(client, "/default/mixed/ledger", { type: "failover", count: 2 });
+  await prepare(client, "/default/mixed/plain");
+  await topics("create", "/default/mixed/live", "--intent", "realtime");
+  const [active, standby] = [
+    await puppet(client, "/default/mixed/*", { subscription: "s" }),
+    await puppet(client, "/default/mixed/*", { subscription: "s" }),
+  ];
+  const first = await active.next();
+  assert.equal(first.data, 0);
+  // The other worker gets a task of the shared subscription, and none of the ledger's.
+  await client.publish("/default/mixed/plain", "stored");
+  const stored = await until(() => standby.started.shift());
+  assert.equal(stored.data, "stored");
+  stored.finish();
+  await standby.working.close();
+  await client.publish("/default/mixed/live", "live");
+  const seen = [];
+  for (let running = first; seen.length < 2; seen.push(running.data)) {
+    assert.deepEqual(active.started, []);
+    running.finish();
+    running = await active.next();
+  }
+  assert.deepEqual(seen.toSorted(), [1, "live"]);
+});

@@ -47,7 +47,7 @@ test("a busy worker that has not pulled since a restart still counts as a respon
     has_consumers: true,
     result_subscription: "workers",
     needs_subscription: false,
-    stores_tasks: true,
+    expires_requests: true,
   });
 });
 

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { TimeoutError, worker } from "danube-tasks";
-import { connect, puppet, range, sharedBroker } from "./support.js";
+import { TimeoutError, worker, workflow } from "danube-tasks";
+import { connect, puppet, range, sharedBroker, untilState } from "./support.js";
 
 const broker = await sharedBroker();
 
@@ -67,4 +67,31 @@ test("an incomplete cancellation goes on with the other topics, and then throws"
   };
   await assert.rejects(connect(t, broker, { fetch: hindered }).cancel("run"), error);
   for (const task of tasks) assert.equal((await client.get(task)).state, "cancelled");
+});
+
+test("a parent gets the outcome of the target or the only subscription", async (t) => {
+  const client = connect(t, broker);
+  const signing = (subscription) => worker("children", { subscription }, () => subscription);
+  const billing = signing("billing");
+  const parent = workflow("parents", async (ctx) => ctx.join(await ctx.spawn("child", ctx.data ? billing : "children")));
+  const outcome = async (namesTarget) => client.result(await client.submit(parent, namesTarget), { timeout: 60 });
+  await client.working(parent);
+  await client.working(signing("audit"));
+  assert.equal(await outcome(false), "audit");
+  await client.working(billing);
+  assert.equal(await outcome(true), "billing");
+  await assert.rejects(outcome(false), /several subscriptions/);
+});
+
+test("the retries of a worker apply only to its own attempts", async (t) => {
+  const client = connect(t, broker);
+  const attempts = async (declared) => {
+    const working = await client.working(worker("failing", declared, () => Promise.reject(new Error("bad"))));
+    const task = await client.submit("failing");
+    await untilState(client, task, "dead_lettered");
+    await working.close();
+    return (await client.get(task)).attempts;
+  };
+  assert.equal(await attempts({ retries: 1, backoff: "1ms" }), 2);
+  assert.deepEqual([await attempts({ retries: 0 }), await attempts({ retries: 3 }), await attempts({})], [1, 4, 2]);
 });

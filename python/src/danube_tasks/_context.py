@@ -17,6 +17,7 @@ from ._lease import Lease
 from ._message import PARTITION, PREFIX, Options, decode, schema_choice, topic_name
 from ._messaging.blocking import blocking, blocking_overloaded
 from ._messaging.registry import Lookup
+from ._messaging.requests import REPLY_FROM
 from ._messaging.signatures import (
     D,
     Defer,
@@ -83,7 +84,7 @@ _OWN_ATTRIBUTES = (
     *(PREFIX + name for name in ("replayed-from-dlq", "replayed-subscription")),
     *("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt"),
     *(PREFIX + name for name in ("deferred-by", "parent-end", "allow-large-result", "clock-jump")),
-    *("x-delivery-steps", "x-reply-from"),
+    *("x-delivery-steps", REPLY_FROM),
 )
 # A task with both of these attributes is a request. If it has only one, that attribute belongs to the application.
 _REPLY_ADDRESS = (PREFIX + "reply-to", PREFIX + "correlation-id")
@@ -448,7 +449,7 @@ class Context(MessageFields, Generic[T]):
         if isinstance(items, str | bytes | Mapping):
             raise TypeError(f"`spawn_many` takes a list with the data of each child, not a {type(items).__name__}")
         expected = expected_from(topic)
-        build = partial(self._child_messages, topic, options, Lookup.RECENT)
+        build = partial(self._joined_messages, topic, options)
         return await self._durable().children.spawn(name, topic_name(name_of(topic)), list(items), expected, build)
 
     @overload
@@ -584,6 +585,14 @@ class Context(MessageFields, Generic[T]):
             for data in items:
                 resolve(target, data, options)
                 messages.append(await child_message(topic, data, self._below(data, options), encoder, self._policy is not None))
+        return messages
+
+    async def _joined_messages(self, target: Any, options: Options, items: Sequence[Any]) -> list[Any]:
+        """Returns the messages of children, each with the subscription whose outcome counts, if the target names one."""
+        messages = await self._child_messages(target, options, Lookup.RECENT, items)
+        if subscription := expected_from(target).subscription:
+            for message in messages:
+                message.attributes[REPLY_FROM] = subscription
         return messages
 
     async def _send_below(self, data: Any, options: Options, send: Callable[[Options], Awaitable[Sent]]) -> Sent:

@@ -101,6 +101,7 @@ class Subscription:
             raise TypeError(f"`{unknown.pop()}` is no option; there are {', '.join(SubscribeOptions.__annotations__)}")
         self._fields = consumer_fields(options.get("type") or None, options.get("start"), options.get("key_filters"))
         self._fields.update(subscription=name, consumer_name=unique_name(), reports_starts=True, isolates_suspects=True)
+        self._fields["has_other_topics"] = "*" in topic
         self._data_type, self._prefetch = options.get("data_type", Any), whole(options.get("prefetch", 100))
         if not 1 <= self._prefetch <= PREFETCH_MAX:
             raise ValueError(f"prefetch is {self._prefetch}; it must be from 1 to {PREFETCH_MAX}")

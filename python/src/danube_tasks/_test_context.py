@@ -341,6 +341,10 @@ class TestContext(Context[Any]):
             self._built[_identity(topic_name(name_of(target)), message)] = Submitted(name_of(target), data, options)
         return messages
 
+    async def _joined_messages(self, target: Any, options: Options, items: Sequence[Any]) -> list[Any]:
+        # A test has no subscriptions.
+        return await self._child_messages(target, options, Lookup.RECENT, items)
+
     def _list_tasks(self, spawn: Any) -> None:
         self.submitted.extend(self._built[_identity(spawn.topic, message)] for message in spawn.messages)
 

@@ -15,6 +15,7 @@ import {
   type Feed,
   ISOLATES_SUSPECTS,
   type Receiver,
+  SPLITS_PATTERN,
   workerHeaders,
   type WorkerTraits,
 } from "../workers/puller.js";
@@ -25,6 +26,7 @@ import type { Decoder } from "./decoder.js";
 /** The interval at which added partitions, a pattern's new topics and those that were left out are looked for. */
 const REFRESH_MS = 2_000;
 const DEFAULT_CONCURRENCY = { "x-danube-default-concurrency": "true" };
+const HAS_OTHER_TOPICS = { "x-danube-has-other-topics": "true" };
 
 /** The options that apply only to a topic's first attachment, or to the listings after the first. */
 type Start = Optional<{ position: string; create_as: "reliable" | "non_reliable"; is_refresh: boolean }>;
@@ -44,6 +46,8 @@ export type Target = { topic: string; subscription: string; consumer: string; ty
     /** Whether the receiver has a buffer, and calls `Attachment.take` for each message that leaves it. */
     reportsStarts: boolean;
     worker: AsWorker;
+    /** Whether it follows only the topics of its pattern that the worker's pulls leave out. */
+    splitsPattern: boolean;
   }>;
 
 export interface AttachedReceiver extends Omit<Receiver, "deliver"> {
@@ -53,13 +57,13 @@ export interface AttachedReceiver extends Omit<Receiver, "deliver"> {
 interface Attached {
   handle?: string;
   topics: string[];
+  is_split?: boolean;
   warning?: string;
   type?: StoredType;
 }
 
 export class Consumer implements Feed, Owner {
   readonly leases = new Set<Lease>();
-  readonly changed = new Condition();
   readonly #closing = new AbortController();
   readonly closing: AbortSignal = this.#closing.signal;
   readonly #closed = new AbortController();
@@ -79,6 +83,7 @@ export class Consumer implements Feed, Owner {
     readonly decoder: Decoder,
     private readonly target: Target,
     private readonly receiver: AttachedReceiver,
+    readonly changed = new Condition(),
   ) {
     this.#warnings = new Warnings(transport.logger);
   }
@@ -172,7 +177,9 @@ export class Consumer implements Feed, Owner {
         continue;
       }
       try {
-        const { handle, topics, warning, type } = await this.#attach(topic, start);
+        const { handle, topics: listed, is_split, warning, type } = await this.#attach(topic, start);
+        // A broker of 0.4.0 lists all topics, and its pulls cover all that store messages.
+        const topics = this.target.splitsPattern && !is_split ? [] : listed;
         // A listing repeats its warning at each refresh.
         if (!handle) this.#warnings.log(warning);
         else if (warning) this.transport.logger.warn(warning);
@@ -209,7 +216,7 @@ export class Consumer implements Feed, Owner {
   }
 
   #attach(topic: string, start: Start): Promise<Attached> {
-    const { subscription, consumer, type, key_filters, reportsStarts, worker } = this.target;
+    const { subscription, consumer, type, key_filters, reportsStarts, worker, splitsPattern } = this.target;
     const { concurrency, retries, backoff_ms } = worker ?? {};
     const body = JSON.stringify({
       subscription,
@@ -222,13 +229,14 @@ export class Consumer implements Feed, Owner {
       retries,
       backoff_ms,
     });
-    const loopHeaders = reportsStarts ? ISOLATES_SUSPECTS : {};
-    return this.transport.once(topicPath(topic, "attach"), body, {
-      signal: this.closed,
-      headers: worker
-        ? { ...workerHeaders(worker), ...(worker.hasDefaultConcurrency && DEFAULT_CONCURRENCY) }
-        : loopHeaders,
-    });
+    const headers = {
+      ...(worker && workerHeaders(worker)),
+      ...(worker?.hasDefaultConcurrency && DEFAULT_CONCURRENCY),
+      ...(splitsPattern && SPLITS_PATTERN),
+      ...(reportsStarts && ISOLATES_SUSPECTS),
+      ...(reportsStarts && this.#isMatch(topic) && HAS_OTHER_TOPICS),
+    };
+    return this.transport.once(topicPath(topic, "attach"), body, { signal: this.closed, headers });
   }
 
   #consume(topic: string, handle: string, storedType: StoredType | undefined): Promise<void> {

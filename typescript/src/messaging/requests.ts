@@ -16,8 +16,8 @@ import { CORRELATION_ID } from "./replies.js";
 /** Marks a request whose caller reads the stored result. */
 export const REPLY_AS_RESULT = "x-reply-as-result";
 const REPLY_TO = `${PREFIX}reply-to`;
-/** The subscription that replies to a request. To every other one, the request is a plain task. */
-const REPLY_FROM = "x-reply-from";
+/** The subscription that replies to a request, or whose outcome a child's parent gets. Others get a plain task. */
+export const REPLY_FROM = "x-reply-from";
 const ERROR = `${PREFIX}error`;
 /** The interval at which a waiting request is checked for a failed delivery. */
 const CHECK_MS = 1_000;
@@ -67,7 +67,7 @@ export async function request<R>(backend: Backend, topic: string, data: unknown,
     Object.keys(options.attributes ?? {}).some((name) => name.startsWith(`${PREFIX}expires-`));
   return backend.transport.within(`a request on ${topic}`, { timeoutMs, signal }, async (signal) => {
     const probe = await requireResponder(backend, topic);
-    const expires = probe.stores_tasks && !hasExpiry && timeoutMs <= EXPIRES_MS_MAX;
+    const expires = probe.expires_requests && !hasExpiry && timeoutMs <= EXPIRES_MS_MAX;
     const added = { ...replyFrom(topic, subscription, probe), ...(expires && attributesOf({ expires: timeout })) };
     const reply = await backend.replies.expect(replyTo, correlation, signal);
     const task = await submit({ timeoutMs: Infinity, signal }, added);

@@ -3,7 +3,8 @@
 import type { Context } from "../context.js";
 import { runAsTask } from "../current.js";
 import { below } from "../messaging/lineage.js";
-import { type Named, nameOf, resolve } from "../queue.js";
+import { REPLY_FROM } from "../messaging/requests.js";
+import { type Named, nameOf, resolve, subscriptionOf } from "../queue.js";
 import type { NewMessage } from "../transport/wire.js";
 import { topicName } from "../values/names.js";
 import type { Options } from "../values/options.js";
@@ -20,8 +21,14 @@ export function spawnChildren(
   items: unknown[],
   options: Options,
 ): Promise<Child[]> {
-  const encodeFrom = (from: number, freshness: Freshness) =>
-    encodeChildren(parent, steps, target, items.slice(from), options, freshness);
+  const encodeFrom = async (from: number, freshness: Freshness) => {
+    const messages = await encodeChildren(parent, steps, target, items.slice(from), options, freshness);
+    const subscription = subscriptionOf(target);
+    if (subscription) {
+      for (const message of messages) message.attributes = { ...message.attributes, [REPLY_FROM]: subscription };
+    }
+    return messages;
+  };
   return steps.children.spawn(name, topicName(nameOf(target)), items, encodeFrom);
 }
 

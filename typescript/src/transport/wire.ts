@@ -223,7 +223,7 @@ export interface Probe {
   has_consumers: boolean;
   result_subscription?: string;
   needs_subscription?: boolean;
-  stores_tasks?: boolean;
+  expires_requests?: boolean;
 }
 
 export interface TaskList {

@@ -34,6 +34,9 @@ const LAST_PEEK_MS = 100;
 /** How long closing waits for the last settlements. */
 export const CLOSE_MS = 5_000;
 export const ISOLATES_SUSPECTS = { "x-danube-isolates-suspects": "true" };
+export const SPLITS_PATTERN = { "x-danube-splits-pattern": "true" };
+/** How long a pulled task waits for a slot that a message of an attached topic has taken, before it is released. */
+const SLOT_WAIT_MS = 1_000;
 
 /** What a worker says about itself when it pulls or attaches. */
 export type WorkerTraits = Optional<{ isWorkflow: boolean; isDefaultSubscription: boolean }>;
@@ -62,6 +65,8 @@ export interface Receiver {
 export interface Intake extends Omit<Receiver, "capacity"> {
   /** Called when the puller is idle. The puller then waits for the next `Puller.call`. */
   ready(): void;
+  /** Returns whether the worker's attached topics have taken the slots for which it has pulled. */
+  isCrowded(): boolean;
   /** Called when a pull has ended. `hasMore` says whether the queue seems to have more tasks. */
   answered(hasMore: boolean): void;
 }
@@ -100,7 +105,6 @@ export class Puller implements Feed {
   readonly #abort = new AbortController();
   #isStopped = false;
   #hasJoined = false;
-  #hasSetPolicy = false;
   #next: Call | undefined;
   #request: { waits: boolean; isInterrupted: boolean } | undefined;
   readonly #warnings: Warnings;
@@ -254,15 +258,14 @@ export class Puller implements Feed {
     const { topic, subscription, worker, lease_ms, retries, backoff_ms, type } = this.source;
     const subscribing = { subscription, type, position: this.#position };
     const wait_ms = waits ? WAIT_MS : 0;
-    // Workers with different retry policies would overwrite each other at every pull.
-    const policy = (max ? this.#hasSetPolicy : this.#hasJoined) ? {} : { retries, backoff_ms };
+    const headers = { ...workerHeaders(this.source), ...(topic.includes("*") && SPLITS_PATTERN) };
     const wanted = max ? { max, lease_ms } : { peek: true };
     this.#request = { waits, isInterrupted: false };
     try {
       const pulled = await this.transport.once<Pulled>(
         topicPath(topic, "pull"),
-        JSON.stringify({ ...subscribing, worker, must_exist: this.#hasJoined, wait_ms, ...wanted, ...policy }),
-        { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers: workerHeaders(this.source) },
+        JSON.stringify({ ...subscribing, worker, must_exist: this.#hasJoined, wait_ms, ...wanted, retries, backoff_ms }),
+        { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers },
       );
       if (!this.#hasJoined && (pulled.type === "exclusive" || pulled.type === "failover")) {
         await this.#giveBack(pulled.messages);
@@ -270,8 +273,6 @@ export class Puller implements Feed {
       }
       this.#warnings.log(pulled.warning);
       for (const text of pulled.left_out ?? []) this.#warnings.log(text);
-      // Through a pattern or a partitioned topic, a pull sets the policy only where it gets messages.
-      if (max) this.#hasSetPolicy = pulled.messages[0]?.id.startsWith(`${topic}@`) ?? false;
       this.#hasJoined = true;
       return pulled;
     } catch (error) {
@@ -310,8 +311,13 @@ export class Puller implements Feed {
     // A task that must run alone comes first, so that it need not wait for the rest of its batch.
     batch.sort((a, b) => Number(!a.message.runs_alone) - Number(!b.message.runs_alone));
     let pausedAt = performance.now();
+    const waitsUntil = pausedAt + SLOT_WAIT_MS;
     for (const lease of batch) {
-      if (!lease.hasEnded) this.intake.deliver(lease);
+      if (this.intake.isCrowded()) {
+        await this.changed.until(() => this.#isStopped || !this.intake.isCrowded(), waitsUntil - performance.now());
+      }
+      if (this.intake.isCrowded()) lease.release();
+      else if (!lease.hasEnded) this.intake.deliver(lease);
       if (performance.now() - pausedAt > BLOCKED_MS) {
         await this.#catchUp();
         pausedAt = performance.now();

@@ -43,6 +43,8 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
   readonly concurrency: number;
   readonly #puller: Puller;
   #feed: Feed;
+  /** Receives from the topics of a pattern that pulls cannot serve. */
+  readonly #unpulled: Feed | undefined;
   /** Until the worker has started: the feeds for a topic that stores nothing, and for a type that pulls cannot serve. */
   #fallbacks: { unstored: Feed | undefined; attached: Feed } | undefined;
   readonly #logger: Log;
@@ -90,6 +92,10 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
         ? undefined
         : new Consumer(transport, settler, decoder, target, this);
       this.#fallbacks = { unstored, attached };
+      if (topic.includes("*")) {
+        const split = { ...target, worker: asWorker, splitsPattern: true };
+        this.#unpulled = new Consumer(transport, settler, decoder, split, this, this.#puller.changed);
+      }
     }
     addWorker(this, { concurrency: this.concurrency, isPooled: !!executor });
   }
@@ -99,6 +105,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     await first.start();
     this.#fallbacks = undefined;
     if (this.#feed !== first) await this.#feed.start();
+    await this.#unpulled?.start();
   }
 
   fail(error: Error): void {
@@ -112,13 +119,14 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
 
   /** Starts no more tasks, waits up to `graceMs` for the running ones, and returns the rest to the queue. */
   async close(graceMs: number): Promise<void> {
-    const { changed, leases } = this.#feed;
+    const { changed } = this.#feed;
+    const feeds = this.#unpulled ? [this.#feed, this.#unpulled] : [this.#feed];
     update().stop(this);
-    this.#feed.stop();
+    for (const feed of feeds) feed.stop();
     for (const ctx of this.#workflows) ctx.expectShutdown();
     if (this.#workflows.size) await changed.until(() => !this.#workflows.size, MARKING_MS);
-    await changed.until(() => !leases.size || this.#isInterrupted, graceMs);
-    await this.#feed.close();
+    await changed.until(() => feeds.every(({ leases }) => !leases.size) || this.#isInterrupted, graceMs);
+    await Promise.all(feeds.map((feed) => feed.close()));
     await changed.until(() => !this.#running, CLEANUP_MS);
     removeWorker(this);
   }
@@ -145,12 +153,16 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     this.#puller.interrupt();
   }
 
+  isCrowded(): boolean {
+    return !!this.#unpulled?.leases.size && !capacity(this);
+  }
+
   answered(hasMore: boolean): void {
     update().answered(this, hasMore, performance.now());
   }
 
   wake(): void {
-    if (this.#feed !== this.#puller) this.#feed.changed.notify();
+    if (this.#feed !== this.#puller || this.#unpulled) this.#feed.changed.notify();
   }
 
   deliver(lease: Lease): void {

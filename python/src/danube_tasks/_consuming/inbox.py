@@ -115,7 +115,10 @@ class Inbox:
             return False
         self.reporter.flush()
         expired = self.in_state(State.IN_HAND)
-        self.reporter.time_out(expired)
+        if len(expired) > 1:
+            self.reporter.suspect(expired)
+        else:
+            self.reporter.time_out(expired)
         for delivery in expired:
             self._end(delivery, State.LOST)
         return True

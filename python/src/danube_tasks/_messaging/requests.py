@@ -8,7 +8,7 @@ from .._errors import Refused
 from .._message import PREFIX, attributes_of
 from .._values.duration import millis
 
-# The subscription that replies to a request. To every other one, the request is a plain task.
+# The subscription that replies to a request, or whose outcome a child's parent gets. To others, the message is a plain task.
 REPLY_FROM = "x-reply-from"
 # A request with a longer timeout does not expire. The broker refuses durations of over 100 years.
 _EXPIRES_S_MAX = 365 * 24 * 3600
@@ -32,5 +32,5 @@ class Call:
         elif probe.needs_subscription:
             raise Refused(f"{topic} has several subscriptions, and none is `workers`; pass the `subscription` that should reply")
         has_expiry = any(name.startswith(PREFIX + "expires-") for name in attributes if isinstance(name, str))
-        if probe.stores_tasks and not has_expiry and self.timeout_s <= _EXPIRES_S_MAX:
+        if probe.expires_requests and not has_expiry and self.timeout_s <= _EXPIRES_S_MAX:
             attributes.update(attributes_of({"expires": self.timeout_s}))
