@@ -100,10 +100,11 @@ class Control(Case):
         self.assertEqual(await puppet.take(1), ["long"])
 
     async def test_a_duration_does_not_depend_on_the_clock_of_the_producer(self) -> None:
-        for error_s in (-8 * 3600, 8 * 3600):
+        durations = {"delay": "1h", "expires": "2h"}
+        for error_s, options in (-8 * 3600, durations), (8 * 3600, durations), (8 * 3600, {"at": "+1h", "expires": "+2h"}):
             before_ms = int(time.time() * 1000)
             with mock.patch("danube_tasks._message.time", mock.Mock(time=lambda error_s=error_s: time.time() + error_s)):
-                task = await self.client.submit(JOBS, delay="1h", expires="2h")
+                task = await self.client.submit(JOBS, **options)
             offset = task.rpartition("@")[2]
             (stored,) = await self.ctl_json("topics", "peek", JOBS, "--start-offset", offset)
             times = {name: int(value) for name, value in stored["attributes"].items() if name.endswith("-ms")}

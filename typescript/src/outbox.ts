@@ -71,7 +71,7 @@ async function insert(db: Database, topic: string, data: unknown, given: Options
   const payload = bytesOf(encodeLabelled(data, attributes));
   checkTask(topic, payload.length, attributes);
   // A row's delay and lifetime count from now, and not from when the relay publishes it.
-  if (options.delay != null) Reflect.deleteProperty(attributes, DELAY);
+  if (options.delay != null || options.at != null) Reflect.deleteProperty(attributes, DELAY);
   if (options.expires != null) Reflect.deleteProperty(attributes, EXPIRES_IN);
   const subject = options.schema ?? "";
   checkText("`schema`", subject);

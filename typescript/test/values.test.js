@@ -28,6 +28,8 @@ test("durations, times and rates have the forms of the command line", async () =
     assert.equal(await attribute("dedup-window-ms", { dedupWindow }), String(ms));
   }
   assert.equal(await attribute("delay-ms", { delay: "1h" }), "3600000");
+  assert.equal(await attribute("delay-ms", { at: "+1h" }), "3600000");
+  assert.equal(await attribute("expires-in-ms", { expires: "+1h" }), "3600000");
   assert.equal(await attribute("expires-in-ms", { expires: "1h" }), "3600000");
   assert.equal(await attribute("expires-in-ms", { expires: "2027-03-01" }), undefined);
   const time = new Date(Date.UTC(2027, 2, 1));

@@ -78,12 +78,19 @@ def expiry_ms(expires: Duration | date) -> int:
         raise ValueError(f"{not_duration}; `expires` also takes a time, such as 2027-03-01T09:30:00Z") from None
 
 
+def _ahead_ms(moment: object) -> int | None:
+    """Returns the duration of a time such as "+1h", in milliseconds."""
+    if isinstance(moment, str) and moment.strip().startswith("+"):
+        return millis(moment.strip()[1:])
+    return None
+
+
 def _lifetime_ms(expires: Duration | date) -> int | None:
-    """Returns `expires` in milliseconds, unless it is a time."""
+    """Returns `expires` in milliseconds, unless it is a fixed time."""
     if not isinstance(expires, date):
         with suppress(ValueError):
             return millis(expires)
-    return None
+    return _ahead_ms(expires)
 
 
 def whole(number: Any) -> Any:
@@ -134,6 +141,8 @@ def attributes_of(options: Options) -> dict[str, str]:
             schema_choice(options)
     if (delay := options.get("delay")) is not None and options.get("at") is None:
         attributes[DELAY] = str(millis(delay))
+    elif (ahead_ms := _ahead_ms(options.get("at"))) is not None and delay is None:
+        attributes[DELAY] = str(ahead_ms)
     if (expires := options.get("expires")) is not None and (lifetime := _lifetime_ms(expires)) is not None:
         attributes[EXPIRES_IN] = str(lifetime)
     return attributes

@@ -61,10 +61,15 @@ export function expiryMs(expires: Duration | Time): number {
   return Number.isNaN(time) ? Date.now() + millis(expires) : Math.max(0, time);
 }
 
-/** Returns `expires` in milliseconds, unless it is a point in time. */
+/** Returns the duration of a time such as "+1h", in milliseconds. */
+export function aheadMs(time: unknown): number | undefined {
+  return typeof time === "string" && time.trim().startsWith("+") ? millis(time.trim().slice(1)) : undefined;
+}
+
+/** Returns `expires` in milliseconds, unless it is a fixed point in time. */
 export function lifetimeMs(expires: Duration | Time): number | undefined {
   if (expires instanceof Date) return undefined;
-  return typeof expires === "string" && !Number.isNaN(parseTime(expires.trim())) ? undefined : millis(expires);
+  return typeof expires === "string" && !Number.isNaN(parseTime(expires.trim())) ? aheadMs(expires) : millis(expires);
 }
 
 function parseTime(text: string): number {

@@ -1,6 +1,6 @@
 // Checks options, and converts those of a task to the attributes that any client could set.
 
-import { type Duration, expiryMs, lifetimeMs, millis, storedRate, type Time, unixMs } from "./duration.js";
+import { aheadMs, type Duration, expiryMs, lifetimeMs, millis, storedRate, type Time, unixMs } from "./duration.js";
 import { schemaChoiceOf, type SchemaOptions, type SchemaVersion } from "./schema-options.js";
 
 export const PREFIX = "x-danube-";
@@ -108,6 +108,8 @@ export function attributesOf(options: Options): Attributes {
     if (name && convert && value != null) attributes[PREFIX + name] = String(convert(value as never));
   }
   if (options.delay != null && options.at == null) attributes[DELAY] = String(millis(options.delay));
+  const ahead = options.delay == null ? aheadMs(options.at) : undefined;
+  if (ahead !== undefined) attributes[DELAY] = String(ahead);
   const lifetime = options.expires == null ? undefined : lifetimeMs(options.expires);
   if (lifetime !== undefined) attributes[EXPIRES_IN] = String(lifetime);
   for (const [name, value] of Object.entries(attributes)) {

@@ -497,8 +497,9 @@ impl WorkerBuilder {
         self
     }
 
-    /// Sets how often a failed task is delivered again. This changes the subscription's failure
-    /// policy, unless an operator has set one; the worker then logs a warning.
+    /// Sets how often a task that fails in this worker is delivered again. It is stored only in a
+    /// subscription that the worker creates. If an operator has set a failure policy, that applies
+    /// instead, and the worker logs a warning.
     pub fn retries(mut self, retries: u32) -> WorkerBuilder {
         self.retry.get_or_insert_default().retries = Some(retries);
         self
@@ -519,8 +520,7 @@ impl WorkerBuilder {
     }
 
     /// Customizes the worker's consumer, for example its name, additional topics, reader version
-    /// or subscription type. Without a type, it keeps a key-shared subscription, and makes any
-    /// other shared.
+    /// or subscription type. Without a type, it takes that of its subscription.
     pub fn consumer(
         mut self,
         set: impl FnOnce(ConsumerBuilder) -> ConsumerBuilder,
