@@ -7,6 +7,19 @@ from support import JOBS, PATIENCE_S, Case
 
 
 class Growth(Case):
+    async def test_a_client_that_has_not_seen_added_partitions_stores_a_key_in_its_new_one(self) -> None:
+        await self.broker.ctl("topics", "create", JOBS, "--intent", "task_queue", "--partitions", "2")
+        await self.client.submit(JOBS)
+        await self.broker.ctl("topics", "configure", JOBS, "--partitions", "3")
+        keys = [f"k{number % 12}" for number in range(120)]
+        ids = await asyncio.gather(*(self.client.submit(JOBS, key=key) for key in keys))
+        async with Client(self.broker.url) as late:
+            for key in keys[:12]:
+                own = [task for task, other in zip(ids, keys, strict=True) if other == key]
+                partitions, _, offsets = zip(*(task.partition("@") for task in [*own, await late.submit(JOBS, key=key)]), strict=True)
+                self.assertEqual(len(set(partitions)), 1, key)
+                self.assertEqual(list(offsets), sorted(offsets, key=int), key)
+
     async def test_a_running_worker_and_submitter_use_added_partitions(self) -> None:
         await self.broker.ctl("topics", "create", JOBS, "--intent", "task_queue", "--partitions", "2")
         puppet = await self.puppet()

@@ -2,7 +2,7 @@
 
 use crate::{Catalog, Companion, ObjectKey, Subscription, Topic};
 use danube_core::key_moves::PartitionHistory;
-use danube_core::{Fault, Intent, SubscriptionName, SubscriptionType, TopicName};
+use danube_core::{Fault, Intent, SubscriptionName, SubscriptionType, TopicName, WallMs};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -57,9 +57,16 @@ impl Topic {
         self.settings.as_ref().is_some_and(|settings| settings.intent == Intent::AuditLog)
     }
 
-    /// Returns whether the record needs format level 23 for a subscription's order.
-    pub(crate) fn has_unordered_subscription(&self) -> bool {
+    /// Returns whether the record needs format level 23 for what it says about order.
+    pub(crate) fn has_new_order_fields(&self) -> bool {
         self.subscriptions.values().any(|record| record.is_unordered)
+            || self.branch_of.as_ref().is_some_and(|branch| branch.partition_since.is_some())
+    }
+
+    /// Returns when this partition began to take keys. A branch has its source's history.
+    pub(crate) fn partition_since(&self) -> WallMs {
+        let inherited = self.branch_of.as_ref().and_then(|branch| branch.partition_since);
+        inherited.unwrap_or(self.created_at)
     }
 }
 
@@ -113,7 +120,7 @@ impl Catalog {
     /// Returns the partition counts that the topic `base` has had.
     pub fn partition_history(&self, base: &TopicName) -> PartitionHistory {
         let partitions = self.partitions(base);
-        let created = partitions.iter().filter_map(|name| Some(self.topic(name)?.created_at));
+        let created = partitions.iter().filter_map(|name| Some(self.topic(name)?.partition_since()));
         let is_declared = self.partition_count(base).is_some();
         PartitionHistory::of(created, if is_declared { 0 } else { CREATED_TOGETHER_MS })
     }

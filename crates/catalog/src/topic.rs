@@ -602,6 +602,10 @@ pub struct Branch {
     pub id: TopicId,
     /// One past the last offset that the branch shares with its source.
     pub end: Offset,
+    /// When the source partition began to take keys, if partitions were added to its topic. Needs
+    /// format level 23.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition_since: Option<WallMs>,
 }
 
 /// A topic's schema validation settings and the history of changes to them.

@@ -13,7 +13,8 @@ use crate::ids::{FNV_OFFSET_BASIS, WallMs, fnv1a_64};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For how long after partitions are added a key's messages may still reach its former partition
-/// and keep their order, in milliseconds.
+/// and keep their order, in milliseconds. This is for producers that do not declare their partition
+/// count, such as upstream clients. The others are refused there at once.
 pub const PRODUCERS_FOLLOW_MS: u64 = 300_000;
 /// Maximum number of awaited keys that a subscription remembers for one partition. Beyond that, all
 /// keys from the partitions with further ones wait.

@@ -29,6 +29,8 @@ pub enum Reason {
     TooManyAttributes,
     /// The topic stores no messages, so none can be pulled.
     NonReliable,
+    /// The topic has more partitions than the producer divides its messages among.
+    PartitionsAdded,
     /// A cause without a code of its own, or with one that this version does not know.
     #[default]
     Other,
@@ -90,6 +92,12 @@ const REASONS: &[(Reason, &str, &str); Reason::Other as usize] = &[
         Reason::NonReliable,
         "non_reliable",
         "An HTTP pull is refused because the topic stores no messages. Attach a consumer instead.",
+    ),
+    (
+        Reason::PartitionsAdded,
+        "partitions_added",
+        "The topic has more partitions than the producer knows. Look them up, and send the refused \
+         messages to their new partitions. The libraries do that themselves.",
     ),
 ];
 

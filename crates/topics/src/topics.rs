@@ -177,8 +177,9 @@ impl TopicRouter for Topics {
         &'a self,
         partition: &'a TopicName,
         subscription: &'a danube_core::SubscriptionName,
+        is_subscribing: bool,
     ) -> BoxFuture<'a, Result<EarlierKeys, Fault>> {
-        self.find_earlier_keys(partition, subscription).boxed()
+        self.find_earlier_keys(partition, subscription, is_subscribing).boxed()
     }
 
     fn hand_over_task(
@@ -500,7 +501,7 @@ impl Topics {
             else {
                 return Ok(());
             };
-            let Some(catalog::Branch { source, id: from, end }) =
+            let Some(catalog::Branch { source, id: from, end, .. }) =
                 topic.branch_of.as_deref().cloned()
             else {
                 return Ok(());

@@ -18,7 +18,7 @@ from ._errors import Away, DanubeError, Refused
 from ._transport.io import Promise, io_thread, log
 from ._message import PARTITION
 from ._transport.proxy import FRAME_LEN, BodyLimit
-from ._transport.reasons import concerns_schema, refusal_of
+from ._transport.reasons import PARTITIONS_ADDED, concerns_schema, refusal_of
 from ._session import Session
 from ._wire import INVALID, MOVED, PASSING
 
@@ -53,8 +53,16 @@ class Entry:
     outdated_by: Refused | None = None
 
 
-class _PartitionRemoved(Exception):
-    """Stops a producer whose topic was created again without its partition."""
+class _PartitionsChanged(Exception):
+    """Stops a producer whose topic has grown, or was created again without its partition."""
+
+
+@dataclass(frozen=True, slots=True)
+class Routing:
+    """The partition count by which a producer's messages are routed, and what to call when the topic has more."""
+
+    count: int
+    on_outdated: Callable[[], None]
 
 
 async def create_topic(cluster: Cluster, topic: str, purpose: Purpose) -> list[str]:
@@ -75,12 +83,15 @@ class Producer:
         owner: Any = None,
         on_open_refused: Callable[[str], Awaitable[bool]] | None = None,
         reencode: Callable[[list[Entry]], Awaitable[None]] | None = None,
+        routing: Routing | None = None,
     ) -> None:
         """If `on_open_refused` returns True for the topic, the producer stops and keeps its unsent messages for `drain`.
+        It does the same when the broker refuses its `routing`.
 
         `reencode` gets the outdated entries of a batch, and must encode each again or else fail it.
         """
         self._reencode = reencode
+        self._routing = routing
         self.topic, self._cluster, self._on_invalid = topic, cluster, on_invalid
         self._on_open_refused = on_open_refused
         # The `PartitionOwner` to try once before a lookup.
@@ -216,7 +227,13 @@ class Producer:
         self._open = session, number, answers
         delivery = "NON_RELIABLE" if purpose is Purpose.REPLY else "RELIABLE"
         session.frame().open_producers.add(
-            producer=number, topic=self.topic, producer_name=self._name, delivery=delivery, locate=locate, task_queue=purpose in QUEUED
+            producer=number,
+            topic=self.topic,
+            producer_name=self._name,
+            delivery=delivery,
+            locate=locate,
+            task_queue=purpose in QUEUED,
+            partition_count=self._routing.count if self._routing else 0,
         )
         opened = await answers.get()
         if hasattr(opened, "partitions"):
@@ -259,7 +276,7 @@ class Producer:
             try:
                 await self._cluster.persistently(lambda: self._publish(size))
                 await self._requeue_outdated()
-            except _PartitionRemoved:
+            except _PartitionsChanged:
                 break
             except Exception as error:
                 for entry in self._batch:
@@ -298,6 +315,10 @@ class Producer:
         unanswered = dict(enumerate(self._batch, self._first))
         while unanswered:
             answer = await answers.get()
+            if self._routing and getattr(answer, "reason_code", None) == PARTITIONS_ADDED:
+                self._waiting.extendleft(reversed(self._batch))
+                self._routing.on_outdated()
+                raise _PartitionsChanged
             is_stored = hasattr(answer, "first_offset")
             if not is_stored and getattr(answer, "refusal", None) != INVALID:
                 # MOVED means that the messages did not reach the log. After RETRY or a lost session, they may have.
@@ -335,7 +356,7 @@ class Producer:
                     entry.stored.set_exception(error)
             else:
                 self._waiting.extendleft(reversed(self._batch))
-            raise _PartitionRemoved from None
+            raise _PartitionsChanged from None
 
     def _fit_batch(self, limit: BodyLimit) -> int:
         """Refuses what a proxy would never accept, and puts back what exceeds one frame. Returns the remaining size."""

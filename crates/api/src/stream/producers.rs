@@ -62,6 +62,10 @@ pub(super) struct StreamProducer {
     /// Number of this producer's batches that await a response.
     pending: Arc<AtomicU32>,
     rejected: RejectedSequences,
+    /// The number of partitions among which the client divides its messages, or 0.
+    partition_count: u32,
+    /// The highest sequence number that may be stored.
+    last_passed: u64,
     /// The cache lines to prefetch when publishing a batch.
     footprint: Footprint<7>,
     _member: Permit,
@@ -70,6 +74,15 @@ pub(super) struct StreamProducer {
 impl StreamProducer {
     pub(super) fn topic(&self) -> TopicId {
         self.topic.identity().id
+    }
+
+    /// Refuses a batch that was routed by an outdated partition count. A batch that may already be
+    /// stored is let through, so that the client can send every refused message elsewhere.
+    fn check_routing(&self, first_sequence: u64) -> Result<(), Refused> {
+        if self.partition_count == 0 || first_sequence <= self.last_passed {
+            return Ok(());
+        }
+        Ok(self.topic.check_partition_count(self.partition_count)?)
     }
 }
 
@@ -162,11 +175,14 @@ impl Producers {
             let refused = Refused::new(proto::Refusal::Moved, reason);
             return self.outbox.refuse(number, first_sequence, count, refused);
         };
-        let admitted = admit(producer, first_sequence, count)
+        let admitted = producer
+            .check_routing(first_sequence)
+            .and_then(|()| admit(producer, first_sequence, count))
             .and_then(|()| auth.publish(&self.deps.access, count.into()).map_err(Refused::from));
         if let Err(refused) = admitted {
             return self.outbox.refuse(number, first_sequence, count, refused);
         }
+        producer.last_passed = producer.last_passed.max(first_sequence + u64::from(count) - 1);
         let (runs, refused) = encode_batch(&self.deps, producer, first_sequence, &messages);
         for (sequence, fault) in refused {
             self.outbox.refuse(number, sequence, 1, fault.into());
@@ -515,6 +531,8 @@ pub(super) async fn open(
         },
         pending,
         rejected: RejectedSequences::default(),
+        partition_count: request.partition_count,
+        last_passed: opened.last_sequence,
     };
     Ok((producer, response))
 }

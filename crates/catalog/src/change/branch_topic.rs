@@ -85,6 +85,8 @@ impl BranchTopic {
         if let Some(count) = count {
             catalog.set_partition_count(target.clone(), count);
         }
+        let is_resized =
+            catalog.has_safe_defaults() && catalog.partition_history(source).0.len() > 1;
         let mut created = Vec::with_capacity(sources.len());
         for ((from, topic), end) in sources.iter().zip(ends) {
             let name = match from.partition() {
@@ -104,8 +106,12 @@ impl BranchTopic {
                 branch.overrides.schedule_creators.clear();
                 // New subscriptions skip the shared messages by default, so work is not repeated.
                 branch.unsubscribed_from = *end;
-                branch.branch_of =
-                    Some(Box::new(Branch { source: from.clone(), id: topic.id, end: *end }));
+                branch.branch_of = Some(Box::new(Branch {
+                    source: from.clone(),
+                    id: topic.id,
+                    end: *end,
+                    partition_since: is_resized.then(|| topic.partition_since()),
+                }));
                 branch
             })?);
         }

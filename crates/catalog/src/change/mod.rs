@@ -376,7 +376,7 @@ impl Change {
                 create.set.unordered.is_some()
             }
             Change::RestoreTopics(RestoreTopics::Finish { content, .. }) => {
-                content.topics.values().any(crate::Topic::has_unordered_subscription)
+                content.topics.values().any(crate::Topic::has_new_order_fields)
             }
             _ => false,
         }

@@ -132,6 +132,8 @@ pub struct TopicSettings {
     pub pause: Option<Box<Pause>>,
     /// The order that the topic gives its subscriptions.
     pub order: crate::Order,
+    /// The configured partition count of the topic to which this partition belongs, or 0.
+    pub partition_count: u32,
     /// Whether retention limits are suspended while the topic has no subscription.
     waits_for_subscription: bool,
     /// Whether the topic is a broker's audit log, in which missing messages would look like
@@ -211,6 +213,7 @@ impl TopicSettings {
             queue: Arc::new(QueuePolicy { copies_end: topic.copies_end(), ..queue }),
             pause: catalog.pause(name).cloned().map(Box::new),
             order: catalog.topic_order(topic),
+            partition_count: catalog.partition_count(&name.base()).unwrap_or(0),
             limits: LIMITS.map(limit),
         }
     }

@@ -129,3 +129,34 @@ async fn a_moved_key_waits_for_another_broker_while_other_keys_go_on() {
         assert_eq!(texts(&puller.take(TOPIC, 1).await), [texts(&earlier)[0].replace(":0", ":1")]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_producer_that_has_not_seen_added_partitions_stores_nothing_in_a_former_one() {
+    let node = Node::start();
+    ctl(&node, &format!("topics create {TOPIC} --intent event_stream --partitions 2"));
+    let client = connect(&node).await;
+    let producer = client.producer(TOPIC).open().await.expect("opened");
+    let dropped = client.producer(TOPIC).open().await.expect("opened");
+    ctl(&node, &format!("topics configure {TOPIC} --partitions 3"));
+
+    let keys = [key(0, 0), key(0, 1), key(1, 0), key(1, 2)];
+    let sent = Vec::from_iter(keys.iter().cycle().take(4_000));
+    let mut receipts = Vec::new();
+    for key in &sent {
+        let message = NewMessage::new("entry").key(key.as_str());
+        receipts.push(producer.enqueue(message).await.expect("enqueued"));
+    }
+    producer.close().await.expect("all are stored");
+    let mut last_offsets = std::collections::BTreeMap::new();
+    for (key, receipt) in sent.iter().zip(receipts) {
+        let id = receipt.await.expect("stored");
+        assert_eq!(id.topic(), format!("{TOPIC}-part-{}", partition_of(key, 3)));
+        assert!(last_offsets.insert(key, id.offset()) < Some(id.offset()), "{key} is out of order");
+    }
+
+    let message = NewMessage::new("last").key(keys[3].as_str());
+    let receipt = dropped.enqueue(message).await.expect("enqueued");
+    drop(dropped);
+    let id = receipt.await.expect("stored");
+    assert_eq!((id.topic(), id.offset()), (format!("{TOPIC}-part-2").as_str(), 1_000));
+}

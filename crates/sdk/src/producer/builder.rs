@@ -2,13 +2,13 @@
 
 use super::Producer;
 use super::encoding::EncodingState;
-use super::partitions::{PartitionOpener, PartitionSet};
+use super::partitions::{Follower, PartitionOpener, PartitionSet};
 use crate::error::Error;
 use crate::names::unique_name;
 use crate::stream::cluster::{BrokerRoute, ClusterConnections};
 use crate::stream::growth::FollowedTopic;
 use crate::stream::producer::{
-    AbandonedOpen, BatchLimits, FirstAttempt, OpenMode, OpenOutcome, ProducerSpec,
+    AbandonedOpen, BatchLimits, FirstAttempt, Following, OpenMode, OpenOutcome, ProducerSpec,
 };
 use danube_core::TopicName;
 use danube_wire::proto::stream::{
@@ -20,7 +20,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
-use tokio::task::JoinHandle;
 
 /// Default maximum number of messages in a publish batch.
 const BATCH_MESSAGES_DEFAULT: u32 = 1_000;
@@ -232,7 +231,7 @@ impl ProducerBuilder {
         })?;
         let asked = self.ask_bootstrap(create_queue.is_some());
         let (partitions, follower) = match self.within_timeout(asked).await?? {
-            BootstrapAnswer::Opened(partitions) => (partitions, None),
+            BootstrapAnswer::Opened(partitions) => (Arc::new(partitions), None),
             BootstrapAnswer::Located(owners, asked) => self.open_located(&owners, &asked).await?,
             BootstrapAnswer::NeedsLookup(abandoned) => {
                 if let Some(create_queue) = create_queue {
@@ -304,7 +303,7 @@ impl ProducerBuilder {
         &self,
         owners: &[PartitionOwner],
         asked: &BrokerRoute,
-    ) -> Result<(PartitionSet, Option<JoinHandle<()>>), Error> {
+    ) -> Result<(Arc<PartitionSet>, Option<Follower>), Error> {
         let mut existing = Vec::new();
         let mut attempts = HashMap::new();
         for owner in owners {
@@ -323,11 +322,13 @@ impl ProducerBuilder {
         &self,
         targets: &[String],
         first: impl Fn(&str) -> FirstAttempt,
-    ) -> Result<(PartitionSet, Option<JoinHandle<()>>), Error> {
-        let opener = self.opener();
-        let mut partitions = opener.open(&[], targets, first).await?;
+    ) -> Result<(Arc<PartitionSet>, Option<Follower>), Error> {
         let followed =
             FollowedTopic::new(&self.topic, targets).filter(|_| self.partitions.is_none());
+        let mut opener = self.opener();
+        opener.spec.following =
+            followed.is_some().then(|| Following { count: targets.len(), refused: Arc::default() });
+        let partitions = Arc::new(opener.open(&[], targets, first).await?);
         let follower = followed.map(|topic| partitions.follow(opener, topic));
         Ok((partitions, follower))
     }
@@ -340,6 +341,7 @@ impl ProducerBuilder {
             exclusive: self.exclusive,
             delivery: self.delivery,
             schema: self.schema.clone(),
+            following: None,
         };
         PartitionOpener { cluster: Arc::clone(&self.cluster), spec, limits: self.limits.clone() }
     }

@@ -21,7 +21,7 @@ use danube_core::ids::partition_of;
 use danube_wire::stream::Message;
 use encoding::EncodingState;
 use futures::future::join_all;
-use partitions::PartitionSet;
+use partitions::{Follower, PartitionSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -34,13 +34,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 pub struct Producer {
     topic: String,
     cluster: Arc<ClusterConnections>,
-    partitions: PartitionSet,
+    partitions: Arc<PartitionSet>,
     round_robin: AtomicUsize,
     /// Whether the producer validates each payload against its schema before publishing.
     validates: AtomicBool,
     encoding: EncodingState,
     /// The task that opens added partitions.
-    follower: Option<tokio::task::JoinHandle<()>>,
+    follower: Option<Follower>,
 }
 
 impl Producer {
@@ -81,7 +81,7 @@ impl Producer {
             attributes: &attributes,
             ..Message::default()
         };
-        self.partition_for(|| key_of(None, &attributes)).put(&message).await?.await
+        self.put(&message).await?.await
     }
 
     /// Publishes a [`NewMessage`], which can carry a key and other metadata, and waits like
@@ -128,8 +128,7 @@ impl Producer {
             self.check(&schema, message.payload()).await?;
         }
         message.join_current_trace();
-        let message = message.to_wire();
-        self.partition_for(|| key_of(message.routing_key, message.attributes)).put(&message).await
+        self.put(&message.to_wire()).await
     }
 
     /// Adds several messages to the next batches and returns [`Receipts`] that resolve to their
@@ -171,17 +170,17 @@ impl Producer {
         messages.iter_mut().for_each(NewMessage::join_current_trace);
         let mut receipts = Receipts::default();
         let now = now_ms();
-        let keyless_partition = self.partition_for(|| None);
-        let partition = |message: &NewMessage| match message.partition_key() {
-            None => keyless_partition,
-            key => self.partition_for(|| key),
-        };
-        let mut rest = &messages[..];
-        while let Some(target) = rest.first().map(partition) {
+        let keyless_partition = self.partition_for(self.partitions.current(), || None);
+        while let rest @ [first, ..] = &messages[receipts.len()..] {
+            let partitions = self.partitions.current();
+            let partition = |message: &NewMessage| match message.partition_key() {
+                None => keyless_partition,
+                key => self.partition_for(partitions, || key),
+            };
+            let target = partition(first);
             let others = rest.iter().position(|message| !Arc::ptr_eq(partition(message), target));
-            let (same_partition, others) = rest.split_at(others.unwrap_or(rest.len()));
-            target.put_all(same_partition, now, &mut receipts).await?;
-            rest = others;
+            let same_partition = &rest[..others.unwrap_or(rest.len())];
+            target.put_all(same_partition, partitions.len(), now, &mut receipts).await?;
         }
         refusal.map_or(Ok(receipts), Err)
     }
@@ -198,14 +197,7 @@ impl Producer {
     /// # }
     /// ```
     pub async fn flush(&self) -> Result<(), Error> {
-        let batches: Vec<_> =
-            self.partitions.current().iter().flat_map(PartitionProducer::flush).collect();
-        let mut flushed = Ok(());
-        for batch in batches {
-            let result = batch.wait_all().await;
-            flushed = flushed.and(result);
-        }
-        flushed
+        self.partitions.flush().await
     }
 
     /// Flushes the outstanding messages, then closes the producer on the broker.
@@ -220,11 +212,10 @@ impl Producer {
     /// # }
     /// ```
     pub async fn close(mut self) -> Result<(), Error> {
-        if let Some(follower) = self.follower.take() {
-            follower.abort();
-            let _ = follower.await;
-        }
         let flushed = self.flush().await;
+        if let Some(follower) = self.follower.take() {
+            follower.stop().await;
+        }
         self.partitions.current().iter().for_each(PartitionProducer::release);
         let tasks = self.partitions.take_tasks();
         let limit = self
@@ -320,9 +311,24 @@ impl Producer {
         })
     }
 
+    /// Enqueues a message in its partition, which is chosen again if the topic grows meanwhile.
+    async fn put(&self, message: &Message<'_>) -> Result<Receipt, Error> {
+        loop {
+            let partitions = self.partitions.current();
+            let target =
+                self.partition_for(partitions, || key_of(message.routing_key, message.attributes));
+            if let Some(receipt) = target.put(message, partitions.len()).await? {
+                return Ok(receipt);
+            }
+        }
+    }
+
     /// Chooses a partition: by hash for a message with a key, otherwise round-robin.
-    fn partition_for<'a>(&self, key: impl FnOnce() -> Option<&'a str>) -> &Arc<PartitionProducer> {
-        let partitions = self.partitions.current();
+    fn partition_for<'a, 'k>(
+        &self,
+        partitions: &'a [Arc<PartitionProducer>],
+        key: impl FnOnce() -> Option<&'k str>,
+    ) -> &'a Arc<PartitionProducer> {
         let count = partitions.len();
         if count == 1 {
             return &partitions[0];
@@ -332,11 +338,5 @@ impl Producer {
             None => self.round_robin.fetch_add(1, Ordering::Relaxed) % count,
         };
         &partitions[index]
-    }
-}
-
-impl Drop for Producer {
-    fn drop(&mut self) {
-        self.follower.iter().for_each(tokio::task::JoinHandle::abort);
     }
 }

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::stream::cluster::ClusterConnections;
 use crate::stream::growth::FollowedTopic;
 use crate::stream::producer::{
-    BatchLimits, FirstAttempt, OpenOutcome, PartitionProducer, ProducerSpec,
+    BatchLimits, FirstAttempt, Following, OpenOutcome, PartitionProducer, ProducerSpec, reroute,
 };
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -18,9 +18,6 @@ use tokio::task::JoinHandle;
 /// Receives the outcome of the initial open of one partition.
 type PendingOpen = oneshot::Receiver<Result<OpenOutcome, Error>>;
 
-/// The set that replaces another after a resize.
-type NextSet = Arc<OnceLock<PartitionSet>>;
-
 /// The open producers for one partition count. Dropping the set closes those that it opened.
 #[derive(Debug)]
 pub(super) struct PartitionSet {
@@ -28,18 +25,51 @@ pub(super) struct PartitionSet {
     /// Number of leading producers that belong to earlier sets.
     inherited: usize,
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// `None` if the producer does not follow its topic.
-    next: Option<NextSet>,
+    /// The set that has replaced this one after a resize.
+    next: OnceLock<Box<PartitionSet>>,
+}
+
+/// The task that follows a producer's topic. Once this is dropped, the task ends when the
+/// outstanding messages have their results, because those may still have to be rerouted.
+#[derive(Debug)]
+pub(super) struct Follower {
+    task: JoinHandle<()>,
+    _in_use: oneshot::Sender<()>,
+}
+
+impl Follower {
+    pub(super) async fn stop(self) {
+        self.task.abort();
+        let _ = self.task.await;
+    }
 }
 
 impl PartitionSet {
     fn chain(&self) -> impl Iterator<Item = &PartitionSet> {
-        std::iter::successors(Some(self), |set| set.next.as_ref()?.get())
+        std::iter::successors(Some(self), |set| set.next.get().map(Box::as_ref))
+    }
+
+    fn newest(&self) -> &PartitionSet {
+        self.chain().last().unwrap_or(self)
     }
 
     /// Returns the producers of the newest set, in partition order.
     pub(super) fn current(&self) -> &[Arc<PartitionProducer>] {
-        &self.chain().last().unwrap_or(self).producers
+        &self.newest().producers
+    }
+
+    /// Waits until every message that was enqueued so far has its result.
+    ///
+    /// # Errors
+    /// Returns the error of a message that was still outstanding and then failed.
+    pub(super) async fn flush(&self) -> Result<(), Error> {
+        let batches: Vec<_> = self.current().iter().flat_map(PartitionProducer::flush).collect();
+        let mut flushed = Ok(());
+        for batch in batches {
+            let result = batch.wait_all().await;
+            flushed = flushed.and(result);
+        }
+        flushed
     }
 
     /// Takes the background tasks of all producers, which end when those have closed.
@@ -47,33 +77,47 @@ impl PartitionSet {
         self.chain().flat_map(|set| std::mem::take(&mut *set.tasks.lock())).collect()
     }
 
-    /// Starts the task that extends this set whenever `topic` grows. The caller must abort it.
-    pub(super) fn follow(
-        &mut self,
-        opener: PartitionOpener,
-        mut topic: FollowedTopic,
-    ) -> JoinHandle<()> {
-        let mut slot = Arc::clone(self.next.insert(NextSet::default()));
-        let mut producers = self.producers.clone();
-        tokio::spawn(async move {
-            loop {
-                let partitions = topic.grown(&opener.cluster).await;
-                let Some(added) = partitions.strip_prefix(&topic.partitions[..]) else { continue };
-                match opener.open(&producers, added, |_| FirstAttempt::Lookup(None)).await {
-                    Ok(mut set) => {
-                        let next = Arc::clone(set.next.insert(NextSet::default()));
-                        producers.clone_from(&set.producers);
-                        std::mem::replace(&mut slot, next).get_or_init(|| set);
-                        topic.partitions = partitions;
-                    }
-                    Err(error) => {
-                        tracing::warn!(
-                            %error, topic = topic.name, "cannot open the added partitions; retrying"
-                        );
-                    }
+    /// Starts the task that extends this set whenever `topic` grows.
+    pub(super) fn follow(self: &Arc<Self>, opener: PartitionOpener, topic: FollowedTopic) -> Follower {
+        let partitions = Arc::clone(self);
+        let (in_use, dropped) = oneshot::channel::<()>();
+        let task = tokio::spawn(async move {
+            let finished = async {
+                let _ = dropped.await;
+                let _ = partitions.flush().await;
+            };
+            tokio::select! {
+                () = finished => {}
+                () = partitions.keep_growing(opener, topic) => {}
+            }
+        });
+        Follower { task, _in_use: in_use }
+    }
+
+    async fn keep_growing(&self, mut opener: PartitionOpener, mut topic: FollowedTopic) {
+        let Some(following) = opener.spec.following.clone() else { return };
+        loop {
+            let found = tokio::select! {
+                partitions = topic.grown(&opener.cluster) => Some(partitions),
+                () = following.refused.notified() => topic.look_up_growth(&opener.cluster).await,
+            };
+            let Some(partitions) = found else { continue };
+            let Some(added) = partitions.strip_prefix(&topic.partitions[..]) else { continue };
+            opener.spec.following = Some(Following { count: partitions.len(), ..following.clone() });
+            let former = self.newest();
+            match opener.open(&former.producers, added, |_| FirstAttempt::Lookup(None)).await {
+                Ok(set) => {
+                    reroute(&set.producers, former.producers.len()).await;
+                    former.next.get_or_init(|| Box::new(set));
+                    topic.partitions = partitions;
+                }
+                Err(error) => {
+                    tracing::warn!(
+                        %error, topic = topic.name, "cannot open the added partitions; retrying"
+                    );
                 }
             }
-        })
+        }
     }
 }
 
@@ -120,7 +164,7 @@ impl PartitionOpener {
             producers: existing.into(),
             inherited: existing.len(),
             tasks: Mutex::default(),
-            next: None,
+            next: OnceLock::new(),
         };
         let mut opened = Vec::new();
         for topic in added {
@@ -129,8 +173,7 @@ impl PartitionOpener {
             } else {
                 format!("{}-{}", self.spec.name, set.producers.len())
             };
-            let schema = self.spec.schema.clone();
-            let spec = ProducerSpec { topic: topic.as_str().into(), name, schema, ..self.spec };
+            let spec = ProducerSpec { topic: topic.as_str().into(), name, ..self.spec.clone() };
             let producer = PartitionProducer::new(spec, self.limits.clone());
             let (sender, receiver) = oneshot::channel();
             let task = Arc::clone(&producer).run(Arc::clone(&self.cluster), first(topic), sender);

@@ -67,10 +67,12 @@ pub(crate) trait TopicRouter: Send + Sync {
     ) -> BoxFuture<'_, Result<HandoverRecord, Fault>>;
 
     /// Returns the messages in other partitions for which `subscription` of `partition` must wait.
+    /// If it `is_subscribing`, the partitions that lack it are awaited too.
     fn earlier_keys<'a>(
         &'a self,
         partition: &'a TopicName,
         subscription: &'a SubscriptionName,
+        is_subscribing: bool,
     ) -> BoxFuture<'a, Result<EarlierKeys, Fault>>;
 
     /// Publishes to a topic on whichever broker owns it.

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use danube_broker_registry::{TaggedPayload, ValidatorSnapshot};
 use danube_catalog::SYSTEM_NAMESPACE;
 use danube_catalog::settings::Limit;
-use danube_core::Fault;
 use danube_core::task::attribute::DEDUP_KEY;
 use danube_core::task::check_routed_by_dedup_key;
+use danube_core::{Fault, Reason};
 use danube_wire::limit::{check_encoded_fields, check_message_len, too_long};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::Record;
@@ -54,6 +54,25 @@ impl TopicHandle {
             schema: self.schema_validator().snapshot(),
             is_publishable: self.check_publishable(),
         }
+    }
+
+    /// Checks that a producer which divides its messages among `count` partitions sends each key
+    /// where the other producers do. Only a reliable topic has an order to keep.
+    ///
+    /// # Errors
+    /// `Retry` if the topic has more partitions.
+    pub fn check_partition_count(&self, count: u32) -> Result<(), Fault> {
+        if self.0.log.is_none() || self.identity().settings.load().partition_count <= count {
+            return Ok(());
+        }
+        // Compare with what a lookup returns, so that the producer can always follow.
+        let base = self.identity().name.base();
+        let current = self.0.deps.catalog.view().partitions(&base).len();
+        if current <= count as usize {
+            return Ok(());
+        }
+        let why = format!("topic `{base}` now has {current} partitions, not {count}; look them up");
+        Err(Fault::retry(why).because(Reason::PartitionsAdded))
     }
 
     fn check_publishable(&self) -> Result<(), Fault> {

@@ -15,25 +15,21 @@ use danube_wire::record::Record;
 
 const READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 const READS_PER_PAGE: usize = 16;
-/// For this many milliseconds, a new subscription is expected on the partitions that lack it. A
-/// consumer creates it on one partition after another.
-const SUBSCRIBING_MS: u64 = 2_000;
 
 impl Topics {
-    /// Returns the messages for which `subscription` of the partition `target` must wait.
+    /// Returns the messages for which `subscription` of the partition `target` must wait. If it
+    /// `is_subscribing`, the partitions that lack it are awaited too.
     pub(super) async fn find_earlier_keys(
         &self,
         target: &TopicName,
         subscription: &SubscriptionName,
+        is_subscribing: bool,
     ) -> Result<EarlierKeys, Fault> {
         let view = self.deps.catalog.view();
         let deleted = || Fault::not_found(format!("topic `{target}` was deleted"));
         let partitions = view.partitions(&target.base());
         let position = partitions.iter().position(|name| name == target).ok_or_else(deleted)?;
         let history = view.partition_history(&target.base());
-        let is_new = view.subscription(target, subscription).is_some_and(|record| {
-            record.created_at.0.abs_diff(wall_time::time().wall.0) < SUBSCRIBING_MS
-        });
         let mut request = peer::FindEarlierKeys {
             subscription: subscription.to_string(),
             target: position as u32,
@@ -46,7 +42,7 @@ impl Topics {
             let name = &partitions[source as usize];
             request.source = source;
             match self.add_earlier_keys(name, request.clone(), &mut earlier).await {
-                Ok(has_subscription) if has_subscription || !is_new => {}
+                Ok(has_subscription) if has_subscription || !is_subscribing => {}
                 Ok(_) => earlier.set_unknown(source),
                 Err(fault) => {
                     tracing::debug!(topic = %name, %fault, "cannot search for keys that moved");
@@ -57,7 +53,8 @@ impl Topics {
         Ok(earlier)
     }
 
-    /// Adds the messages of the partition `name`, and returns whether it has the subscription.
+    /// Adds the messages of the partition `name`, and returns false if it has some but lacks the
+    /// subscription.
     async fn add_earlier_keys(
         &self,
         name: &TopicName,
@@ -95,10 +92,10 @@ impl Topics {
         let topic = view.topic(name).ok_or_else(deleted)?;
         let subscription = SubscriptionName::parse(&request.subscription)?;
         let mut page = peer::EarlierKeysPage::default();
-        let Some(record) = topic.subscriptions.get(&subscription) else {
-            return Ok(peer::EarlierKeysPage { lacks_subscription: true, ..page });
-        };
         let log = self.log_of(name, topic)?;
+        let Some(record) = topic.subscriptions.get(&subscription) else {
+            return Ok(peer::EarlierKeysPage { lacks_subscription: log.count() > 0, ..page });
+        };
         let waits_for_parked = view.order(topic, &subscription).waits_for_parked()
             || subscription.as_str() == SubscriptionName::SQS;
         let is_pending = |progress: &Progress, offset| {

@@ -9,7 +9,7 @@ from typing import Any
 from .._cluster import GROWTH_CHECK_S, Cluster, cancel
 from .._errors import DanubeError, Refused
 from .._message import PREFIX
-from .._producer import Entry, Producer, Purpose
+from .._producer import Entry, Producer, Purpose, Routing
 from .._transport.io import Promise, spawn
 from .._transport.reasons import MESSAGE_TOO_LARGE
 from .._values.attributes import InheritedKey
@@ -22,6 +22,8 @@ from .registry import SCHEMA_REFRESH_S, Lookup, Registry
 OPENED_MAX = 1_024
 # No topic takes more bytes, and many more would end the stream for all its users.
 MESSAGE_LEN_MAX = 4 << 20
+# The pause before changed partitions are looked up, because the broker that answers may learn of them a little later.
+REROUTE_PAUSE_S = 0.02
 
 
 def new_entry(purpose: Purpose, value: Any, payload: bytes, attributes: dict[str, str], key: str | None = None) -> Entry:
@@ -102,15 +104,16 @@ class Route:
         self._is_stale, self._refresh_at = False, time.monotonic() + SCHEMA_REFRESH_S
 
     async def _add_first(self, entry: Entry) -> None:
-        producer = self._new_producer(self._topic)
+        producer = self._new_producer(self._topic, 1)
         # Opening creates a missing topic, which a rejected message must not do.
         owners = await producer.attach_or_locate(entry.purpose) if self._is_valid(entry) else None
         if owners:
-            self._producers = [self._new_producer(owner.topic, owner) for owner in owners]
+            self._producers = [self._new_producer(owner.topic, len(owners), owner) for owner in owners]
         elif owners is not None and producer.is_attached():
             self._producers = [producer]
         else:
-            self._add(await self._cluster.partitions(self._topic) or [self._topic])
+            names = await self._cluster.partitions(self._topic) or [self._topic]
+            self._producers = [self._new_producer(name, len(names)) for name in names]
         if (partitions := [it.topic for it in self._producers]) != [self._topic]:
             self._follower = asyncio.create_task(self._follow(partitions))
 
@@ -125,14 +128,12 @@ class Route:
 
     async def _follow(self, partitions: list[str]) -> None:
         await asyncio.sleep(GROWTH_CHECK_S)
-        async for added in self._cluster.added_partitions(self._topic, partitions):
-            self._add(added)
+        async for _ in self._cluster.added_partitions(self._topic, partitions):
+            self._start_rerouting()
 
-    def _add(self, partitions: list[str]) -> None:
-        self._producers += [self._new_producer(partition) for partition in partitions]
-
-    def _new_producer(self, partition: str, owner: Any = None) -> Producer:
-        return Producer(self._cluster, partition, self._invalidate, owner, self._reroute_if_removed, self._reencode)
+    def _new_producer(self, partition: str, count: int, owner: Any = None) -> Producer:
+        routing = Routing(count, self._start_rerouting) if partition != self._topic else None
+        return Producer(self._cluster, partition, self._invalidate, owner, self._reroute_if_removed, self._reencode, routing)
 
     async def _reroute_if_removed(self, partition: str) -> bool:
         """Starts to replace the producers if the topic no longer has `partition`, and returns whether it did."""
@@ -142,15 +143,22 @@ class Route:
             return False
         if partition in partitions or self._is_closed:
             return False
+        self._start_rerouting()
+        return True
+
+    def _start_rerouting(self) -> None:
+        """Starts to replace the producers by those of the topic's current partitions."""
+        if self._is_closed:
+            return
         if self._lookup:
             self._lookup.cancel()
         self._lookup = asyncio.create_task(self._reroute())
-        return True
 
     async def _reroute(self) -> None:
         # New messages wait until every producer has finished or stopped, so that they overtake no earlier one.
         for producer in self._producers:
             await producer.wait_until_idle()
+        await asyncio.sleep(REROUTE_PAUSE_S)
         if self._follower:
             self._follower.cancel()
         self._waiting[:0] = [entry for producer in self._producers for entry in producer.drain()]

@@ -254,3 +254,20 @@ fn a_cluster_remembers_no_deletion_before_its_upgrade() {
     assert!(catalog.level() < ORDER_LEVEL);
     assert_eq!(start_of_pattern(&catalog, "a"), 0);
 }
+
+#[test]
+fn a_branch_keeps_the_partition_history_of_its_source() {
+    let mut catalog = after(vec![CreateTopic { partitions: Some(2), ..create(T) }.into()]);
+    catalog.raise_level(crate::DEFAULTS_LEVEL);
+    let grow = AddPartitions { topic: topic(T), partitions: 3 };
+    catalog.apply(&Command::new(grow.into(), WallMs(7_000_000))).expect("accepted");
+    let history = catalog.partition_history(&topic(T));
+    assert_eq!(history.0.len(), 2);
+    for (source, target) in [(T, "/default/branch"), ("/default/branch", "/default/twig")] {
+        let ends = vec![Offset(0); 3];
+        let branch = BranchTopic { source: topic(source), target: topic(target), ends };
+        catalog.apply(&Command::new(branch.into(), WallMs(8_000_000))).expect("accepted");
+        assert_eq!(catalog.partition_history(&topic(target)), history);
+    }
+    assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+}

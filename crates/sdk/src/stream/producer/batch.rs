@@ -139,6 +139,18 @@ impl SealedBatch {
         matches!(&self.unresolved, UnresolvedMessages::Some(ranges) if ranges.is_empty())
     }
 
+    /// Returns the messages that have no result yet, each with its index in [`state`](Self::state).
+    pub(super) fn unresolved_messages(&self) -> impl Iterator<Item = (u32, &[u8])> {
+        let is_unresolved = |index: &u32| match &self.unresolved {
+            UnresolvedMessages::All => true,
+            UnresolvedMessages::Some(ranges) => ranges.iter().any(|range| range.contains(index)),
+        };
+        (0_u32..)
+            .zip(self.messages.ranges())
+            .filter(move |(index, _)| is_unresolved(index))
+            .map(|(index, range)| (self.base + index, &self.messages.bytes()[range]))
+    }
+
     /// Records `outcome` as the publish result of the messages with these sequence numbers, except
     /// those that already have a result. Appends the new results to `resolved`.
     pub(super) fn resolve(

@@ -10,7 +10,8 @@ mod receipt;
 
 pub(crate) use batch::FrameBudget;
 pub(crate) use partition::{
-    AbandonedOpen, FirstAttempt, OpenMode, OpenOutcome, PartitionProducer, ProducerSpec,
+    AbandonedOpen, FirstAttempt, Following, OpenMode, OpenOutcome, PartitionProducer, ProducerSpec,
+    reroute,
 };
 pub(crate) use queue::BatchLimits;
 pub use receipt::{Receipt, Receipts};

@@ -5,8 +5,10 @@
 //! while either is held.
 
 mod attach;
+mod rerouting;
 
 pub(crate) use attach::{AbandonedOpen, FirstAttempt, OpenOutcome};
+pub(crate) use rerouting::{Following, reroute};
 
 use super::batch::FrameBudget;
 use super::queue::{BatchLimits, QueueAction, SendQueue};
@@ -15,6 +17,7 @@ use crate::error::{Error, StreamFailure};
 use crate::message::NewMessage;
 use crate::stream::broker_stream::{BrokerStream, ReadySender, SendUrgency};
 use crate::stream::executor::wake_here;
+use danube_core::Reason;
 use danube_core::prefetch::CacheLines;
 use danube_wire::proto::stream::{
     CloseProducer, Delivery, Locate, OpenProducer, PartitionOwner, ProducerOpened, PublishAck,
@@ -35,6 +38,8 @@ pub(crate) struct ProducerSpec {
     pub(crate) exclusive: bool,
     pub(crate) delivery: Delivery,
     pub(crate) schema: Option<SchemaReference>,
+    /// Set if the producer follows its topic when partitions are added.
+    pub(crate) following: Option<Following>,
 }
 
 /// The fields of an open request that differ between attempts.
@@ -74,6 +79,11 @@ struct PartitionState {
     is_volatile: bool,
     /// Number of async tasks that are waiting to publish because the flow-control window is full.
     blocked_tasks: usize,
+    /// The partition count by which the queued messages were routed, or 0 if the producer does not
+    /// follow its topic.
+    partition_count: usize,
+    /// The partition count in the last open request.
+    opened_with: usize,
 }
 
 #[derive(Debug)]
@@ -97,6 +107,17 @@ pub(crate) struct CollectResult {
 }
 
 impl PartitionState {
+    /// Returns whether the application has closed or dropped the producer and no message is left to
+    /// send or in flight.
+    fn is_done(&self) -> bool {
+        self.is_released && self.queue.is_empty()
+    }
+
+    /// Returns whether the producer must close, and open again with a new partition count.
+    fn must_reopen(&self) -> bool {
+        self.opened_with < self.partition_count
+    }
+
     /// Tells the broker stream that this producer has data to send, or that its data has become
     /// urgent. Returns a waker that the caller must wake after releasing the lock.
     fn mark_ready(
@@ -104,7 +125,7 @@ impl PartitionState {
         producer: &Arc<PartitionProducer>,
         now: impl FnOnce() -> Instant,
     ) -> Option<Waker> {
-        let is_leaving = self.is_released && self.queue.is_empty();
+        let is_leaving = self.is_done() || self.must_reopen();
         let (stream, urgency) = match &self.attachment {
             ProducerAttachment::Opening { stream, is_sent: false, .. } => {
                 (stream, SendUrgency::Urgent)
@@ -150,6 +171,8 @@ impl PartitionProducer {
             is_released: false,
             is_volatile: false,
             blocked_tasks: 0,
+            partition_count: spec.following.as_ref().map_or(0, |following| following.count),
+            opened_with: 0,
         };
         Arc::new(PartitionProducer {
             spec,
@@ -192,7 +215,8 @@ impl PartitionProducer {
         self.timeout
     }
 
-    /// Enqueues a message, waiting for capacity in the flow-control window if necessary.
+    /// Enqueues a message, waiting for capacity in the flow-control window if necessary. The caller
+    /// has chosen this partition among `routed_by`. Returns `None` if the topic has more by now.
     ///
     /// # Errors
     /// Fails if the message is too large, the producer has failed permanently, or the wait times
@@ -200,13 +224,16 @@ impl PartitionProducer {
     pub(crate) async fn put(
         self: &Arc<PartitionProducer>,
         message: &Message<'_>,
-    ) -> Result<Receipt, Error> {
-        if let Some(receipt) = self.try_put(message)? {
-            return Ok(receipt);
+        routed_by: usize,
+    ) -> Result<Option<Receipt>, Error> {
+        let put = self.with_queue(routed_by, |queue, now| queue.put(message, now));
+        if let Some(receipt) = put.transpose()?.flatten() {
+            return Ok(Some(receipt));
         }
         self.inner.lock().blocked_tasks += 1;
         // Boxed, so that the future of every publish does not have the size of this rare wait.
-        let put = Box::pin(tokio::time::timeout(self.timeout, self.wait_and_put(message))).await;
+        let put = Box::pin(tokio::time::timeout(self.timeout, self.wait_and_put(message, routed_by)));
+        let put = put.await;
         self.inner.lock().blocked_tasks -= 1;
         put.unwrap_or_else(|_| {
             let doing = format!("waiting for send buffer capacity of {}", self.description);
@@ -217,30 +244,38 @@ impl PartitionProducer {
     async fn wait_and_put(
         self: &Arc<PartitionProducer>,
         message: &Message<'_>,
-    ) -> Result<Receipt, Error> {
+        routed_by: usize,
+    ) -> Result<Option<Receipt>, Error> {
         loop {
             let mut capacity_freed = std::pin::pin!(self.capacity_freed.notified());
             capacity_freed.as_mut().enable();
-            if let Some(receipt) = self.try_put(message)? {
-                return Ok(receipt);
+            match self.with_queue(routed_by, |queue, now| queue.put(message, now)).transpose()? {
+                Some(Some(receipt)) => return Ok(Some(receipt)),
+                Some(None) => capacity_freed.await,
+                None => {
+                    // Let the rerouting finish before the caller chooses again.
+                    tokio::task::yield_now().await;
+                    return Ok(None);
+                }
             }
-            capacity_freed.await;
         }
     }
 
     /// Enqueues messages in order, waiting for capacity in the flow-control window if necessary.
+    /// Stops early if the topic has more partitions than `routed_by`.
     ///
     /// # Errors
     /// Fails like [`put`](Self::put). The messages before the failing one stay enqueued.
     pub(crate) async fn put_all(
         self: &Arc<PartitionProducer>,
         mut messages: &[NewMessage],
+        routed_by: usize,
         now_ms: u64,
         receipts: &mut Receipts,
     ) -> Result<(), Error> {
         while !messages.is_empty() {
             let before = receipts.len();
-            self.with_queue(|queue, now| {
+            let put = self.with_queue(routed_by, |queue, now| {
                 for message in messages {
                     match queue.put(&message.to_wire_at(now_ms), &mut *now)? {
                         Some(receipt) => receipts.push(receipt),
@@ -248,31 +283,33 @@ impl PartitionProducer {
                     }
                 }
                 Ok::<(), Error>(())
-            })?;
+            });
+            put.transpose()?;
             messages = &messages[receipts.len() - before..];
             if let [first, rest @ ..] = messages {
-                receipts.push(self.put(&first.to_wire_at(now_ms)).await?);
+                let Some(receipt) = self.put(&first.to_wire_at(now_ms), routed_by).await? else {
+                    break;
+                };
+                receipts.push(receipt);
                 messages = rest;
             }
         }
         Ok(())
     }
 
-    fn try_put(
-        self: &Arc<PartitionProducer>,
-        message: &Message<'_>,
-    ) -> Result<Option<Receipt>, Error> {
-        self.with_queue(|queue, now| queue.put(message, now))
-    }
-
     /// Runs `add` on the send queue, then wakes the stream and the linger timer as needed. Writes
-    /// the frame on this thread if no other message is expected to join it.
+    /// the frame on this thread if no other message is expected to join it. Returns `None` instead
+    /// if the topic has more partitions than `routed_by`.
     fn with_queue<T>(
         self: &Arc<PartitionProducer>,
+        routed_by: usize,
         add: impl FnOnce(&mut SendQueue, &mut dyn FnMut() -> Instant) -> T,
-    ) -> T {
+    ) -> Option<T> {
         self.prefetch();
         let mut inner = self.inner.lock();
+        if routed_by < inner.partition_count {
+            return None;
+        }
         let mut batch_started_at = None;
         let added = add(&mut inner.queue, &mut || *batch_started_at.insert(Instant::now()));
         let outbox = inner.mark_ready(self, || batch_started_at.unwrap_or_else(Instant::now));
@@ -287,7 +324,7 @@ impl PartitionProducer {
             Some(outbox) => outbox.wake(),
             None => {}
         }
-        added
+        Some(added)
     }
 
     /// Closes the batch being filled so that it is sent without waiting for the linger time.
@@ -327,21 +364,26 @@ impl PartitionProducer {
         // producer became ready.
         let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
         let mut collected = CollectResult::default();
+        let must_reopen = inner.must_reopen();
         match &mut inner.attachment {
             ProducerAttachment::Opening { stream, number, is_sent, mode }
                 if std::ptr::eq(&**stream, current) =>
             {
                 if !std::mem::replace(is_sent, true) {
-                    frame.rest.open_producers.push(self.spec.open(*number, *mode));
+                    inner.opened_with = inner.partition_count;
+                    let open = self.spec.open(*number, *mode, inner.partition_count);
+                    frame.rest.open_producers.push(open);
                 }
             }
             ProducerAttachment::Attached { stream, number, is_closing }
                 if std::ptr::eq(&**stream, current) =>
             {
                 let was_in_flight = inner.queue.has_in_flight();
-                collected.has_more = inner.queue.take(*number, now, budget, &mut frame.batches);
+                collected.has_more =
+                    !must_reopen && inner.queue.take(*number, now, budget, &mut frame.batches);
                 collected.expects_response = !was_in_flight && inner.queue.has_in_flight();
-                if inner.is_released && inner.queue.is_empty() && !*is_closing {
+                let is_leaving = must_reopen || (inner.is_released && inner.queue.is_empty());
+                if is_leaving && !*is_closing {
                     *is_closing = true;
                     frame.rest.close_producers.push(CloseProducer { producer: *number });
                 }
@@ -381,6 +423,11 @@ impl PartitionProducer {
     /// rejection ended the producer's use of this stream, in which case the stream must remove
     /// the producer.
     pub(crate) fn refused(self: &Arc<PartitionProducer>, refusal: PublishRefusal) -> bool {
+        if let Some(following) = &self.spec.following
+            && refusal.reason_code == Reason::PartitionsAdded.code()
+        {
+            following.refused.notify_one();
+        }
         let mut is_detached = false;
         self.update(|inner| {
             let ended = match &inner.attachment {
@@ -410,7 +457,13 @@ impl PartitionProducer {
 
     /// Handles the broker's confirmation of a close request.
     pub(crate) fn closed(self: &Arc<PartitionProducer>) {
-        self.inner.lock().attachment = ProducerAttachment::Closed;
+        let mut inner = self.inner.lock();
+        if inner.must_reopen() && !inner.is_done() {
+            inner.end(self.reopening());
+        } else {
+            inner.attachment = ProducerAttachment::Closed;
+        }
+        drop(inner);
         self.changed.notify_one();
     }
 
@@ -475,7 +528,7 @@ impl PartitionState {
 }
 
 impl ProducerSpec {
-    fn open(&self, producer: u32, mode: OpenMode) -> OpenProducer {
+    fn open(&self, producer: u32, mode: OpenMode, partition_count: usize) -> OpenProducer {
         OpenProducer {
             producer,
             topic: self.topic.to_string(),
@@ -486,6 +539,7 @@ impl ProducerSpec {
             locate: mode.locate.into(),
             task_queue: mode.task_queue,
             needs_reliable: self.delivery == Delivery::Reliable,
+            partition_count: partition_count as u32,
         }
     }
 }

@@ -13,6 +13,7 @@
 //! Invariant: sent sequence numbers have no gaps, and each message is resolved (acknowledged or
 //! failed) exactly once.
 
+mod rerouting;
 mod responses;
 
 use super::batch::{FrameBudget, Resolutions, SealedBatch, buffer};
@@ -123,6 +124,7 @@ pub(super) struct SendQueue {
     /// by the next ack.
     refusal: Option<String>,
     fatal_error: Option<Error>,
+    rerouting: rerouting::Rerouting,
     resolved: Resolutions,
 }
 
@@ -147,6 +149,7 @@ impl SendQueue {
             backoff: None,
             refusal: None,
             fatal_error: None,
+            rerouting: rerouting::Rerouting::default(),
             resolved: Resolutions::new(),
         }
     }
@@ -227,12 +230,23 @@ impl SendQueue {
         if self.bytes > 0 && self.bytes + len > self.window.bytes {
             return Ok(None);
         }
+        Ok(Some(self.append(&message, len as usize, now)))
+    }
+
+    /// Adds `message`, whose encoded size is `len`, to the open batch.
+    #[inline]
+    fn append(
+        &mut self,
+        message: &Message<'_>,
+        len: usize,
+        now: impl FnOnce() -> Instant,
+    ) -> Receipt {
         let open = self.open.get_or_insert_with(|| {
-            let buffer = buffer(self.last_len.max(len as usize + DELIMITER_LEN_MAX));
+            let buffer = buffer(self.last_len.max(len + DELIMITER_LEN_MAX));
             OpenBatch { buffer, count: 0, state: Arc::default(), since: now() }
         });
         let before = open.buffer.len();
-        EncodedMessages::put(&mut open.buffer, &message);
+        EncodedMessages::put(&mut open.buffer, message);
         self.bytes += (open.buffer.len() - before) as u64;
         let receipt = Receipt::new(Arc::clone(&open.state), open.count);
         open.count += 1;
@@ -241,14 +255,15 @@ impl SendQueue {
         {
             self.seal();
         }
-        Ok(Some(receipt))
+        receipt
     }
 
     /// Closes the batch being filled so that it is sent without waiting for the linger time.
     /// Returns the states of all batches that the broker has not yet acknowledged or rejected.
     pub(super) fn flush(&mut self) -> Vec<Arc<BatchState>> {
         self.seal();
-        self.batches.iter().map(|batch| Arc::clone(&batch.state)).collect()
+        let own = self.batches.iter().map(|batch| Arc::clone(&batch.state));
+        self.rerouting.unresolved().chain(own).collect()
     }
 
     fn seal(&mut self) {
@@ -301,7 +316,7 @@ impl SendQueue {
             .backoff
             .as_ref()
             .is_some_and(|backoff| backoff.probe.is_some() || now < backoff.until);
-        if !self.is_attached || held {
+        if !self.is_attached || held || self.awaits_rerouting() {
             return false;
         }
         let len = match (self.batches.get(self.in_flight), &self.open) {
@@ -354,6 +369,7 @@ impl SendQueue {
         self.in_flight_bytes = 0;
         self.backoff = None;
         self.is_attached = true;
+        self.rerouting.refused_from = None;
         let last_stored = opened.last_sequence;
         let first_unstored =
             self.batches.iter().position(|b| !(1..=last_stored).contains(&b.first_sequence));

@@ -71,6 +71,12 @@ impl BatchState {
         self.0.lock().count = Some(count);
     }
 
+    /// Returns whether every message of the batch has been acknowledged or has failed.
+    pub(super) fn is_resolved(&self) -> bool {
+        let state = self.0.lock();
+        state.count == Some(state.resolved_count)
+    }
+
     /// Records the publish result of messages that had none yet, and wakes the tasks that wait for
     /// it.
     pub(super) fn resolve(&self, messages: Range<u32>, outcome: PublishOutcome) {

@@ -9,6 +9,7 @@ use crate::error::{Error, StreamFailure};
 use crate::stream::broker_stream::BrokerStream;
 use crate::stream::cluster::{BrokerRoute, ClusterConnections};
 use crate::stream::producer::queue::QueueAction;
+use danube_core::Reason;
 use danube_wire::proto::stream::{Locate, PartitionOwner};
 use futures::future::{BoxFuture, Shared};
 use std::sync::Arc;
@@ -100,6 +101,9 @@ impl PartitionProducer {
                     }
                     let attached_at = Instant::now();
                     let Some(failure) = self.wait_until_detached().await else { return };
+                    if failure.error().reason_code() == Reason::PartitionsAdded {
+                        continue;
+                    }
                     // Reset the backoff only after a long-lived attachment. Short ones count as
                     // consecutive failures.
                     if attached_at.elapsed() > cluster.options.backoff_max {
@@ -129,18 +133,11 @@ impl PartitionProducer {
             tracing::warn!(
                 error = %why, ?backoff, "{} is disconnected; reconnecting", self.description
             );
-            if self.is_done() {
+            if self.inner.lock().is_done() {
                 return;
             }
             tokio::time::sleep(backoff).await;
         }
-    }
-
-    /// Returns whether the application has closed or dropped the producer and no message is left to
-    /// send or in flight.
-    fn is_done(&self) -> bool {
-        let inner = self.inner.lock();
-        inner.is_released && inner.queue.is_empty()
     }
 
     async fn attach(

@@ -7,7 +7,7 @@ use super::{QueueAction, RESEND_BACKOFF_MIN, ResendBackoff, SendQueue};
 use crate::error::{Error, StreamFailure};
 use crate::stream::producer::batch::SealedBatch;
 use crate::stream::producer::receipt::PublishOutcome;
-use danube_core::FaultKind;
+use danube_core::{FaultKind, Reason};
 use danube_wire::proto::stream::{PublishAck, PublishRefusal, Refusal};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,6 +38,11 @@ impl SendQueue {
                 self.resolve(refusal.first_sequence, refusal.count, |_| {
                     PublishOutcome::Failed(Box::new(error.clone()))
                 });
+                QueueAction::Continue
+            }
+            Refusal::Retry if refusal.reason_code == Reason::PartitionsAdded.code() => {
+                self.rerouting.on_refused(refusal.first_sequence);
+                self.refusal = Some(refusal.reason);
                 QueueAction::Continue
             }
             Refusal::Retry | Refusal::Overloaded => {

@@ -95,6 +95,11 @@ impl ReliableSubscription {
         consumer: ConsumerId,
         wire: ConsumerProtocol,
     ) -> QueueReader {
+        if let Some(moved) = &mut self.moved_keys
+            && !self.engine.members().any_open()
+        {
+            moved.on_first_consumer();
+        }
         let mut events = Vec::new();
         if let Some(replaced) = self.streams.remove(&consumer) {
             replaced.end(StreamEndReason::Replaced(Fault::retry(format!(

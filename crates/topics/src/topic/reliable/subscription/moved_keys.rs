@@ -24,6 +24,10 @@ const PAUSE_MS_MAX: u64 = 500;
 const PAUSE_PER_SEARCH: u64 = 4;
 /// The pause after a seek, which reaches the partitions one after another, in milliseconds.
 const SEEK_PAUSE_MS: u64 = 1_000;
+/// For this many milliseconds after a consumer's first search, its subscription is expected on the
+/// partitions that lack it. A consumer of the topic creates it on one partition after another, and
+/// a consumer of this partition alone never does.
+const SUBSCRIBING_MS: u64 = 10_000;
 
 /// The state of a subscription of one partition.
 pub(super) struct MovedKeys {
@@ -39,6 +43,8 @@ pub(super) struct MovedKeys {
     search: Option<Search>,
     searches: u64,
     pause_ms: u64,
+    /// When the partitions that lack the subscription stop being awaited.
+    subscribing_until: Option<Tick>,
 }
 
 /// The topic's partitions, as the catalog last showed them.
@@ -80,7 +86,12 @@ impl MovedKeys {
             search: None,
             searches: 0,
             pause_ms: 0,
+            subscribing_until: None,
         }))
+    }
+
+    pub(super) fn on_first_consumer(&mut self) {
+        self.subscribing_until = None;
     }
 
     pub(super) fn on_seek(&mut self) {
@@ -185,6 +196,8 @@ impl ReliableSubscription {
         let is_final = layout.history.settled_at() < wall_time::time().wall;
         let catches_up =
             moved.doubts_catalog && moved.waiting.values().any(|own| moved.is_misplaced(own));
+        let is_subscribing =
+            turn.now < *moved.subscribing_until.get_or_insert(turn.now.after_ms(SUBSCRIBING_MS));
         moved.searches += 1;
         let number = moved.searches;
         let pause = Duration::from_millis(moved.pause_ms);
@@ -202,7 +215,7 @@ impl ReliableSubscription {
                 catalog.meta().catch_up().await?;
             }
             let route = route.upgrade().ok_or_else(|| Fault::retry("the broker is stopping"))?;
-            route.earlier_keys(&topic, &name).await.map(Box::new)
+            route.earlier_keys(&topic, &name, is_subscribing).await.map(Box::new)
         };
         let task = tokio::spawn(async move {
             let result = search.await;
