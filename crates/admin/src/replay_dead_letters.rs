@@ -9,8 +9,8 @@
 //! target topic. A message's origin attribute grants no permission.
 //!
 //! Invariant: a dead letter is recorded as replayed only after its copy has reached the target
-//! topic's configured durability. After an interruption, at most the current batch is published
-//! twice.
+//! topic's configured durability. After an interruption the current batch is sent again, and the
+//! target skips the copies that it has.
 
 mod audience;
 mod candidate;
@@ -335,7 +335,7 @@ impl ReplayPlan {
             let mut steps = vec![(REPLAY_END, ProgressStep::Moved { cursor: next })];
             if self.again {
                 steps.push((REPLAY, ProgressStep::Moved { cursor: Offset(0) }));
-                steps.push((REPLAY, repeats::mark_cleared(next)));
+                steps.push((REPLAY, repeats::mark_cleared(&self.log, next)));
             }
             self.record(steps).await?;
         }
@@ -445,10 +445,8 @@ impl ReplayPlan {
             let concurrency = if is_local { BATCH_LEN_MAX as usize } else { 1 };
             partitions.push(async move {
                 for chunk in letters.chunks_mut(concurrency) {
-                    let publishes: Vec<_> = chunk
-                        .iter()
-                        .map(|candidate| candidate.publish(deps, &self.caller))
-                        .collect();
+                    let publishes: Vec<_> =
+                        chunk.iter().map(|candidate| candidate.publish(self, deps)).collect();
                     let outcomes = join_all(publishes).await;
                     for (candidate, outcome) in chunk.iter_mut().zip(outcomes) {
                         match outcome {
@@ -498,8 +496,8 @@ impl ReplayPlan {
             Fault::new(
                 error.kind(),
                 format!(
-                    "cannot record the replay progress of `{}`, so these dead letters will \
-                     be replayed again: {error}",
+                    "cannot record the replay progress of `{}`, so these dead letters stay \
+                     pending; replay them again: {error}",
                     self.dlq
                 ),
             )

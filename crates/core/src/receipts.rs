@@ -5,6 +5,9 @@
 //! receipt it has. A seek starts a new generation of its subscription, so that a message that fails
 //! again after a seek gets a new copy.
 //!
+//! A replay works the same way in the other direction. Its target journals a receipt of the
+//! subscription [`SubscriptionId::REPLAY`], whose entry has the offset of the copy.
+//!
 //! Invariant: a copy is skipped only if a copy of the same message is in the log. Forgetting a
 //! receipt can duplicate a dead letter, but never lose one.
 
@@ -54,6 +57,25 @@ impl Receipt {
             fingerprint: entry.after.unwrap_or_default().0,
             cursor: Offset(0),
         }
+    }
+
+    /// Returns the receipt for a replay of the dead letter at `offset` of `topic`.
+    pub fn of_replay(topic: TopicId, offset: Offset, fingerprint: u64, cursor: Offset) -> Receipt {
+        let subscription = SubscriptionId::REPLAY;
+        Receipt { topic, subscription, offset, generation: 0, fingerprint, cursor }
+    }
+
+    /// Returns the offset at which the copy with this replay's receipt is stored, if it is.
+    pub fn replayed_as(&self, stored: &StoredEntries) -> Option<Offset> {
+        let entry = stored.get(&self.key_at(self.offset))?;
+        (entry.after == Some(Offset(self.fingerprint))).then_some(entry.offset)
+    }
+
+    /// Returns the record of a replay's receipt. It must follow those of the [`ReceiptWrite`].
+    pub fn replay_record(&self, copy: Offset, now: WallMs) -> ProgressRecord {
+        let until = WallMs(now.0.saturating_add(KEPT_MS));
+        let entry = DedupEntry { offset: copy, after: Some(Offset(self.fingerprint)), until };
+        record(SubscriptionId::RECEIPTS, self.key_at(self.offset), Some(entry))
     }
 
     /// Returns the key of the receipt for `offset` of the same subscription. Keys sort by offset.
@@ -218,6 +240,18 @@ mod tests {
         assert_eq!(Receipt::from_entry(key, entry), after_seek);
         assert!(write(log, Receipt { fingerprint: 78, ..first }, 0));
         assert!(write(log, Receipt { subscription: SubscriptionId(3), ..first }, 0));
+    }
+
+    #[test]
+    fn the_receipt_of_a_replay_leads_to_its_copy_also_after_a_repeat() {
+        let log = &mut Progress::default();
+        let replay = Receipt::of_replay(TopicId(1), Offset(5), 77, Offset(0));
+        assert_eq!(replay.replayed_as(&log.tasks().keys), None);
+        write(log, replay, 0);
+        log.apply(&replay.replay_record(Offset(40), WallMs(0)).step);
+        assert!(!write(log, replay, 1));
+        assert_eq!(replay.replayed_as(&log.tasks().keys), Some(Offset(40)));
+        assert_eq!(Receipt { fingerprint: 78, ..replay }.replayed_as(&log.tasks().keys), None);
     }
 
     #[test]

@@ -276,8 +276,8 @@ impl ReplayCandidate {
 
     pub(super) async fn publish(
         &self,
+        plan: &ReplayPlan,
         deps: &Arc<AdminDeps>,
-        caller: &Caller,
     ) -> Result<CopiesStored, Fault> {
         // Nothing to publish: the dead letter is discarded, or its error is already recorded.
         let Some((to, replayed)) = &self.publish else { return Ok(CopiesStored::default()) };
@@ -285,12 +285,14 @@ impl ReplayCandidate {
         let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
         let producer = Some(PRODUCER.to_owned());
         let is_edited = replayed.needs_validation;
+        let offset = Offset(self.report.offset);
         let copies = Copies {
             topic: topic.0,
             records: vec![record],
             producer,
             is_edited,
-            principal: caller.principal(),
+            principal: plan.caller.principal(),
+            replay: Some(repeats::origin(plan.id, &plan.log, offset, &replayed.message)),
             ..Copies::default()
         };
         deps.topics.publish_copies(copies).await

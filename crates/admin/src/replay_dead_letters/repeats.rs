@@ -1,25 +1,64 @@
 //! Remembers which dead letters may already have been replayed, even after the `--again` flag has
-//! reset the replay's progress.
+//! reset the replay's progress, and tells the target topic which copies are repeats of an interrupted
+//! replay.
 //!
 //! A second retry of a workflow needs new idempotency keys that differ from those of its first
 //! retry. Even a replay without `--again` can publish a second retry, if an earlier one with
 //! `--again` was interrupted, limited or filtered.
 
 use super::REPLAY;
-use danube_core::Offset;
+use danube_broker_telemetry::Clock;
 use danube_core::delivery::ProgressStep;
 use danube_core::delivery::records::{DedupEntry, TaskStep};
+use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
+use danube_core::receipts::next_seek_generation;
 use danube_core::task::KeyHash;
+use danube_core::{Offset, TopicId};
 use danube_store::TopicLog;
+use danube_wire::peer::ReplayOrigin;
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, REPLAYED_ONLY_FOR};
 
 /// The key of the entry that stores the dead-letter topic's end offset at the time when the replay
-/// progress was last cleared.
+/// progress was last cleared, and the *generation* that began then.
 const CLEARED: KeyHash = KeyHash([0; 16]);
 
 /// Returns a journal entry which records that the replay progress below offset `end` was cleared.
 /// Write it after the entry that clears the progress.
-pub(super) fn mark_cleared(end: Offset) -> ProgressStep {
-    TaskStep::Dedup(CLEARED, Some(DedupEntry { offset: end, ..DedupEntry::default() })).into()
+pub(super) fn mark_cleared(log: &TopicLog, end: Offset) -> ProgressStep {
+    let after = Some(Offset(next_seek_generation(generation(log), Clock::wall())));
+    let entry = DedupEntry { offset: end, after, ..DedupEntry::default() };
+    TaskStep::Dedup(CLEARED, Some(entry)).into()
+}
+
+/// Returns a number that changes whenever the replay progress is cleared.
+fn generation(log: &TopicLog) -> u64 {
+    let stored = log.read_entries(REPLAY, |entries| entries.get(&CLEARED)?.after);
+    stored.unwrap_or_default().0
+}
+
+/// Returns what identifies `copy`, which replays the dead letter at `offset` of the topic `dlq`.
+pub(super) fn origin(
+    dlq: TopicId,
+    log: &TopicLog,
+    offset: Offset,
+    copy: &StreamMessage,
+) -> ReplayOrigin {
+    let mut fingerprint = fnv1a_64(FNV_OFFSET_BASIS, &generation(log).to_le_bytes());
+    for name in [ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, REPLAYED_ONLY_FOR] {
+        let value = copy.attributes.get(name).map_or("", String::as_str);
+        fingerprint = fnv1a_64(fnv1a_64(fingerprint, value.as_bytes()), &[0]);
+    }
+    fingerprint = fnv1a_64(fingerprint, &copy.publish_time.to_le_bytes());
+    fingerprint = fnv1a_64(fingerprint, &copy.payload);
+    let start = log.bounds().start;
+    log.read_subscription(REPLAY, Offset(0), |replayed| ReplayOrigin {
+        topic: dlq.0,
+        offset: offset.0,
+        fingerprint,
+        cursor: replayed.first_unfinished(start.max(replayed.cursor())).0,
+        is_forced: replayed.is_finished(offset),
+    })
 }
 
 /// Returns whether the dead letter at `offset` may already have a retry.

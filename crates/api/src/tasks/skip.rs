@@ -102,14 +102,15 @@ impl NamedMessage {
         loop {
             match self.phase().await? {
                 TaskPhase::Finished(Some(reason)) if reason.state() == TaskState::DeadLettered => {
-                    return Ok(());
+                    // The request itself is not journaled, so confirm only a durable result.
+                    return self.topic.barrier().await;
                 }
                 TaskPhase::Finished(_) => return Err(self.refusal("has ended in another way")),
                 _ if Instant::now() < deadline => sleep(COPY_POLL_INTERVAL).await,
                 _ => {
                     return Err(Fault::retry(format!(
-                        "the dead letter of `{id}` is not stored yet, and the broker keeps \
-                         trying; see danube ctl topics why {} -s {subscription}",
+                        "the dead letter of `{id}` is not stored yet; repeat the command until \
+                         it succeeds, and see danube ctl topics why {} -s {subscription}",
                         id.topic
                     )));
                 }

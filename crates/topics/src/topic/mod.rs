@@ -37,6 +37,7 @@ mod rate_meter;
 mod ready_queue;
 mod receipts;
 mod reliable;
+mod replayed;
 mod schedule_marks;
 mod selection;
 mod sequenced;

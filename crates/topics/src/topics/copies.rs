@@ -91,7 +91,7 @@ impl Topics {
                         .map_err(|_| Fault::retry("the new owner's upload is behind"))??;
                 }
                 if let Some(copy) = of_session {
-                    self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery).await?;
+                    self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery, None).await?;
                     // The message is already published, so empty the batch. The append below is
                     // still needed to fsync the log before the topic's former owner discards its
                     // copy.
@@ -105,11 +105,17 @@ impl Topics {
             };
             let producer = ProducerId::derive(id, &name);
             let name = ProducerName::parse(&name)?;
-            let first = match of_session {
-                Some(copy) => {
-                    self.publish_session_copy(&handle, &holder, &copy, CopyKind::Retry).await?
+            let replay = copies.replay.as_ref();
+            let first = match (of_session, replay, &copies.records[..]) {
+                (Some(copy), ..) => {
+                    let replay = replay.map(|origin| (&name, origin));
+                    self.publish_session_copy(&handle, &holder, &copy, CopyKind::Retry, replay)
+                        .await?
                 }
-                None => handle.publish(&holder, producer, name, &copies.records).await?,
+                (None, Some(origin), [record]) => {
+                    handle.publish_replayed(&holder, &name, record, origin).await?
+                }
+                (None, _, records) => handle.publish(&holder, producer, name, records).await?,
             };
             let has_expired_steps =
                 self.record_retries(&handle, first, &copies.records, &copies.principal).await;

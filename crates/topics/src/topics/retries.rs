@@ -39,7 +39,9 @@ impl Topics {
         let mut offsets = Vec::with_capacity(records.len());
         for run in runs {
             let first = match of_session(&run[0]) {
-                Some(copy) => self.publish_session_copy(topic, payer, &copy, CopyKind::Retry).await,
+                Some(copy) => {
+                    self.publish_session_copy(topic, payer, &copy, CopyKind::Retry, None).await
+                }
                 None => topic.publish_anonymously(payer, run).await,
             };
             if let Ok(first) = first {

@@ -9,9 +9,11 @@ use crate::topic::sessions::{SessionPermit, Start, Starter};
 use crate::topic::{TaskSelector, TopicHandle};
 use danube_broker_access::shares::Holder;
 use danube_core::delivery::TaskPhase;
+use danube_core::name::ProducerName;
 use danube_core::session::{Ask, Decision, NameHolder};
 use danube_core::task::TaskName;
 use danube_core::{Fault, Offset};
+use danube_wire::peer::ReplayOrigin;
 use danube_wire::record::header::{FIRST_TASK, RECOVERED_FROM, TASK_NAME};
 use danube_wire::record::{Record, encode_trusted};
 use danube_wire::retry_options::RetryOptions;
@@ -175,7 +177,7 @@ impl Topics {
     }
 
     /// Publishes a retried or recovered task that [is in a session](Record::is_in_session), and
-    /// returns its offset.
+    /// returns its offset. `replay` keeps a copy that loses its session from being stored twice.
     ///
     /// # Errors
     /// Those of a publish, or `Precondition` if another task has its name or continues its chain.
@@ -185,6 +187,7 @@ impl Topics {
         payer: &'a Holder,
         copy: &'a Record,
         kind: CopyKind,
+        replay: Option<(&'a ProducerName, &'a ReplayOrigin)>,
     ) -> BoxFuture<'a, Result<Offset, Fault>> {
         Box::pin(async move {
             let mut message = copy.to_message(&queue.identity().name, "", Offset(0), None);
@@ -202,7 +205,10 @@ impl Topics {
                 message.attributes.remove(TASK_NAME);
                 message.attributes.remove(FIRST_TASK);
                 let plain = encode_trusted(copy.producer_id(), &message);
-                return queue.publish_anonymously(payer, &[plain]).await;
+                return match replay {
+                    Some((name, origin)) => queue.publish_replayed(payer, name, &plain, origin).await,
+                    None => queue.publish_anonymously(payer, &[plain]).await,
+                };
             };
             let start = Start {
                 by: Starter::Client(payer, &permit),
