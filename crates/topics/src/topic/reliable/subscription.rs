@@ -398,7 +398,8 @@ impl ReliableSubscription {
     /// are cancelled.
     pub(super) fn seek(&mut self, turn: &mut Turn<'_>, to: Offset) -> Offset {
         let old = self.engine.progress().cursor();
-        self.rewind.get_or_insert_default().on_seek(old, to, turn.log.bounds().next);
+        let end = turn.log.bounds().next;
+        self.rewind.get_or_insert_default().on_seek(self.engine.progress(), to, end);
         if let Some(expiry) = &mut self.expiry {
             expiry.on_seek();
         }
