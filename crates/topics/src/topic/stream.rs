@@ -559,14 +559,21 @@ impl ConsumerQueue {
         self.staged.len() == 1
     }
 
+    /// Like [`stage`](Self::stage), for a delivery that must not be sent.
+    pub(super) fn stage_cancelled(&mut self, ticket: u64) -> bool {
+        self.staged.push_back((ticket, None));
+        self.staged.len() == 1
+    }
+
     /// Holds the staged deliveries back until their leases, or the acks before them, are journaled.
     /// Returns `None`, holding nothing back, if `epoch_of` returns no epoch for the last one.
     pub(super) fn hold_back(
         &self,
         epoch_of: impl FnOnce(Offset) -> Option<u32>,
     ) -> Option<PendingGrant> {
-        let (ticket, last) = self.staged.back()?;
-        let epoch = epoch_of(last.as_ref()?.offset)?;
+        let (ticket, _) = self.staged.back()?;
+        let last = self.staged.iter().rev().find_map(|(_, delivery)| delivery.as_ref())?;
+        let epoch = epoch_of(last.offset)?;
         let mut queue = self.shared.queue.lock();
         let epochs = &mut queue.grants.get_or_insert_default().epochs;
         epochs.pop_back_if(|(_, before)| *before == epoch);

@@ -6,7 +6,6 @@
 //! therefore stored in separate attributes. A delivery to that subscription gets the checkpoint and
 //! the answer in their usual attributes.
 
-use super::encode::message_len;
 use super::header::{
     FIRST_TASK, NEEDS_STEPS, ORIGINAL_ANSWER, ORIGINAL_CHECKPOINT, ORIGINAL_DEFERRED,
     ORIGINAL_IDEMPOTENCY_KEY, ORIGINAL_STEPS, ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC,
@@ -48,12 +47,11 @@ fn origin_id<'a>(attribute: impl Fn(&'static str) -> Option<&'a str>) -> Option<
 }
 
 /// Adds a failed task's checkpoint and answer to `copy`, which is about to become its dead letter.
-/// They are left out if the message would be longer than `len_max` with them.
+/// With them it may exceed the size limit of a published message, as a delivery may.
 pub fn keep_saved_state(
     copy: &mut StreamMessage,
     subscription: &SubscriptionName,
     saved: Option<&SavedTaskState>,
-    len_max: u32,
 ) {
     let attributes = &mut copy.attributes;
     // The failed message is itself a dead letter. What its consumer has saved must not replace the
@@ -71,10 +69,6 @@ pub fn keep_saved_state(
     }
     if let Some(answer) = &saved.answer {
         attributes.insert(ORIGINAL_ANSWER.into(), BASE64_STANDARD.encode(answer));
-    }
-    if message_len(copy, |_| true) > len_max as usize {
-        copy.attributes.remove(ORIGINAL_CHECKPOINT);
-        copy.attributes.remove(ORIGINAL_ANSWER);
     }
 }
 
@@ -312,8 +306,6 @@ impl Record {
 mod tests {
     use super::*;
 
-    const LEN_LIMIT: u32 = 1 << 20;
-
     fn subscription(name: &str) -> SubscriptionName {
         SubscriptionName::parse(name).unwrap()
     }
@@ -325,7 +317,7 @@ mod tests {
 
     /// Fails `message` as `/default/jobs@7` in the subscription `name`, and returns its retry.
     fn retry(mut message: StreamMessage, name: &str, saved: &SavedTaskState) -> StreamMessage {
-        keep_saved_state(&mut message, &subscription(name), Some(saved), LEN_LIMIT);
+        keep_saved_state(&mut message, &subscription(name), Some(saved));
         let origin = [
             (ORIGINAL_TOPIC, "/default/jobs"),
             (ORIGINAL_TOPIC_OFFSET, "7"),
@@ -374,10 +366,11 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_letter_stays_small_enough_for_clients() {
-        let payload = vec![0; LEN_LIMIT as usize - 100].into();
+    fn the_dead_letter_of_the_largest_task_keeps_its_saved_state() {
+        let payload = vec![0; crate::limit::MESSAGE_LEN_MAX as usize - 100].into();
         let large = StreamMessage { payload, ..StreamMessage::default() };
-        assert_eq!(received(&retry(large, "a", &saved(&[1; 200], None)), "a"), [None, None]);
+        let retry = retry(large, "a", &saved(&[1; 20_000], Some(b"yes")));
+        assert_eq!(received(&retry, "a"), [Some(vec![1; 20_000]), Some(b"yes".to_vec())]);
     }
 
     #[test]

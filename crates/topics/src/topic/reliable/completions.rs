@@ -6,8 +6,8 @@ use super::logs::{DyingLog, HandoverResult};
 use super::subscription::ExpirySearch;
 use crate::step_retry::DeadCopy;
 use crate::topic::stream::ActorSignals;
-use danube_core::delivery::LeaseReceipt;
 use danube_core::delivery::task_log::LogKind;
+use danube_core::delivery::{AttemptId, LeaseReceipt};
 use danube_core::key_moves::EarlierKeys;
 use danube_core::{Fault, Offset, SubscriptionId, Tick};
 use danube_store::{ReadBatch, ReadError};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// The result of asynchronous work, sent back to the topic actor. The queue is bounded by the work
 /// in progress: one progress rewrite per topic and, per subscription, one fetch, one read of the
 /// oldest message, one search for expired messages and one for moved keys, a few re-reads, and one
-/// dead letter per message in the in-flight window.
+/// dead letter or oversized delivery per message in the in-flight window.
 pub(super) enum Completion {
     Fetched {
         subscription: SubscriptionId,
@@ -54,6 +54,12 @@ pub(super) enum Completion {
         subscription: SubscriptionId,
         number: u64,
         result: Result<Box<EarlierKeys>, Fault>,
+    },
+    /// A delivery was withheld, because it is too large for its consumer.
+    Oversized {
+        subscription: SubscriptionId,
+        offset: Offset,
+        attempt: AttemptId,
     },
     DeadLettered {
         subscription: SubscriptionId,
@@ -132,6 +138,11 @@ impl ReliableTopic {
             Completion::DeadLettered { subscription, offset, result } => {
                 self.with_id(now, subscription, |sub, turn| {
                     sub.dead_lettered(turn, offset, result);
+                });
+            }
+            Completion::Oversized { subscription, offset, attempt } => {
+                self.with_id(now, subscription, |sub, turn| {
+                    sub.fail_oversized(turn, offset, attempt);
                 });
             }
             Completion::EarlierKeysFound { subscription, number, result } => {

@@ -24,7 +24,6 @@ use danube_core::{
     TopicName, WalSyncMode,
 };
 use danube_store::{TopicLog, WritePurpose};
-use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::peer::{Copies, DeadLetterOrigin};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::idempotency::KeySeed;
@@ -198,7 +197,7 @@ impl PendingDeadLetter {
     fn copy(&self, deps: &TopicDeps, topic: &TopicIdentity) -> StreamMessage {
         let broker_url = deps.broker_url.as_str();
         let mut message = self.body.to_message(&topic.name, broker_url, self.offset, None);
-        retry::keep_saved_state(&mut message, &self.name, self.saved.as_ref(), MESSAGE_LEN_MAX);
+        retry::keep_saved_state(&mut message, &self.name, self.saved.as_ref());
         if self.log.as_ref().is_some_and(|log| !log.may_inherit()) {
             let copy = self.steps_copy.map(|copy| copy.last);
             let log = self.steps().map(|head| DeadLog { head, copy });

@@ -15,6 +15,7 @@ mod notes;
 mod offers;
 mod order;
 mod outcomes;
+mod oversized;
 mod pulls;
 mod reads;
 mod reload;

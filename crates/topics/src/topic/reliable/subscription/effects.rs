@@ -1,6 +1,7 @@
 //! Performs the effects that a subscription's engine returns.
 
-use super::{EFFECTS, ReliableSubscription, Turn, tasks};
+use super::oversized::COMPATIBLE_LEN_MAX;
+use super::{EFFECTS, ReliableSubscription, Turn};
 use crate::step_retry::inherited_log;
 use crate::topic::reliable::Completion;
 use crate::topic::reliable::dead_letter::PendingDeadLetter;
@@ -146,15 +147,15 @@ impl ReliableSubscription {
         let body = continued.as_ref().unwrap_or(body);
         let mut record = match saved {
             None => body.clone(),
-            Some(saved) if queue.as_ref().is_some_and(|queue| queue.is_compatible) => {
-                tasks::with_saved_for_compatible(turn.topic, offset, body, saved)
-            }
             Some(saved) => body.with_saved(saved),
         };
         if let Some(steps) = self.engine.task_log(offset).and_then(|log| log.steps) {
             record = record.with_steps(steps.len);
         }
         let Some(queue) = queue else { return self.stage_pulled(turn, offset, record) };
+        if queue.is_compatible && record.body().len() > COMPATIBLE_LEN_MAX {
+            return self.withhold_oversized(turn, consumer, offset, attempt, ticket);
+        }
         let mut terms = self.engine.attempt_terms(offset, attempt);
         terms.awaits_start = queue.reports_starts && self.engine.awaits_start(offset, attempt);
         terms.runs_alone |= terms.awaits_start && self.engine.is_alone_in_hand(consumer, offset);

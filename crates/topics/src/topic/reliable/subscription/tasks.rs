@@ -1,29 +1,21 @@
 //! Task queue support in a subscription's driver: passes queue policy, cancellations and task
-//! options to the engine, and adds saved checkpoints to deliveries.
+//! options to the engine.
 
 use super::{ReliableSubscription, Turn};
 use crate::replay_audience;
 use crate::topic::selection::excludes;
 use crate::topic::{ClientSettlement, FeatureMark, TopicIdentity};
 use danube_catalog::{Catalog, Tombstones};
-use danube_core::delivery::records::SavedTaskState;
 use danube_core::delivery::{EngineEffect, EngineEvent, Extension, Settlement};
 use danube_core::task::attribute::DEDUP_KEY;
 use danube_core::task::{DedupScope, KeyHash, TaskId, TaskOptions};
-use danube_core::{ConsumerId, Fault, Offset, Tick};
-use danube_wire::limit::DELIVERED_LEN_MAX;
+use danube_core::{ConsumerId, Offset, Tick};
 use danube_wire::record::Record;
 use danube_wire::record::header::{POISON_POLICY, REPLAY_COUNT, SQS_FIFO};
 use std::sync::Arc;
 
 /// How long a task stays queued for a busy worker while another worker is free, in milliseconds.
 const STRANDED_MS: u64 = 50;
-/// The largest message with its saved state that a client of the compatible API can receive, in
-/// bytes. The rest is for the message's id and the names of its topic and subscription.
-const COMPATIBLE_LEN_MAX: usize = 4_088 << 10;
-const _: () = assert!(COMPATIBLE_LEN_MAX + (8 << 10) == DELIVERED_LEN_MAX);
-/// An upper bound on the names and framing of the two attributes with saved state, in bytes.
-const SAVED_FRAMING_LEN: usize = 128;
 
 /// Deliveries that are queued for busy workers.
 pub(super) struct Stranded {
@@ -33,33 +25,6 @@ pub(super) struct Stranded {
 }
 
 impl ReliableSubscription {
-    /// Checks that every attached consumer could receive the task at `offset` after `len` bytes
-    /// have replaced its checkpoint, or else its answer.
-    pub(in crate::topic::reliable) fn check_deliverable(
-        &self,
-        topic: &TopicIdentity,
-        offset: Offset,
-        len: usize,
-        is_checkpoint: bool,
-    ) -> Result<(), Fault> {
-        let Some(body) = self.bodies.get(offset) else { return Ok(()) };
-        let other_len = match self.engine.progress().tasks().saved.get(&offset) {
-            Some(saved) if is_checkpoint => saved.answer.as_ref().map_or(0, |answer| answer.len()),
-            Some(saved) => saved.checkpoint.len(),
-            None => 0,
-        };
-        let base64_len = (len.div_ceil(3) + other_len.div_ceil(3)) * 4;
-        let total = body.body().len() + base64_len + SAVED_FRAMING_LEN;
-        if total <= COMPATIBLE_LEN_MAX || !self.streams.values().any(|queue| queue.is_compatible) {
-            return Ok(());
-        }
-        Err(Fault::invalid(format!(
-            "task `{}@{offset}` would have {total} bytes with its checkpoint and answer, and its \
-             consumer can receive {COMPATIBLE_LEN_MAX}; store them elsewhere and pass a reference",
-            topic.name
-        )))
-    }
-
     /// Applies the topic's pause, order, task queue policy and feature flags to the engine.
     pub(in crate::topic::reliable) fn apply_queue_policy(&mut self, turn: &mut Turn<'_>) {
         self.apply_pause(turn);
@@ -229,23 +194,4 @@ impl ReliableSubscription {
 fn cancellation(topic: &TopicIdentity, root: &Arc<str>) -> EngineEvent {
     let root_task = root.parse::<TaskId>().ok().filter(|id| id.topic == topic.name);
     EngineEvent::Cancelled { root: Arc::clone(root), offset: root_task.map(|id| id.offset) }
-}
-
-/// Returns the message with its saved checkpoint and resume answer attached, for a consumer of the
-/// compatible API. Omits them if they do not fit, because the message would break the client's
-/// stream on every redelivery. [`ReliableSubscription::check_deliverable`] refuses such a save
-/// while that consumer is attached.
-pub(super) fn with_saved_for_compatible(
-    topic: &TopicIdentity,
-    offset: Offset,
-    body: &Record,
-    saved: &SavedTaskState,
-) -> Record {
-    let record = body.with_saved(saved);
-    if record.body().len() <= COMPATIBLE_LEN_MAX {
-        return record;
-    }
-    tracing::warn!(topic = %topic.name, %offset, "with the checkpoint and answer that another \
-        client has saved, the message is too large for the compatible API; delivering it without");
-    body.clone()
 }
