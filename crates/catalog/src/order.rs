@@ -1,10 +1,11 @@
 //! Decides which order a subscription keeps beyond that of its type.
 
+use crate::change::{ConfigureSubscription, SubscriptionUpdate};
 use crate::{Catalog, Companion, ObjectKey, Subscription, Topic};
 use danube_core::key_moves::PartitionHistory;
 use danube_core::{Fault, Intent, SubscriptionName, SubscriptionType, TopicName, WallMs};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Producers create a topic's partitions one by one. Those that follow each other within this many
 /// milliseconds count as created together.
@@ -59,7 +60,7 @@ impl Topic {
 
     /// Returns whether the record needs format level 23 for what it says about order.
     pub(crate) fn has_new_order_fields(&self) -> bool {
-        self.subscriptions.values().any(|record| record.is_unordered)
+        self.subscriptions.values().any(|record| record.is_unordered || record.may_have_workflows)
             || self.branch_of.as_ref().is_some_and(|branch| branch.partition_since.is_some())
     }
 
@@ -91,6 +92,24 @@ impl Catalog {
     /// Returns whether a subscription of the topic `name` has an audit log's order by default.
     pub fn orders_as_audit_log(&self, name: &TopicName) -> bool {
         self.first_partition(name).is_some_and(|topic| self.topic_order(topic).is_audit_log)
+    }
+
+    /// Returns the change that lets a subscription of the partition `name` go on with its
+    /// workflows, if it [may have had them](Subscription::may_have_workflows) before the upgrade.
+    pub fn exemption_for_workflows(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Option<ConfigureSubscription> {
+        let topic = self.topic(name).filter(|topic| !self.topic_order(topic).is_ordered)?;
+        topic.subscriptions.get(subscription).filter(|record| record.may_have_workflows)?;
+        Some(ConfigureSubscription {
+            topic: name.base(),
+            subscription: subscription.clone(),
+            kind: None,
+            starts: BTreeMap::new(),
+            set: SubscriptionUpdate { unordered: Some(true), ..SubscriptionUpdate::default() },
+        })
     }
 
     /// Fails if the subscription waits for parked messages, and so cannot run workflows.
@@ -125,9 +144,9 @@ impl Catalog {
         PartitionHistory::of(created, if is_declared { 0 } else { CREATED_TOGETHER_MS })
     }
 
-    /// Exempts a subscription from its audit log's order if the log has run workflows, or if a
-    /// manifest declares `ordered: false`. Every audit log counts as changed, so that its owner
-    /// applies the order.
+    /// Exempts a subscription from its audit log's order if a manifest declares `ordered: false`.
+    /// The catalog does not know which subscription has a log's workflows, so it marks them all.
+    /// Every audit log counts as changed, so that its owner applies the order.
     pub(crate) fn adopt_audit_log_order(&mut self) {
         let audit_logs = self.topics().filter(|(_, topic)| topic.has_audit_log_intent());
         let audit_logs: Vec<TopicName> = audit_logs.map(|(name, _)| name.clone()).collect();
@@ -138,16 +157,18 @@ impl Catalog {
             audit_logs.iter().filter(has_steps).map(TopicName::base).collect();
         for name in &audit_logs {
             let base = name.base();
-            let is_exempt = |subscription: &&SubscriptionName| {
-                with_workflows.contains(&base) || self.is_declared_unordered(&base, subscription)
-            };
             let topic = self.topic(name).filter(|topic| topic.overrides.ordered != Some(true));
             let subscriptions = topic.into_iter().flat_map(|topic| topic.subscriptions.keys());
-            let exempt: Vec<SubscriptionName> = subscriptions.filter(is_exempt).cloned().collect();
+            let declared: Vec<(SubscriptionName, bool)> = subscriptions
+                .map(|own| (own.clone(), self.is_declared_unordered(&base, own)))
+                .collect();
             let Some(topic) = self.topic_mut(name) else { continue };
-            for subscription in &exempt {
-                if let Some(record) = topic.subscriptions.get_mut(subscription) {
-                    record.is_unordered = !record.is_ordered;
+            for (subscription, is_unordered) in declared {
+                if let Some(record) = topic.subscriptions.get_mut(&subscription)
+                    && !record.is_ordered
+                {
+                    record.is_unordered = is_unordered;
+                    record.may_have_workflows = !is_unordered && with_workflows.contains(&base);
                 }
             }
         }

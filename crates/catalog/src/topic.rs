@@ -483,6 +483,7 @@ impl Topic {
             webhook: None,
             is_ordered: false,
             is_unordered: false,
+            may_have_workflows: false,
             filter: None,
             consumers: Map::new_sync(),
         };
@@ -695,6 +696,10 @@ pub struct Subscription {
     /// Whether the subscription is exempt from an audit log's order. Needs format level 23.
     #[serde(rename = "unordered", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unordered: bool,
+    /// Whether the subscription is older than its audit log's order, and the log had run workflows
+    /// by then. It is exempted once it shows that it has them. Needs format level 23.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_workflows: bool,
     /// The messages that the subscription delivers; `None` means all. Needs format level 22.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<Arc<AttributeFilter>>,

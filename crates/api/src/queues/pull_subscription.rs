@@ -66,7 +66,7 @@ pub(super) async fn prepare(
         deps.catalog.view().check_default_subscription(name)?;
     }
     if options.runs_workflows {
-        deps.catalog.view().check_runs_workflows(name, subscription)?;
+        deps.topics.admit_workflows(name, subscription).await?;
     }
     let kind = options.kind.unwrap_or(SubscriptionType::Shared);
     deps.topics.prepare_pull_as(name, subscription, if_missing, kind).await?;

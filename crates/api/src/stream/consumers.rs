@@ -200,7 +200,7 @@ pub(super) async fn join(
         deps.catalog.view().check_default_subscription(&name)?;
     }
     if *runs_workflows {
-        view.check_runs_workflows(&name, &subscribe.subscription)?;
+        deps.topics.admit_workflows(&name, &subscribe.subscription).await?;
     }
     let record = view.topic(&name);
     let is_durable = record.is_none_or(|topic| topic.delivery == Delivery::Reliable);

@@ -78,6 +78,7 @@ impl SubscriptionUpdate {
         let record = topic.subscriptions.get_mut(name).expect("the caller has created it");
         record.is_ordered = self.ordered.unwrap_or(record.is_ordered);
         record.is_unordered = !record.is_ordered && self.unordered.unwrap_or(record.is_unordered);
+        record.may_have_workflows &= !record.is_ordered && !record.is_unordered;
         let Some(filter) = &self.filter else { return Ok(()) };
         filter.check()?;
         let before = filter_bytes(record.filter.as_deref());

@@ -9,7 +9,7 @@ use super::Topics;
 use crate::topic::{Subscribe, TopicHandle, ephemeral};
 use danube_catalog::change::{AttachConsumer, Change, CreateSubscription};
 use danube_catalog::{Catalog, IssuedToken, Topic};
-use danube_core::{ConsumerId, Fault, Offset, SubscriptionType, TopicName};
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, SubscriptionType, TopicName};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -63,6 +63,23 @@ fn is_recorded(
 }
 
 impl Topics {
+    /// Checks that a subscription may run workflows. One that may have had them before its audit
+    /// log got its order is exempted from that order.
+    ///
+    /// # Errors
+    /// `Precondition` if the subscription is ordered, or the catalog's error.
+    pub async fn admit_workflows(
+        &self,
+        topic: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Result<(), Fault> {
+        let exemption = self.deps.catalog.view().exemption_for_workflows(topic, subscription);
+        if let Some(exemption) = exemption {
+            self.deps.catalog.commit(exemption).await?;
+        }
+        self.deps.catalog.view().check_runs_workflows(topic, subscription)
+    }
+
     /// Attaches a consumer of the compatible API. As in the upstream project, the stored type wins
     /// over the requested one, and a subscription that was deleted is created again.
     ///

@@ -144,22 +144,28 @@ fn later_partitions_get_the_order_and_the_filter() {
 }
 
 #[test]
-fn an_audit_log_takes_its_order_with_the_new_defaults_unless_it_has_run_workflows() {
+fn only_the_subscription_with_the_workflows_of_an_earlier_audit_log_is_exempted() {
     for has_workflows in [false, true] {
         let audit_log = CreateTopic { intent: Some(Intent::AuditLog), ..create(T) };
-        let mut catalog = after(vec![audit_log.into(), update(None, None).into()]);
+        let ledger = ConfigureSubscription { subscription: subscription("l"), ..update(None, None) };
+        let mut catalog = after(vec![audit_log.into(), update(None, None).into(), ledger.into()]);
         let queue = catalog.topic(&topic(T)).expect("it exists").id;
         if has_workflows {
             let steps = UpdateQueue::KeepSteps { topic: queue };
             catalog.apply(&Command::new(steps.into(), WallMs(1))).expect("accepted");
         }
-        let is_ordered = |catalog: &Catalog| {
+        let are_ordered = |catalog: &Catalog| {
             let record = catalog.topic(&topic(T)).expect("it exists");
-            catalog.order(record, &subscription("s")).is_ordered
+            ["s", "l"].map(|name| catalog.order(record, &subscription(name)).is_ordered)
         };
-        assert!(!is_ordered(&catalog));
+        assert_eq!(are_ordered(&catalog), [false; 2]);
         catalog.raise_level(crate::DEFAULTS_LEVEL);
-        assert_eq!(is_ordered(&catalog), !has_workflows);
+        assert_eq!(are_ordered(&catalog), [true; 2]);
+        if let Some(exemption) = catalog.exemption_for_workflows(&topic(T), &subscription("s")) {
+            catalog.apply(&Command::new(exemption.into(), WallMs(2))).expect("accepted");
+        }
+        assert_eq!(are_ordered(&catalog), [!has_workflows, true]);
+        assert_eq!(catalog.exemption_for_workflows(&topic(T), &subscription("s")), None);
         let runs_workflows = catalog.check_runs_workflows(&topic(T), &subscription("s"));
         assert_eq!(runs_workflows.is_ok(), has_workflows);
         assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));

@@ -30,6 +30,7 @@ pub(crate) fn ephemeral(topic: &TopicIdentity, request: &Subscribe) -> Option<Su
         webhook: None,
         is_ordered: false,
         is_unordered: false,
+        may_have_workflows: false,
         filter: None,
         consumers: Default::default(),
     })

@@ -337,6 +337,7 @@ impl Dispatch for ReliableTopic {
         self.start_handovers();
         self.with_each(now, |sub, turn| {
             sub.search_earlier_keys(turn);
+            sub.exempt_waiting_workflows(turn);
             sub.check_stall(turn);
         });
         Vec::new()

@@ -367,6 +367,7 @@ impl ReliableSubscription {
             self.set_window(turn, window_max);
         }
         self.filter.clone_from(&record.filter);
+        self.order.may_have_workflows = record.may_have_workflows;
         self.set_declared_order(turn, record.declared_order());
     }
 

@@ -5,23 +5,37 @@ use crate::topic::TopicIdentity;
 use danube_catalog::{DeclaredOrder, Order};
 use danube_core::delivery::{EngineEvent, WaitReason};
 use danube_core::{Offset, SubscriptionType};
+use std::time::Duration;
+use tokio_util::task::AbortOnDropHandle;
 
-#[derive(Debug, Clone, Copy)]
+/// The pause before a failed exemption from an audit log's order is tried again.
+const EXEMPTION_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
 pub(super) struct OrderSettings {
     declared: DeclaredOrder,
     /// Whether each delivery waits until the acks before it are journaled. After a crash, only the
     /// last message is then repeated. A stream cannot stop doing so, so this is never reset.
     pub(super) awaits_acks: bool,
+    /// As in the catalog's record.
+    pub(super) may_have_workflows: bool,
+    /// The task that exempts the subscription from its audit log's order.
+    exemption: Option<AbortOnDropHandle<()>>,
 }
 
 impl OrderSettings {
     pub(super) fn new(topic: &TopicIdentity, record: &danube_catalog::Subscription) -> Self {
-        let mut settings = OrderSettings { declared: record.declared_order(), awaits_acks: false };
+        let mut settings = OrderSettings {
+            declared: record.declared_order(),
+            awaits_acks: false,
+            may_have_workflows: record.may_have_workflows,
+            exemption: None,
+        };
         settings.awaits_acks = settings.resolve(topic, record.kind).is_ordered;
         settings
     }
 
-    pub(super) fn resolve(self, topic: &TopicIdentity, kind: SubscriptionType) -> Order {
+    pub(super) fn resolve(&self, topic: &TopicIdentity, kind: SubscriptionType) -> Order {
         topic.settings.load().order.of_subscription(kind, self.declared)
     }
 }
@@ -31,6 +45,31 @@ impl ReliableSubscription {
         if std::mem::replace(&mut self.order.declared, declared) != declared {
             self.apply_queue_policy(turn);
         }
+    }
+
+    /// Has the subscription exempted from its audit log's order if a workflow from before the
+    /// upgrade waits. Its worker may have attached before that, and so not have asked.
+    pub(in crate::topic::reliable) fn exempt_waiting_workflows(&mut self, turn: &Turn<'_>) {
+        if !self.order.may_have_workflows || self.order.exemption.is_some() {
+            return;
+        }
+        let tasks = self.engine.progress().tasks();
+        if !tasks.logs.iter().any(|(task, _)| tasks.parked(task).is_some()) {
+            return;
+        }
+        let catalog = turn.catalog.clone();
+        let topic = turn.topic.name.clone();
+        let name = self.name.clone();
+        let task = tokio::spawn(async move {
+            loop {
+                let exemption = catalog.view().exemption_for_workflows(&topic, &name);
+                let Some(exemption) = exemption else { return };
+                let Err(fault) = catalog.commit(exemption).await else { return };
+                tracing::debug!(%topic, %fault, "cannot exempt a subscription with workflows yet");
+                tokio::time::sleep(EXEMPTION_RETRY_DELAY).await;
+            }
+        });
+        self.order.exemption = Some(AbortOnDropHandle::new(task));
     }
 
     /// Tells the engine and the streams if the subscription's order has changed.
