@@ -23,7 +23,7 @@ use audience::Audience;
 use bytes::Bytes;
 use candidate::ReplayCandidate;
 use danube_broker_access::guard::Caller;
-use danube_broker_topics::scan;
+use danube_broker_topics::{replay_horizon_step, scan};
 use danube_catalog::access::Permission;
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::{
@@ -469,9 +469,11 @@ impl ReplayPlan {
     ) -> Result<(), Fault> {
         let published = batch.letters.iter().filter(|candidate| candidate.report.error.is_none());
         let offsets = published.map(|candidate| Offset(candidate.report.offset));
+        let oldest = offsets.clone().min().filter(|_| !self.discard);
         let mut steps: Vec<(SubscriptionId, ProgressStep)> = offsets
             .map(|first| (REPLAY, ProgressStep::Finished { first, end: first.next() }))
             .collect();
+        steps.extend(oldest.map(|oldest| (REPLAY, replay_horizon_step(&self.log, oldest))));
         // Replaying a single dead letter, or discarding some, must not mark an earlier, interrupted
         // replay as complete.
         if self.only.is_none() && !self.discard && batch.response.next >= batch.response.end {

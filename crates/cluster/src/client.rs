@@ -20,7 +20,7 @@ use danube_broker_access::connections::ConnectionSlots;
 use danube_broker_access::shares::Holder;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::cluster_hooks::RemoteTopics;
-use danube_core::{Fault, NodeId, TopicName};
+use danube_core::{Fault, NodeId, TopicName, WallMs};
 use danube_wire::connect::Channel;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::peer::partition_call::Operation;
@@ -261,6 +261,23 @@ impl RemoteTopics for Peers {
         called
             .map(|result| {
                 decode(result?.body).map_err(|status| danube_wire::status::from_status(&status))
+            })
+            .boxed()
+    }
+
+    fn retry_horizon(
+        &self,
+        owner: NodeId,
+        topic: TopicName,
+    ) -> BoxFuture<'_, Result<Option<WallMs>, Fault>> {
+        let operation = Some(Operation::RetryHorizon(Empty {}));
+        let call = PartitionCall { partition: topic.to_string(), operation };
+        let called = self.call(owner, |mut peer| async move { peer.partition(call).await });
+        called
+            .map(|result| {
+                let at: u64 = decode(result?.body)
+                    .map_err(|status| danube_wire::status::from_status(&status))?;
+                Ok((at != u64::MAX).then_some(WallMs(at)))
             })
             .boxed()
     }

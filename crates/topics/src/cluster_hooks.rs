@@ -1,6 +1,6 @@
 //! The traits through which topics use the cluster. A standalone broker implements none of them.
 
-use danube_core::{Fault, NodeId, TopicId, TopicName};
+use danube_core::{Fault, NodeId, TopicId, TopicName, WallMs};
 use danube_wire::peer::{Copies, CopiesStored, EarlierKeysPage, FindEarlierKeys};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -29,6 +29,14 @@ pub trait RemoteTopics: Send + Sync {
         partition: TopicName,
         request: FindEarlierKeys,
     ) -> BoxFuture<'_, Result<EarlierKeysPage, Fault>>;
+
+    /// Returns [`Topics::retry_horizon`](crate::Topics::retry_horizon) at the `owner` of the
+    /// dead-letter topic `topic`.
+    fn retry_horizon(
+        &self,
+        owner: NodeId,
+        topic: TopicName,
+    ) -> BoxFuture<'_, Result<Option<WallMs>, Fault>>;
 
     /// Returns [`Topics::time_to_expiry`](crate::Topics::time_to_expiry) at the `owner` of
     /// `partition`.

@@ -54,6 +54,7 @@ use crate::topic::{
     AttachedClients, CompletionTasks, KeptMemory, ReadyQueue, TopicDeps, TopicHandle,
     TopicIdentity, TopicRouter, VolatileOffsets, dedup_memory, last_firings,
 };
+pub use pending_dead_letters::replay_horizon_step;
 pub use archive_backlog::ArchiveBacklog;
 pub use attach::key_filters;
 use danube_broker_access::AccessControl;
@@ -125,6 +126,7 @@ pub struct Topics {
     history_indexes: Mutex<HashMap<TopicId, history::EpochIndex>>,
     rewrite_turns: rewrite_turns::RewriteTurns,
     surveys: depth::Surveys,
+    remote_horizons: Mutex<pending_dead_letters::RemoteHorizons>,
     availability: Arc<Availability>,
     remote: Option<Arc<dyn RemoteTopics>>,
     auto_create_topics: bool,
@@ -301,6 +303,7 @@ impl Topics {
             history_indexes: Mutex::default(),
             rewrite_turns: rewrite_turns::RewriteTurns::new(),
             surveys: Default::default(),
+            remote_horizons: Mutex::default(),
             auto_create_topics: config.auto_create_topics,
             default_intent: config.default_intent,
         })

@@ -78,6 +78,9 @@ impl Partitions {
                 Operation::FindEarlierKeys(request) => {
                     topics.earlier_keys_page(name, request).await?.encode_to_vec()
                 }
+                Operation::RetryHorizon(_) => {
+                    topics.retry_horizon(name)?.map_or(u64::MAX, |at| at.0).encode_to_vec()
+                }
                 Operation::FindDescendants(request) => {
                     self.find_local_descendants(request).await?.encode_to_vec()
                 }

@@ -179,9 +179,9 @@ impl TopicLog {
         }
     }
 
-    /// Returns whether the log is [held](Self::hold), and nothing of it is released.
-    pub fn is_fully_held(&self) -> bool {
-        self.topic.state.lock().hold == Some(0)
+    /// Returns the offset from which the log is [held](Self::hold), if it is.
+    pub fn held_from(&self) -> Option<Offset> {
+        self.topic.state.lock().hold.map(Offset)
     }
 
     /// Sets where a write must be stored before it is acknowledged. Remote storage is confirmed

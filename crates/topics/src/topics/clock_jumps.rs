@@ -333,9 +333,10 @@ async fn the_archives_outlast_a_pending_dead_letter_and_its_replay() {
     };
     assert_eq!(kept_after(&mut broker, 0).await, [true; 2]);
     assert_eq!(kept_after(&mut broker, 20 * DEAD_LETTERS_KEPT_MS).await, [true; 2]);
-    let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
-    let replayed = ProgressRecord { subscription: SubscriptionId::REPLAY, step };
-    super::step_sweep::record(&dead_letters, vec![replayed]).await.unwrap();
+    let finished = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
+    let replayed = [finished, super::replay_horizon_step(&dead_letters, Offset(0))]
+        .map(|step| ProgressRecord { subscription: SubscriptionId::REPLAY, step });
+    super::step_sweep::record(&dead_letters, replayed.into()).await.unwrap();
     assert_eq!(kept_after(&mut broker, DEAD_LETTERS_KEPT_MS / 2).await, [true; 2]);
     assert_eq!(kept_after(&mut broker, DEAD_LETTERS_KEPT_MS).await, [false; 2]);
     broker.topics.stop_all().await;

@@ -166,11 +166,16 @@ impl Topics {
         let Some(history) = view.companion(queue, kind) else { return Ok(()) };
         let log = self.log_of(&kind.topic(queue), history)?;
         let index = self.history_index(history.id, history.epoch);
-        let is_ageless =
-            search.includes_expired || (kind == Companion::Retries && log.is_fully_held());
-        let kept_ms = history.overrides.retention_time_ms.filter(|_| !is_ageless);
-        let kept_from = wall_time::horizon().expired_before(kept_ms.unwrap_or(u64::MAX)).0;
+        let kept_ms = history.overrides.retention_time_ms.filter(|_| !search.includes_expired);
+        let mut kept_from = wall_time::horizon().expired_before(kept_ms.unwrap_or(u64::MAX)).0;
         let bounds = log.bounds();
+        if kind == Companion::Retries
+            && let Some(held) = log.held_from().filter(|held| *held < bounds.next)
+            && log.stored_between(held).start().0 < kept_from
+        {
+            // A pending dead letter holds these records. An event is older than its archived copy.
+            kept_from = 0;
+        }
         let gaps = log.gaps();
         index.lock().forget_below(bounds.start.0);
         let mut end = bounds.next.0;

@@ -1,102 +1,159 @@
-//! Tells whether a pending dead letter may still need what was archived for its retry.
+//! Tells which archived records a pending dead letter may still need for its retry.
 //!
-//! The archives are deleted oldest first, so one pending dead letter keeps all of an archive. A
-//! retry reads them only when it runs, so they also outlast the replay: the sweep journals when it
-//! last found a pending dead letter, and the archives' age limit counts from then.
+//! Each dead-letter topic has a *retry horizon*: the time of its oldest dead letter that is pending
+//! or was replayed recently. The archives' age limits count back from that time instead of the
+//! present. A retry reads the archives only when it runs, which is why a replay journals the time
+//! of its dead letters.
 
 use super::Topics;
-use super::step_sweep::{DueQueue, record};
 use crate::step_retry::DEAD_KEPT_MS_MAX;
-use crate::{scan, wall_time};
+use crate::wall_time;
 use danube_catalog::{Catalog, Companion, DEAD_LETTERS_KEPT_MS, Topic};
-use danube_core::delivery::ProgressRecord;
+use danube_core::delivery::ProgressStep;
 use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::task::KeyHash;
-use danube_core::{Fault, Offset, SubscriptionId, TopicName, WallMs};
+use danube_core::{Fault, Offset, SubscriptionId, TopicId, TopicName, WallMs};
 use danube_store::TopicLog;
+use std::collections::HashMap;
+use std::time::Duration;
+use tokio::time::timeout;
 
-/// The key of the entry in a [`Companion::DeadSteps`] log that has the time of that sweep.
-const LAST_PENDING_KEY: KeyHash = KeyHash([0xdd; 16]);
-/// How often that time is journaled at most.
-const LAST_PENDING_INTERVAL_MS: u64 = 24 * 3_600_000;
+/// The keys of the entries in [`SubscriptionId::REPLAY`] that describe the replays of even and odd
+/// periods of [`DEAD_LETTERS_KEPT_MS`]. An entry has the time of the oldest dead letter as its
+/// offset, and the time of the latest replay.
+const REPLAYED_KEYS: [KeyHash; 2] = [KeyHash([0xdd; 16]), KeyHash([0xde; 16])];
+/// For how long the answers of other brokers are reused, in milliseconds.
+const REMOTE_KEPT_MS: u64 = 3_600_000;
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The horizon of a dead-letter topic that cannot be examined.
+const UNKNOWN: Option<WallMs> = Some(WallMs(0));
 
-fn was_pending_within(dead_steps: &TopicLog, age_ms: u64) -> bool {
-    let last: Option<WallMs> = dead_steps.read_entries(SubscriptionId::TASKS, |stored| {
-        stored.get(&LAST_PENDING_KEY).map(|entry| entry.until)
+/// The retry horizons of the dead-letter topics at other brokers.
+#[derive(Default)]
+pub(super) struct RemoteHorizons {
+    since: WallMs,
+    by_topic: HashMap<TopicId, Option<WallMs>>,
+}
+
+impl RemoteHorizons {
+    fn current(&mut self, now: WallMs) -> &mut HashMap<TopicId, Option<WallMs>> {
+        if self.since.0.abs_diff(now.0) >= REMOTE_KEPT_MS {
+            *self = RemoteHorizons { since: now, by_topic: HashMap::new() };
+        }
+        &mut self.by_topic
+    }
+}
+
+/// Returns the step to journal in [`SubscriptionId::REPLAY`] with a replay whose oldest dead letter
+/// is at the offset `oldest` of `log`.
+pub fn replay_horizon_step(log: &TopicLog, oldest: Offset) -> ProgressStep {
+    let now = wall_time::now();
+    let period = |time: WallMs| time.0 / DEAD_LETTERS_KEPT_MS;
+    let key = REPLAYED_KEYS[(period(now) % 2) as usize];
+    let earlier = log.read_entries(SubscriptionId::REPLAY, |entries| {
+        let entry = entries.get(&key).filter(|entry| period(entry.until) == period(now))?;
+        Some(entry.offset.0)
     });
-    last.is_some_and(|last| last >= wall_time::horizon().expired_before(age_ms))
+    let stored_at = log.stored_between(oldest).end().0.min(earlier.unwrap_or(u64::MAX));
+    let entry = DedupEntry { offset: Offset(stored_at), after: None, until: now };
+    TaskStep::Dedup(key, Some(entry)).into()
+}
+
+/// Returns the retry horizon of a dead-letter topic's `log`, or `None` if no retry is expected.
+fn horizon_of(log: &TopicLog) -> Option<WallMs> {
+    if log.damage().is_some() {
+        return UNKNOWN;
+    }
+    let bounds = log.bounds();
+    let gaps = log.gaps();
+    let first = log.read_subscription(SubscriptionId::REPLAY, Offset(0), |replayed| {
+        let mut first = replayed.first_unfinished(bounds.start.max(replayed.cursor()));
+        // A replay never finishes the offsets that a failover has skipped.
+        while let Some(gap) = gaps.iter().find(|gap| gap.contains(&first)) {
+            first = replayed.first_unfinished(gap.end);
+        }
+        first
+    });
+    let pending = (first < bounds.next).then(|| *log.stored_between(first).end());
+    let recent = wall_time::horizon().expired_before(DEAD_LETTERS_KEPT_MS);
+    log.read_entries(SubscriptionId::REPLAY, |entries| {
+        let replays = REPLAYED_KEYS.iter().filter_map(|key| entries.get(key));
+        let replays = replays.filter(|entry| entry.until >= recent);
+        replays.map(|entry| WallMs(entry.offset.0)).chain(pending).min()
+    })
 }
 
 /// Returns the dead-letter topics of `queue` that may keep a pending dead letter for longer than
 /// `age_ms`.
-fn lasting_targets<'a>(
-    view: &'a Catalog,
-    name: &TopicName,
-    queue: &'a Topic,
-    age_ms: u64,
-) -> Vec<&'a Topic> {
+fn lasting_targets(view: &Catalog, name: &TopicName, queue: &Topic, age_ms: u64) -> Vec<TopicId> {
     let lasts = |target: &&Topic| {
         let limit_ms = target.overrides.retention_time_ms;
         view.has_safe_defaults() && limit_ms.is_none_or(|ms| ms == 0 || ms > age_ms)
     };
-    view.dead_letter_targets(name, queue).filter(lasts).collect()
+    view.dead_letter_targets(name, queue).filter(lasts).map(|target| target.id).collect()
 }
 
 impl Topics {
-    /// Returns whether the archived step logs of `queue` must be kept regardless of their age.
-    pub(super) fn needs_dead_logs(&self, view: &Catalog, name: &TopicName, queue: &Topic) -> bool {
-        self.may_retry_later_than(view, name, queue, DEAD_KEPT_MS_MAX)
-    }
-
-    /// Returns whether the archived outcomes of children must be kept regardless of their age. A
-    /// child's queue does not know the queue of its parent, so any queue with dead steps counts.
-    pub(super) fn needs_archived_outcomes(&self, view: &Catalog) -> bool {
-        view.queues_with(Companion::DeadSteps)
-            .any(|(name, queue)| self.may_retry_later_than(view, name, queue, DEAD_LETTERS_KEPT_MS))
-    }
-
-    /// Journals the time in the `dead_steps` log of `queue`, if that has a pending dead letter.
-    pub(super) async fn note_pending_dead_letters(
-        &self,
-        view: &Catalog,
-        queue: &DueQueue<'_>,
-        dead_steps: &TopicLog,
-    ) -> Result<(), Fault> {
-        let targets = lasting_targets(view, queue.name, queue.topic, DEAD_LETTERS_KEPT_MS);
-        if dead_steps.count() == 0
-            || was_pending_within(dead_steps, LAST_PENDING_INTERVAL_MS)
-            || !targets.iter().any(|target| self.may_have_pending(view, target))
-        {
-            return Ok(());
+    /// Returns the retry horizon of this broker's dead-letter topic `name`.
+    ///
+    /// # Errors
+    /// Fails if the topic was deleted, or its log is not complete here.
+    pub fn retry_horizon(&self, name: &TopicName) -> Result<Option<WallMs>, Fault> {
+        let view = self.deps.catalog.view();
+        let deleted = || Fault::not_found(format!("topic `{name}` was deleted"));
+        let topic = view.topic(name).ok_or_else(deleted)?;
+        if !self.is_settled_here(topic) {
+            return Err(Fault::retry(format!("topic `{name}` is moving; try again")));
         }
-        let entry = DedupEntry { offset: Offset(0), after: None, until: wall_time::now() };
-        let step = TaskStep::Dedup(LAST_PENDING_KEY, Some(entry)).into();
-        record(dead_steps, vec![ProgressRecord { subscription: SubscriptionId::TASKS, step }]).await
+        Ok(horizon_of(&self.log_of(name, topic)?))
     }
 
-    /// Returns whether a task of `queue` may be retried more than `age_ms` after its failure.
-    fn may_retry_later_than(
+    /// Returns the retry horizon for the archived step logs of `queue`.
+    pub(super) async fn dead_logs_horizon(
         &self,
         view: &Catalog,
         name: &TopicName,
         queue: &Topic,
-        age_ms: u64,
-    ) -> bool {
-        let targets = lasting_targets(view, name, queue, age_ms);
-        if targets.is_empty() {
-            return false;
-        }
-        let dead_steps = self.settled_companion(view, queue.id, Companion::DeadSteps);
-        targets.iter().any(|target| self.may_have_pending(view, target))
-            || dead_steps.is_none_or(|log| was_pending_within(&log, DEAD_LETTERS_KEPT_MS))
+    ) -> Option<WallMs> {
+        self.earliest_horizon(view, lasting_targets(view, name, queue, DEAD_KEPT_MS_MAX)).await
     }
 
-    /// Returns whether `target` has a pending dead letter, or this broker cannot tell.
-    fn may_have_pending(&self, view: &Catalog, target: &Topic) -> bool {
-        let Some((name, _)) = view.topic_by_id(target.id) else { return false };
-        !self.is_settled_here(target)
-            || self
-                .log_of(name, target)
-                .is_ok_and(|log| log.damage().is_some() || scan::pending_dead_letters(&log) > 0)
+    /// Returns the retry horizon for the archived outcomes of children. A child's queue does not
+    /// know the queue of its parent, so any queue with dead steps counts.
+    pub(super) async fn outcomes_horizon(&self, view: &Catalog) -> Option<WallMs> {
+        let targets: Vec<TopicId> = view
+            .queues_with(Companion::DeadSteps)
+            .flat_map(|(name, queue)| lasting_targets(view, name, queue, DEAD_LETTERS_KEPT_MS))
+            .collect();
+        self.earliest_horizon(view, targets).await
+    }
+
+    async fn earliest_horizon(&self, view: &Catalog, targets: Vec<TopicId>) -> Option<WallMs> {
+        let mut earliest = None;
+        for target in targets {
+            let horizon = self.horizon_at_owner(view, target).await;
+            if horizon == UNKNOWN {
+                return UNKNOWN;
+            }
+            earliest = [earliest, horizon].into_iter().flatten().min();
+        }
+        earliest
+    }
+
+    async fn horizon_at_owner(&self, view: &Catalog, target: TopicId) -> Option<WallMs> {
+        let (name, topic) = view.topic_by_id(target)?;
+        let is_local = topic.owner == self.deps.catalog.node();
+        let Some(remote) = self.remote.as_ref().filter(|_| !is_local) else {
+            return self.retry_horizon(name).unwrap_or(UNKNOWN);
+        };
+        let now = wall_time::now();
+        let cached = self.remote_horizons.lock().current(now).get(&target).copied();
+        if let Some(horizon) = cached {
+            return horizon;
+        }
+        let answer = timeout(REMOTE_TIMEOUT, remote.retry_horizon(topic.owner, name.clone())).await;
+        let horizon = answer.ok().and_then(Result::ok).unwrap_or(UNKNOWN);
+        self.remote_horizons.lock().current(now).insert(target, horizon);
+        horizon
     }
 }

@@ -159,9 +159,8 @@ impl Topics {
         let (queue_name, queue) = view.topic_by_id(queue).ok_or_else(deleted)?;
         let records = self.log_of(name, view.topic(name).ok_or_else(deleted)?)?;
         if kind == Companion::DeadSteps {
-            let kept_ms = self.dead_logs_kept_ms(&view, queue_name, queue);
-            let kept_from = Position::Time(wall_time::horizon().expired_before(kept_ms));
-            let first = scan::locate(&records, kept_from).await?;
+            let kept_from = self.dead_logs_kept_from(&view, queue_name, queue).await;
+            let first = scan::locate(&records, Position::Time(kept_from)).await?;
             batch.records.retain(|(offset, _)| *offset >= first);
             batch.next = batch.next.max(first);
             return Ok(());

@@ -24,10 +24,10 @@ use crate::topic::sessions;
 use crate::{scan, task_events, wall_time};
 use danube_broker_access::shares::Holder;
 use danube_broker_telemetry::Clock;
-use danube_catalog::{Catalog, Companion, Topic};
+use danube_catalog::{Catalog, Companion, DEAD_LETTERS_KEPT_MS, Topic};
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::task::{TaskId, attribute};
-use danube_core::{Fault, Offset, Position, SubscriptionId, TopicId, TopicName};
+use danube_core::{Fault, Offset, Position, SubscriptionId, TopicId, TopicName, WallMs};
 use danube_store::TopicLog;
 use danube_wire::peer::Copies;
 use danube_wire::proto::task::{HandoverRecord, TaskEvent};
@@ -184,20 +184,26 @@ impl Topics {
             next.repeat_by(next_review(queue.kept_ms));
         }
         if let Some(log) = self.settled_companion(view, queue.topic.id, Companion::DeadSteps) {
-            self.note_pending_dead_letters(view, queue, &log).await?;
             self.trim_dead_logs(view, queue, &log, next).await?;
         }
         archived
     }
 
     /// Archives the task outcomes that a retried parent may wait for, and then allows the history
-    /// records from before this call to be deleted. The archive itself is held while such a parent
-    /// may be a pending dead letter.
+    /// records from before this call to be deleted. The archive itself is held as far back as a
+    /// pending dead letter may need it.
     async fn archive_and_release(&self, view: &Catalog, queue: &DueQueue<'_>) -> Result<(), Fault> {
         let companion = |kind| self.settled_companion(view, queue.topic.id, kind);
         let Some(archive) = companion(Companion::Retries) else { return Ok(()) };
-        let is_needed = archive.count() > 0 && self.needs_archived_outcomes(view);
-        archive.release_below(if is_needed { Offset(0) } else { archive.end() });
+        let mut released = archive.end();
+        if archive.count() > 0
+            && archive.damage().is_none()
+            && let Some(horizon) = self.outcomes_horizon(view).await
+        {
+            let kept_from = WallMs(horizon.0.saturating_sub(DEAD_LETTERS_KEPT_MS));
+            released = scan::locate(&archive, Position::Time(kept_from)).await?;
+        }
+        archive.release_below(released);
         let history = companion(Companion::History).map(|log| (log.end(), log));
         // Skip a damaged archive but still release the history for deletion, or it would fill the
         // disk.
@@ -210,11 +216,22 @@ impl Topics {
         Ok(())
     }
 
-    /// Returns how long the archived step logs of a queue's dead-lettered tasks are kept.
-    pub(super) fn dead_logs_kept_ms(&self, view: &Catalog, name: &TopicName, queue: &Topic) -> u64 {
-        if self.needs_dead_logs(view, name, queue) {
-            return u64::MAX;
-        }
+    /// Returns the time from which the archived step logs of a queue's dead-lettered tasks are kept.
+    pub(super) async fn dead_logs_kept_from(
+        &self,
+        view: &Catalog,
+        name: &TopicName,
+        queue: &Topic,
+    ) -> WallMs {
+        let by_age = wall_time::horizon().expired_before(self.dead_logs_kept_ms(view, name, queue));
+        // A log is archived before its dead letter, whose write may be tried for a long time.
+        let with_margin = |horizon: WallMs| WallMs(horizon.0.saturating_sub(DEAD_LETTERS_KEPT_MS));
+        let horizon = self.dead_logs_horizon(view, name, queue).await;
+        horizon.map(with_margin).map_or(by_age, |needed| needed.min(by_age))
+    }
+
+    /// Returns how long those logs are kept if no dead letter is pending.
+    fn dead_logs_kept_ms(&self, view: &Catalog, name: &TopicName, queue: &Topic) -> u64 {
         let subscriptions = queue.subscriptions.keys();
         let targets = subscriptions
             .filter_map(|name| queue.failure_policy(name)?.dead_letter_topic.clone())
@@ -234,8 +251,7 @@ impl Topics {
         log: &TopicLog,
         next: &mut FollowUp,
     ) -> Result<(), Fault> {
-        let kept_ms = self.dead_logs_kept_ms(view, queue.name, queue.topic);
-        let kept_from = wall_time::horizon().expired_before(kept_ms);
+        let kept_from = self.dead_logs_kept_from(view, queue.name, queue.topic).await;
         let cursor = scan::locate(log, Position::Time(kept_from)).await?;
         if let Some(erase_after_ms) = self.deps.store.erase_after_ms()
             && cursor < log.end()
