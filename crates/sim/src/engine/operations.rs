@@ -105,6 +105,19 @@ impl Driver {
         self.send([Settlement::ACK.event(receipt.offset, Some(receipt.attempt))])
     }
 
+    /// Skips the first blocked message as an operator does, or else the one at `offset`.
+    pub(super) fn skip(&mut self, offset: Offset) {
+        let offset = self.env.first_blocked().unwrap_or(offset);
+        self.send([EngineEvent::Skipped { offset }]);
+    }
+
+    /// Has the first blocked message dead-lettered as an operator does.
+    pub(super) fn request_dead_letter(&mut self) {
+        if let Some(offset) = self.env.first_blocked() {
+            self.send([EngineEvent::DeadLetterRequested { offset }]);
+        }
+    }
+
     pub fn set_paused(&mut self, is_paused: bool) {
         self.send([EngineEvent::Withdrawn, EngineEvent::PauseChanged { is_paused }]);
     }

@@ -1,11 +1,12 @@
-//! What an operator or a submitter controls: pauses, expiry times and manual retries.
+//! What an operator or a submitter controls: pauses, expiry times, manual retries and skips.
 
 use super::{Observation, State, Verdict};
 use crate::engine::ledger::{NOT_STARTED, Phase};
-use danube_core::SubscriptionType;
-use danube_core::delivery::EngineEffect::{Deliver, Record};
+use danube_core::delivery::EngineEffect::{DeadLetter, Deliver, Record};
 use danube_core::delivery::ProgressStep;
 use danube_core::delivery::records::{EndReason, TaskStep};
+use danube_core::task::DiscardReason;
+use danube_core::{PoisonPolicy, SubscriptionType};
 
 /// A paused subscription dispatches nothing, and has nothing left in its send queues.
 pub fn pause(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
@@ -64,6 +65,30 @@ pub fn retry(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>
                 let is_dead = before == Some(&EndReason::DeadLettered);
                 ensure!(is_dead, "offset {offset} is replayed after {before:?}");
             }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Skipping or dead-lettering a message on request ends no other message in that way, and changes
+/// no policy. The other invariants check that it repeats no finished message.
+pub fn commands(State { ledger, engine, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
+    match observation {
+        Observation::Effect(Record(ProgressStep::Task(step))) if !ledger.step.has_seek => {
+            if let TaskStep::Ended(offset, EndReason::Discarded(DiscardReason::Skipped)) = **step {
+                ensure!(ledger.step.skipped == Some(offset), "offset {offset} is skipped unasked");
+            }
+        }
+        // With plain consumers the policy changes, and an earlier one may have begun the copy.
+        Observation::Effect(DeadLetter { offset, .. }) if ledger.has_tasks => {
+            let is_wanted = ledger.config.policy.poison_policy == PoisonPolicy::DeadLetter
+                || ledger.requested_dead_letters.contains(offset);
+            ensure!(is_wanted, "offset {offset} is dead-lettered unasked");
+        }
+        Observation::Stepped { .. } => {
+            let policy = &engine.config().policy;
+            ensure!(*policy == ledger.config.policy, "the policy has become {policy:?}");
         }
         _ => {}
     }

@@ -79,6 +79,7 @@ pub(super) const WITH_LEDGER: &[Invariant] = &[
     ("nothing is delivered while paused", control::pause),
     ("a task expires unless it has started", control::expiry),
     ("only a retry revives a dead task", control::retry),
+    ("a command acts only on its message", control::commands),
     ("concurrency limits hold", tasks::limits),
     ("higher priority first", tasks::priorities),
     ("leases are unique and end on time", tasks::leases),

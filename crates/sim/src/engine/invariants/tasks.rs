@@ -123,7 +123,7 @@ pub fn absent_from_streams(
     let Observation::Effect(effect) = observation else { return Ok(()) };
     let expected = &ledger.step;
     let is_allowed = match effect {
-        Revoke { .. } => false,
+        Revoke { offset, .. } => expected.skipped == Some(*offset),
         Record(ProgressStep::Task(step)) => match **step {
             TaskStep::Ended(..) | TaskStep::EndedRange(_) => {
                 end_reasons(step).iter().all(|end| expected.may_end.contains(end))

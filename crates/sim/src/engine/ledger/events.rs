@@ -121,6 +121,10 @@ impl Ledger {
                 message.retry_at = 0;
                 message.is_read = false;
             }
+            EngineEvent::Skipped { offset } if self.unfinished.contains(&offset) => self.skip(offset),
+            EngineEvent::DeadLetterRequested { offset } if self.is_blocked(offset) => {
+                self.requested_dead_letters.insert(offset);
+            }
             EngineEvent::Cancelled { ref root, .. } => self.cancel(root),
             EngineEvent::DeadLettered { offset } => {
                 self.step.may_finish.insert(offset);
@@ -208,6 +212,16 @@ impl Ledger {
         self.message_mut(offset).phase = Phase::Ended;
         self.step.may_finish.insert(offset);
         self.step.must_finish.push(offset);
+    }
+
+    fn skip(&mut self, offset: Offset) {
+        let held = self.out.remove(&offset).filter(|_| self.has_tasks);
+        self.step.must_revoke.extend(held.map(|held| Receipt { offset, attempt: held.by }));
+        self.message_mut(offset).phase = Phase::Ended;
+        self.step.skipped = Some(offset);
+        self.step.may_finish.insert(offset);
+        self.step.must_finish.push(offset);
+        self.step.may_end.push((offset, DiscardReason::Skipped.into()));
     }
 
     fn cancel(&mut self, root: &str) {

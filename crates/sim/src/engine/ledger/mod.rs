@@ -46,6 +46,8 @@ pub(super) struct Ledger {
     pub newest: Option<Offset>,
     /// Every lease granted so far.
     pub leases: Vec<Receipt>,
+    /// The blocked messages that an operator has had dead-lettered since the last restart or seek.
+    pub requested_dead_letters: BTreeSet<Offset>,
     pub step: Expectations,
     /// When a worker was last lost or a lease expired, since the last restart.
     last_death: Option<u64>,
@@ -146,6 +148,8 @@ pub(super) struct Expectations {
     /// The end reasons that a subscription with only plain consumers may journal.
     pub may_end: Vec<(Offset, EndReason)>,
     pub has_seek: bool,
+    /// The unfinished message that an operator has skipped.
+    pub skipped: Option<Offset>,
     pub must_fail: Vec<Offset>,
     /// The tasks that must not fail, because they were only waiting (on standby) when their worker
     /// died.
@@ -192,6 +196,7 @@ impl Ledger {
             acked: BTreeMap::new(),
             newest: None,
             leases: Vec::new(),
+            requested_dead_letters: BTreeSet::new(),
             step: Expectations::default(),
             last_death: None,
             cancelled: BTreeSet::new(),
@@ -277,6 +282,7 @@ impl Ledger {
     pub fn restart(&mut self, env: &Environment, lookahead_max: u32) {
         self.set_time(env.wall);
         self.last_death = None;
+        self.requested_dead_letters.clear();
         self.clients.clear();
         self.filters.clear();
         self.is_upstream.clear();
@@ -301,6 +307,7 @@ impl Ledger {
         self.out.clear();
         self.evicted.clear();
         self.newest = None;
+        self.requested_dead_letters.clear();
         self.unfinished.clear();
         for (message, offset) in self.messages.iter_mut().zip((0..).map(Offset)) {
             let attempts = progress.attempts(offset).map_or(0, |attempts| attempts.count);

@@ -72,11 +72,15 @@ impl Ledger {
     /// Returns whether the engine may now apply the poison policy to a message that failed in an
     /// earlier simulation step.
     pub fn revisits_failure(&self, offset: Offset) -> bool {
-        self.step.revisits_failures || self.message(offset).has_missed_policy
+        self.step.revisits_failures
+            || self.message(offset).has_missed_policy
+            || self.requested_dead_letters.contains(&offset)
     }
 
     pub fn is_blocked(&self, offset: Offset) -> bool {
-        self.config.policy.poison_policy == PoisonPolicy::Block && self.is_exhausted(offset)
+        self.config.policy.poison_policy == PoisonPolicy::Block
+            && self.is_exhausted(offset)
+            && !self.requested_dead_letters.contains(&offset)
     }
 
     /// Returns the messages that are out with a consumer.
@@ -131,8 +135,10 @@ impl Ledger {
     /// Returns the tasks that the engine must consider deliverable.
     pub fn ready(&self) -> impl Iterator<Item = &TaskOptions> {
         let is_shared = self.config.kind == SubscriptionType::Shared;
-        let is_stopped =
-            self.config.is_paused || self.unfinished.iter().any(|offset| self.is_blocked(*offset));
+        // A message that is to be dead-lettered on request blocks until the engine has read it.
+        let may_block =
+            |offset: &Offset| self.is_blocked(*offset) || self.requested_dead_letters.contains(offset);
+        let is_stopped = self.config.is_paused || self.unfinished.iter().any(may_block);
         let unfinished = self.unfinished.iter().take_while(move |_| is_shared && !is_stopped);
         let next_len = if self.config.is_ordered { 1 } else { usize::MAX };
         let waiting = unfinished.take(next_len).filter(|offset| !self.out.contains_key(offset));

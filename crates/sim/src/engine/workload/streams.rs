@@ -50,6 +50,8 @@ const FAULTS: &[Weighted<StreamWorkload>] = &[
     (2, |w| w.send(|_| EngineEvent::Drained { consumer: FINAL_CONSUMER, count: u32::MAX })),
     (6, StreamWorkload::answer_unrequested_fetch),
     (6, |w| w.driver.set_paused(w.rng.one_in(3))),
+    (4, StreamWorkload::skip),
+    (6, |w| w.driver.request_dead_letter()),
 ];
 
 pub(super) struct StreamWorkload {
@@ -117,6 +119,11 @@ impl StreamWorkload {
     /// Returns an offset near the cursor, in whatever state its message is.
     fn near_cursor(&mut self) -> Offset {
         Offset((self.driver.env.progress.cursor().0 + self.small(12)).saturating_sub(1))
+    }
+
+    fn skip(&mut self) {
+        let offset = self.near_cursor();
+        self.driver.skip(offset);
     }
 
     fn publish(&mut self) {

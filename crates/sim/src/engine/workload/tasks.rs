@@ -44,6 +44,8 @@ const OPERATIONS: &[Weighted<TaskWorkload>] = &[
     (1, TaskWorkload::cancel),
     (2, |w| w.driver.set_paused(w.rng.one_in(4))),
     (2, TaskWorkload::retry),
+    (1, TaskWorkload::skip),
+    (1, |w| w.driver.request_dead_letter()),
     (2, |w| w.driver.confirm_dead_letters()),
     (5, |w| w.driver.wait(*w.rng.pick(&[1, 600, 6_000, 14_999, 15_000, 31_000]))),
     (2, |w| w.driver.restart(*w.rng.pick(&[0, 60_000]))),
@@ -211,6 +213,11 @@ impl TaskWorkload {
     fn resume(&mut self) {
         let offset = self.near_cursor();
         self.driver.send([EngineEvent::Resumed { offset, answer: [].into() }]);
+    }
+
+    fn skip(&mut self) {
+        let offset = self.near_cursor();
+        self.driver.skip(offset);
     }
 
     /// Retries a blocked or dead-lettered task. If there is none, tries an arbitrary task, whose
