@@ -2,6 +2,7 @@
 //! what a task's next attempt gets.
 
 use super::{JOBS, LONG_TIME, ScriptedWorker, ctl, ctl_ok, start};
+use crate::wire::{Control, Wire};
 use danube_sdk::{
     Client, Error, NewMessage, Outcome, Park, Task, TaskFilter, TaskName, TaskResult, Worker,
 };
@@ -93,4 +94,36 @@ async fn the_largest_task_gets_its_checkpoint_and_answer() {
     client.resume(&id.to_string(), answer.clone()).await.expect("resumed");
     let task = worker.end(Outcome::Done).await;
     assert!(task.checkpoint() == Some(checkpoint) && task.answer() == Some(answer));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_largest_task_fails_at_an_upstream_client_and_its_retry_gets_its_answer() {
+    let (node, client) = start().await;
+    let mut worker = ScriptedWorker::start(&client, JOBS).await;
+    ctl_ok(&node, &format!("topics set-failure-policy {JOBS} -s workers --max-redelivery-count 0"));
+    let id = client.submit(JOBS, NewMessage::new(vec![7; 4_120_000])).await.expect("stored");
+    let until_state = async |state: &str| {
+        while client.task(&id).await.expect("found").state != state {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    worker.end(Outcome::Park(Park::new("go on?"))).await;
+    until_state("parked").await;
+    worker.worker.close(Duration::ZERO).await;
+    let answer = vec![2; 64 << 10];
+    client.resume(&id.to_string(), answer.clone()).await.expect("resumed");
+
+    let mut wire = Wire::connect(&node.addresses().broker).await;
+    let consumer = wire.subscribe(JOBS, "workers", "upstream").await.expect("subscribed");
+    let stream = wire.receive(consumer).await.expect("opened");
+    until_state("dead_lettered").await;
+    let shown = ctl_ok(&node, &format!("tasks get {id}"));
+    assert!(shown.contains("a client of the compatible API can receive"), "{shown}");
+    drop(stream);
+    let mut control = Control::connect(&node.addresses().admin).await;
+    control.disconnected(JOBS, "workers", "upstream").await;
+
+    let mut worker = ScriptedWorker::start(&client, JOBS).await;
+    ctl_ok(&node, &format!("tasks retry {id}"));
+    assert!(worker.end(Outcome::Done).await.answer() == Some(answer));
 }
