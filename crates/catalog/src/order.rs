@@ -139,7 +139,8 @@ impl Catalog {
     /// Returns the partition counts that the topic `base` has had.
     pub fn partition_history(&self, base: &TopicName) -> PartitionHistory {
         let partitions = self.partitions(base);
-        let created = partitions.iter().filter_map(|name| Some(self.topic(name)?.partition_since()));
+        let created =
+            partitions.iter().filter_map(|name| Some(self.topic(name)?.partition_since()));
         let is_declared = self.partition_count(base).is_some();
         PartitionHistory::of(created, if is_declared { 0 } else { CREATED_TOGETHER_MS })
     }

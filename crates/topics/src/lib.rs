@@ -33,7 +33,8 @@ mod wall_time;
 
 pub use topics::{
     ArchiveBacklog, DormantRegistration, IfMissing, LeaseIssuer, PartitionDepth, SubscriptionDepth,
-    Suspended, Topics, TopicsConfig, key_filters, owner_down, replay_horizon_step, retry_if_not_found,
+    Suspended, Topics, TopicsConfig, key_filters, owner_down, replay_horizon_step,
+    retry_if_not_found,
 };
 
 #[cfg(test)]

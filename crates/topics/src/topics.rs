@@ -54,7 +54,6 @@ use crate::topic::{
     AttachedClients, CompletionTasks, KeptMemory, ReadyQueue, TopicDeps, TopicHandle,
     TopicIdentity, TopicRouter, VolatileOffsets, dedup_memory, last_firings,
 };
-pub use pending_dead_letters::replay_horizon_step;
 pub use archive_backlog::ArchiveBacklog;
 pub use attach::key_filters;
 use danube_broker_access::AccessControl;
@@ -88,6 +87,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, lazy};
 pub use leases::LeaseIssuer;
 use parking_lot::Mutex;
+pub use pending_dead_letters::replay_horizon_step;
 pub use pull::IfMissing;
 use session_copies::CopyKind;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};

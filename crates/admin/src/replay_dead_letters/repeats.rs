@@ -1,6 +1,6 @@
 //! Remembers which dead letters may already have been replayed, even after the `--again` flag has
-//! reset the replay's progress, and tells the target topic which copies are repeats of an interrupted
-//! replay.
+//! reset the replay's progress, and tells the target topic which copies are repeats of an
+//! interrupted replay.
 //!
 //! A second retry of a workflow needs new idempotency keys that differ from those of its first
 //! retry. Even a replay without `--again` can publish a second retry, if an earlier one with

@@ -78,7 +78,11 @@ impl PartitionSet {
     }
 
     /// Starts the task that extends this set whenever `topic` grows.
-    pub(super) fn follow(self: &Arc<Self>, opener: PartitionOpener, topic: FollowedTopic) -> Follower {
+    pub(super) fn follow(
+        self: &Arc<Self>,
+        opener: PartitionOpener,
+        topic: FollowedTopic,
+    ) -> Follower {
         let partitions = Arc::clone(self);
         let (in_use, dropped) = oneshot::channel::<()>();
         let task = tokio::spawn(async move {
@@ -103,7 +107,8 @@ impl PartitionSet {
             };
             let Some(partitions) = found else { continue };
             let Some(added) = partitions.strip_prefix(&topic.partitions[..]) else { continue };
-            opener.spec.following = Some(Following { count: partitions.len(), ..following.clone() });
+            opener.spec.following =
+                Some(Following { count: partitions.len(), ..following.clone() });
             let former = self.newest();
             match opener.open(&former.producers, added, |_| FirstAttempt::Lookup(None)).await {
                 Ok(set) => {

@@ -343,6 +343,23 @@ async fn the_archives_outlast_a_pending_dead_letter_and_its_replay() {
 }
 
 #[tokio::test]
+async fn a_pending_dead_letter_holds_nothing_that_was_archived_long_before_it() {
+    let mut broker = Broker::start(TestClock::install(Clock::wall())).await;
+    broker.run_task().await;
+    broker.topics.keep_outcomes(&queue_name(), &[0]).await.unwrap();
+    broker.append_event(Companion::DeadSteps).await;
+    broker.sweep().await;
+    assert!(broker.has_result().await);
+    broker.clock.pass(2 * DEAD_LETTERS_KEPT_MS);
+    let records = vec![danube_wire::task_event::encode(&TaskEvent::default())];
+    let handle = broker.topics.get(&queue_name().dead_letter().unwrap()).await.unwrap();
+    handle.append_copies(Copies { records, ..Copies::default() }).await.unwrap();
+    broker.sweep().await;
+    assert!(!is_unreleased(&broker, Companion::DeadSteps).await && !broker.has_result().await);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
 async fn an_idle_queue_that_was_swept_while_the_time_was_ahead_is_swept_again_in_time() {
     let mut broker = Broker::start(TestClock::install(Clock::wall())).await;
     broker.append_event(Companion::DeadSteps).await;

@@ -91,7 +91,8 @@ impl Topics {
                         .map_err(|_| Fault::retry("the new owner's upload is behind"))??;
                 }
                 if let Some(copy) = of_session {
-                    self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery, None).await?;
+                    self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery, None)
+                        .await?;
                     // The message is already published, so empty the batch. The append below is
                     // still needed to fsync the log before the topic's former owner discards its
                     // copy.

@@ -54,7 +54,7 @@ pub fn replay_horizon_step(log: &TopicLog, oldest: Offset) -> ProgressStep {
         let entry = entries.get(&key).filter(|entry| period(entry.until) == period(now))?;
         Some(entry.offset.0)
     });
-    let stored_at = log.stored_between(oldest).end().0.min(earlier.unwrap_or(u64::MAX));
+    let stored_at = log.stored_between(oldest).start().0.min(earlier.unwrap_or(u64::MAX));
     let entry = DedupEntry { offset: Offset(stored_at), after: None, until: now };
     TaskStep::Dedup(key, Some(entry)).into()
 }
@@ -74,7 +74,7 @@ fn horizon_of(log: &TopicLog) -> Option<WallMs> {
         }
         first
     });
-    let pending = (first < bounds.next).then(|| *log.stored_between(first).end());
+    let pending = (first < bounds.next).then(|| *log.stored_between(first).start());
     let recent = wall_time::horizon().expired_before(DEAD_LETTERS_KEPT_MS);
     log.read_entries(SubscriptionId::REPLAY, |entries| {
         let replays = REPLAYED_KEYS.iter().filter_map(|key| entries.get(key));

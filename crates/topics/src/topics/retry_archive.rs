@@ -216,7 +216,7 @@ impl Topics {
         Ok(())
     }
 
-    /// Returns the time from which the archived step logs of a queue's dead-lettered tasks are kept.
+    /// Returns the time from which the archived step logs of a queue's dead tasks are kept.
     pub(super) async fn dead_logs_kept_from(
         &self,
         view: &Catalog,

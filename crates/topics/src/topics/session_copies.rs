@@ -206,7 +206,9 @@ impl Topics {
                 message.attributes.remove(FIRST_TASK);
                 let plain = encode_trusted(copy.producer_id(), &message);
                 return match replay {
-                    Some((name, origin)) => queue.publish_replayed(payer, name, &plain, origin).await,
+                    Some((name, origin)) => {
+                        queue.publish_replayed(payer, name, &plain, origin).await
+                    }
                     None => queue.publish_anonymously(payer, &[plain]).await,
                 };
             };

@@ -7,6 +7,8 @@ use danube_broker_telemetry::metrics::MetricsOptions;
 use danube_catalog::settings::BrokerDefaults;
 use danube_meta::{Meta, MetaOptions};
 use danube_store::StoreOptions;
+use danube_wire::peer::ReplayOrigin;
+use danube_wire::proto::danube::StreamMessage;
 use std::path::Path;
 
 /// Builds the topics of a standalone broker, with a real catalog and log in `dir`.
@@ -101,6 +103,29 @@ async fn the_actor_future_stays_small() {
         "{} bytes for each topic",
         size_of_val(&actor_future)
     );
+}
+
+#[tokio::test]
+async fn a_replayed_copy_is_stored_once_unless_it_differs_or_is_forced() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let topics = standalone(dir.path()).await;
+    let name = TopicName::parse("/default/t").expect("a name");
+    let id = topics.get_or_create(&name, Delivery::Reliable).await.expect("created").identity().id;
+    let record = danube_wire::record::encode(danube_core::ProducerId(1), &StreamMessage::default());
+    let replay = async |offset, fingerprint, is_forced| {
+        let copies = Copies {
+            topic: id.0,
+            records: vec![record.clone()],
+            producer: Some("replay".to_owned()),
+            replay: Some(ReplayOrigin { topic: 99, offset, fingerprint, cursor: 0, is_forced }),
+            ..Copies::default()
+        };
+        topics.publish_copies(copies).await.expect("stored").first_offset
+    };
+    assert_eq!([replay(5, 1, false).await, replay(6, 1, false).await], [Some(0), Some(1)]);
+    topics.drain(id, DrainReason::Unload).await;
+    assert_eq!([replay(5, 1, false).await, replay(6, 1, false).await], [Some(0), Some(1)]);
+    assert_eq!([replay(5, 2, false).await, replay(6, 1, true).await], [Some(2), Some(3)]);
 }
 
 #[test]

@@ -147,7 +147,8 @@ fn later_partitions_get_the_order_and_the_filter() {
 fn only_the_subscription_with_the_workflows_of_an_earlier_audit_log_is_exempted() {
     for has_workflows in [false, true] {
         let audit_log = CreateTopic { intent: Some(Intent::AuditLog), ..create(T) };
-        let ledger = ConfigureSubscription { subscription: subscription("l"), ..update(None, None) };
+        let ledger =
+            ConfigureSubscription { subscription: subscription("l"), ..update(None, None) };
         let mut catalog = after(vec![audit_log.into(), update(None, None).into(), ledger.into()]);
         let queue = catalog.topic(&topic(T)).expect("it exists").id;
         if has_workflows {

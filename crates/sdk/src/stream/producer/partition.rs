@@ -232,7 +232,8 @@ impl PartitionProducer {
         }
         self.inner.lock().blocked_tasks += 1;
         // Boxed, so that the future of every publish does not have the size of this rare wait.
-        let put = Box::pin(tokio::time::timeout(self.timeout, self.wait_and_put(message, routed_by)));
+        let put =
+            Box::pin(tokio::time::timeout(self.timeout, self.wait_and_put(message, routed_by)));
         let put = put.await;
         self.inner.lock().blocked_tasks -= 1;
         put.unwrap_or_else(|_| {

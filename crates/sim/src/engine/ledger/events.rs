@@ -121,7 +121,9 @@ impl Ledger {
                 message.retry_at = 0;
                 message.is_read = false;
             }
-            EngineEvent::Skipped { offset } if self.unfinished.contains(&offset) => self.skip(offset),
+            EngineEvent::Skipped { offset } if self.unfinished.contains(&offset) => {
+                self.skip(offset)
+            }
             EngineEvent::DeadLetterRequested { offset } if self.is_blocked(offset) => {
                 self.requested_dead_letters.insert(offset);
             }

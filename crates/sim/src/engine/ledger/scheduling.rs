@@ -136,8 +136,9 @@ impl Ledger {
     pub fn ready(&self) -> impl Iterator<Item = &TaskOptions> {
         let is_shared = self.config.kind == SubscriptionType::Shared;
         // A message that is to be dead-lettered on request blocks until the engine has read it.
-        let may_block =
-            |offset: &Offset| self.is_blocked(*offset) || self.requested_dead_letters.contains(offset);
+        let may_block = |offset: &Offset| {
+            self.is_blocked(*offset) || self.requested_dead_letters.contains(offset)
+        };
         let is_stopped = self.config.is_paused || self.unfinished.iter().any(may_block);
         let unfinished = self.unfinished.iter().take_while(move |_| is_shared && !is_stopped);
         let next_len = if self.config.is_ordered { 1 } else { usize::MAX };
