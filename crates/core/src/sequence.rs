@@ -40,7 +40,8 @@ pub struct BatchOrigin {
     /// Sequence number of the batch's first message.
     pub first_sequence: u64,
     /// Identifies the content of the request that has the batch. A producer without a stream needs
-    /// one, because nothing tells it which sequence numbers it has used.
+    /// one, because nothing tells it which sequence numbers it has used. A batch without one is
+    /// compared by its numbers alone.
     pub checksum: Option<NonZeroU32>,
 }
 
@@ -252,7 +253,7 @@ impl ProducerSequences {
         let Some(run) = state.run_of(origin.first_sequence, count.into()) else {
             return SequenceAdmission::Refused(Forgotten { last });
         };
-        if run.checksum.is_some() && run.checksum != origin.checksum {
+        if run.checksum.zip(origin.checksum).is_some_and(|(stored, given)| stored != given) {
             return SequenceAdmission::Refused(OtherContent { last });
         }
         let skipped = origin.first_sequence - run.first_sequence;

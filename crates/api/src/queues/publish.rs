@@ -79,6 +79,7 @@ async fn at_owner(
     let principal = principal.unwrap_or_default();
     let mut sequence = request.sequence.map(|sequence| Sequence::of(&sequence, &principal));
     if let Some(sequence) = &mut sequence
+        && !request.compares_by_number
         && deps.catalog.view().has_safe_defaults()
     {
         sequence.bind_to(&request.messages);

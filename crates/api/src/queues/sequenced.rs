@@ -18,8 +18,6 @@ use std::num::NonZeroU32;
 const PRODUCER_LEN_MAX: usize = 255;
 /// The largest integer that every JSON parser reads exactly.
 const LAST_SEQUENCE: u64 = (1 << 53) - 1;
-/// The attribute with which the outbox relay identifies the row of a message.
-const OUTBOX_ID: &str = "outbox-id";
 
 impl ProducerSequence {
     /// Parses a request's producer name and first sequence number. Returns `None` for an empty name
@@ -78,12 +76,8 @@ impl<'a> Sequence<'a> {
 
     /// Makes the log refuse a later request that has these numbers, but other `messages`. It needs
     /// catalog level 23.
-    ///
-    /// The outbox relay is exempt. It stores each number with its row, so it cannot reuse one, and
-    /// it repeats only the rest of a batch whose other rows were deleted.
     pub(super) fn bind_to(&mut self, messages: &[Message]) {
-        let is_relayed = messages.iter().all(|message| message.attributes.contains_key(OUTBOX_ID));
-        self.checksum = (!is_relayed).then(|| checksum(self.first, messages));
+        self.checksum = Some(checksum(self.first, messages));
     }
 
     /// Creates the `Sequence` for a publish by a broker itself. `numbers` are the messages'

@@ -29,6 +29,8 @@ pub struct Publish {
     /// Refuses a topic that does not fsync before it acknowledges.
     pub must_sync: bool,
     pub sequence: Option<ProducerSequence>,
+    /// Whether `sequence` alone identifies a repeat, whatever its messages are.
+    pub compares_by_number: bool,
     /// Whether the messages retry dead letters, and keep the broker's attributes. Never set it at a
     /// client's request.
     pub is_retry: bool,
@@ -45,6 +47,7 @@ impl Publish {
             must_store: false,
             must_sync: false,
             sequence: None,
+            compares_by_number: false,
             is_retry: false,
         }
     }

@@ -104,6 +104,7 @@ pub(super) fn parse_publish(request: proto::PublishRequest) -> Result<Publish, F
         must_store: request.must_store,
         must_sync: request.must_sync,
         sequence: ProducerSequence::parse(request.producer, request.sequence)?,
+        compares_by_number: request.compares_by_number,
         is_retry: request.is_retry,
     })
 }
@@ -126,6 +127,7 @@ impl RoutedRequest for Publish {
             create_as: encode_delivery(create_as).into(),
             must_sync: self.must_sync,
             is_retry: self.is_retry,
+            compares_by_number: self.compares_by_number,
         })
     }
 
@@ -577,6 +579,7 @@ mod tests {
                 if_missing,
                 must_store: true,
                 must_sync: true,
+                compares_by_number: true,
                 is_retry: true,
                 sequence: ProducerSequence::parse("producer".into(), 7).unwrap(),
                 ..Publish::new(topic(), vec![message()])

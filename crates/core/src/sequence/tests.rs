@@ -293,4 +293,5 @@ fn used_numbers_are_refused_for_other_content() {
     assert_eq!(sequences.admit(&with(3, 17), 1), refused);
     let by_number = SequenceAdmission::Duplicate(Offset(1));
     assert_eq!(sequences.admit(&with(1, 17), 1), by_number, "it was stored without a checksum");
+    assert_eq!(sequences.admit(&with(3, 0), 1), SequenceAdmission::Duplicate(Offset(3)));
 }

@@ -52,6 +52,24 @@ async fn used_sequence_numbers_are_refused_for_other_content() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_request_that_asks_for_it_is_compared_by_number() {
+    let node = Node::start();
+    let queues = Queues::connect(&node).await;
+    let rows = |sequence, texts: &[&str]| {
+        let mut request =
+            PublishRequest { producer: "shop".into(), sequence, ..batch(JOBS, texts) };
+        for message in &mut request.messages {
+            message.attributes.insert("outbox-id".to_owned(), "row".to_owned());
+        }
+        request
+    };
+    let first = queues.store(rows(1, &["a", "b"])).await;
+    assert_eq!(queues.codes(rows(2, &["c"])).await, Err(Code::FailedPrecondition));
+    let rest = PublishRequest { compares_by_number: true, ..rows(2, &["b"]) };
+    assert_eq!(queues.store(rest).await, first[1..]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_client_routes_by_the_deduplication_key() {
     let (node, client) = start().await;
     ctl(&node, "topics create jobs --intent task_queue --partitions 4");

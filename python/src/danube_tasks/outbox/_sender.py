@@ -26,6 +26,8 @@ from ._table import TICKET_ATTRIBUTE
 from ._versions import choice_of
 
 _PUBLISH = "/danube.queue.v1.Queues/Publish"
+# Each number is stored with its row, and a repeat lacks the rows that were deleted meanwhile.
+_PUBLISH_OPTIONS = {"must_store": True, "compares_by_number": True}
 _CALL_S = 20.0
 _UNAUTHENTICATED = 16
 # How long a topic's schema is used without a lookup, in seconds, and for how many topics.
@@ -148,7 +150,7 @@ class Sender:
         fields = {"topic": stamp.topic, "messages": messages, "producer": stamp.producer_of(request[0]), "sequence": request[0]}
         answers: list[Answer] = [Failure(0, "the broker has not answered")] * len(request)
         try:
-            results = (await self._backend.cluster.call_once(_PUBLISH, _CALL_S, {**fields, "must_store": True})).results
+            results = (await self._backend.cluster.call_once(_PUBLISH, _CALL_S, {**fields, **_PUBLISH_OPTIONS})).results
             answers = [_answer_of(result, message) for result, message in zip(results, messages, strict=True)]
         except DanubeError as error:
             answers = [Failure(error._code, _text_of(error))] * len(request)
