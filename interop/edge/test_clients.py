@@ -51,7 +51,7 @@ class Clients(unittest.TestCase):
         cases = [
             ({}, acked, acked),
             ({"payload": "2", "qos": 2}, acked, acked),
-            ({"topic": "unmapped"}, ["ack", 0x10], acked),
+            ({"topic": "unmapped"}, acked, acked),
             ({"payload": "text", "qos": 2}, ["ack", 0x99], acked),
             ({"topic": "failing"}, ["closed", 0x97], closed),
             ({"payload": TOO_LARGE}, ["unsent", None], acked),
@@ -75,8 +75,8 @@ class Clients(unittest.TestCase):
         acked = ["PUBACK (Mid: 1, RC:0)"]
         cases = [
             ("counts", "-1", acked, acked),
-            ("unmapped", "1", [f"PUBACK (Mid: 1, RC:{0x10})"], acked),
-            ("long/" * 100, "1" * 1000, [f"PUBACK (Mid: 1, RC:{0x10})"], acked),
+            ("unmapped", "1", acked, acked),
+            ("long/" * 100, "1" * 1000, acked, acked),
             ("counts", "text", [f"PUBACK (Mid: 1, RC:{0x99})"], acked),
             ("failing", "1", [f"DISCONNECT ({0x97})"], []),
             # In version 5 the client heeds the announced limit, and does not send it.

@@ -126,12 +126,22 @@ class Listener:
         for client in "012345":
             self.assertEqual([each.payload for each in stored if each.attributes["mqtt.client_id"] == client], [*sent, b"last"])
 
-    def test_unmapped_messages_are_counted(self) -> None:
+    def test_unmapped_messages_are_stored_and_counted(self) -> None:
         device, before = self.device(), counted(self.broker, "unmapped")
+        self.assertEqual([device.publish("nowhere", b"1"), device.publish("$nowhere", b"2", 2)], [ACKED] * 2)
+        stored = [(each.key, each.payload) for each in self.broker.messages("/default/unmapped")]
+        self.assertEqual(stored[-2:], [("nowhere", b"1"), ("$nowhere", b"2")])
+        self.assertEqual(counted(self.broker, "unmapped"), before + 2)
+        expect_logged(self.broker, "no entry of mqtt.topic_mappings matches.*/default/unmapped")
+
+    def test_unmapped_messages_are_dropped_on_request(self) -> None:
+        config = {"mqtt": {"topic_mappings": [mapping("a")], "drop_unmapped": True}}
+        broker = self.enterContext(Broker(mqtt=True, config=config))
+        device = self.device(broker)
         self.assertEqual(device.publish("nowhere", b"x"), ("ack", self.either(0x10, 0)))
         self.assertEqual(device.publish("nowhere", b"x", 2), ACKED)
-        self.assertEqual(counted(self.broker, "unmapped"), before + 2)
-        expect_logged(self.broker, "no entry of mqtt.topic_mappings matches.*nowhere")
+        self.assertEqual(counted(broker, "unmapped"), 2)
+        self.assertNotIn("unmapped", json.dumps(broker.ctl_json("topics", "list")))
 
     def test_without_mappings_every_topic_is_stored(self) -> None:
         broker = self.enterContext(Broker(mqtt=True))
@@ -193,7 +203,7 @@ class Listener:
 
     def test_acks_wait_for_the_sync(self) -> None:
         broker, hold, fail = self.broker_with_sync_faults(
-            config={"mqtt": {"topic_mappings": [{"mqtt_pattern": "#", "danube_topic": INGEST}]}}
+            config={"mqtt": {"topic_mappings": [{"mqtt_pattern": "#", "danube_topic": INGEST}], "drop_unmapped": True}}
         )
         broker.ctl("topics", "configure", INGEST, "--wal-sync-mode", "async")
         connection = self.raw(broker)
@@ -287,7 +297,8 @@ class Listener:
         self.assertEqual(counted(self.broker, "invalid"), before + self.either(2 * len(invalid), 0))
         if self.version == V3:
             kept = [each.attributes["mqtt.topic"] for each in self.broker.messages(f"{self.topic}-dlq")]
-            self.assertEqual(kept, [topic.decode(errors="replace") for topic in topics if topic], "no mapping has the empty one")
+            self.assertEqual(kept, [topic.decode(errors="replace") for topic in topics if topic])
+            self.assertEqual([each.attributes["mqtt.topic"] for each in self.broker.messages("/default/unmapped-dlq")], [""])
 
     def test_an_oversized_message_does_not_block_its_device(self) -> None:
         broker = self.enterContext(Broker(mqtt=True))
@@ -452,7 +463,8 @@ class Version3(Listener, unittest.TestCase):
         cls.unfinished = [cls.enterClassContext(Connection(cls.broker, first)) for first in (b"", b"\x10\x7f" + bytes(50))]
 
     def test_a_stalled_topic_takes_only_its_share_of_the_memory(self) -> None:
-        broker, hold, _ = self.broker_with_sync_faults(config={"mqtt": {"topic_mappings": [mapping("a"), mapping("b")]}})
+        config = {"mqtt": {"topic_mappings": [mapping("a"), mapping("b")], "drop_unmapped": True}}
+        broker, hold, _ = self.broker_with_sync_faults(config=config)
         flood, other, payload = self.raw(broker, "flood"), self.raw(broker, "other"), bytes(262_144)
         # Each unmapped message shows that the one before it has been queued.
         pair = packets.publish(V3, "a", payload) + packets.publish(V3, "unmapped", b"", 0)

@@ -28,6 +28,7 @@ pub(crate) struct Ingest {
     pub(crate) store: Arc<Store>,
     /// The memory for the queued messages of each destination topic, by topic index. The topics
     /// have equal parts of half of the broker's pool, so that a stalled one does not block others.
+    /// The topic for unmapped messages has one more such part.
     topic_memory: Vec<Pool>,
     batchers: Mutex<HashMap<Credentials, Weak<Batcher>>>,
 }
@@ -77,7 +78,8 @@ impl Publisher {
 impl Ingest {
     pub(crate) fn new(store: Store) -> Ingest {
         let pool = store.backend.access.shares().pool(Resource::MqttPacketBytes);
-        let part = (pool.status().capacity / 2 / store.topics().len() as u64).max(TOPIC_BYTES_MIN);
+        let sharers = store.configured_topics().len() as u64;
+        let part = (pool.status().capacity / 2 / sharers).max(TOPIC_BYTES_MIN);
         let topic_memory =
             store.topics().map(|_| Pool::new(Resource::MqttPacketBytes, part)).collect();
         Ingest { store: Arc::new(store), topic_memory, batchers: Mutex::default() }
@@ -103,9 +105,11 @@ impl Ingest {
         Publisher { mailbox: Mailbox::new(sender), memory, batcher, rights, allowed: Vec::new() }
     }
 
-    /// Returns whether the client has the right to publish its will, and logs a denial.
+    /// Returns whether the client has the right to publish its will, and logs a denial. An unmapped
+    /// will does not keep a device from connecting, and is authorized only when it is stored.
     pub(crate) fn allows_will(&self, publisher: &mut Publisher, will: &Publish) -> bool {
-        let Some((route, name)) = self.store.route(&will.topic) else { return true };
+        let mapped = self.store.route(&will.topic).filter(|(route, _)| !route.is_fallback);
+        let Some((route, name)) = mapped else { return true };
         let Err(fault) = self.allow(publisher, route, name) else { return true };
         self.store.report_refusal(&publisher.mailbox.sender, will, &fault);
         false
@@ -163,8 +167,12 @@ impl Ingest {
             return Err(store.reject_unstorable(&publisher.mailbox.sender, publish, &fault));
         }
         let Some((route, name)) = store.route(&publish.topic) else {
-            return Err(store.drop_unmapped(&publisher.mailbox.sender, publish));
+            store.count(Outcome::Unmapped);
+            return Err(Outcome::Unmapped);
         };
+        if route.is_fallback {
+            store.report_unmapped(&publisher.mailbox.sender, publish, name);
+        }
         let allowed = self.allow(publisher, route, name);
         let sender = &publisher.mailbox.sender;
         let allowed =

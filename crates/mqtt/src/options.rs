@@ -26,6 +26,9 @@ pub struct MqttOptions {
     /// The mappings from MQTT topic filters to broker topics. The first that matches a message
     /// applies. If the list is empty, all messages go to the topic `ingest`.
     pub topic_mappings: Vec<TopicMapping>,
+    /// Whether a message that matches no mapping is acknowledged and dropped, instead of being
+    /// stored in the topic `unmapped`.
+    pub drop_unmapped: bool,
 }
 
 impl Default for MqttOptions {
@@ -37,6 +40,7 @@ impl Default for MqttOptions {
             max_connections: 10_000,
             grant_subscriptions: false,
             topic_mappings: Vec::new(),
+            drop_unmapped: false,
         }
     }
 }
@@ -105,8 +109,20 @@ impl MqttOptions {
         if !self.topic_mappings.is_empty() {
             return Ok(self.topic_mappings.clone());
         }
-        let topic = TopicName::parse(&format!("/{}/ingest", self.node_id()))?;
-        Ok(vec![TopicMapping::catch_all(topic)?])
+        Ok(vec![self.catch_all("ingest")?])
+    }
+
+    /// Returns the mapping for the messages that match none of [`mappings`](Self::mappings), if
+    /// there can be such messages and they are to be stored.
+    pub(crate) fn fallback_mapping(&self) -> Result<Option<TopicMapping>, Fault> {
+        if self.drop_unmapped || self.topic_mappings.is_empty() {
+            return Ok(None);
+        }
+        self.catch_all("unmapped").map(Some)
+    }
+
+    fn catch_all(&self, topic: &str) -> Result<TopicMapping, Fault> {
+        TopicMapping::catch_all(TopicName::parse(&format!("/{}/{topic}", self.node_id()))?)
     }
 }
 

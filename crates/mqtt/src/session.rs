@@ -21,6 +21,7 @@ pub(crate) type Ticket = u64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Stored,
+    /// No mapping matches the message, and `mqtt.drop_unmapped` has it dropped.
     Unmapped,
     /// The message failed schema validation, and was dropped.
     Invalid,

@@ -41,6 +41,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Route {
     mapping: usize,
     pub(crate) topic: usize,
+    /// Whether no configured mapping has matched.
+    pub(crate) is_fallback: bool,
 }
 
 /// A message that waits to be stored.
@@ -78,7 +80,10 @@ impl Store {
     pub(crate) fn new(options: &MqttOptions, backend: Backend) -> Result<Store, Fault> {
         let mut mappings = Vec::new();
         let mut topics = Vec::<MappedTopic>::new();
-        for (index, mapping) in options.mappings()?.into_iter().enumerate() {
+        let configured = options.mappings()?;
+        let configured_len = configured.len();
+        let all = configured.into_iter().chain(options.fallback_mapping()?);
+        for (index, mapping) in all.enumerate() {
             let existing = topics.iter().position(|topic| topic.name == *mapping.topic());
             let topic = existing.unwrap_or_else(|| {
                 let schema = mapping.schema().filter(|_| backend.admission.is_none());
@@ -90,7 +95,8 @@ impl Store {
                 ));
                 topics.len() - 1
             });
-            mappings.push((mapping, Route { mapping: index, topic }));
+            let route = Route { mapping: index, topic, is_fallback: index == configured_len };
+            mappings.push((mapping, route));
         }
         Ok(Store {
             backend,
@@ -110,7 +116,7 @@ impl Store {
         if self.backend.catalog.in_cluster() {
             return Ok(());
         }
-        for topic in &self.topics {
+        for topic in self.configured_topics() {
             match topic.prepare().await {
                 Err(fault) if fault.kind == FaultKind::Precondition => return Err(fault),
                 Err(fault) => self.report(&fault),
@@ -118,6 +124,14 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    /// Returns the topics of the configured mappings. The topic for unmapped messages follows them,
+    /// and is created only by its first message.
+    pub(crate) fn configured_topics(&self) -> &[MappedTopic] {
+        let routes = self.mappings.iter().map(|(_, route)| route);
+        let ends = routes.filter(|route| !route.is_fallback).map(|route| route.topic + 1);
+        &self.topics[..ends.max().unwrap_or(0)]
     }
 
     pub(crate) fn route(&self, mqtt_topic: &str) -> Option<(Route, &TopicName)> {
@@ -367,7 +381,8 @@ impl Store {
     }
 
     fn finish(&self, queued: Queued, outcome: Outcome) {
-        self.count(outcome);
+        let is_unmapped = queued.route.is_fallback && outcome == Outcome::Stored;
+        self.count(if is_unmapped { Outcome::Unmapped } else { outcome });
         queued.mailbox.post(&queued.submission, outcome);
     }
 
@@ -415,16 +430,15 @@ impl Store {
         Outcome::Dropped
     }
 
-    /// Logs and counts a message whose MQTT topic has no mapping.
-    pub(crate) fn drop_unmapped(&self, sender: &Sender, publish: &Publish) -> Outcome {
+    /// Logs a message whose MQTT topic has no mapping, and which goes to `topic` instead.
+    pub(crate) fn report_unmapped(&self, sender: &Sender, publish: &Publish, topic: &TopicName) {
         if self.warnings.is_due(Warning::Unmapped) {
             tracing::warn!(
                 client = ?sender.client_id, mqtt_topic = ?truncate_reason(&publish.topic),
-                "dropped an MQTT message that no entry of mqtt.topic_mappings matches"
+                "no entry of mqtt.topic_mappings matches an MQTT message, so it goes to `{topic}`; \
+                 add a mapping, or set mqtt.drop_unmapped"
             );
         }
-        self.count(Outcome::Unmapped);
-        Outcome::Unmapped
     }
 
     pub(crate) fn stats(&self) -> &MqttStats {

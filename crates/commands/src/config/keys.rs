@@ -434,6 +434,12 @@ const FIXED_KEYS: &[Key] = &[
         "The [mappings](../mqtt.md#mappings) from MQTT topics to topics. The variable holds the \
          list as JSON or YAML.",
     ),
+    key(
+        "mqtt.drop_unmapped",
+        Kind::Bool,
+        "Acknowledge and drop an MQTT message that matches no mapping, instead of storing it in \
+         the topic `unmapped`.",
+    ),
     key("mqtt.ingestion.batch_size", Kind::Number, NO_BATCHING),
     key("mqtt.ingestion.batch_timeout_ms", Kind::Number, NO_BATCHING),
     key("replicator.batch_size", Kind::Number, NO_BATCHING),

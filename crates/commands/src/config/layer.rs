@@ -254,6 +254,7 @@ section! {
         max_connections: u32,
         grant_subscriptions: bool,
         topic_mappings: Vec<MappingLayer>,
+        drop_unmapped: bool,
         ingestion: BatchLayer,
     }
 }
@@ -337,6 +338,7 @@ impl Source {
                 max_payload_size: Some(mqtt.max_payload_size as u32),
                 max_connections: Some(mqtt.max_connections as u32),
                 grant_subscriptions: Some(mqtt.grant_subscriptions),
+                drop_unmapped: Some(mqtt.drop_unmapped),
                 ..MqttLayer::default()
             },
             replicator: None,

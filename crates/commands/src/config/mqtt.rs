@@ -18,6 +18,7 @@ pub fn resolve(
         max_payload_size: defaulted(mqtt.max_payload_size) as usize,
         max_connections: defaulted(mqtt.max_connections) as usize,
         grant_subscriptions: defaulted(mqtt.grant_subscriptions),
+        drop_unmapped: defaulted(mqtt.drop_unmapped),
         ..MqttOptions::default()
     };
     for (number, entry) in (1..).zip(mqtt.topic_mappings.unwrap_or_default()) {

@@ -45,7 +45,7 @@ struct MqttStatus {
     address: String,
     connections: u64,
     stored: u64,
-    /// Messages that were dropped because no mapping matched.
+    /// Messages that matched no mapping.
     unmapped: u64,
     /// Messages that were invalid, were not authorized or could not be stored.
     refused: u64,

@@ -819,7 +819,7 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     metric!(
         Counter "danube_mqtt_messages_total" ["result"]
-        "MQTT messages and wills: stored, unmapped (dropped), invalid, dead_lettered, denied or \
+        "MQTT messages and wills: stored, unmapped, invalid, dead_lettered, denied or \
          failed" Broker(BrokerWideStats::mqtt_messages)
     ),
     metric!(
