@@ -149,10 +149,11 @@ impl Broker {
         }
         // Record the start in the log before the catalog, so that a crash in between is not
         // mistaken for a mismatch.
-        StartMarker { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
+        let marker = StartMarker { incarnation, accepted: false };
+        let choose_id = || log_id::choose(&log_dir, &meta.view(), meta.node());
+        let log_id = choose_id();
+        marker.write_with_log_id(&OsDisk, &log_dir, log_id)?;
         let record_time = clock_record::start(&log_dir);
-        let record_id = || log_id::record(&log_dir, &meta.view(), meta.node());
-        let log_id = record_id();
         commit(&meta, OpenLog { incarnation, log_id }).await?;
         if membership.is_some() {
             log_identity::record(&log_dir, meta.node());
@@ -163,8 +164,10 @@ impl Broker {
             meta.raise_to_min_level(Clock::wall, drop).await?;
             // The level may only now allow an id.
             if log_id.is_none()
-                && let log_id @ Some(_) = record_id()
+                && let log_id @ Some(_) = choose_id()
             {
+                marker.write_with_log_id(&OsDisk, &log_dir, log_id)?;
+                clock_record::record(&log_dir);
                 commit(&meta, OpenLog { incarnation, log_id }).await?;
             }
         }

@@ -41,23 +41,28 @@ pub(crate) fn resume(log_dir: &Path) {
     }
 }
 
+/// Records the time once, as is needed after the start marker was written.
+pub(crate) fn record(log_dir: &Path) {
+    let time = UNIX_EPOCH + Duration::from_millis(Clock::time_to_record().0);
+    if let Err(error) = File::open(started::path(log_dir)).and_then(|file| file.set_modified(time)) {
+        tracing::debug!(%error, "cannot record the time; will retry");
+    }
+}
+
 /// Records the time now and periodically, until the returned future is dropped. A thread of its own
 /// does that, so that a disk that hangs delays nothing else.
 pub(crate) fn start(log_dir: &Path) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-    let path = started::path(log_dir);
+    let log_dir = log_dir.to_owned();
     let (running, stopped) = sync_channel::<()>(0);
-    let record = move || {
+    let repeat = move || {
         loop {
-            let time = UNIX_EPOCH + Duration::from_millis(Clock::time_to_record().0);
-            if let Err(error) = File::open(&path).and_then(|file| file.set_modified(time)) {
-                tracing::debug!(%error, "cannot record the time; will retry");
-            }
+            record(&log_dir);
             if stopped.recv_timeout(RECORD_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
         }
     };
-    if let Err(error) = std::thread::Builder::new().name("clock-record".to_owned()).spawn(record) {
+    if let Err(error) = std::thread::Builder::new().name("clock-record".to_owned()).spawn(repeat) {
         tracing::warn!(%error, "cannot record the time; the next start will see a long downtime");
     }
     Box::pin(async move {

@@ -8,59 +8,18 @@
 use crate::error::StartError;
 use danube_catalog::Catalog;
 use danube_core::NodeId;
-use danube_store::disk::{OsDisk, read_if_present};
-use danube_store::started::{self, StartMarker};
-use std::fs;
+use danube_store::disk::OsDisk;
+use danube_store::started::{self, LogId, StartMarker};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Write};
 use std::path::Path;
 
-const FILE: &str = "log-id";
-
-/// What a log directory says about its id.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Found {
-    Missing,
-    Corrupt,
-    Id(u64),
-}
-
-fn read(dir: &Path) -> io::Result<Found> {
-    let Some(bytes) = read_if_present(&dir.join(FILE))? else { return Ok(Found::Missing) };
-    Ok(decode(&bytes).map_or(Found::Corrupt, Found::Id))
-}
-
-fn decode(bytes: &[u8]) -> Option<u64> {
-    let text = std::str::from_utf8(bytes).ok()?;
-    let id = text.split(' ').next()?.parse().ok()?;
-    (text == encode(id)).then_some(id)
-}
-
-/// Encodes the id twice, so that a corrupt file cannot name a different log.
-fn encode(id: u64) -> String {
-    format!("{id} {id}\n")
-}
-
-/// Gives the opened log in `dir` its id, and returns that for the catalog to record. Returns `None`
-/// if the log needs none, or the write fails, such as on a full disk. The next start tries again.
-pub(crate) fn record(dir: &Path, view: &Catalog, node: NodeId) -> Option<u64> {
+/// Returns the id that the opened log in `dir` is to have, or `None` if it needs none.
+pub(crate) fn choose(dir: &Path, view: &Catalog, node: NodeId) -> Option<u64> {
     if !node.is_alone() || !view.has_safe_defaults() {
         return None;
     }
     // The keys of a `RandomState` come from the operating system. 53 bits fit any reader of JSON.
-    let id = view.log_id().unwrap_or_else(|| RandomState::new().hash_one(dir) >> 11);
-    if read(dir).is_ok_and(|found| found == Found::Id(id)) {
-        return Some(id);
-    }
-    let written = fs::File::create(dir.join(FILE)).and_then(|mut file| {
-        file.write_all(encode(id).as_bytes())?;
-        file.sync_all()?;
-        fs::File::open(dir)?.sync_all()
-    });
-    if let Err(error) = &written {
-        tracing::warn!(%error, "cannot record the id of the log");
-    }
-    written.ok().map(|()| id)
+    Some(view.log_id().unwrap_or_else(|| RandomState::new().hash_one(dir) >> 11))
 }
 
 /// Checks, before it is opened, that the log in `dir` is the one that the catalog records.
@@ -69,7 +28,7 @@ pub(crate) fn check(dir: &Path, view: &Catalog, node: NodeId) -> Result<(), Star
     if !node.is_alone() || marker.is_none_or(|marker| marker.accepted) {
         return Ok(());
     }
-    let found = read(dir).map_err(|error| StartError::LogDir { path: dir.to_owned(), error })?;
+    let found = LogId::read(&OsDisk, dir)?;
     let starts_fit =
         started::check(dir, marker, view.incarnation(), view.log_opened_by(node)).is_ok();
     let evidence = Evidence {
@@ -92,7 +51,7 @@ pub(crate) fn check(dir: &Path, view: &Catalog, node: NodeId) -> Result<(), Star
 
 #[derive(Debug, Clone, Copy)]
 struct Evidence {
-    found: Found,
+    found: LogId,
     recorded: Option<u64>,
     /// Whether the catalog's format level has ids, so that its own log may have one.
     catalog_has_ids: bool,
@@ -106,13 +65,13 @@ impl Evidence {
     /// reported instead, unless the remote log could then replace another broker's.
     fn is_foreign(self) -> bool {
         match (self.found, self.recorded) {
-            (Found::Id(found), Some(recorded)) => {
+            (LogId::Valid(found), Some(recorded)) => {
                 found != recorded && (self.starts_fit || self.has_remote_log)
             }
-            (Found::Id(_), None) => self.starts_fit && !self.catalog_has_ids,
+            (LogId::Valid(_), None) => self.starts_fit && !self.catalog_has_ids,
             // A log that was rebuilt from its remote copy gets its id only after it is opened.
-            (Found::Missing, Some(_)) => self.starts_fit && !self.has_remote_log,
-            (Found::Missing, None) | (Found::Corrupt, _) => false,
+            (LogId::Missing, Some(_)) => self.starts_fit && !self.has_remote_log,
+            (LogId::Missing, None) | (LogId::Corrupt, _) => false,
         }
     }
 }
@@ -124,14 +83,14 @@ mod tests {
     #[test]
     fn only_a_log_that_cannot_be_this_brokers_is_foreign() {
         let own = Evidence {
-            found: Found::Id(7),
+            found: LogId::Valid(7),
             recorded: Some(7),
             catalog_has_ids: true,
             has_remote_log: false,
             starts_fit: true,
         };
-        let other = Evidence { found: Found::Id(8), ..own };
-        let without_id = Evidence { found: Found::Missing, ..own };
+        let other = Evidence { found: LogId::Valid(8), ..own };
+        let without_id = Evidence { found: LogId::Missing, ..own };
         for (evidence, is_foreign) in [
             (own, false),
             (other, true),
@@ -139,21 +98,12 @@ mod tests {
             (without_id, true),
             (Evidence { has_remote_log: true, ..without_id }, false),
             (Evidence { recorded: None, ..without_id }, false),
-            (Evidence { found: Found::Corrupt, ..own }, false),
+            (Evidence { found: LogId::Corrupt, ..own }, false),
             // A start has crashed before the catalog recorded the id.
             (Evidence { recorded: None, ..own }, false),
             (Evidence { recorded: None, catalog_has_ids: false, ..own }, true),
         ] {
             assert_eq!(evidence.is_foreign(), is_foreign, "{evidence:?}");
-        }
-    }
-
-    #[test]
-    fn the_file_has_the_documented_bytes_and_a_corrupt_one_names_no_log() {
-        assert_eq!(encode(42), "42 42\n");
-        assert_eq!(decode(b"42 42\n"), Some(42));
-        for damaged in ["43 42\n", "42 4", "4", ""] {
-            assert_eq!(decode(damaged.as_bytes()), None, "{damaged:?}");
         }
     }
 }

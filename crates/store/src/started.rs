@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"DANUBEST";
 const LEN: usize = 20;
+/// The length of the log's id with its checksum, which may follow the marker.
+const LOG_ID_LEN: usize = 12;
 /// The free space with which a broker can start.
 const START_BYTES: u64 = 256 << 10;
 
@@ -147,26 +149,42 @@ impl StartMarker {
     /// # Errors
     /// Returns [`OpenError::Io`] if the file is unreadable or corrupt.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<StartMarker>, OpenError> {
-        let path = path(dir);
-        let read_failed = |error: io::Error| OpenError::io("read", &path, &error);
-        let file = match disk.open(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(read_failed)?,
-        };
         let mut bytes = [0; LEN];
-        let filled = read_available(&*file, 0, &mut bytes).map_err(read_failed)?;
-        let damaged = || read_failed(io::Error::new(ErrorKind::InvalidData, "the file is damaged"));
+        let Some(filled) = read_file(disk, dir, &mut bytes)? else { return Ok(None) };
+        let damaged = || {
+            let error = io::Error::new(ErrorKind::InvalidData, "the file is damaged");
+            OpenError::io("read", &path(dir), &error)
+        };
         StartMarker::decode(&bytes[..filled]).ok_or_else(damaged).map(Some)
     }
 
     /// Atomically and durably writes the start marker in `dir`. On a full disk it overwrites the
-    /// old one, which is atomic too because it lies within one sector.
+    /// old one, which is atomic too because it lies within one sector. The log keeps its id.
     ///
     /// # Errors
     /// Returns [`OpenError::Io`] if a write fails.
     pub fn write(self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+        let log_id = match LogId::read(disk, dir) {
+            Ok(LogId::Valid(id)) => Some(id),
+            _ => None,
+        };
+        self.write_with_log_id(disk, dir, log_id)
+    }
+
+    /// Like [`write`](Self::write), but gives the log the id `log_id`. That needs no free space,
+    /// because it shares the marker's sector.
+    ///
+    /// # Errors
+    /// Returns [`OpenError::Io`] if a write fails.
+    pub fn write_with_log_id(
+        self,
+        disk: &dyn Disk,
+        dir: &Path,
+        log_id: Option<u64>,
+    ) -> Result<(), OpenError> {
         let path = path(dir);
-        let bytes = self.encode();
+        let mut bytes = self.encode().to_vec();
+        bytes.extend(log_id.into_iter().flat_map(LogId::encode));
         let overwrite = |error: io::Error| {
             if !is_full(&error) {
                 return Err(error);
@@ -179,6 +197,50 @@ impl StartMarker {
             .and_then(|()| disk.sync_dir(dir))
             .map_err(|error| OpenError::io("write", &path, &error))
     }
+}
+
+/// What the start marker's file says about the id of a standalone broker's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogId {
+    Missing,
+    Corrupt,
+    Valid(u64),
+}
+
+impl LogId {
+    /// Reads the id of the log in `dir`.
+    ///
+    /// # Errors
+    /// Returns [`OpenError::Io`] if the file is unreadable.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<LogId, OpenError> {
+        let mut bytes = [0; LEN + LOG_ID_LEN];
+        let filled = read_file(disk, dir, &mut bytes)?.unwrap_or(0);
+        if filled <= LEN {
+            return Ok(LogId::Missing);
+        }
+        let id = u64::from_le_bytes(bytes[LEN..LEN + 8].try_into().expect("8 bytes"));
+        let is_valid = bytes[LEN..filled] == LogId::encode(id);
+        Ok(if is_valid { LogId::Valid(id) } else { LogId::Corrupt })
+    }
+
+    fn encode(id: u64) -> [u8; LOG_ID_LEN] {
+        let mut bytes = [0; LOG_ID_LEN];
+        bytes[..8].copy_from_slice(&id.to_le_bytes());
+        bytes[8..].copy_from_slice(&crc32c::crc32c(&id.to_le_bytes()).to_le_bytes());
+        bytes
+    }
+}
+
+/// Reads the beginning of the start marker's file into `bytes`. Returns how many it has filled, or
+/// `None` if the file or the directory does not exist.
+fn read_file(disk: &dyn Disk, dir: &Path, bytes: &mut [u8]) -> Result<Option<usize>, OpenError> {
+    let path = path(dir);
+    let read_failed = |error: io::Error| OpenError::io("read", &path, &error);
+    let file = match disk.open(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(read_failed)?,
+    };
+    read_available(&*file, 0, bytes).map(Some).map_err(read_failed)
 }
 
 /// Frees space that the log in `dir` has only reserved, so that a broker can start on a full disk.
@@ -269,6 +331,25 @@ mod tests {
             let accepted = Some(StartMarker { accepted: true, ..accepted });
             assert_eq!(check(accepted, granted, opened), Ok(()));
         }
+    }
+
+    #[test]
+    fn the_log_keeps_its_id_and_a_corrupt_one_names_no_log() {
+        let dir = tempfile::tempdir().expect("directory");
+        let read = || LogId::read(&OsDisk, dir.path()).expect("read");
+        let marker = StartMarker { incarnation: Incarnation(1), accepted: false };
+        assert_eq!(read(), LogId::Missing);
+        marker.write(&OsDisk, dir.path()).expect("written");
+        assert_eq!(read(), LogId::Missing);
+        marker.write_with_log_id(&OsDisk, dir.path(), Some(0x0102)).expect("written");
+        marker.write(&OsDisk, dir.path()).expect("written");
+        assert_eq!(read(), LogId::Valid(0x0102));
+        assert_eq!(StartMarker::read(&OsDisk, dir.path()).expect("read"), Some(marker));
+        let mut bytes = std::fs::read(path(dir.path())).expect("read");
+        assert_eq!((bytes.len(), &bytes[20..28]), (32, &b"\x02\x01\0\0\0\0\0\0"[..]));
+        bytes[20] ^= 1;
+        std::fs::write(path(dir.path()), bytes).expect("written");
+        assert_eq!(read(), LogId::Corrupt);
     }
 
     #[test]

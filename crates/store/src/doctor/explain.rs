@@ -87,9 +87,6 @@ fn describe_file(file: &dyn DiskFile, path: &Path, dir: &Path) -> io::Result<Str
     if name == "broker-id" {
         return Ok("record of the cluster member that this log belongs to".into());
     }
-    if name == "log-id" {
-        return Ok("record of the id by which a standalone broker's catalog knows this log".into());
-    }
     if name == "damaged" {
         return Ok("marker: the next start rebuilds this log from its other copy".into());
     }
