@@ -2,7 +2,7 @@
 
 import asyncio
 
-from danube_tasks import Client
+from danube_tasks import Client, Refused
 from support import JOBS, PATIENCE_S, Case
 
 
@@ -32,3 +32,16 @@ class Growth(Case):
         async with asyncio.timeout(PATIENCE_S):
             while not (await self.client.submit(JOBS)).startswith(f"{JOBS}-part-3@"):
                 await asyncio.sleep(0.01)
+
+
+class Offsets(Case):
+    async def test_a_start_offset_needs_the_name_of_its_partition(self) -> None:
+        await self.broker.ctl("topics", "create", JOBS, "--intent", "event_stream", "--partitions", "2")
+        for number in range(2):
+            await self.client.publish(f"{JOBS}-part-1", number)
+        for topic in (JOBS, "/default/*"):
+            with self.assertRaisesRegex(Refused, "each with its own offsets"):
+                async with self.client.subscribe(topic, "reader", start=1):
+                    pass
+        async with self.client.subscribe(f"{JOBS}-part-1", "reader", start=1) as messages:
+            self.assertEqual((await anext(aiter(messages))).data, 1)

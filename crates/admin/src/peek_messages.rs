@@ -52,6 +52,9 @@ pub(super) async fn call(
         )));
     }
     let from = parse_start(&request)?;
+    if let Start::Position(position) = &from {
+        deps.catalog.view().check_position(&name, Position::parse(position)?)?;
+    }
     let _memory = reserve_memory(deps, &caller, &name).await?;
     let reads = read_partitions(deps, &name, &from, request.limit).await?;
     match &from {
@@ -71,9 +74,11 @@ pub(super) async fn compatible(
     caller: Caller,
     request: proto::PeekMessagesRequest,
 ) -> Result<proto::PeekMessagesResponse, Fault> {
+    // This API cannot tell the offset 0 from none.
+    let start = (request.start_offset > 0).then_some(Position::Offset(Offset(request.start_offset)));
     let native = control::PeekMessagesRequest {
         name: request.topic.clone(),
-        position: Some(Position::Offset(Offset(request.start_offset)).to_string()),
+        position: start.map(|position| position.to_string()),
         limit: request.count,
         ..control::PeekMessagesRequest::default()
     };

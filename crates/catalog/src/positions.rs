@@ -1,6 +1,7 @@
 //! Checks that a position means the same in all partitions of a topic.
 
 use crate::Catalog;
+use danube_core::position::check_offset_in;
 use danube_core::{Fault, Position, TopicName};
 
 impl Catalog {
@@ -12,12 +13,6 @@ impl Catalog {
         if !matches!(position, Position::Offset(_)) {
             return Ok(());
         }
-        match self.partitions(topic).as_slice() {
-            [first, _, ..] => Err(Fault::invalid(format!(
-                "topic `{topic}` has partitions, each with its own offsets; name one, such as \
-                 `{first}`, or give a time"
-            ))),
-            _ => Ok(()),
-        }
+        check_offset_in(topic.as_str(), &self.partitions(topic))
     }
 }

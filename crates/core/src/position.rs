@@ -58,6 +58,33 @@ impl Position {
     }
 }
 
+/// Checks that an offset can apply to `topic`, which consists of `partitions`.
+///
+/// # Errors
+/// `Invalid` if there are several.
+pub fn check_offset_in(topic: &str, partitions: &[impl fmt::Display]) -> Result<(), Fault> {
+    match partitions {
+        [first, _, ..] => Err(Fault::invalid(format!(
+            "topic `{topic}` has partitions, each with its own offsets; name one, such as \
+             `{first}`, or give a time"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that `start` can apply to `topics`, which is a pattern or a list of several topics.
+///
+/// # Errors
+/// `Invalid` if it is an offset.
+pub fn check_start_in_many(topics: &str, start: Option<Position>) -> Result<(), Fault> {
+    if !matches!(start, Some(Position::Offset(_))) {
+        return Ok(());
+    }
+    Err(Fault::invalid(format!(
+        "`{topics}` stands for several topics, each with its own offsets; name one, or give a time"
+    )))
+}
+
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -70,6 +70,7 @@ async fn list(deps: &QueueDeps, caller: &Caller, request: &Attach) -> Result<Att
     let is_wanted = |name: &TopicName| {
         !request.splits_pattern || view.topic(name).is_some_and(|topic| selection.leaves_out(topic))
     };
+    selection.check_start(&view, &request.subscription, request.start)?;
     let may_consume =
         |name: &TopicName| caller.check(&deps.access, Permission::Consume, name).is_ok();
     let mut topics: Vec<TopicName> = selection

@@ -100,6 +100,7 @@ async fn run(
     if request.options.splits_pattern {
         selection.split_by(&request.subscription);
     }
+    selection.check_start(&deps.catalog.view(), &request.subscription, request.options.start)?;
     // Keep a separate round-robin position for each principal, and for peeks. Requests that shared
     // a position would make each other skip topics.
     let principal = caller.token().map(|claims| claims.principal.to_string());

@@ -1,7 +1,8 @@
 //! The topics that a pull from a pattern or a partitioned topic covers, as a ring in name order.
 
 use danube_catalog::{Catalog, Topic};
-use danube_core::{Delivery, Fault, SubscriptionName, SubscriptionType, TopicName, TopicPattern};
+use danube_core::position::check_start_in_many;
+use danube_core::{Delivery, Fault, Position, SubscriptionName, SubscriptionType, TopicName, TopicPattern};
 
 /// A selection of up to this many topics is simply listed again after a catalog change. That is
 /// cheaper than examining all the changes of a failover.
@@ -66,6 +67,27 @@ impl Selection {
         match &self.source {
             Source::Pattern(pattern) => Some(pattern),
             Source::Partitioned(_) => None,
+        }
+    }
+
+    /// Checks that a new `subscription` can begin at `start` in all selected topics. The position
+    /// has no effect on an existing one, so a topic that grows does not end its workers' pulls.
+    pub(super) fn check_start(
+        &self,
+        view: &Catalog,
+        subscription: &SubscriptionName,
+        start: Option<Position>,
+    ) -> Result<(), Fault> {
+        match (&self.source, start) {
+            (Source::Pattern(pattern), _) => check_start_in_many(pattern.as_str(), start),
+            (Source::Partitioned(base), Some(start @ Position::Offset(_))) => {
+                let has_it = |name: &TopicName| view.subscription(name, subscription).is_some();
+                if view.partitions(base).iter().all(has_it) {
+                    return Ok(());
+                }
+                view.check_position(base, start)
+            }
+            (Source::Partitioned(_), _) => Ok(()),
         }
     }
 

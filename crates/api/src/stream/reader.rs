@@ -24,6 +24,7 @@ use danube_broker_cluster::gateway::relay::STREAM_WEIGHT;
 use danube_broker_telemetry::Clock;
 use danube_catalog::FollowedPattern;
 use danube_catalog::access::Permission;
+use danube_core::position::check_start_in_many;
 use danube_core::{Fault, TopicId, TopicName, TopicPattern};
 use danube_wire::proto::stream as proto;
 use danube_wire::status::to_status;
@@ -420,6 +421,7 @@ impl StreamReader {
         let Ok(options) = options else {
             return self.patterns.follow(&view, consumer, pattern, view.next_topic(), false);
         };
+        check_start_in_many(pattern.as_str(), options.start())?;
         let followed = FollowedPattern {
             pattern: pattern.clone(),
             subscription: options.subscription(),

@@ -7,6 +7,7 @@ use crate::compat::GROWTH_CHECK_INTERVAL;
 use crate::retries::RetryBudget;
 use danube_commands::channel::{self, Target, call};
 use danube_commands::failure::Failure;
+use danube_core::position::check_offset_in;
 use danube_core::{Offset, Position};
 use danube_wire::proto::control::control_client::ControlClient;
 use danube_wire::proto::control::{DescribeTopicRequest, PeekMessagesRequest, PeekedMessage};
@@ -72,6 +73,10 @@ impl LogReader {
         let described = call(clients.control.describe_topic(request)).await.map_err(|status| {
             channel::failure(&format!("topic `{topic}` cannot be read"), &status)
         })?;
+        if matches!(from, Position::Offset(_)) {
+            let names = Vec::from_iter(described.partitions.iter().map(|part| &part.name));
+            check_offset_in(topic, &names).map_err(|fault| Failure::refused(fault.message))?;
+        }
         let mut reader = LogReader {
             clients,
             topic: topic.to_owned(),

@@ -222,9 +222,17 @@ fn an_offset_needs_the_name_of_its_partition() {
         ("purge orders --yes --up-to offset:0", true),
         ("purge orders-part-1 --yes --up-to offset:0", false),
         ("create-subscription orders -s b --start offset:0", true),
+        ("peek orders --from offset:0", true),
+        ("peek orders-part-1 --from offset:0", false),
     ] {
         let run = run(&node, &format!("topics {command}"));
         let explains = run.stderr.contains("each with its own offsets");
         assert_eq!((run.code != 0, explains), (is_refused, is_refused), "{run:?}");
+    }
+    let broker = &node.addresses().broker;
+    for source in ["orders", "orders --subscription c", "ord* --subscription c"] {
+        let line = format!("consume -s {broker} --from offset:1 --timeout 1 -t /default/{source}");
+        let run = crate::harness::danube(&line.split_whitespace().collect::<Vec<_>>());
+        assert!(run.code != 0 && run.stderr.contains("each with its own offsets"), "{run:?}");
     }
 }

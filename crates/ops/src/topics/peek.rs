@@ -210,6 +210,12 @@ impl Output for Messages {
 
     fn notes(&self) -> Vec<String> {
         match (self.cut, self.messages.last()) {
+            (true, Some(last)) if is_partition(&last.topic) => vec![format!(
+                "the response reached its size limit; continue in each partition, as with \
+                 `{} --from offset:{}`",
+                last.topic,
+                last.offset.saturating_add(1)
+            )],
             (true, Some(last)) => vec![format!(
                 "the response reached its size limit; continue with --from offset:{}",
                 last.offset.saturating_add(1)
@@ -220,6 +226,10 @@ impl Output for Messages {
             _ => Vec::new(),
         }
     }
+}
+
+fn is_partition(topic: &str) -> bool {
+    TopicName::parse(topic).is_ok_and(|name| name.partition().is_some())
 }
 
 /// Escapes text to one line and truncates it for a table cell.

@@ -7,7 +7,8 @@ use crate::reader::{PayloadReader, ReaderVersion};
 use crate::stream::cluster::{ClusterConnections, is_pattern};
 use crate::stream::consumer::{ConsumerSpec, ConsumerSupervisor, WorkerLeases};
 use crate::stream::growth::FollowedTopic;
-use danube_core::{FaultKind, SubscriptionName, TopicName, TopicPattern};
+use danube_core::position::{check_offset_in, check_start_in_many};
+use danube_core::{Offset, FaultKind, SubscriptionName, TopicName, TopicPattern};
 use danube_wire::proto::stream::{
     Credit, OpenConsumer, Position as WirePosition, RetryPolicy, SubscriptionType, position::At,
 };
@@ -46,9 +47,9 @@ const KEPT_TYPES: [i32; 3] = [
 pub enum Position {
     /// Start at the oldest retained message.
     Earliest,
-    /// Start with the next message that is published. This is the default.
+    /// Start with the next message that is published.
     Latest,
-    /// Start at this offset in each partition.
+    /// Start at this offset. The consumer must have only one topic or partition.
     Offset(u64),
     /// Start at the first message that the broker received at or after this time, in milliseconds
     /// since the Unix epoch.
@@ -285,6 +286,10 @@ impl ConsumerBuilder {
         let patterns = patterns.into_iter().map(|pattern| TopicPattern::parse(pattern));
         let patterns: Vec<_> = patterns.collect::<Result<_, _>>().map_err(malformed)?;
         let mut topics: BTreeSet<String> = patterns.iter().map(ToString::to_string).collect();
+        let offset = match self.start {
+            Some(Position::Offset(offset)) => Some(danube_core::Position::Offset(Offset(offset))),
+            _ => None,
+        };
         let mut followed = Vec::new();
         for name in names {
             let parsed = TopicName::parse(name).map_err(malformed)?;
@@ -299,8 +304,14 @@ impl ConsumerBuilder {
                 );
                 return Err(Error::refused(FaultKind::NotFound, &operation, reason));
             }
+            if offset.is_some() {
+                check_offset_in(name, &partitions).map_err(malformed)?;
+            }
             followed.extend(FollowedTopic::new(name, &partitions));
             topics.extend(partitions);
+        }
+        if topics.len() > 1 || !patterns.is_empty() {
+            check_start_in_many(&topic, offset).map_err(malformed)?;
         }
         let is_worker = self.leases.is_some();
         let open = OpenConsumer {

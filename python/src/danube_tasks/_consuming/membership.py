@@ -11,6 +11,7 @@ from .._consumer import Consumer
 from .._producer import Purpose, create_topic
 from .._transport.io import log, spawn
 from .inbox import Inbox
+from .options import check_start
 
 
 class Membership:
@@ -23,7 +24,9 @@ class Membership:
 
     async def open(self) -> None:
         topic = self._topic
-        await self._join([topic] if "*" in topic else await create_topic(self._cluster, topic, Purpose.MESSAGE))
+        partitions = [topic] if "*" in topic else await create_topic(self._cluster, topic, Purpose.MESSAGE)
+        check_start(self._fields, topic, partitions)
+        await self._join(partitions)
 
     async def close(self) -> None:
         if self._rejoining:

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from datetime import date
 from typing import Any, Literal
 
+from .._errors import Refused
 from .._message import choice, unix_ms, whole
 
 SubscriptionType = Literal["shared", "exclusive", "failover", "key_shared", "keep"]
@@ -21,6 +22,12 @@ def consumer_fields(kind: str | None, start: str | int | date | None, key_filter
     if fields["key_filters"] and fields.get("type") != "KEY_SHARED":
         raise ValueError('`key_filters` needs type="key_shared"')
     return fields
+
+
+def check_start(fields: dict[str, Any], topic: str, partitions: list[str]) -> None:
+    """Refuses an offset as the start in several partitions. The broker cannot, because each is joined by its own name."""
+    if len(partitions) > 1 and "offset" in (fields.get("start") or {}):
+        raise Refused(f"topic `{topic}` has partitions, each with its own offsets; name one, such as `{partitions[0]}`, or give a time")
 
 
 def checked_filters(key_filters: Iterable[str] | None) -> tuple[str, ...]:

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from .._consumer import Consumer, unique_name
-from .._consuming.options import consumer_fields, has_one_active_consumer
+from .._consuming.options import check_start, consumer_fields, has_one_active_consumer
 from .._context import Context
 from .._current import CurrentTask
 from .._errors import DanubeError, LeaseLost, Refused
@@ -113,7 +113,9 @@ class Runner:
         self._dispatcher.change().add(self._member)
         account = partial(CreditAccount, self._dispatcher, self._member)
         self._consumer = Consumer(cluster, self._leases, account, consumer_name=unique_name(), **fields)
-        await self._consumer.follow(worker.topic, [worker.topic] if "*" in worker.topic else await cluster.queue(worker.topic))
+        partitions = [worker.topic] if "*" in worker.topic else await cluster.queue(worker.topic)
+        check_start(fields, worker.topic, partitions)
+        await self._consumer.follow(worker.topic, partitions)
         log.info("worker %s started on %s, concurrency %d", worker.name, worker.topic, self._concurrency)
         self._consumer.ended.add_done_callback(lambda ended: log.error("a worker has ended: %s", ended.result()))
         return self._consumer.ended
