@@ -3,6 +3,7 @@
 use crate::{Catalog, Schedule, Topic};
 use danube_core::fault::Fault;
 use danube_core::intent::Delivery;
+use danube_core::key_moves::RoutingHash;
 use danube_core::name::TopicName;
 use danube_core::task::attribute::DEDUP_KEY;
 use danube_core::task::{
@@ -36,6 +37,24 @@ impl Catalog {
         self.has_safe_defaults()
             && topic.dedup_scope(queue) == DedupScope::Topic
             && topic.is_stored_partition(name)
+    }
+
+    /// Checks that `dedup_key` selects the partition `name`, or did so before partitions were
+    /// added, because a producer learns of those a little later.
+    ///
+    /// # Errors
+    /// `Invalid` if the key's duplicates are in another partition.
+    pub fn check_dedup_partition(&self, name: &TopicName, dedup_key: &str) -> Result<(), Fault> {
+        let Some((base, index)) = name.partition() else { return Ok(()) };
+        let history = self.partition_history(&base);
+        if history.latest_stay(RoutingHash::of(dedup_key), index).is_some() {
+            return Ok(());
+        }
+        Err(Fault::invalid(format!(
+            "the message's deduplication key does not select the partition `{name}`, so its \
+             duplicates would not be found; publish to `{base}`, or give it that key as its \
+             routing key too"
+        )))
     }
 
     /// Returns the key that selects the partition which fires `schedule`. Below level 23 only the

@@ -322,7 +322,10 @@ fn encode(
     producer: ProducerId,
     source: Source<'_>,
 ) -> (Vec<Bytes>, Vec<Result<usize, Fault>>) {
-    let rules = topic.message_rules();
+    let mut rules = topic.message_rules();
+    if source != Source::Client {
+        rules.allow_any_partition();
+    }
     let to_record = if source == Source::Client { record::encode } else { record::encode_trusted };
     let mut records = Vec::with_capacity(messages.len());
     let mut indexes = Vec::with_capacity(messages.len());

@@ -347,7 +347,11 @@ fn encode_batch(
     let topic = &producer.topic;
     let bytes = messages.bytes();
     let count = messages.count() as usize;
-    let rules = topic.message_rules();
+    let is_edge = is_edge_producer(&topic.identity().name, producer.name.as_str());
+    let mut rules = topic.message_rules();
+    if is_edge {
+        rules.allow_any_partition();
+    }
     let traces = deps.traces.is_enabled();
     let mut runs: Few<MessageRun> = Few::new();
     let mut refused = Vec::new();
@@ -379,7 +383,6 @@ fn encode_batch(
             Err(fault) => {
                 // An edge could lose this refusal with its link, and must not resume behind the
                 // message. It sends a marker in its place once it has stored a dead letter.
-                let is_edge = is_edge_producer(&topic.identity().name, producer.name.as_str());
                 let is_marker = is_edge && bytes[range] == *SKIP_MARKER;
                 if is_marker || !is_edge {
                     producer.rejected.add(sequence);

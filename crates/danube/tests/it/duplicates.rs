@@ -4,6 +4,7 @@ use crate::harness::{Node, danube_ok};
 use crate::puller::{ACK, Puller, ctl};
 use crate::queues::{Queues, batch};
 use crate::workers::{JOBS, start};
+use danube_core::ids::partition_of;
 use danube_core::task::attribute::DEDUP_KEY;
 use danube_sdk::{Keep, NewMessage};
 use danube_wire::proto::queue::PublishRequest;
@@ -90,6 +91,18 @@ async fn every_client_routes_by_the_deduplication_key() {
     let refusal = producer.send_message(job().key("eu")).await.unwrap_err().to_string();
     assert!(refusal.contains("dedup_scope=routing_key"), "{refusal}");
     assert_eq!(count_running(&node, 4).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_partition_of_a_deduplication_key_takes_it() {
+    let node = Node::start();
+    ctl(&node, "topics create jobs --intent task_queue --partitions 4");
+    let queues = Queues::connect(&node).await;
+    for index in 0..4 {
+        let request = PublishRequest { topic: format!("{JOBS}-part-{index}"), ..keyed(None, "c") };
+        let code = if index == partition_of("c", 4) { Code::Ok } else { Code::InvalidArgument };
+        assert_eq!(queues.codes(request).await, Ok(vec![code]), "partition {index}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

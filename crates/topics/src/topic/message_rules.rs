@@ -6,6 +6,7 @@ use bytes::Bytes;
 use danube_broker_registry::{TaggedPayload, ValidatorSnapshot};
 use danube_catalog::SYSTEM_NAMESPACE;
 use danube_catalog::settings::Limit;
+use danube_core::ids::partition_of;
 use danube_core::task::attribute::DEDUP_KEY;
 use danube_core::task::check_routed_by_dedup_key;
 use danube_core::{Fault, Reason};
@@ -39,6 +40,8 @@ pub struct MessageRules<'a> {
     topic: &'a TopicHandle,
     len_max: u32,
     dedups_across_partitions: bool,
+    /// The number of partitions among which a deduplication key must select this one, or 0.
+    partition_count: usize,
     schema: ValidatorSnapshot<'a>,
     /// Fails if only the broker writes to the topic.
     is_publishable: Result<(), Fault>,
@@ -51,6 +54,7 @@ impl TopicHandle {
             topic: self,
             len_max: settings.limit(Limit::MaxMessageSize).value,
             dedups_across_partitions: settings.dedups_across_partitions,
+            partition_count: settings.partition_count as usize,
             schema: self.schema_validator().snapshot(),
             is_publishable: self.check_publishable(),
         }
@@ -87,6 +91,12 @@ impl TopicHandle {
 }
 
 impl MessageRules<'_> {
+    /// Admits a message whose deduplication key selects another partition. That is for messages
+    /// that a broker has already accepted, and whose partition is given.
+    pub fn allow_any_partition(&mut self) {
+        self.partition_count = 0;
+    }
+
     /// Checks that the topic may store `message`.
     ///
     /// # Errors
@@ -175,12 +185,20 @@ impl MessageRules<'_> {
         routing_key: Option<&str>,
         attribute: impl Fn(&str) -> Option<&'m str>,
     ) -> Result<(), Fault> {
-        // An SQS FIFO queue has its own scope, which is part of its deduplication keys.
-        if !self.dedups_across_partitions || routing_key.is_none() || attribute(SQS_FIFO).is_some()
-        {
+        if !self.dedups_across_partitions {
             return Ok(());
         }
-        check_routed_by_dedup_key(&self.topic.identity().name, routing_key, attribute(DEDUP_KEY))
+        // An SQS FIFO queue has its own scope, which is part of its deduplication keys.
+        let dedup_key = attribute(DEDUP_KEY).filter(|_| attribute(SQS_FIFO).is_none());
+        let Some(dedup_key) = dedup_key else { return Ok(()) };
+        let name = &self.topic.identity().name;
+        check_routed_by_dedup_key(name, routing_key, Some(dedup_key))?;
+        let count = self.partition_count;
+        let is_selected = |(_, index): (_, u32)| partition_of(dedup_key, count) == index as usize;
+        if count == 0 || name.partition().is_none_or(is_selected) {
+            return Ok(());
+        }
+        self.topic.0.deps.catalog.view().check_dedup_partition(name, dedup_key)
     }
 
     fn check_schema(
