@@ -8,7 +8,7 @@
 //! Invariant: a broker runs one apply at a time, and proposes no step of a refused plan.
 
 use super::manifests::field;
-use super::{storage, write_buffer};
+use super::{partition_growth, storage, write_buffer};
 use crate::deletion::Deletion;
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -59,6 +59,9 @@ pub(super) async fn call(
     let refused = plan.is_refused();
     let view = deps.catalog.view();
     changes(&plan).try_for_each(|change| caller.authorize_change(&deps.access, &view, change))?;
+    if !refused {
+        verify_growth(deps, &plan).await?;
+    }
     if !is_dry_run && !refused {
         verify_storage(deps, &plan).await?;
     }
@@ -88,6 +91,16 @@ fn invalid(problems: Vec<Problem>) -> control::ApplyManifestResponse {
 
 fn changes(plan: &Plan) -> impl Iterator<Item = &Change> {
     plan.items.iter().filter_map(|item| item.step.as_ref()).flat_map(|step| &step.changes)
+}
+
+/// Verifies that the partitions which the plan adds let no duplicate run.
+async fn verify_growth(deps: &AdminDeps, plan: &Plan) -> Result<(), Fault> {
+    for change in changes(plan) {
+        if let Change::AddPartitions(grow) = change {
+            partition_growth::check_dedup_keys(deps, grow).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Verifies any object store or write buffer that the plan configures, before anything is changed.

@@ -3,6 +3,7 @@
 
 use super::topic_replication::ReplicationWait;
 use crate::deps::AdminDeps;
+use crate::partition_growth;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
 use danube_catalog::TopicOverrides;
@@ -37,6 +38,10 @@ pub(super) async fn call(
         queue: request.queue.into_iter().collect(),
         ..TopicOverrides::default()
     };
+    if let Some(partitions) = request.partitions.filter(|_| !request.accept_duplicates) {
+        let grow = AddPartitions { topic: topic.clone(), partitions };
+        partition_growth::check_dedup_keys(deps, &grow).await?;
+    }
     let inherits_level = request.clear.iter().any(|name| name.eq_ignore_ascii_case("persistence"));
     let level =
         if inherits_level { deps.catalog.view().default_persistence() } else { set.persistence };

@@ -35,6 +35,7 @@ mod namespace_policies;
 mod namespaces;
 mod observe;
 mod overview;
+mod partition_growth;
 mod pause;
 mod peek_messages;
 mod purge_topic;

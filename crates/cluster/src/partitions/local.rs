@@ -1,8 +1,9 @@
 //! Runs an operation on a partition that this broker owns.
 
 use super::{Partitions, describe};
+use danube_broker_topics::topic::FeatureMark;
 use danube_broker_topics::{Topics, scan};
-use danube_catalog::Topic;
+use danube_catalog::{Subscription, Topic};
 use danube_core::ownership::DrainReason;
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
 use danube_store::{ReadLimit, TopicLog};
@@ -151,11 +152,20 @@ async fn locate(log: &TopicLog, topic: &Topic, position: &str) -> Result<Partiti
     let cursors = topic.subscriptions.iter().map(|(name, subscription)| {
         (name.to_string(), log.subscription(subscription.id, subscription.start).cursor().0)
     });
+    // Keys that 0.4.0 has stored have left no mark.
+    let remembers_keys = |subscription: &Subscription| {
+        log.read_subscription(subscription.id, subscription.start, |progress| {
+            !progress.tasks().keys.is_empty()
+        })
+    };
+    let has_dedup_keys =
+        FeatureMark::Dedup.is_in(log) || topic.subscriptions.values().any(remembers_keys);
     Ok(PartitionOffsets {
         start: bounds.start.0,
         next: bounds.next.0,
         located: located.0,
         cursors: cursors.collect(),
+        has_dedup_keys,
     })
 }
 

@@ -1,6 +1,6 @@
 //! Repeated publishes, and deduplication keys on partitioned queues.
 
-use crate::harness::{Node, danube_ok};
+use crate::harness::{Node, danube, danube_ok};
 use crate::puller::{ACK, Puller, ctl};
 use crate::queues::{Queues, batch};
 use crate::workers::{JOBS, start};
@@ -103,6 +103,28 @@ async fn only_the_partition_of_a_deduplication_key_takes_it() {
         let code = if index == partition_of("c", 4) { Code::Ok } else { Code::InvalidArgument };
         assert_eq!(queues.codes(request).await, Ok(vec![code]), "partition {index}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_with_deduplication_keys_grows_only_on_request() {
+    let mut node = Node::start();
+    ctl(&node, "topics create jobs --intent task_queue --partitions 1");
+    ctl(&node, "topics configure jobs --partitions 2");
+    let mut keys = (0..100).map(|number: u32| number.to_string());
+    let key = keys.find(|key| partition_of(key, 2) != partition_of(key, 3)).unwrap();
+    Queues::connect(&node).await.store(keyed(None, &key)).await;
+    for _ in 0..2 {
+        let admin = &node.addresses().admin;
+        let line = format!("ctl --endpoint {admin} topics configure jobs --partitions 3");
+        let run = danube(&line.split_whitespace().collect::<Vec<_>>());
+        assert!(run.code != 0 && run.stderr.contains("--accept-duplicates"), "{run:?}");
+        node.terminate();
+        node.restart();
+    }
+    ctl(&node, "topics configure jobs --partitions 3 --accept-duplicates");
+    // A producer that has yet to learn of the new partition is not refused.
+    let topic = format!("{JOBS}-part-{}", partition_of(&key, 2));
+    Queues::connect(&node).await.store(PublishRequest { topic, ..keyed(None, &key) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

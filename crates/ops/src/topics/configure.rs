@@ -20,6 +20,9 @@ pub struct Configure {
     topic: TopicArg,
     #[command(flatten)]
     change: TopicSettingChanges,
+    /// Add partitions although a duplicate of an unfinished or recent task may then run
+    #[arg(long, requires = "partitions")]
+    accept_duplicates: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -106,6 +109,7 @@ impl Operation for Configure {
             clear: change.unset.iter().map(|name| setting_name(name)).collect(),
             partitions: change.partitions,
             ordered: change.ordered,
+            accept_duplicates: self.accept_duplicates,
         };
         let mut control = admin.control().await?;
         let response = call(control.configure_topic(admin.request(request))).await;

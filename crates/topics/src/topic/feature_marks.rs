@@ -25,11 +25,18 @@ pub enum FeatureMark {
     Leases = 2,
     /// The topic has received a task with an expiry time.
     Expiry = 3,
+    /// The topic has received a task with a deduplication key.
+    Dedup = 4,
 }
 
 impl FeatureMark {
-    pub const ALL: [FeatureMark; 4] =
-        [FeatureMark::Reorders, FeatureMark::Trees, FeatureMark::Leases, FeatureMark::Expiry];
+    pub const ALL: [FeatureMark; 5] = [
+        FeatureMark::Reorders,
+        FeatureMark::Trees,
+        FeatureMark::Leases,
+        FeatureMark::Expiry,
+        FeatureMark::Dedup,
+    ];
 
     /// Returns the key under which this mark is stored in [`task_keys`].
     pub(crate) fn key(self) -> KeyHash {

@@ -178,6 +178,11 @@ impl TopicHandle {
         if task.reorders && !self.0.signals.has(FeatureMark::Reorders) {
             self.0.signals.mark(FeatureMark::Reorders);
         }
+        if task.dedup_key.is_some()
+            && !self.0.signals.has(FeatureMark::Dedup)
+        {
+            self.0.signals.mark(FeatureMark::Dedup);
+        }
         // A cancellation looks for descendants only on topics that have `FeatureMark::Trees`.
         let may_descend_from_root = task.root.as_deref().is_some_and(|root| root.contains('@'));
         if (task.ancestors.is_some() || may_descend_from_root)

@@ -205,7 +205,7 @@ class Tasks(QueueStory):
         partitions = self.topics[self.topic]
         if len(partitions) != 2:
             raise Skip
-        self.tool("configure_topic", topic=self.topic, partitions=3)
+        self.tool("configure_topic", topic=self.topic, partitions=3, accept_duplicates=True)
         partitions.append(f"{self.topic}-part-2")
 
     @operation()
