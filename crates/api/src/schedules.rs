@@ -12,7 +12,7 @@ use danube_broker_access::SecurityOptions;
 use danube_broker_node::{AffectedTopics, TopicChanges};
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::topic::ScheduleMark;
-use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule};
+use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule, Topic};
 use danube_core::ids::partition_of;
 use danube_core::position::Rfc3339;
 use danube_core::task::{KeyHash, attribute};
@@ -39,6 +39,9 @@ const THROTTLE_DELAY_MS: u64 = 200;
 /// The running scheduler tasks by topic, each with a channel that notifies it of catalog changes.
 type Schedulers = Arc<Mutex<HashMap<TopicId, watch::Sender<()>>>>;
 
+/// The scheduled time of each schedule's latest firing, by [`ScheduleMark::key`].
+type Firings = BTreeMap<KeyHash, WallMs>;
+
 /// Keeps one scheduler task running for each topic with schedules that this broker owns. Dropping
 /// the future stops them all.
 pub fn run(queues: QueueService) -> BoxFuture<'static, ()> {
@@ -46,6 +49,7 @@ pub fn run(queues: QueueService) -> BoxFuture<'static, ()> {
         let catalog = &queues.deps.catalog;
         let mut topic_changes = TopicChanges::new(catalog.clone());
         let schedulers = Schedulers::default();
+        let mut former = former_firings(&queues.deps);
         let mut tasks = JoinSet::new();
         tasks.spawn(follow_wall_clock(queues.deps.clock, Arc::clone(&schedulers)));
         while let Some(AffectedTopics { view, ids }) = topic_changes.next_change().await {
@@ -61,11 +65,33 @@ pub fn run(queues: QueueService) -> BoxFuture<'static, ()> {
                 } else if has_schedules {
                     let (changed, changes) = watch::channel(());
                     running.insert(id, changed);
-                    tasks.spawn(run_topic(queues.clone(), Arc::clone(&schedulers), id, changes));
+                    let former = former.remove(&id).unwrap_or_default();
+                    let schedulers = Arc::clone(&schedulers);
+                    tasks.spawn(run_topic(queues.clone(), schedulers, id, changes, former));
                 }
             }
         }
     })
+}
+
+/// Returns the firings that each partition takes over from its topic's first one. That has fired
+/// the schedules with only a deduplication key until the start that raised the catalog's level.
+/// Call it before any schedule fires.
+fn former_firings(deps: &QueueDeps) -> HashMap<TopicId, Firings> {
+    let view = deps.catalog.view();
+    let is_own = |topic: &&Topic| topic.owner == deps.catalog.node();
+    let mut former = HashMap::new();
+    for (name, topic) in view.topics() {
+        if topic.overrides.schedules.is_empty() {
+            continue;
+        }
+        let Some((base, 1..)) = name.partition() else { continue };
+        let first = base.with_partition(0).ok();
+        if let Some(first) = first.and_then(|first| view.topic(&first)).filter(is_own) {
+            former.insert(topic.id, deps.topics.last_firings(first));
+        }
+    }
+    former
 }
 
 /// Wakes the schedulers when the wall clock is adjusted, because they sleep by the monotonic clock.
@@ -88,10 +114,16 @@ async fn run_topic(
     schedulers: Schedulers,
     id: TopicId,
     mut changes: watch::Receiver<()>,
+    mut former: Firings,
 ) {
     let mut suspended = BTreeSet::new();
     loop {
-        let wait_ms = match fire(&queues, id, &mut suspended).await {
+        let fired = fire(&queues, id, &former, &mut suspended).await;
+        if fired.is_ok() {
+            // The first partition goes on firing, so its times are valid only at the start.
+            former.clear();
+        }
+        let wait_ms = match fired {
             Ok(Some(next)) if suspended.is_empty() => next.0.saturating_sub(Clock::wall().0),
             Ok(Some(next)) => next.0.saturating_sub(Clock::wall().0).min(CHECK_INTERVAL_MS),
             Ok(None) => {
@@ -136,6 +168,7 @@ pub fn suspension(
 async fn fire(
     queues: &QueueService,
     id: TopicId,
+    former: &Firings,
     suspended: &mut BTreeSet<String>,
 ) -> Result<Option<WallMs>, Fault> {
     let QueueDeps { catalog, topics, access, clock, .. } = &*queues.deps;
@@ -164,7 +197,9 @@ async fn fire(
     let mut due = Vec::new();
     let logged = std::mem::take(suspended);
     for (key, &(schedule_name, schedule)) in &schedules {
-        let Some(&last) = fired.get(key) else {
+        let taken_over = former.get(key).filter(|_| !fired.contains_key(key));
+        marks.extend(taken_over.map(|last| ScheduleMark { key: *key, fired: Some(*last) }));
+        let Some(&last) = fired.get(key).or(taken_over) else {
             // A new schedule starts now and does not catch up on earlier times.
             marks.push(ScheduleMark { key: *key, fired: Some(now) });
             continue;
