@@ -105,8 +105,10 @@ class Listing(StepsCase):
         self.assertTrue(self.listed(signal="approval")["tasks"][0]["has_unnamed_signals"])
         for cursor in ("", "start"):
             found = self.listed(signal="veto", cursor=cursor)
-            self.assertEqual(found["tasks"], [])
+            self.assertEqual((found["tasks"], found["is_truncated"]), ([], True))
             self.assertIn(task, found["gaps"][0])
+        with self.assertRaisesRegex(AssertionError, "the listing is incomplete"):
+            self.broker.ctl("tasks", "list", "--topic", self.topic, "--signal", "veto")
 
     def test_each_state_is_listed_alike_with_and_without_a_cursor(self) -> None:
         self.create_topic()

@@ -22,7 +22,7 @@ use danube_broker_topics::topic::TaskSelector;
 use danube_catalog::Topic;
 use danube_catalog::access::Permission::ReadPayload;
 use danube_core::task::{StateFilter, TaskId, TaskState};
-use danube_core::{Fault, Offset, Position, TopicName, TopicPattern};
+use danube_core::{Fault, NodeId, Offset, Position, TopicName, TopicPattern};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse, Task};
 use danube_wire::record::Record;
@@ -42,10 +42,9 @@ pub(super) async fn call(
 ) -> Result<ListTasksResponse, Fault> {
     let query = TaskQuery::parse(&request, &deps.catalog.view())?;
     let mut response = ListTasksResponse { knows_paging: true, ..ListTasksResponse::default() };
-    let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
-    response.gaps.extend(unresponsive.map(|broker| format!("broker {broker} {UNRESPONSIVE}")));
     let task_id = requested_task(deps, &caller, &request.task, &mut response).await?;
     if task_id.is_none() && !request.task.is_empty() {
+        add_unresponsive(&mut response, &caller, |_| true);
         return Ok(response);
     }
     let named = task_id.as_ref().map_or(request.topic.as_str(), |id| id.topic.as_str());
@@ -71,6 +70,11 @@ pub(super) async fn call(
         return paging::local_part(deps, &caller, &request, &scope, &query, &budget).await;
     }
     let view = deps.catalog.view();
+    // A broker whose topics have failed over hides nothing.
+    add_unresponsive(&mut response, &caller, |broker| {
+        let mut topics = view.topics();
+        topics.any(|(name, topic)| topic.owner == broker && scope.may_select(&view, name, topic))
+    });
     let mut work = ScanBudget::new();
     let mut by_key = KeySearch::new(&request.key);
     let is_counted = (wants_latest(&request) || wants_held(&request))
@@ -125,6 +129,17 @@ pub(super) async fn call(
         }
     }
     Ok(response)
+}
+
+/// Notes the brokers that did not respond, if they `may_have_tasks` for the listing.
+fn add_unresponsive(
+    response: &mut ListTasksResponse,
+    caller: &Caller,
+    may_have_tasks: impl Fn(NodeId) -> bool,
+) {
+    let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
+    let omitted = unresponsive.filter(|broker| may_have_tasks(**broker));
+    response.gaps.extend(omitted.map(|broker| format!("broker {broker} {UNRESPONSIVE}")));
 }
 
 /// Notes what was not searched. A partition may be searched twice, and is reported once.

@@ -274,7 +274,7 @@ pub(crate) struct TaskList {
     pub topics: Vec<String>,
     /// Descriptions of what the broker could not examine for this task listing, and why.
     pub gaps: Vec<String>,
-    /// Whether more tasks may match, because a limit was reached.
+    /// Whether more tasks may match, because a limit was reached or there is a gap.
     pub is_truncated: bool,
     /// With `cursor`: that of the next page, even after an empty one. Absent after the last.
     #[serde(skip_serializing_if = "Option::is_none")]
