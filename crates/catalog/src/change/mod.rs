@@ -1,7 +1,7 @@
 //! The commands of the catalog state machine, one file each, stored in the Raft log as JSON.
 //!
 //! A new change needs a file, a [`Change`] variant, a line in
-//! `docs/formats/golden/catalog-changes.jsonl` and a new [`LEVEL`].
+//! `docs/formats/golden/catalog-changes.jsonl`, a new [`LEVEL`] and an arm in `required_level.rs`.
 //!
 //! Invariant: applying is deterministic. A change reads only itself, its stamp and the catalog, and
 //! an unreadable one is an error, never skipped.
@@ -16,6 +16,7 @@ mod assign_topics;
 mod attach_consumer;
 mod branch_topic;
 mod cancel_tree;
+mod command;
 mod configure_erasure;
 mod configure_load_manager;
 mod configure_storage;
@@ -47,6 +48,7 @@ mod forget_tails;
 mod growth;
 mod lose_broker;
 mod open_log;
+mod outcome;
 mod pause_webhook;
 mod record_log_end;
 mod record_lost_offsets;
@@ -57,6 +59,7 @@ mod register_schema;
 mod release_topic;
 mod release_topics;
 mod remove_broker;
+mod required_level;
 mod restore_topics;
 mod revoke_subject;
 mod set_broker_busy;
@@ -88,6 +91,7 @@ pub use assign_topics::AssignTopics;
 pub use attach_consumer::{AttachConsumer, KEY_FILTER_LEN_MAX, KEY_FILTERS_MAX};
 pub use branch_topic::BranchTopic;
 pub use cancel_tree::CancelTree;
+pub use command::{Command, Stamp};
 pub use configure_erasure::{ConfigureErasure, ERASURE_LEVEL};
 pub use configure_load_manager::ConfigureLoadManager;
 pub use configure_storage::ConfigureStorage;
@@ -119,6 +123,7 @@ pub use forget_tails::ForgetTails;
 pub use growth::Growth;
 pub use lose_broker::{LOSE_TOPICS_MAX, LoseBroker};
 pub use open_log::OpenLog;
+pub use outcome::{Attachment, Outcome};
 pub use pause_webhook::PauseWebhook;
 pub use record_log_end::{LOG_END_LEVEL, RecordLogEnd, UPLOADED_END_LEVEL};
 pub use record_lost_offsets::{LOST_OFFSETS_LEVEL, RecordLostOffsets};
@@ -152,120 +157,14 @@ pub use use_tasks::{TASKS_LEVEL, UseTasks};
 pub use crate::level::LEVEL;
 pub use crate::topic::TopicRef;
 
-use crate::level::too_new;
-use crate::limits::Authority;
-use crate::log_end::ContentToken;
 use crate::security::Creator;
-use crate::{AUDIT_TOPIC, Catalog, CompatibilitySettings, ObjectKey, TrailEntry};
+use crate::{Catalog, ObjectKey};
 use danube_core::fault::Fault;
-use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
-use danube_core::intent::Persistence;
 use danube_core::name::{SubscriptionName, TopicName};
-use danube_core::task::{DEDUP_SCOPE, EXPIRE_AFTER, KEEP_OUTPUT, READ_AHEAD};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-/// The format level from which a topic can have the queue setting `read_ahead`.
-const READ_AHEAD_LEVEL: u32 = 21;
 /// The format level that records who set a limit and who created a schedule.
 pub const ATTRIBUTION_LEVEL: u32 = 16;
-
-/// Time and origin of a command, set by the proposer so that applying it is deterministic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Stamp {
-    /// Wall-clock time of the proposal.
-    pub at: WallMs,
-    /// The proposing broker, which by default owns topics that the change creates. Requires format
-    /// level 5 unless standalone.
-    #[serde(default = "NodeId::alone", skip_serializing_if = "NodeId::is_alone")]
-    pub node: NodeId,
-    /// The widest scope (topic, namespace or cluster) in which the requester holds the permission
-    /// for the change. Any value but `Cluster` requires format level 16.
-    #[serde(default, skip_serializing_if = "Authority::is_cluster")]
-    pub authority: Authority,
-}
-
-impl Stamp {
-    /// Returns a stamp for a standalone broker at time `at`.
-    pub fn at(at: WallMs) -> Stamp {
-        Stamp { at, node: NodeId::STANDALONE, authority: Authority::Cluster }
-    }
-}
-
-/// A catalog change as stored in the Raft log, with its format level and stamp.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Command {
-    /// The catalog format level that a broker must support to apply this command.
-    pub level: u32,
-    /// Time and origin of the proposal.
-    pub stamp: Stamp,
-    /// Requester to record in the audit trail, if any. Requires format level 4.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by: Option<String>,
-    /// A precondition that keeps a delayed command from being applied. Requires [`FENCE_LEVEL`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fence: Option<Box<Fence>>,
-    pub change: Change,
-}
-
-impl Command {
-    /// Creates a command for `change`, proposed at time `at`.
-    pub fn new(change: Change, at: WallMs) -> Command {
-        Command { level: change.level(), stamp: Stamp::at(at), by: None, fence: None, change }
-    }
-
-    /// Sets the proposing broker.
-    #[must_use]
-    pub fn from_node(self, node: NodeId) -> Command {
-        let level = if node.is_alone() { self.level } else { self.level.max(5) };
-        Command { level, stamp: Stamp { node, ..self.stamp }, ..self }
-    }
-
-    /// Sets the requester to record in the audit trail.
-    #[must_use]
-    pub fn by(self, by: impl Into<String>) -> Command {
-        Command { level: self.level.max(4), by: Some(by.into()), ..self }
-    }
-
-    /// Sets the widest scope (topic, namespace or cluster) in which the requester holds the
-    /// permission for the change.
-    #[must_use]
-    pub fn with_authority(self, authority: Authority) -> Command {
-        let level =
-            if authority.is_cluster() { self.level } else { self.level.max(ATTRIBUTION_LEVEL) };
-        Command { level, stamp: Stamp { authority, ..self.stamp }, ..self }
-    }
-
-    /// Encodes the command as JSON for the Raft log.
-    pub fn encode(&self) -> Value {
-        serde_json::to_value(self).expect("plain data with text keys is a JSON value")
-    }
-
-    /// Decodes the output of [`Command::encode`].
-    ///
-    /// # Errors
-    /// [`Unsupported`](crate::FaultKind::Unsupported) if a newer version wrote it;
-    /// [`Internal`](crate::FaultKind::Internal) if it is corrupt. The caller must stop, because
-    /// later commands depend on it.
-    pub fn decode(stored: &Value) -> Result<Command, Fault> {
-        let level = stored.get("level").and_then(Value::as_u64).ok_or_else(|| {
-            Fault::internal(format!("catalog command is damaged: no level in `{stored}`"))
-        })?;
-        let level = u32::try_from(level).unwrap_or(u32::MAX);
-        if level > LEVEL {
-            return Err(too_new("command", level));
-        }
-        Command::deserialize(stored).map_err(|error| {
-            Fault::internal(format!(
-                "catalog command of level {level} cannot be read by this version of danube, which \
-                 supports level {LEVEL}: {error}; it is damaged, or was written by an incompatible \
-                 build"
-            ))
-        })
-    }
-}
 
 /// A mutation of the catalog. Each variant's type documents its effect; [`Change::level`] gives the
 /// format level that it requires.
@@ -341,60 +240,6 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns the catalog format level that a broker must support to apply this change.
-    pub fn level(&self) -> u32 {
-        if self.names_dedup_scope() || self.exempts_from_order() {
-            return crate::DEFAULTS_LEVEL;
-        }
-        if self.needs_order_level() {
-            return crate::ORDER_LEVEL;
-        }
-        if self.introduces_extended_name() { self.own_level().max(6) } else { self.own_level() }
-    }
-
-    /// Returns whether a change of an earlier level carries the queue setting `dedup_scope`.
-    fn names_dedup_scope(&self) -> bool {
-        match self {
-            Change::ConfigureTopic(change) => change.affects_queue_setting(DEDUP_SCOPE),
-            Change::SetTemplate(change) => {
-                change.template.overrides.queue.contains_key(DEDUP_SCOPE)
-            }
-            Change::RestoreTopics(RestoreTopics::Finish { content, .. }) => {
-                content.topics.values().any(|topic| {
-                    topic.dedups_by_routing_key || topic.overrides.queue.contains_key(DEDUP_SCOPE)
-                })
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns whether a change of an earlier level carries `unordered`.
-    fn exempts_from_order(&self) -> bool {
-        match self {
-            Change::ConfigureSubscription(change) => change.set.unordered.is_some(),
-            Change::SetWebhook(SetWebhook { create: Some(create), .. }) => {
-                create.set.unordered.is_some()
-            }
-            Change::RestoreTopics(RestoreTopics::Finish { content, .. }) => {
-                content.topics.values().any(crate::Topic::has_new_order_fields)
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns whether a change of an earlier level carries `ordered` or a filter.
-    fn needs_order_level(&self) -> bool {
-        match self {
-            Change::ConfigureTopic(change) => change.set.ordered.is_some() || change.clears_order(),
-            Change::SetTemplate(change) => change.template.overrides.ordered.is_some(),
-            Change::SetWebhook(SetWebhook { create: Some(create), .. }) => !create.set.is_empty(),
-            Change::RestoreTopics(RestoreTopics::Finish { content, .. }) => {
-                content.topics.values().any(crate::Topic::needs_order_level)
-            }
-            _ => false,
-        }
-    }
-
     /// Records `creator` for each schedule or webhook that this change sets.
     pub fn set_creator(&mut self, creator: &Creator) {
         match self {
@@ -410,158 +255,6 @@ impl Change {
                 changes.for_each(|change| change.set_creator(creator));
             }
             _ => {}
-        }
-    }
-
-    /// Returns whether this change introduces a name with dots or more than two segments, which
-    /// requires format level 6. Changes that only refer to such a name need no check: they follow
-    /// the change that introduced it in the Raft log.
-    fn introduces_extended_name(&self) -> bool {
-        let is_extended =
-            |name: &TopicName| name.topic().contains('/') || name.as_str().contains('.');
-        let (name, target) = match self {
-            Change::CreateNamespace(change) => return change.name.as_str().contains('.'),
-            Change::CreateTopic(change) => (Some(&change.name), &change.dead_letter_topic),
-            Change::ConfigureTopic(change) => (None, &change.set.dead_letter_topic),
-            Change::SetFailurePolicy(change) => (None, &change.policy.dead_letter_topic),
-            _ => return false,
-        };
-        name.into_iter().chain(target).any(is_extended)
-    }
-
-    fn own_level(&self) -> u32 {
-        match self {
-            Change::AttachConsumer(AttachConsumer { token: Some(_), .. }) => {
-                crate::security::HOLDER_TOKENS_LEVEL
-            }
-            Change::CreateNamespace(_)
-            | Change::DeleteNamespace(_)
-            | Change::DeleteTopic(_)
-            | Change::AttachConsumer(_)
-            | Change::StartIncarnation(_) => 1,
-            Change::DeleteSubscription(change) if change.ends.is_empty() => 1,
-            Change::DeleteSubscription(_) => 7,
-            Change::SetFailurePolicy(change) if !change.by_hand => 1,
-            Change::SetFailurePolicy(_) => 5,
-            Change::CreateTopic(change) if change.is_audit_log() => match change.name.as_str() {
-                AUDIT_TOPIC => 8,
-                _ => 11,
-            },
-            Change::CreateTopic(change) if change.dead_letter_topic.is_none() => 1,
-            Change::CreateTopic(_) => 4,
-            Change::SetDispatchConfig(change) if change.max_unacked_messages.is_none() => {
-                crate::DEFAULTS_LEVEL
-            }
-            Change::SetDispatchConfig(_) => 2,
-            Change::RegisterSchema(_)
-            | Change::DeleteSchema(_)
-            | Change::SetCompatibility(_)
-            | Change::ConfigureTopicSchema(_)
-            | Change::SetValidationPolicy(_)
-            | Change::AdoptSchemaSubject(_) => 3,
-            Change::ConfigureTopic(change) if change.affects_queue_setting(READ_AHEAD) => {
-                READ_AHEAD_LEVEL
-            }
-            Change::SetTemplate(change)
-                if change.template.overrides.queue.contains_key(READ_AHEAD) =>
-            {
-                READ_AHEAD_LEVEL
-            }
-            Change::ConfigureTopic(change) if change.affects_queue_setting(KEEP_OUTPUT) => {
-                crate::STEPS_LEVEL
-            }
-            Change::SetTemplate(change)
-                if change.template.overrides.queue.contains_key(KEEP_OUTPUT) =>
-            {
-                crate::STEPS_LEVEL
-            }
-            Change::ConfigureTopic(change) if change.affects_queue_setting(EXPIRE_AFTER) => {
-                crate::EXPIRY_LEVEL
-            }
-            Change::SetTemplate(change)
-                if change.template.overrides.queue.contains_key(EXPIRE_AFTER) =>
-            {
-                crate::EXPIRY_LEVEL
-            }
-            Change::ConfigureTopic(change) if !change.set.schedule_creators.is_empty() => {
-                ATTRIBUTION_LEVEL
-            }
-            Change::ConfigureTopic(change) if change.affects_tasks() => TASKS_LEVEL,
-            Change::SetTemplate(change) if change.template.overrides.has_tasks() => TASKS_LEVEL,
-            Change::ConfigureTopic(change) if change.set.persistence.is_some() => {
-                level_of(change.set.persistence)
-            }
-            Change::SetNamespacePolicies(_)
-            | Change::ConfigureTopic(_)
-            | Change::SetIntent(_)
-            | Change::AddPartitions(_)
-            | Change::CreateSubscription(_) => 4,
-            Change::ApplySteps(change) => change.level(),
-            Change::AcceptLog(AcceptLog { is_complete: true, .. }) => UPLOADED_END_LEVEL,
-            Change::OpenLog(OpenLog { log_id: Some(_), .. }) => crate::DEFAULTS_LEVEL,
-            Change::OpenLog(_) | Change::AcceptLog(_) => 5,
-            Change::ReleaseTopic(ReleaseTopic { move_id: Some(_), .. }) => MOVE_ID_LEVEL,
-            Change::AssignTopic(_) | Change::ReleaseTopic(ReleaseTopic { to: None, .. }) => 5,
-            Change::SetTemplate(change) if change.template.overrides.persistence.is_some() => {
-                level_of(change.template.overrides.persistence)
-            }
-            Change::SetTemplate(_) | Change::DeleteTemplate(_) | Change::ExpireTopics(_) => 6,
-            Change::CreateRole(_)
-            | Change::DeleteRole(_)
-            | Change::CreateBinding(_)
-            | Change::DeleteBinding(_)
-            | Change::RevokeSubject(_) => 8,
-            Change::ConfigureStorage(_) => 9,
-            Change::BranchTopic(_) | Change::ConfigureWriteBuffer(_) => 10,
-            Change::TakeOver(change) if change.topics.iter().any(|copied| copied.is_verified) => {
-                VERIFIED_COPY_LEVEL
-            }
-            Change::TakeOver(TakeOver { log_end: Some(_), .. })
-            | Change::RecordLogEnd(RecordLogEnd { uploaded: Some(_), .. }) => UPLOADED_END_LEVEL,
-            Change::ReleaseTopic(_)
-            | Change::RegisterBroker(_)
-            | Change::SetBrokerState(_)
-            | Change::LoseBroker(_)
-            | Change::TakeOver(_)
-            | Change::ForgetTails(_)
-            | Change::ForceMove(_)
-            | Change::FinalizeUpgrade(_)
-            | Change::RemoveBroker(_) => 11,
-            Change::SetBrokerBusy(_) | Change::ConfigureLoadManager(_) => 12,
-            Change::ConfigureWal(_) => 14,
-            Change::ConfigureErasure(_) | Change::EraseReasons(_) => ERASURE_LEVEL,
-            Change::AssignTopics(_) | Change::ReleaseTopics(_) => crate::GROUP_MOVE_LEVEL,
-            Change::RecordLogEnd(_) => LOG_END_LEVEL,
-            Change::RecordLostOffsets(_) => LOST_OFFSETS_LEVEL,
-            Change::RecordPattern(_) => crate::ORDER_LEVEL,
-            Change::RecordQueueEnds(_) => crate::QUEUE_ENDS_LEVEL,
-            Change::UpdateReplication(_) => crate::REPLICATION_LEVEL,
-            Change::UpdateQueue(
-                UpdateQueue::KeepSteps { .. }
-                | UpdateQueue::KeepOutput { .. }
-                | UpdateQueue::KeepDeadSteps { .. }
-                | UpdateQueue::KeepRetries { .. },
-            ) => crate::STEPS_LEVEL,
-            Change::UpdateQueue(UpdateQueue::KeepNames { .. }) => crate::WORKFLOWS_LEVEL,
-            Change::UpdateQueue(UpdateQueue::ReleaseNames { .. }) => crate::RELEASE_NAMES_LEVEL,
-            Change::UpdateQueue(_) => crate::RESULTS_LEVEL,
-            Change::SetWebhook(SetWebhook {
-                set: Some(WebhookUpdate { seed: Some(_), .. }),
-                ..
-            })
-            | Change::PauseWebhook(_) => crate::WEBHOOK_STATE_LEVEL,
-            Change::SetWebhook(_) => crate::WEBHOOK_LEVEL,
-            Change::UpdateBackups(UpdateBackups::Warn { .. }) => crate::BACKUP_WARNINGS_LEVEL,
-            Change::UpdateBackups(_) => crate::BACKUP_LEVEL,
-            Change::CancelTree(change) if change.covers_namespace => crate::OUTCOMES_LEVEL,
-            Change::CancelTree(change) if !change.by.is_empty() => crate::TASK_EVENTS_LEVEL,
-            Change::SetPaused(_) => crate::PAUSE_LEVEL,
-            Change::RestoreTopics(_) => crate::TOPIC_RESTORE_LEVEL,
-            Change::ConfigureSubscription(_) | Change::CreateDeadLetterTopic(_) => {
-                crate::ORDER_LEVEL
-            }
-            Change::CancelTree(change) if change.keeps_expired => 14,
-            Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
     }
 
@@ -809,11 +502,6 @@ impl Change {
     }
 }
 
-/// Returns the format level required to read this persistence setting.
-fn level_of(persistence: Option<Persistence>) -> u32 {
-    if persistence == Some(Persistence::WalBuffered) { 10 } else { 9 }
-}
-
 macro_rules! change_from {
     ($($change:ident),+) => {
         $(impl From<$change> for Change {
@@ -892,202 +580,3 @@ change_from!(
     EraseReasons,
     RemoveBroker
 );
-
-impl Catalog {
-    /// Applies one command atomically.
-    ///
-    /// # Errors
-    /// The change's own errors, or [`Unsupported`](crate::FaultKind::Unsupported) for a format
-    /// level above [`LEVEL`]. The catalog is then unchanged.
-    pub fn apply(&mut self, command: &Command) -> Result<Outcome, Fault> {
-        if command.level > LEVEL {
-            return Err(too_new("command", command.level));
-        }
-        if let Some(fence) = &command.fence {
-            fence.check(self)?;
-        }
-        let mut next = self.clone();
-        if command.level >= crate::QUEUE_ENDS_LEVEL {
-            // Raise the format level first: this command may itself delete a queue, whose end
-            // offset is recorded only at the new level.
-            next.raise_level(command.level);
-        }
-        let outcome = command.change.apply(&mut next, command.stamp)?;
-        if let (Some(by), Some(object)) = (&command.by, command.change.object()) {
-            let change = command.change.tag();
-            next.append_to_trail(TrailEntry {
-                at: command.stamp.at,
-                by: by.clone(),
-                change,
-                object,
-            });
-        }
-        if !matches!(command.change, Change::RecordLogEnd(_)) {
-            next.content = ContentToken::default();
-        }
-        next.raise_level(command.level);
-        next.end_interrupted_restore();
-        let has_new_levels = next.align_persistence(self);
-        if has_new_levels || !(self.moves_groups() && command.change.changes_only_owners()) {
-            next.align_dead_letter_persistence(self);
-            next.align_companions(self);
-            next.index_dead_letter_sources(self);
-        }
-        next.align_units(self, command.stamp.at);
-        *self = next;
-        Ok(outcome)
-    }
-
-    /// Checks that the cluster's format level allows `command`. Only [`FinalizeUpgrade`] raises
-    /// the level beyond [`MIN_LEVEL`](crate::MIN_LEVEL), so brokers can be downgraded until then.
-    ///
-    /// # Errors
-    /// `Precondition` if the level is too low.
-    pub fn check_level(&self, command: &Command) -> Result<(), Fault> {
-        if self.accepts_level(command.level) {
-            return Ok(());
-        }
-        Err(Fault::precondition(format!(
-            "`{}` needs format level {}, and the cluster is at level {}; once all brokers run this \
-             version, raise it: danube ctl cluster finalize-upgrade",
-            command.change.tag(),
-            command.level,
-            self.level
-        )))
-    }
-}
-
-/// The result of a successfully applied catalog change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Outcome {
-    NamespaceCreated,
-    NamespaceDeleted,
-    TopicCreated {
-        /// The created topic, or its partitions in order.
-        created: Vec<TopicRef>,
-        /// The dead-letter topic, if it was created too.
-        dead_letter: Option<TopicRef>,
-    },
-    TopicDeleted {
-        /// The deleted topics and topic partitions.
-        deleted: Vec<TopicRef>,
-    },
-    /// The consumer is now recorded on the subscription.
-    ConsumerAttached {
-        /// The subscription's ID within its topic.
-        subscription: SubscriptionId,
-        /// Whether the subscription was created, updated or left unchanged.
-        attachment: Attachment,
-    },
-    SubscriptionDeleted {
-        /// Each partition that had the subscription, with the subscription's ID there.
-        deleted: Vec<(TopicRef, SubscriptionId)>,
-    },
-    /// A subscription's failure policy was set on a topic, or on all its partitions.
-    FailurePolicySet {
-        /// The affected topic, or its partitions in order.
-        topics: Vec<TopicRef>,
-    },
-    /// A subscription's in-flight limit, order, filter or webhook was set on a topic, or on each
-    /// partition that has the subscription.
-    DispatchConfigSet {
-        /// The affected topic, or the affected partitions in order.
-        topics: Vec<TopicRef>,
-    },
-    /// A namespace's limits were set or cleared as requested.
-    NamespacePoliciesSet,
-    TemplateSet,
-    TemplateDeleted,
-    /// A role, binding or token revocation was updated.
-    Secured,
-    /// Remote storage, write buffer or WAL settings were updated.
-    StorageConfigured,
-    /// A topic's overrides, intent, partition count or cancelled task trees were updated.
-    TopicConfigured {
-        /// The affected topic, or its partitions in order.
-        topics: Vec<TopicRef>,
-        /// Partitions and dead-letter topics that the change created.
-        created: Vec<TopicRef>,
-    },
-    SubscriptionCreated {
-        /// The partitions on which the subscription was created.
-        topics: Vec<TopicRef>,
-    },
-    StepsApplied {
-        results: Vec<StepResult>,
-    },
-    LogOpened,
-    LogAccepted {
-        /// Lowest offset that new messages on existing topics can get.
-        first_offset: Offset,
-    },
-    LogEndRecorded {
-        /// The end that the catalog now has for the proposer's log.
-        end: u64,
-    },
-    /// The topic has a new owner or a pending move.
-    TopicAssigned {
-        topic: TopicRef,
-        owner: NodeId,
-        epoch: Epoch,
-        /// The broker that will own the topic once it is released.
-        moving_to: Option<NodeId>,
-    },
-    /// Broker or cluster state was updated.
-    BrokerChanged {
-        /// Number of topics whose assignment changed.
-        moved: u32,
-    },
-    IncarnationStarted {
-        incarnation: Incarnation,
-    },
-    /// The schema was added as a new version of its subject, or matched an existing version.
-    SchemaRegistered {
-        id: SchemaId,
-        version: u32,
-        /// Whether this change added the schema version, rather than finding an equivalent one.
-        is_new: bool,
-    },
-    SchemaDeleted {
-        versions: Vec<u32>,
-    },
-    CompatibilitySet {
-        promise: CompatibilitySettings,
-    },
-    /// The schema subject or validation policy of a topic, or of its partitions, was set.
-    TopicSchemaSet {
-        topics: Vec<TopicRef>,
-    },
-}
-
-impl Outcome {
-    /// Returns whether brokers must be notified of this outcome. Other outcomes are read from the
-    /// catalog on demand, or matter only to the proposer.
-    pub fn needs_notification(&self) -> bool {
-        !matches!(
-            self,
-            Outcome::NamespaceCreated
-                | Outcome::NamespaceDeleted
-                | Outcome::TemplateSet
-                | Outcome::TemplateDeleted
-                | Outcome::TopicCreated { .. }
-                | Outcome::ConsumerAttached { .. }
-                | Outcome::IncarnationStarted { .. }
-                | Outcome::LogEndRecorded { .. }
-        )
-    }
-}
-
-/// The effect of [`AttachConsumer`] on the subscription.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Attachment {
-    /// The subscription did not exist.
-    SubscriptionCreated,
-    /// The subscription existed, and the consumer, its key filters or the subscription type
-    /// changed.
-    Updated,
-    /// The consumer was already recorded with the same settings.
-    Unchanged,
-}

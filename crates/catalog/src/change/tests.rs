@@ -29,7 +29,7 @@ mod webhooks;
 
 use super::*;
 use crate::{AUDIT_TOPIC, POLICIES_AHEAD_MAX, SchemaConfig, Template, TopicOverrides};
-use danube_core::ids::Offset;
+use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::ids::TopicId;
 use danube_core::intent::{Delivery, Intent, PoisonPolicy};
 use danube_core::name::{ConsumerName, NamespaceName, SubscriptionName};
@@ -39,6 +39,7 @@ use danube_core::schema::{
     Compatibility, JsonLevel, ProtobufLevel, SchemaType, SubjectName, ValidationPolicy,
 };
 use expect_test::{expect, expect_file};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 fn topic(name: &str) -> TopicName {
