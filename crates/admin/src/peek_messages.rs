@@ -75,7 +75,8 @@ pub(super) async fn compatible(
     request: proto::PeekMessagesRequest,
 ) -> Result<proto::PeekMessagesResponse, Fault> {
     // This API cannot tell the offset 0 from none.
-    let start = (request.start_offset > 0).then_some(Position::Offset(Offset(request.start_offset)));
+    let start =
+        (request.start_offset > 0).then_some(Position::Offset(Offset(request.start_offset)));
     let native = control::PeekMessagesRequest {
         name: request.topic.clone(),
         position: start.map(|position| position.to_string()),

@@ -44,7 +44,8 @@ pub(crate) fn resume(log_dir: &Path) {
 /// Records the time once, as is needed after the start marker was written.
 pub(crate) fn record(log_dir: &Path) {
     let time = UNIX_EPOCH + Duration::from_millis(Clock::time_to_record().0);
-    if let Err(error) = File::open(started::path(log_dir)).and_then(|file| file.set_modified(time)) {
+    if let Err(error) = File::open(started::path(log_dir)).and_then(|file| file.set_modified(time))
+    {
         tracing::debug!(%error, "cannot record the time; will retry");
     }
 }

@@ -29,8 +29,8 @@ mod webhooks;
 
 use super::*;
 use crate::{AUDIT_TOPIC, POLICIES_AHEAD_MAX, SchemaConfig, Template, TopicOverrides};
-use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::ids::TopicId;
+use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::intent::{Delivery, Intent, PoisonPolicy};
 use danube_core::name::{ConsumerName, NamespaceName, SubscriptionName};
 use danube_core::pattern::TopicPattern;

@@ -8,7 +8,7 @@ use crate::stream::cluster::{ClusterConnections, is_pattern};
 use crate::stream::consumer::{ConsumerSpec, ConsumerSupervisor, WorkerLeases};
 use crate::stream::growth::FollowedTopic;
 use danube_core::position::{check_offset_in, check_start_in_many};
-use danube_core::{Offset, FaultKind, SubscriptionName, TopicName, TopicPattern};
+use danube_core::{FaultKind, Offset, SubscriptionName, TopicName, TopicPattern};
 use danube_wire::proto::stream::{
     Credit, OpenConsumer, Position as WirePosition, RetryPolicy, SubscriptionType, position::At,
 };

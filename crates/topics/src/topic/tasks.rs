@@ -178,9 +178,7 @@ impl TopicHandle {
         if task.reorders && !self.0.signals.has(FeatureMark::Reorders) {
             self.0.signals.mark(FeatureMark::Reorders);
         }
-        if task.dedup_key.is_some()
-            && !self.0.signals.has(FeatureMark::Dedup)
-        {
+        if task.dedup_key.is_some() && !self.0.signals.has(FeatureMark::Dedup) {
             self.0.signals.mark(FeatureMark::Dedup);
         }
         // A cancellation looks for descendants only on topics that have `FeatureMark::Trees`.

@@ -27,7 +27,8 @@ def consumer_fields(kind: str | None, start: str | int | date | None, key_filter
 def check_start(fields: dict[str, Any], topic: str, partitions: list[str]) -> None:
     """Refuses an offset as the start in several partitions. The broker cannot, because each is joined by its own name."""
     if len(partitions) > 1 and "offset" in (fields.get("start") or {}):
-        raise Refused(f"topic `{topic}` has partitions, each with its own offsets; name one, such as `{partitions[0]}`, or give a time")
+        remedy = f"name one, such as `{partitions[0]}`, or give a time"
+        raise Refused(f"topic `{topic}` has partitions, each with its own offsets; {remedy}")
 
 
 def checked_filters(key_filters: Iterable[str] | None) -> tuple[str, ...]:
