@@ -112,6 +112,17 @@ test("each key stays with one consumer, on all partitions", async (t) => {
   await Promise.all([client.close(), ...loops]);
 });
 
+test("a start offset needs the name of its partition", async (t) => {
+  const client = connect(t, broker);
+  await broker.ctl("topics", "create", "offsets", "--intent", "task_queue", "--partitions", "2");
+  for (const data of ["skipped", "first"]) await client.submit("offsets-part-1", data);
+  for (const topic of ["offsets", "/default/*"]) {
+    await assert.rejects(client.subscribe(topic, "s", { start: 1 }), /each with its own offsets/);
+    await assert.rejects(puppet(client, topic, { start: 1 }), /each with its own offsets/);
+  }
+  assert.deepEqual(await take(await client.subscribe("offsets-part-1", "s", { start: 1 }), 1), ["first"]);
+});
+
 test("a consumer of a pattern follows new topics, and outlives deleted ones", async (t) => {
   const client = connect(t, broker);
   await client.submit("/default/tree/a", "old");

@@ -2,7 +2,9 @@
 
 use danube_catalog::{Catalog, Topic};
 use danube_core::position::check_start_in_many;
-use danube_core::{Delivery, Fault, Position, SubscriptionName, SubscriptionType, TopicName, TopicPattern};
+use danube_core::{
+    Delivery, Fault, Position, SubscriptionName, SubscriptionType, TopicName, TopicPattern,
+};
 
 /// A selection of up to this many topics is simply listed again after a catalog change. That is
 /// cheaper than examining all the changes of a failover.

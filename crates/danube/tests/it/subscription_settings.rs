@@ -230,7 +230,7 @@ fn an_offset_needs_the_name_of_its_partition() {
         assert_eq!((run.code != 0, explains), (is_refused, is_refused), "{run:?}");
     }
     let broker = &node.addresses().broker;
-    for source in ["orders", "orders --subscription c", "ord* --subscription c"] {
+    for source in ["orders", "orders --subscription c", "* --subscription c"] {
         let line = format!("consume -s {broker} --from offset:1 --timeout 1 -t /default/{source}");
         let run = crate::harness::danube(&line.split_whitespace().collect::<Vec<_>>());
         assert!(run.code != 0 && run.stderr.contains("each with its own offsets"), "{run:?}");
