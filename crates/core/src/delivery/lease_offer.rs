@@ -98,7 +98,8 @@ impl TakenOffer {
         let key = Arc::default();
         let lease = Lease { consumer, attempt: 1, epoch, since, until, key, root: None };
         let held = token.map(|token| TaskStep::Held(offset, token));
-        let declared = (retry != RetryPolicy::default()).then(|| TaskStep::Declared(offset, retry));
+        let declared =
+            (retry != RetryPolicy::default()).then_some(TaskStep::Declared(offset, retry));
         let steps = std::iter::once(TaskStep::Leased(offset, lease)).chain(held).chain(declared);
         steps.map(ProgressStep::from)
     }
