@@ -6,7 +6,7 @@
 
 use super::receipt::{BatchState, PublishOutcome};
 use crate::error::Error;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use danube_wire::stream::EncodedMessages;
 use smallvec::SmallVec;
 use std::cell::RefCell;
@@ -140,7 +140,7 @@ impl SealedBatch {
     }
 
     /// Returns the messages that have no result yet, each with its index in [`state`](Self::state).
-    pub(super) fn unresolved_messages(&self) -> impl Iterator<Item = (u32, &[u8])> {
+    pub(super) fn unresolved_messages(&self) -> impl Iterator<Item = (u32, Bytes)> {
         let is_unresolved = |index: &u32| match &self.unresolved {
             UnresolvedMessages::All => true,
             UnresolvedMessages::Some(ranges) => ranges.iter().any(|range| range.contains(index)),
@@ -148,7 +148,7 @@ impl SealedBatch {
         (0_u32..)
             .zip(self.messages.ranges())
             .filter(move |(index, _)| is_unresolved(index))
-            .map(|(index, range)| (self.base + index, &self.messages.bytes()[range]))
+            .map(|(index, range)| (self.base + index, self.messages.bytes().slice(range)))
     }
 
     /// Records `outcome` as the publish result of the messages with these sequence numbers, except

@@ -8,11 +8,12 @@ use crate::error::{Error, StreamFailure};
 use crate::message::{MessageId, key_of};
 use crate::stream::producer::batch::SealedBatch;
 use crate::stream::producer::receipt::{BatchState, PublishOutcome, Receipt};
+use bytes::Bytes;
 use danube_core::ids::partition_of;
 use danube_core::{FaultKind, Reason, WallMs};
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::Message;
-use prost::Message as _;
+use danube_wire::unary::decode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -66,10 +67,10 @@ pub(crate) async fn reroute(producers: &[Arc<PartitionProducer>], former_count: 
 fn put_again(
     producers: &[Arc<PartitionProducer>],
     source: usize,
-    encoded: &[u8],
+    encoded: Bytes,
 ) -> Result<Receipt, Error> {
-    let decoded = proto::Message::decode(encoded).map_err(|error| {
-        Error::refused(FaultKind::Internal, &producers[source].description, error.to_string())
+    let decoded: proto::Message = decode(encoded).map_err(|status| {
+        Error::refused(FaultKind::Internal, &producers[source].description, status.message())
     })?;
     let attributes = Vec::from_iter(decoded.attributes);
     let message = Message {
