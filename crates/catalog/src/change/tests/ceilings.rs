@@ -3,7 +3,7 @@
 use super::*;
 use crate::Schedule;
 use crate::security::Principal;
-use crate::settings::Authority::{Cluster, Namespace, Topic};
+use crate::settings::Authority::{self, Cluster, Namespace, Topic};
 use crate::settings::{BrokerDefaults, Limit, Limits, TopicSettings};
 use danube_core::FaultKind;
 use proptest::prelude::*;
