@@ -29,7 +29,7 @@ use danube_wire::peer::{
     Copies, CopiesStored, EarlierKeysPage, Empty, FindEarlierKeys, PartitionCall, not_here,
 };
 use danube_wire::receipt;
-use danube_wire::unary::{Client, Outgoing, decode};
+use danube_wire::unary::{Client, Message, Outgoing, decode};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use lanes::Lanes;
@@ -98,6 +98,18 @@ impl Peers {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         self.call_with_messages(to, 0, rpc).await
+    }
+
+    /// Runs `operation` on a partition of the broker `owner`, and decodes its result.
+    async fn call_partition<T: Message + Default>(
+        &self,
+        owner: NodeId,
+        partition: TopicName,
+        operation: Operation,
+    ) -> Result<T, Fault> {
+        let call = PartitionCall { partition: partition.to_string(), operation: Some(operation) };
+        let reply = self.call(owner, |mut peer| async move { peer.partition(call).await }).await?;
+        decode(reply.body).map_err(|status| danube_wire::status::from_status(&status))
     }
 
     /// Makes a [`call`](Self::call) that carries `bytes` of messages. A large one uses a separate
@@ -255,14 +267,7 @@ impl RemoteTopics for Peers {
         partition: TopicName,
         request: FindEarlierKeys,
     ) -> BoxFuture<'_, Result<EarlierKeysPage, Fault>> {
-        let operation = Some(Operation::FindEarlierKeys(request));
-        let call = PartitionCall { partition: partition.to_string(), operation };
-        let called = self.call(owner, |mut peer| async move { peer.partition(call).await });
-        called
-            .map(|result| {
-                decode(result?.body).map_err(|status| danube_wire::status::from_status(&status))
-            })
-            .boxed()
+        self.call_partition(owner, partition, Operation::FindEarlierKeys(request)).boxed()
     }
 
     fn retry_horizon(
@@ -270,16 +275,8 @@ impl RemoteTopics for Peers {
         owner: NodeId,
         topic: TopicName,
     ) -> BoxFuture<'_, Result<Option<WallMs>, Fault>> {
-        let operation = Some(Operation::RetryHorizon(Empty {}));
-        let call = PartitionCall { partition: topic.to_string(), operation };
-        let called = self.call(owner, |mut peer| async move { peer.partition(call).await });
-        called
-            .map(|result| {
-                let at: u64 = decode(result?.body)
-                    .map_err(|status| danube_wire::status::from_status(&status))?;
-                Ok((at != u64::MAX).then_some(WallMs(at)))
-            })
-            .boxed()
+        let called = self.call_partition::<u64>(owner, topic, Operation::RetryHorizon(Empty {}));
+        called.map(|result| result.map(|at| (at != u64::MAX).then_some(WallMs(at)))).boxed()
     }
 
     fn time_to_expiry(
@@ -287,14 +284,7 @@ impl RemoteTopics for Peers {
         owner: NodeId,
         partition: TopicName,
     ) -> BoxFuture<'_, Result<u64, Fault>> {
-        let operation = Some(Operation::TimeToExpiry(Empty {}));
-        let call = PartitionCall { partition: partition.to_string(), operation };
-        let called = self.call(owner, |mut peer| async move { peer.partition(call).await });
-        called
-            .map(|result| {
-                decode(result?.body).map_err(|status| danube_wire::status::from_status(&status))
-            })
-            .boxed()
+        self.call_partition(owner, partition, Operation::TimeToExpiry(Empty {})).boxed()
     }
 }
 

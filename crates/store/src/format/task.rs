@@ -371,6 +371,21 @@ fn keyed(input: &mut ByteReader<'_>) -> Option<DedupEntry> {
 mod tests {
     use super::*;
 
+    /// Returns each step's bytes as a line of hex, having checked that only all of them decode.
+    fn checked_hex(steps: impl IntoIterator<Item = TaskStep>) -> String {
+        let mut golden = String::new();
+        for step in steps {
+            let mut bytes = Vec::new();
+            encode(&step, &mut bytes);
+            let decode_first = |len: usize| decode(bytes[0], &mut ByteReader(&bytes[1..len]));
+            assert_eq!(decode_first(bytes.len()), Some(step));
+            assert!((1..bytes.len()).all(|len| decode_first(len).is_none()));
+            golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
+            golden.push('\n');
+        }
+        golden
+    }
+
     #[test]
     fn outcome_steps_match_the_golden_file_and_reject_truncation() {
         let first = Offset(1);
@@ -387,16 +402,7 @@ mod tests {
             TaskStep::Scoped(scope),
         ];
         let discards = DiscardReason::ALL.map(|reason| TaskStep::Ended(first, reason.into()));
-        let mut golden = String::new();
-        for step in steps.into_iter().chain(discards) {
-            let mut bytes = Vec::new();
-            encode(&step, &mut bytes);
-            let decode_first = |len: usize| decode(bytes[0], &mut ByteReader(&bytes[1..len]));
-            assert_eq!(decode_first(bytes.len()), Some(step));
-            assert!((1..bytes.len()).all(|len| decode_first(len).is_none()));
-            golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
-            golden.push('\n');
-        }
+        let golden = checked_hex(steps.into_iter().chain(discards));
         expect_test::expect_file!["../../../../docs/formats/golden/task-outcomes.hex"]
             .assert_eq(&golden);
     }
@@ -408,16 +414,8 @@ mod tests {
             let suspicion = Suspicion { deaths: 2, standby_deaths: 3, isolation, is_standby };
             TaskStep::Suspected(Offset(1), suspicion)
         });
-        let mut golden = String::new();
-        for step in suspected.into_iter().chain([TaskStep::RetriesAt(Offset(1), WallMs(2))]) {
-            let mut bytes = Vec::new();
-            encode(&step, &mut bytes);
-            let decode_first = |len: usize| decode(bytes[0], &mut ByteReader(&bytes[1..len]));
-            assert_eq!(decode_first(bytes.len()), Some(step));
-            assert!((1..bytes.len()).all(|len| decode_first(len).is_none()));
-            golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
-            golden.push('\n');
-        }
+        let golden =
+            checked_hex(suspected.into_iter().chain([TaskStep::RetriesAt(Offset(1), WallMs(2))]));
         expect_test::expect_file!["../../../../docs/formats/golden/task-suspects.hex"]
             .assert_eq(&golden);
     }
@@ -425,17 +423,8 @@ mod tests {
     #[test]
     fn declared_retries_match_the_golden_file_and_reject_truncation() {
         let both = RetryPolicy { retries: Some(2), backoff_ms: Some(3) };
-        let mut golden = String::new();
-        for retry in [both, RetryPolicy::default()] {
-            let step = TaskStep::Declared(Offset(1), retry);
-            let mut bytes = Vec::new();
-            encode(&step, &mut bytes);
-            let decode_first = |len: usize| decode(bytes[0], &mut ByteReader(&bytes[1..len]));
-            assert_eq!(decode_first(bytes.len()), Some(step));
-            assert!((1..bytes.len()).all(|len| decode_first(len).is_none()));
-            golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
-            golden.push('\n');
-        }
+        let retries = [both, RetryPolicy::default()];
+        let golden = checked_hex(retries.map(|retry| TaskStep::Declared(Offset(1), retry)));
         expect_test::expect_file!["../../../../docs/formats/golden/task-declared.hex"]
             .assert_eq(&golden);
     }
