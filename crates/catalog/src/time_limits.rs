@@ -38,12 +38,10 @@ pub fn check_task(task: &TaskOptions) -> Result<(), Fault> {
         )));
     }
     if task.expires_at.is_some_and(|expires_at| task.deliver_at >= Some(expires_at)) {
-        return Err(Fault::invalid(format!(
-            "the task would expire before its delay ends, and so never run; make `{}` later than \
-             `{}`",
-            attribute::EXPIRES_AT,
-            attribute::DELIVER_AT
-        )));
+        return Err(Fault::invalid(
+            "the task would expire before its delay ends, and so never run; give it a later \
+             expiry or a shorter delay",
+        ));
     }
     check_duration(attribute::DEDUP_WINDOW, task.dedup_window_ms.unwrap_or(0))?;
     check_duration(attribute::RATE, task.limits.rate.map_or(0, |rate| rate.period_ms))
