@@ -265,7 +265,15 @@ fn a_loop_of_several_partitions_uses_an_attempt_only_when_it_is_lost_with_a_susp
         join a reports isolates spans; publish k; claim a 0#1 start; kill a
         join a reports isolates spans; claim a 0#1 start; kill a
         ",
-        expect![[r#""#]],
+        expect![[r#"
+            join a reports isolates spans |
+            publish k              | a<-0#1
+            claim a 0#1 start      | Extended { for_ms: 30000 }
+            kill a                 | Suspected(Offset(0), Suspicion { deaths: 2, standby_deaths: 1, isolation: None, is_standby: false })
+            join a reports isolates spans | a<-0#1(alone)
+            claim a 0#1 start      | Extended { for_ms: 30000 }
+            kill a                 | failed:0#1(consumer gone) DLQ:0#1(consumer gone)
+        "#]],
     );
 }
 
@@ -277,6 +285,16 @@ fn messages_that_time_out_together_use_an_attempt_only_when_they_time_out_alone(
         join a reports isolates; publish k*2; claim a 0#1 start; claim a 1#1 start; +30s
         claim a 0#1 start; claim a 0#1 ack; claim a 1#1 start; +30s
         ",
-        expect![[r#""#]],
+        expect![[r#"
+            join a reports isolates |
+            publish k*2            | a<-0#1 a<-1#1
+            claim a 0#1 start      | Extended { for_ms: 30000 }
+            claim a 1#1 start      | Extended { for_ms: 30000 }
+            +30s                   | 30.000s:Suspected(Offset(0), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false }) 30.000s:Suspected(Offset(1), Suspicion { deaths: 2, standby_deaths: 0, isolation: None, is_standby: false }) 30.000s:a<-0#1(alone) 30.000s:a<-1#1(alone)
+            claim a 0#1 start      | Extended { for_ms: 30000 }
+            claim a 0#1 ack        | done:0 Applied
+            claim a 1#1 start      | Extended { for_ms: 30000 }
+            +30s                   | 60.000s:failed:1#1(ack timeout) 60.000s:DLQ:1#1(ack timeout)
+        "#]],
     );
 }
