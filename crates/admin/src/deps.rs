@@ -24,6 +24,7 @@ use danube_store::Store;
 use danube_wire::proto::control::{DescribeEdgeResponse, ExporterProcess};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -36,6 +37,7 @@ pub struct AdminDeps {
     pub push_policy: Arc<PushPolicy>,
     pub schemas: Arc<Schemas>,
     pub store: Arc<Store>,
+    pub log_dir: PathBuf,
     pub storage: Arc<RemoteStorage>,
     pub connections: Arc<Connections>,
     pub inspector: Arc<Inspector>,

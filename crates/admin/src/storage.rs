@@ -102,9 +102,10 @@ async fn directory_warnings(deps: &AdminDeps, storage: &Storage) -> Vec<&'static
     warnings
 }
 
-/// Rejects a storage location that belongs to another cluster or that the brokers do not share, and
-/// a change of location while offloaded segments exist only in the current one or in the replicas.
-/// Returns the brokers that could not test the location.
+/// Rejects a storage location that belongs to another cluster, holds logs that the brokers cannot
+/// continue, or is not shared by them. Also rejects a change of location while offloaded segments
+/// exist only in the current one or in the replicas. Returns the brokers that could not test
+/// the location.
 ///
 /// Call this last before the commit, because segments can be offloaded at any time.
 pub(super) async fn check_location_change(
@@ -112,23 +113,23 @@ pub(super) async fn check_location_change(
     next: Option<&Storage>,
 ) -> Result<Vec<NodeId>, Fault> {
     let view = deps.catalog.view();
+    let location = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
+    let is_same_location = next.map(location) == view.storage().map(location);
     let mut untested = Vec::new();
     if let Some(next) = next {
         let cluster = deps.catalog.meta().cluster_name();
         let admitted = async {
             let root = StorageRoot::open(next)?;
             root.admit(cluster.as_deref(), false, &view).await?;
+            if !is_same_location {
+                root.check_usable(&view, deps.catalog.node(), &deps.log_dir).await?;
+            }
             root.check_no_backups().await
         };
         admitted.await.map_err(|error| Fault::precondition(next.redact(&error.to_string())))?;
         untested = deps.storage_checks.check_shared(next).await?;
     }
-    let location = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
-    let leaves_location = match view.storage() {
-        Some(current) => next.map(location) != Some(location(current)),
-        None => next.is_some() && view.replicates(),
-    };
-    if leaves_location {
+    if !is_same_location && view.has_remote_logs() {
         deps.storage_checks.check_local_copies().await?;
     }
     Ok(untested)

@@ -307,6 +307,7 @@ impl Parts {
             schemas: schemas.clone(),
             store: store.clone(),
             storage: storage.clone(),
+            log_dir: options.log_dir(),
             connections: connections.clone(),
             inspector: inspector.clone(),
             partitions,

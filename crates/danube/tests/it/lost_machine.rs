@@ -247,6 +247,21 @@ async fn offloaded_history_is_readable_and_prevents_disabling_remote_storage() {
     });
 }
 
+#[test]
+fn a_broker_returns_only_to_the_storage_that_it_used_last() {
+    let (first, _) = shared();
+    let (second, _) = shared();
+    let node = Node::start();
+    for root in [&first, &first, &second] {
+        use_shared_storage(&node, root.path());
+        wait_until_shipped(&node);
+        ctl_ok(&node, &["cluster", "storage", "local", "--force"]);
+    }
+    let root = first.path().to_str().expect("UTF-8");
+    let refused = ctl(&node, &["cluster", "storage", "shared-fs", "--root", root]);
+    assert!(refused.code != 0 && refused.stderr.contains("choose an empty"), "{refused:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn local_retention_is_configured_at_runtime() {
     let (dir, _) = shared();

@@ -8,8 +8,8 @@ use danube_protocol::claim::{
     Claim, Claimant, Effect, Event, Refusal, recoveries, retain_newest_cluster,
 };
 use danube_tier::{
-    BackupError, BackupStore, ClusterClaim, RemoteBackend, RemoteStore, RestoreError, Retries,
-    StorageLocation, StorageLocationError, StoredCatalog, WriteBufferError,
+    BackupError, BackupStore, ClusterClaim, LogOwner, OwnershipError, RemoteBackend, RemoteStore,
+    RestoreError, Retries, StorageLocation, StorageLocationError, StoredCatalog, WriteBufferError,
 };
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -41,6 +41,14 @@ pub enum ClaimError {
          other brokers read there; check that its volume is mounted"
     )]
     NotShared(String),
+    #[error(
+        "{0} holds a log that the brokers cannot continue: it is another broker's, or their logs \
+         were copied elsewhere since; choose an empty location, or empty this one if you no longer \
+         need that copy"
+    )]
+    Used(String),
+    #[error(transparent)]
+    Owner(#[from] OwnershipError),
     #[error("{0} holds backups; shared storage needs a prefix or directory of its own")]
     Backups(String),
     #[error("cannot find out whether the remote storage holds backups: {0}")]
@@ -152,6 +160,32 @@ impl StorageRoot {
             Some(_) => Err(ClaimError::Backups(self.location.to_string())),
             None => Ok(()),
         }
+    }
+
+    /// Checks that the brokers can begin their logs here, where they do not upload now. They can
+    /// continue earlier ones only if this was their last destination, because each records only
+    /// that one. The record of `node` in `log_dir` stands for all, since they change together.
+    ///
+    /// # Errors
+    /// `Used` if they cannot, or an error from reading the storage or the record.
+    pub async fn check_usable(
+        &self,
+        view: &Catalog,
+        node: NodeId,
+        log_dir: &Path,
+    ) -> Result<(), ClaimError> {
+        if self.logs().await?.is_empty() {
+            return Ok(());
+        }
+        if !view.has_remote_logs() {
+            let location = log_location(&self.storage, node)?;
+            let log = location.open_with(self.retries)?;
+            let owner = danube_tier::log_owner(&log, &location.to_string(), log_dir).await?;
+            if owner == LogOwner::ThisDisk {
+                return Ok(());
+            }
+        }
+        Err(ClaimError::Used(self.location.to_string()))
     }
 
     /// Checks, without writing, that the storage is free or belongs to `cluster`.

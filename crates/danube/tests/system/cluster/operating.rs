@@ -106,6 +106,11 @@ fn the_object_store_cannot_be_removed_while_it_holds_offloaded_segments() {
     cluster.ok("cluster wal --clear-retention");
     cluster.until("the offloaded segments are local again", |cluster| cluster.ctl(local).code == 0);
     assert!(cluster.ok(&format!("topics peek {JOBS} --from earliest -n 1")).contains("xxx"));
+
+    let root = cluster.home.path().join("shared");
+    let again = format!("cluster storage shared-fs --root {}", root.display());
+    cluster.refused(&again, "choose an empty location");
+    cluster.until_healthy();
 }
 
 #[test]
