@@ -155,13 +155,18 @@ impl Catalog {
         Diagnosis { health, findings, problems }
     }
 
-    /// Returns a problem if topics would be replicated, but the cluster is too small for that.
+    /// Returns a problem if topics are or would be replicated, but the cluster is too small.
     fn too_few_brokers(&self) -> Option<Problem> {
-        let waiting = self.count_topics_awaiting_copies();
-        (waiting > 0).then(|| Problem {
-            kind: ProblemKind::UnderReplicated,
-            broker: None,
-            finding: finding(
+        let finding = if let Some(brokers) = self.remaining_of_too_few() {
+            finding(
+                format!(
+                    "Only {brokers} of the {COPIES} brokers that replication needs are left: \
+                     topics are unavailable while any broker is down."
+                ),
+                "start another broker with --join",
+            )
+        } else if let waiting @ 1.. = self.count_topics_awaiting_copies() {
+            finding(
                 format!(
                     "The cluster has only {} of the {COPIES} brokers that replication needs, so \
                      one disk has the only copy of {}.",
@@ -170,8 +175,17 @@ impl Catalog {
                 ),
                 "start another broker with --join, or enable shared storage; to do without \
                  copies: danube ctl cluster replication --disable",
-            ),
-        })
+            )
+        } else {
+            return None;
+        };
+        Some(Problem { kind: ProblemKind::UnderReplicated, broker: None, finding })
+    }
+
+    /// Returns the number of brokers, if they replicate and are fewer than that needs.
+    fn remaining_of_too_few(&self) -> Option<usize> {
+        let brokers = self.brokers().filter(|(node, _)| !self.is_lost(*node)).count();
+        (self.replicates() && brokers < COPIES).then_some(brokers)
     }
 
     /// Returns a problem if the broker is unreachable, is declared dead although it responds, or is
@@ -249,7 +263,6 @@ impl Catalog {
 
     /// Returns a finding on whether topics can fail over when their broker is lost.
     fn durability_finding(&self, can_fail_over: bool, pinned: usize) -> Option<Finding> {
-        let brokers = self.brokers().filter(|(node, _)| !self.is_lost(*node)).count();
         Some(match (pinned, self.has_remote_logs()) {
             (_, false) => finding(
                 format!(
@@ -259,13 +272,8 @@ impl Catalog {
                 ),
                 "danube ctl cluster storage object-store, or shared-fs",
             ),
-            _ if self.replicates() && brokers < COPIES => finding(
-                format!(
-                    "Only {brokers} of the {COPIES} brokers that replication needs are left: \
-                     topics are unavailable while any broker is down."
-                ),
-                "start another broker with --join",
-            ),
+            // That is reported as a problem.
+            _ if self.remaining_of_too_few().is_some() => return None,
             (0, true) if !can_fail_over => return None,
             (0, true) => finding(ALL_FAIL_OVER, ""),
             (_, true) if self.replicates() => finding(

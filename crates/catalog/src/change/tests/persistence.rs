@@ -78,6 +78,9 @@ fn topics_are_replicated_from_the_third_broker_on_and_the_cluster_is_degraded_un
     join(&mut catalog, 12, LEVEL);
     assert_all(&catalog, Tier);
     assert_eq!((health(&catalog), catalog.pinned_count(NodeId(10))), ("healthy", 0));
+    let mut shrunk = catalog.clone();
+    apply_from(&mut shrunk, 10, RemoveBroker { broker: NodeId(12) });
+    assert_eq!(health(&shrunk), "degraded");
 
     apply_from(&mut catalog, 10, disable);
     assert_all(&catalog, Wal);
