@@ -345,6 +345,7 @@ impl Broker {
     }
 
     async fn shut_down(mut self) -> Result<(), StopError> {
+        self.parts.topics.announce_stop();
         self.parts.stopping.cancel();
         // Streams end first, so that the connections have nothing left to wait for.
         if tokio::time::timeout(DRAIN_TIMEOUT, self.parts.topics.stop_all()).await.is_err() {

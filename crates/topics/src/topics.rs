@@ -289,6 +289,7 @@ impl Topics {
                 sweeps: Default::default(),
                 mark_locks: Default::default(),
                 last_retries: Arc::default(),
+                stopping: Default::default(),
             }),
             table: Table::new(),
             volatile: Mutex::default(),
@@ -307,6 +308,11 @@ impl Topics {
             auto_create_topics: config.auto_create_topics,
             default_intent: config.default_intent,
         })
+    }
+
+    /// Notes that the broker is about to end its clients' streams, which must cost no attempt.
+    pub fn announce_stop(&self) {
+        self.deps.stopping.store(true, std::sync::atomic::Ordering::Release);
     }
 
     /// Makes each publish to a reliable topic pass `limit`. Only the first call has an effect.

@@ -13,7 +13,7 @@
 
 use super::event::{AttemptId, EventOutcome};
 use super::slot::{SlotId, SlotState, StreamId};
-use super::{DeliveryEngine, EngineEffect, ProgressStep};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::lazy_box::SharedDefault;
 use std::collections::{BTreeMap, BTreeSet};
@@ -164,7 +164,7 @@ impl DeliveryEngine {
         let outcome = self.on_extended(now, offset, Some(attempt), by_ms, out);
         if outcome != EventOutcome::Stale && self.blame.started.insert(offset) {
             if self.must_journal_attempt(offset, attempt.number) {
-                self.record(ProgressStep::Delivered { offset, attempt: attempt.number }, out);
+                self.journal_attempt(offset, attempt.number, out);
             }
             self.record_started(offset, out);
         }

@@ -178,6 +178,9 @@ pub enum EngineEvent {
     DeferralNumbered { id: DeferralId, spawn: SpawnId },
     /// The cancellation of a task has reached the queues of its children.
     CancellationPassedOn { offset: Offset },
+    /// The broker is about to stop the topic, so the deliveries in progress must use no attempt.
+    /// It must send this again after any later event.
+    Stopping,
     /// A blocked message is to be delivered again, from its first attempt.
     Unblocked { offset: Offset },
     /// An operator ends an unfinished message without an ack.

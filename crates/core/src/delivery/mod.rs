@@ -57,6 +57,7 @@ mod hold;
 mod holdup;
 mod in_hand;
 mod index;
+mod interruption;
 mod key_index;
 mod known_waits;
 mod late_receipt;
@@ -560,6 +561,7 @@ impl DeliveryEngine {
             EngineEvent::RateChanged(per_second) => self.rate.set(per_second),
             EngineEvent::PauseChanged { is_paused } => self.config.is_paused = is_paused,
             EngineEvent::OrderChanged { is_ordered } => self.on_order_changed(is_ordered, out),
+            EngineEvent::Stopping => self.on_stopping(out),
             EngineEvent::AuditLogChanged { is_audit_log } => {
                 self.on_audit_log_changed(is_audit_log, out)
             }

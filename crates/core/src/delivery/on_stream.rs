@@ -226,7 +226,7 @@ impl DeliveryEngine {
         // messages that may have been in flight before the restart, are therefore journaled when
         // they are sent, or when they leave the consumer's buffer.
         if self.must_journal_attempt(offset, attempt) && self.is_blamable(id, self.buffer_of(id)) {
-            self.record(ProgressStep::Delivered { offset, attempt }, out);
+            self.journal_attempt(offset, attempt, out);
         }
         if self.expiries.is_some()
             && self.lease(offset).is_none()

@@ -28,6 +28,7 @@ use danube_store::{ReadBatch, Store};
 use danube_wire::peer::Copies;
 use danube_wire::proto::task::HandoverRecord;
 use futures::future::BoxFuture;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Lets a topic's actor reach other topics, for example to publish dead letters.
@@ -126,6 +127,7 @@ pub(crate) struct TopicDeps {
     pub(crate) sweeps: Agendas,
     pub(crate) mark_locks: MarkLocks,
     pub(crate) last_retries: Arc<super::last_retries::LastRetries>,
+    pub(crate) stopping: AtomicBool,
 }
 
 impl TopicDeps {
@@ -147,6 +149,11 @@ impl TopicDeps {
             return Err(Fault::new(FaultKind::Unauthenticated, "the token was revoked"));
         }
         Ok(())
+    }
+
+    /// Returns whether the broker has begun to shut down.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
     }
 
     /// Returns whether dead letters are written with [receipts](danube_core::receipts).

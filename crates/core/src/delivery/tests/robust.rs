@@ -227,6 +227,7 @@ fn events() -> impl Strategy<Value = EngineEvent> {
         offsets().prop_map(|offset| EngineEvent::Unblocked { offset }),
         offsets().prop_map(|offset| EngineEvent::Skipped { offset }),
         offsets().prop_map(|offset| EngineEvent::DeadLetterRequested { offset }),
+        Just(EngineEvent::Stopping),
         offsets().prop_map(|offset| EngineEvent::Replayed { offset }),
         offsets().prop_map(|offset| EngineEvent::Resumed { offset, answer: Arc::default() }),
         prop::option::of(offsets())

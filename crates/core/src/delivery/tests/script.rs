@@ -237,6 +237,9 @@ impl ScriptRunner {
             }
             "unblock" => self.step(EngineEvent::Unblocked { offset: Offset(num(rest[0])) }),
             "skip" => self.step(EngineEvent::Skipped { offset: Offset(num(rest[0])) }),
+            "stopping" => {
+                self.step(EngineEvent::Stopping);
+            }
             "dead-letter" => {
                 self.step(EngineEvent::DeadLetterRequested { offset: Offset(num(rest[0])) });
             }

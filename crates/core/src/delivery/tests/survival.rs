@@ -4,40 +4,34 @@
 use super::script::check;
 use expect_test::expect;
 
-/// A message that crashes both consumer and broker is eventually dead-lettered. Every delivery
-/// counts except the first, which is not journaled.
+/// A crash of the broker counts against each delivery, except the first, which is not journaled,
+/// and the last.
 #[test]
-fn a_message_that_crashes_consumer_and_broker_is_dead_lettered() {
+fn a_crash_of_the_broker_does_not_use_up_the_last_attempt() {
     check(
-        "shared 2,30000,100,1000,dlq all
-        join a
-        publish p q
-        ack 1
-        restart
-        join a
-        restart
-        join a
-        restart
-        join a
-        restart
-        join a
-        dead ok 0
-        why",
-        expect![[r#"
-            join a                 |
-            publish p q            | a<-0#1 a<-1#1
-            ack 1                  | done:1
-            restart                |
-            join a                 | a<-0#1 sent:0#1
-            restart                |
-            join a                 | a<-0#2 sent:0#2
-            restart                |
-            join a                 | a<-0#3 sent:0#3
-            restart                |
-            join a                 | DLQ:0#3
-            dead ok 0              | ended:0(DeadLettered) done:0
-            why                    | drained: every message is finished
-        "#]],
+        "shared 1,30000,100,1000,dlq
+        join a; publish p
+        restart; join a; restart; join a; restart; join a; nack 0",
+        expect![[r#""#]],
+    );
+}
+
+#[test]
+fn a_message_that_keeps_crashing_consumer_and_broker_is_dead_lettered() {
+    let crashes = "restart; join a; ".repeat(usize::from(crate::delivery::STANDBY_DEATHS_MAX) + 2);
+    check(
+        &format!("shared 0,30000,100,1000,dlq\njoin a; publish p; {crashes}why"),
+        expect![[r#""#]],
+    );
+}
+
+#[test]
+fn a_clean_stop_uses_no_attempt_and_accepts_a_late_settlement() {
+    check(
+        "shared 5,30000,0,0,block all
+        join a; publish m*3; nack 0..3
+        stopping; stopping; ack 1; nack 2; stopping; restart; join a",
+        expect![[r#""#]],
     );
 }
 

@@ -32,6 +32,10 @@ pub fn numbers(State { ledger, env, .. }: &State<'_>, observation: Observation<'
         _ if ledger.step.released_early == Some(offset) => {
             attempt == counted || attempt == counted + 1
         }
+        // A last attempt is journaled only by its failure, unless it is interrupted too often.
+        _ if ledger.holder(offset).is_some() && ledger.config.policy.is_exhausted(counted) => {
+            attempt == counted || attempt + 1 == counted
+        }
         _ => attempt == counted,
     };
     ensure!(is_right, "{effect:?} after {counted} attempts, of which {journaled} are journaled");

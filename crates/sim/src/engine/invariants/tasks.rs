@@ -128,6 +128,8 @@ pub fn absent_from_streams(
             TaskStep::Ended(..) | TaskStep::EndedRange(_) => {
                 end_reasons(step).iter().all(|end| expected.may_end.contains(end))
             }
+            // This counts the starts of a last attempt that may have been interrupted before.
+            TaskStep::Suspected(_, suspicion) => suspicion.deaths == 0,
             TaskStep::Scoped(scope) => {
                 !scope.has_workers && (expected.has_seek || !expected.may_end.is_empty())
             }

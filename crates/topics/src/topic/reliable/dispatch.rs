@@ -306,7 +306,10 @@ impl Dispatch for ReliableTopic {
         let mut closed = self.signals.take_closed();
         closed.sort_by_key(|key| key.subscription);
         for keys in closed.chunk_by(|a, b| a.subscription == b.subscription) {
-            self.with_id(now, keys[0].subscription, |sub, turn| sub.closed(turn, keys));
+            let is_stopping = self.signals.stopping().is_some() || self.deps.is_stopping();
+            self.with_id(now, keys[0].subscription, |sub, turn| {
+                sub.closed(turn, keys, is_stopping)
+            });
         }
         let time = wall_time::time();
         self.with_each(now, |sub, turn| sub.on_deadline(turn, &time));

@@ -160,12 +160,21 @@ impl ReliableSubscription {
     }
 
     /// Ends the streams `keys` in one step, so that their messages do not go to each other.
-    pub(in crate::topic::reliable) fn closed(&mut self, turn: &mut Turn<'_>, keys: &[StreamKey]) {
+    /// While the topic or the broker `is_stopping`, a stream that ends is no consumer's failure.
+    pub(in crate::topic::reliable) fn closed(
+        &mut self,
+        turn: &mut Turn<'_>,
+        keys: &[StreamKey],
+        is_stopping: bool,
+    ) {
         let mut events = Vec::new();
         for key in keys {
             let Some(queue) = self.stream(*key) else { continue };
             let consumer = key.consumer;
             let clean = queue.is_clean();
+            if is_stopping && !clean {
+                continue;
+            }
             events.push(EngineEvent::Drained { consumer, count: queue.take_drained() });
             events.extend(if clean { None } else { self.excuse_last_retry(consumer) });
             events.push(EngineEvent::Closed { consumer, clean });

@@ -25,12 +25,16 @@ impl ReliableSubscription {
     }
 
     /// Stops delivery, and releases the leases of tasks that are still in a send queue. After a
-    /// reload they would look like running tasks, and lose an attempt if their worker died.
+    /// reload they would look like running tasks, and lose an attempt if their worker died. The
+    /// deliveries without a lease use no attempt either.
     pub(in crate::topic::reliable) fn withdraw_at_stop(&mut self, turn: &mut Turn<'_>) {
         if self.engine.has_unsent_leases() {
             let mut events = self.withdraw_all();
             events.push(EngineEvent::PauseChanged { is_paused: true });
             self.step_all(turn, events);
+        }
+        if self.engine.progress().failures().next().is_some() {
+            self.step(turn, EngineEvent::Stopping);
         }
     }
 
