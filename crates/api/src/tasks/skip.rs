@@ -33,7 +33,12 @@ pub(super) async fn call(
         return Err(message.refusal("is finished"));
     }
     if !request.dead_letter {
-        message.apply(OperatorCommand::Skip, &caller, "is finished").await?;
+        if !message.apply(OperatorCommand::Skip, &caller).await? {
+            return Err(match message.phase().await? {
+                TaskPhase::Finished(_) => message.refusal("is finished"),
+                _ => message.running(),
+            });
+        }
         return Ok(proto::SkipTaskResponse::default());
     }
     // A command that will be refused must not leave a topic behind.
@@ -41,7 +46,9 @@ pub(super) async fn call(
         return Err(message.refusal("is not blocked"));
     }
     let target = ensure_dead_letter_topic(deps, &caller, &message).await?;
-    message.apply(OperatorCommand::DeadLetter, &caller, "is not blocked").await?;
+    if !message.apply(OperatorCommand::DeadLetter, &caller).await? {
+        return Err(message.refusal("is not blocked"));
+    }
     message.wait_for_dead_letter().await?;
     Ok(proto::SkipTaskResponse { dead_letter_topic: target.to_string() })
 }
@@ -81,19 +88,12 @@ impl NamedMessage {
         })
     }
 
-    async fn apply(
-        &self,
-        command: OperatorCommand,
-        caller: &Caller,
-        why_not: &str,
-    ) -> Result<(), Fault> {
+    /// Returns whether the subscription has accepted the command.
+    async fn apply(&self, command: OperatorCommand, caller: &Caller) -> Result<bool, Fault> {
         let disposition = ClientDisposition::Command { command, by: caller.principal().into() };
         let settlement = ClientSettlement::of(self.id.offset, disposition);
         let only = Some(self.subscription.clone());
-        if self.topic.change_task(only, settlement, None).await?.is_empty() {
-            return Err(self.refusal(why_not));
-        }
-        Ok(())
+        Ok(!self.topic.change_task(only, settlement, None).await?.is_empty())
     }
 
     async fn wait_for_dead_letter(&self) -> Result<(), Fault> {
@@ -116,6 +116,16 @@ impl NamedMessage {
                 }
             }
         }
+    }
+
+    fn running(&self) -> Fault {
+        let NamedMessage { id, subscription, .. } = self;
+        let topic = id.topic.base();
+        Fault::precondition(format!(
+            "a consumer of `{subscription}` has `{id}`, and could apply it after the later \
+             messages; run `danube ctl topics pause {topic} -s {subscription}`, stop that \
+             consumer, skip the message, and resume"
+        ))
     }
 
     fn refusal(&self, why: &str) -> Fault {

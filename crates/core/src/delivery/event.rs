@@ -183,7 +183,8 @@ pub enum EngineEvent {
     Stopping,
     /// A blocked message is to be delivered again, from its first attempt.
     Unblocked { offset: Offset },
-    /// An operator ends an unfinished message without an ack.
+    /// An operator ends an unfinished message without an ack. The outcome is `Stale` while a
+    /// consumer has it in a subscription that keeps order.
     Skipped { offset: Offset },
     /// An operator has a blocked message copied to the dead-letter topic.
     DeadLetterRequested { offset: Offset },

@@ -3,6 +3,7 @@
 //! Invariant: a command changes neither the policy nor the state of any other message.
 
 use super::event::EventOutcome;
+use super::slot::{DISCONNECTED, SlotState};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
@@ -17,8 +18,19 @@ impl DeliveryEngine {
         if offset >= self.tail || self.progress.is_finished(offset) {
             return EventOutcome::Stale;
         }
+        if self.config.keeps_order() && self.may_be_running(offset) {
+            // The next message would start, and could take effect before this one.
+            return EventOutcome::Stale;
+        }
         self.finish_unacked(offset, DiscardReason::Skipped.into(), out);
         EventOutcome::Applied
+    }
+
+    /// Returns whether a consumer that has not been lost may have the message.
+    fn may_be_running(&self, offset: Offset) -> bool {
+        self.slots.find(offset).map(|id| self.slots.get(id).state()).is_some_and(|state| {
+            state.is_out() && !matches!(state, SlotState::InFlight { stream: DISCONNECTED, .. })
+        })
     }
 
     /// Starts to dead-letter a blocked message. The request is not journaled: if the engine stops

@@ -95,3 +95,14 @@ fn a_requested_dead_letter_is_retried_and_blocks_again_after_a_restart() {
         "#]],
     );
 }
+
+#[test]
+fn a_message_that_others_wait_for_is_skipped_only_once_its_consumer_is_gone() {
+    check(
+        "
+        shared 5,30000,1000,60000,block ordered
+        join a; publish k*2; skip 0; kill a; skip 0; join b
+        ",
+        expect![[r#""#]],
+    );
+}

@@ -217,6 +217,10 @@ impl Ledger {
     }
 
     fn skip(&mut self, offset: Offset) {
+        let is_running = self.out.get(&offset).is_some_and(|out| out.stage != Stage::Disconnected);
+        if is_running && self.config.keeps_order() {
+            return;
+        }
         let held = self.out.remove(&offset).filter(|_| self.has_tasks);
         self.step.must_revoke.extend(held.map(|held| Receipt { offset, attempt: held.by }));
         self.message_mut(offset).phase = Phase::Ended;
