@@ -25,6 +25,7 @@ use candidate::ReplayCandidate;
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::{replay_horizon_step, scan};
 use danube_catalog::access::Permission;
+use danube_catalog::{Catalog, Topic};
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::{
     Fault, Offset, SubscriptionId, SubscriptionName, TopicId, TopicName, WalSyncMode,
@@ -309,12 +310,44 @@ impl ReplayPlan {
             self.publish(&deps, &mut batch.letters).await;
             self.record_replayed(&deps, &batch).await?;
         }
+        if batch.letters.is_empty() && self.from.is_none() && self.only.is_none() {
+            self.check_subscription(&deps.catalog.view(), &batch.response)?;
+        }
         let letters = batch.letters.into_iter().map(|candidate| candidate.report).collect();
         Ok(control::ReplayDeadLettersResponse {
             letters,
             knows_retry_options: true,
             ..batch.response
         })
+    }
+
+    /// Explains a replay that has found nothing, if no source topic has its subscription. The dead
+    /// letters of a deleted subscription are found, and explained one by one.
+    fn check_subscription(
+        &self,
+        view: &Catalog,
+        response: &control::ReplayDeadLettersResponse,
+    ) -> Result<(), Fault> {
+        let Some(name) = self.subscription.as_ref().filter(|_| response.next >= response.end)
+        else {
+            return Ok(());
+        };
+        let is_source = |topic: &TopicName, record: &Topic| match &self.origin {
+            Some(origin) => topic.base() == *origin,
+            None => view.dead_letter_targets(topic, record).any(|target| target.id == self.id),
+        };
+        let mut topics =
+            view.topics().filter(|(_, record)| record.subscriptions.contains_key(name));
+        if topics.any(|(topic, record)| is_source(topic, record)) {
+            return Ok(());
+        }
+        let source = match &self.origin {
+            Some(origin) => format!("topic `{origin}` has no subscription `{name}`"),
+            None => format!("no source of `{}` has a subscription `{name}`", self.dlq),
+        };
+        Err(Fault::not_found(format!(
+            "{source}, and no pending dead letter is from one; check the name"
+        )))
     }
 
     /// Returns the progress of earlier replays and this replay's end offset. With `again`, progress

@@ -52,6 +52,7 @@ async fn each_printed_command_releases_a_blocked_audit_log() {
             assert!(text.contains("is blocked"), "{text}");
         }
         let replay = format!("topics replay-dlq dead-letter{shape} --yes");
+        refused(&node, &format!("{replay} -s typo"), "has no subscription `typo`");
         assert!(ctl(&node, &replay).contains("replayed 1 "));
     }
     // Applying the exported policy creates its dead-letter topic again.
