@@ -503,6 +503,8 @@ class Hangs(EventCase):
             async with asyncio.timeout(PATIENCE_S):
                 while "once its handler has stopped" not in await self.broker.ctl("topics", "why", "ledger"):
                     await asyncio.sleep(0.05)
+            self.assertIn("restart its worker", await self.broker.ctl("topics", "why", "ledger"))
+            self.assertIn("handler_overdue", await self.broker.ctl("overview", "-o", "json"))
             gate.set()
             await self.eventually(lambda: len(written) == 3)
         self.assertEqual(written, [1, 1, 2])

@@ -1,11 +1,13 @@
 """What the calls on tasks do by default: whose result counts, when a request expires, and how far a call reaches."""
 
 import asyncio
+import time
 from contextlib import suppress
 from typing import Any
 from unittest import mock
 
 from danube_tasks import Client, Queue, Refused, TaskFailed, worker, workflow
+from danube_tasks._errors import Away
 from danube_tasks.testing import local_broker
 from support import PATIENCE_S, Case, done, fail, soon
 
@@ -97,6 +99,26 @@ class Defaults(Case):
         self.assertEqual([await attempts(retries=0), await attempts(retries=3), await attempts()], [1, 4, 2])
         await self.broker.ctl("topics", "set-failure-policy", "jobs", "-s", "workers", "--max-redelivery-count", "2")
         self.assertEqual(await attempts(retries=0), 3)
+
+    async def test_the_other_workers_go_on_when_a_subscription_is_deleted(self) -> None:
+        workers = signing("mailer"), signing("billing")
+        async with self.client.working(*workers):
+            await self.broker.ctl("topics", "unsubscribe", "jobs", "-s", "mailer", "--yes")
+        await self.broker.ctl("topics", "create-subscription", "jobs", "-s", "audit")
+        serving = asyncio.create_task(self.client.serve(*workers, signing("audit")))
+        for name in "audit", "billing":
+            task = await self.client.submit("jobs")
+            self.assertEqual(await self.client.result(task, subscription=name, timeout=PATIENCE_S), name)
+            await self.broker.ctl("topics", "unsubscribe", "jobs", "-s", name, "--yes")
+        with self.assertRaisesRegex(Refused, "`billing`.*was deleted"):
+            await soon(serving)
+
+    async def test_a_timeout_names_no_failure_of_another_topic(self) -> None:
+        cluster, began = self.client._backend().cluster, time.monotonic()
+        cluster.note_trouble(Away("orders is down"), "/default/orders-part-1")
+        cluster.note_trouble(Away("ledger is down"), "/default/ledger")
+        causes = [cluster.cause_since(began, topic) for topic in ("/default/orders", "/default/jobs", "")]
+        self.assertEqual(causes, ["; orders is down", "", "; ledger is down"])
 
     async def test_a_listing_has_all_tasks_or_fails(self) -> None:
         submitted = await asyncio.gather(*(self.client.submit("jobs") for _ in range(150)))

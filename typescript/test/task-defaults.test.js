@@ -73,7 +73,9 @@ test("a parent gets the outcome of the target or the only subscription", async (
   const client = connect(t, broker);
   const signing = (subscription) => worker("children", { subscription }, () => subscription);
   const billing = signing("billing");
-  const parent = workflow("parents", async (ctx) => ctx.join(await ctx.spawn("child", ctx.data ? billing : "children")));
+  const parent = workflow("parents", async (ctx) =>
+    ctx.join(await ctx.spawn("child", ctx.data ? billing : "children")),
+  );
   const outcome = async (namesTarget) => client.result(await client.submit(parent, namesTarget), { timeout: 60 });
   await client.working(parent);
   await client.working(signing("audit"));
@@ -94,4 +96,18 @@ test("the retries of a worker apply only to its own attempts", async (t) => {
   };
   assert.equal(await attempts({ retries: 1, backoff: "1ms" }), 2);
   assert.deepEqual([await attempts({ retries: 0 }), await attempts({ retries: 3 }), await attempts({})], [1, 4, 2]);
+});
+
+test("the other workers go on when a subscription is deleted", async (t) => {
+  const client = connect(t, broker);
+  const signing = (subscription) => worker("shop", { subscription }, () => subscription);
+  const unsubscribe = (name) => broker.ctl("topics", "unsubscribe", "shop", "-s", name, "--yes");
+  await (await client.working(signing("mailer"))).close();
+  await unsubscribe("mailer");
+  const working = await client.working(["mailer", "audit", "billing"].map(signing));
+  for (const subscription of ["audit", "billing"]) {
+    assert.equal(await client.result(await client.submit("shop"), { subscription, timeout: 60 }), subscription);
+    await unsubscribe(subscription);
+  }
+  await assert.rejects(working.ended, { reason: "subscription_deleted", message: /`billing`.*was deleted/ });
 });

@@ -1,6 +1,7 @@
 //! The compatible API's RPC that explains why a subscription is stalled and suggests a remedy.
 
 use crate::deps::AdminDeps;
+use danube_core::delivery::OverdueHandler;
 use danube_core::text::shell_flag;
 use danube_core::{Fault, SubscriptionName, TopicName};
 use danube_wire::proto::danube_admin as proto;
@@ -91,6 +92,7 @@ fn suggest(why: &str, topic: &TopicName, subscription: &SubscriptionName) -> Opt
             "check the consumer that holds the message; it is redelivered after the ack timeout"
                 .to_owned()
         }
+        OverdueHandler::CODE => OverdueHandler::REMEDY.to_owned(),
         "key_limited" | "not_due" | "deferred_full" | "parked" => {
             format!("check what the tasks are waiting for: danube ctl tasks list --topic {topic}")
         }

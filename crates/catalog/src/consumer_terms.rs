@@ -5,7 +5,7 @@
 
 use crate::topic::DeletedSubscription;
 use crate::{Catalog, Topic};
-use danube_core::{Delivery, Fault, Offset, SubscriptionName, SubscriptionType, TopicName};
+use danube_core::{Delivery, Fault, Offset, Reason, SubscriptionName, SubscriptionType, TopicName};
 
 /// Maximum number of deleted subscriptions that a topic keeps consumers from creating again. The
 /// oldest is forgotten first.
@@ -68,7 +68,8 @@ impl Catalog {
                 "subscription `{subscription}` of `{base}` was deleted, so no consumer creates it \
                  again; to use it, run `danube ctl topics create-subscription {base} -s \
                  {subscription}`"
-            )));
+            ))
+            .because(Reason::SubscriptionDeleted));
         }
         Ok(())
     }

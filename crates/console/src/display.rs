@@ -181,6 +181,12 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "So many messages await a retry that new ones are held back. See the failure \
              reasons below. Delivery resumes as retries become due or are acknowledged.",
         ),
+        "handler_overdue" => (
+            StatusLevel::Warn,
+            "Handler past its time limit",
+            "Later messages wait until it has stopped. If it hangs, restart its worker. A worker \
+             with --processes stops such a handler itself.",
+        ),
         "consumers_full" => (
             StatusLevel::Info,
             "Consumers busy",

@@ -31,6 +31,8 @@ pub enum Reason {
     NonReliable,
     /// The topic has more partitions than the producer divides its messages among.
     PartitionsAdded,
+    /// The subscription was deleted, so no consumer creates it again.
+    SubscriptionDeleted,
     /// A cause without a code of its own, or with one that this version does not know.
     #[default]
     Other,
@@ -98,6 +100,12 @@ const REASONS: &[(Reason, &str, &str); Reason::Other as usize] = &[
         "partitions_added",
         "The topic has more partitions than the producer knows. Look them up, and send the refused \
          messages to their new partitions. The libraries do that themselves.",
+    ),
+    (
+        Reason::SubscriptionDeleted,
+        "subscription_deleted",
+        "The subscription was deleted. Stop its consumers, or create it again with `topics \
+         create-subscription`.",
     ),
 ];
 

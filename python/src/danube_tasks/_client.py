@@ -5,6 +5,7 @@ Invariant: every call ends within its time limit; only workers and calls without
 
 import os
 import secrets
+import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -162,12 +163,12 @@ class Client:
                 raise TimeoutError(f"task {task_id(task)} has not ended")
             return result_of(found.tasks[0], result_type, is_required)
         backend, promise = self._backend(), Promise()
-        before = backend.cluster.trouble
+        began = time.monotonic()
         backend.io.post(backend.results.watch, Source(partition, subscription), offset, promise)
         try:
             ended = await promise.wait(timeout_s)
         except TimeoutError:
-            why = "" if backend.cluster.trouble is before else f"; {backend.cluster.trouble}"
+            why = backend.cluster.cause_since(began, partition)
             raise TimeoutError(f"task {task_id(task)} has no result after {timeout_s:g} s, and is not cancelled{why}") from None
         return result_of(ended, result_type, is_required)
 
@@ -237,7 +238,8 @@ class Client:
 
         async def send(payload: bytes, labelled: dict[str, str]) -> Any:
             exchange = self._backend().exchange(topic, call, schema_choice(options), data, payload, labelled)
-            return await waiting_for_task(topic, lambda: self._within(f"a request on {topic}", on_io(exchange, timeout), timeout))
+            doing = f"a request on {topic}"
+            return await waiting_for_task(topic, lambda: self._within(doing, on_io(exchange, timeout), timeout, topic=topic))
 
         reply = await send_encoded(data, attributes, send)
         return decode(reply.payload, content_type_of(reply.attributes), result_type)
@@ -486,7 +488,10 @@ class Client:
             yield
 
     async def serve(self, *workers: Worker, grace: Duration = 10) -> None:
-        """Runs workers until this is cancelled. Raises `Refused` when a topic is deleted, or may not be had any more."""
+        """Runs workers until this is cancelled. Raises `Refused` when a topic is deleted, or may not be had any more.
+
+        A worker whose subscription is deleted logs an error and ends. `Refused` is raised only once no worker is left.
+        """
         async with running(self, workers, seconds(grace)) as group:
             await on_io(group.serve())
 
@@ -519,19 +524,21 @@ class Client:
     def _publish(self, topic: str, schema: SchemaChoice, entry: Entry) -> Awaitable[str]:
         backend = self._backend()
         send = partial(backend.io.post, backend.publisher.send, topic, schema, entry)
-        return self._within(f"a publish to {topic}", entry.stored.wait(self._timeout_s, send), backend=backend)
+        return self._within(f"a publish to {topic}", entry.stored.wait(self._timeout_s, send), backend=backend, topic=topic)
 
     async def _call(self, method: str, /, **fields: Any) -> Any:
         return await self._within(method, on_io(self._backend().cluster.call(TASKS + method, **fields), self._timeout_s))
 
-    async def _within(self, doing: str, done: Awaitable[T], limit: Duration | None = None, backend: Backend | None = None) -> T:
+    async def _within(
+        self, doing: str, done: Awaitable[T], limit: Duration | None = None, backend: Backend | None = None, topic: str = ""
+    ) -> T:
         """Adds the operation and the last connection error to the `TimeoutError` of `done`."""
         cluster = (backend or self._backend()).cluster
-        before = cluster.trouble
+        began = time.monotonic()
         try:
             return await done
         except TimeoutError:
-            why = "" if cluster.trouble is before else f"; {cluster.trouble}"
+            why = cluster.cause_since(began, topic)
             limit_s = self._timeout_s if limit is None else seconds(limit)
             raise TimeoutError(f"{doing} has no answer after {limit_s:g} s, and may still take effect{why}") from None
 

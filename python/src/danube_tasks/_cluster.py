@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError
 from ._transport.brokers import Brokers
 from ._transport.dial import is_this_machine
 from ._errors import Away, DanubeError, Refused
+from ._message import PARTITION
 from ._transport.grpc import Channel
 from ._transport.outage import Outages, Retries
 from ._transport.identity import process_header
@@ -35,6 +36,8 @@ LOOKUP_S = 2.0
 GROWTH_CHECK_S = 2.0
 # Lookups that run at a time. With more, they would time out waiting for each other.
 LOOKUPS_MAX = 64
+# The number of topics whose latest failure is kept for the messages of timeouts.
+TROUBLES_MAX = 64
 # The interval between checks of a broker that has the client's calls, in seconds.
 CHECK_S = 3.0
 # The interval between requests for the list of brokers, in seconds. After a denial it is longer, because each is audited.
@@ -66,6 +69,24 @@ class Cluster:
         self._bootstrap: Session | None = None
         # Why the latest try has failed, for who gives up.
         self.trouble: Away | None = None
+        # The same with its time, for each topic, and under "" for a broker. The least recent comes first.
+        self._troubles: dict[str, tuple[float, Away]] = {}
+
+    def note_trouble(self, why: Away, topic: str = "") -> None:
+        self.trouble = why
+        base = PARTITION.sub("", topic)
+        troubles = {name: noted for name, noted in self._troubles.items() if name != base}
+        troubles[base] = (time.monotonic(), why)
+        # Replaced as a whole, because other threads read it.
+        self._troubles = dict(list(troubles.items())[-TROUBLES_MAX:])
+
+    def cause_since(self, since: float, topic: str = "") -> str:
+        """Returns the end of a timeout's message: why a try has failed meanwhile, on `topic` if that is given."""
+        base = PARTITION.sub("", topic)
+        for name, (at, why) in reversed(self._troubles.items()):
+            if at >= since and (not base or name in (base, "")):
+                return f"; {why}"
+        return ""
 
     def http_url(self, address: str | None) -> str:
         """Returns the base of the HTTP API: `address`, or the default port on the given broker's host."""
@@ -73,7 +94,7 @@ class Cluster:
         address = address or f"{given.netloc.rpartition(':')[0] if given.port else given.netloc}:8080"
         return (address if "://" in address or address.startswith("/") else f"{given.scheme}://{address}").rstrip("/")
 
-    async def persistently(self, act: Callable[[], Awaitable[T]]) -> T:
+    async def persistently(self, act: Callable[[], Awaitable[T]], topic: str = "") -> T:
         """Tries for as long as no broker serves it."""
         pause, retries = 0.05, Retries(self.outages)
         try:
@@ -81,7 +102,7 @@ class Cluster:
                 try:
                     result = await act()
                 except Away as why:
-                    self.trouble = why
+                    self.note_trouble(why, topic)
                     retries.failed(why)
                 else:
                     retries.succeeded()
@@ -93,7 +114,7 @@ class Cluster:
 
     async def call(self, name: str, limit_s: float = 20.0, /, **fields: Any) -> Any:
         """Has any broker answer."""
-        return await self.persistently(lambda: self._call(name, limit_s, fields))
+        return await self.persistently(lambda: self._call(name, limit_s, fields), fields.get("topic") or "")
 
     async def _call(self, name: str, limit_s: float, fields: dict[str, Any]) -> Any:
         async with self._lookups if limit_s == LOOKUP_S else nullcontext():
@@ -192,7 +213,7 @@ class Cluster:
                     self._learn_brokers(headers)
                 return await ask(session)
         except TimeoutError:
-            self.trouble = Away(f"broker at {url}: no response within {LOOKUP_S:g} s")
+            self.note_trouble(Away(f"broker at {url}: no response within {LOOKUP_S:g} s"))
             self._pass_over(url, is_down=True)
         except (Away, Refused) as error:
             log.debug("%s; looking the topic up", error)

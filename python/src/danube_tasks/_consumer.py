@@ -105,7 +105,7 @@ class Consumer:
     async def _keep(self, topic: str, joined: asyncio.Future[Any]) -> None:
         try:
             while True:
-                answers = await self._cluster.persistently(lambda: self._join(topic))
+                answers = await self._cluster.persistently(lambda: self._join(topic), topic)
                 if not joined.done():
                     joined.set_result(None)
                 with suppress(Away):
@@ -146,7 +146,7 @@ class Consumer:
             is_joined = any(session.has_queue(number, topic) for session, number in self._numbers.items())
             return None if is_joined else await self._join(topic)
 
-        if (answers := await self._cluster.persistently(join)) is None:
+        if (answers := await self._cluster.persistently(join, topic)) is None:
             return False
         session = self._asked[topic][0]
         has_pattern = any("*" in pattern and asked is session for pattern, (asked, _) in self._asked.items())

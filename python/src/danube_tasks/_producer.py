@@ -69,7 +69,7 @@ async def create_topic(cluster: Cluster, topic: str, purpose: Purpose) -> list[s
     """Returns the partitions of a topic, which is created if it does not exist."""
     if not (partitions := await cluster.partitions(topic)):
         maker = Producer(cluster, topic)
-        await cluster.persistently(lambda: maker.attach(purpose))
+        await cluster.persistently(lambda: maker.attach(purpose), topic)
         maker.detach()
     return partitions or [topic]
 
@@ -274,7 +274,7 @@ class Producer:
         while self._waiting or self._direct_size is not None:
             size = self._next_batch() if self._direct_size is None else self._direct_size
             try:
-                await self._cluster.persistently(lambda: self._publish(size))
+                await self._cluster.persistently(lambda: self._publish(size), self.topic)
                 await self._requeue_outdated()
             except _PartitionsChanged:
                 break

@@ -152,7 +152,7 @@ export class Encoder {
   }
 
   #enqueue(route: Route, draft: Draft, options: SendOptions, limits: Limits): Promise<string> {
-    const sent = this.transport.defer<string>(`a publish to ${route.topic}`, limits);
+    const sent = this.transport.defer<string>(`a publish to ${route.topic}`, limits, route.topic);
     const send = (message: NewMessage, isUnaware: boolean) => {
       const reencode = isUnaware ? this.#reencoder(route, draft) : undefined;
       void this.publisher.send(route.topic, message, options, sent, reencode);

@@ -78,7 +78,8 @@ export class Publisher {
     checkMessageSize(topic, message);
     const key = JSON.stringify(options) + topic;
     const route = this.#routes.get(key) ?? { topic, options, waiting: [], batch: emptyBatch() };
-    const stored = limits instanceof Deferred ? limits : this.transport.defer<string>(`a publish to ${topic}`, limits);
+    const stored =
+      limits instanceof Deferred ? limits : this.transport.defer<string>(`a publish to ${topic}`, limits, topic);
     route.waiting.push(entryOf(message, stored, reencode));
     if (!this.#routes.has(key)) void this.#drain(key, route);
     return stored.promise;
@@ -133,7 +134,7 @@ export class Publisher {
   /** Sends the topic's current batch, and settles the promise of each message that need not be sent again. */
   async #post(route: Route, source: Source): Promise<Outcome> {
     const fail = ({ stored }: Entry, error: unknown) => {
-      if (error instanceof Unavailable) this.transport.lastFailure = error;
+      if (error instanceof Unavailable) this.transport.notePublishFailure(route.topic, error);
       else stored.reject(error);
     };
     try {

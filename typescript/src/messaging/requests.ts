@@ -65,7 +65,7 @@ export async function request<R>(backend: Backend, topic: string, data: unknown,
   const hasExpiry =
     options.expires != null ||
     Object.keys(options.attributes ?? {}).some((name) => name.startsWith(`${PREFIX}expires-`));
-  return backend.transport.within(`a request on ${topic}`, { timeoutMs, signal }, async (signal) => {
+  const exchange = async (signal: AbortSignal) => {
     const probe = await requireResponder(backend, topic);
     const expires = probe.expires_requests && !hasExpiry && timeoutMs <= EXPIRES_MS_MAX;
     const added = { ...replyFrom(topic, subscription, probe), ...(expires && attributesOf({ expires: timeout })) };
@@ -76,7 +76,8 @@ export async function request<R>(backend: Backend, topic: string, data: unknown,
     const reason = message.attributes[ERROR];
     if (reason) throw new RequestFailed(`request ${task} failed: ${reason}`);
     return new StoredMessage(message, backend.transport.readInteger, resultType).data;
-  });
+  };
+  return backend.transport.within(`a request on ${topic}`, { timeoutMs, signal }, exchange, topicName(topic));
 }
 
 async function requireResponder({ transport, probes }: Backend, topic: string): Promise<Probe> {

@@ -4,6 +4,7 @@ import { Refused, type StepRefused } from "../errors.js";
 
 export const CANCEL_INCOMPLETE = "cancel_incomplete";
 export const MESSAGE_TOO_LARGE = "message_too_large";
+export const SUBSCRIPTION_DELETED = "subscription_deleted";
 export const TOO_MANY_ATTRIBUTES = "too_many_attributes";
 
 export function hasReason(error: unknown, ...codes: string[]): boolean {

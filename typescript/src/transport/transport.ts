@@ -17,6 +17,8 @@ import type { Fault } from "./wire.js";
 
 /** How long a broker may take to respond, beyond the wait that the request asks for. */
 export const RESPONSE_MS = 20_000;
+/** The number of topics whose latest failure is kept for the messages of timeouts. */
+const PUBLISH_FAILURES_MAX = 64;
 /** The shortest interval between warnings that a proxy or another service has responded in place of the broker. */
 const WARNING_MS = 30_000;
 const TRANSIENT = ["retry", "internal"];
@@ -80,6 +82,7 @@ export class Transport {
   readonly readInteger: IntegerReader;
   /** The last transient failure, which a timeout reports as its cause. */
   lastFailure: Error | undefined;
+  readonly #publishFailures = new Map<string, Error>();
   /** Called with the access token of each request. */
   onToken: ((token: string) => void) | undefined;
   readonly batchSize = new BatchSize();
@@ -115,19 +118,31 @@ export class Transport {
     for (const connections of this.#connections.values()) connections.close();
   }
 
-  /** Returns a promise that is rejected at its limits, or when the client is closed. */
-  defer<T>(doing: string, { timeoutMs = this.timeoutMs, signal }: Limits = {}): Deferred<T> {
+  /** Keeps the latest failure of a publish to `topic`, for the timeouts of that topic's calls. */
+  notePublishFailure(topic: string, error: Error): void {
+    const failures = this.#publishFailures;
+    failures.delete(topic);
+    failures.set(topic, error);
+    const [oldest] = failures.keys();
+    if (oldest !== undefined && failures.size > PUBLISH_FAILURES_MAX) failures.delete(oldest);
+  }
+
+  /** Returns a promise that is rejected at its limits, or when the client is closed. It may publish to `topic`. */
+  defer<T>(doing: string, { timeoutMs = this.timeoutMs, signal }: Limits = {}, topic = ""): Deferred<T> {
     const before = this.lastFailure;
+    const ownBefore = this.#publishFailures.get(topic);
     const timedOut = () => {
-      const why = this.lastFailure && this.lastFailure !== before ? `; ${this.lastFailure.message}` : "";
+      const own = this.#publishFailures.get(topic);
+      const cause = (own !== ownBefore && own) || (this.lastFailure !== before && this.lastFailure);
+      const why = cause ? `; ${cause.message}` : "";
       return new TimeoutError(`${doing} has not ended after ${timeoutMs / 1000} s, and may still take effect${why}`);
     };
     return new Deferred<T>().limit(timeoutMs, timedOut, signal, this.closed);
   }
 
   /** Runs `work` within `limits`. Its signal is aborted when the returned promise is settled. */
-  within<T>(doing: string, limits: Limits, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
-    const done = this.defer<T>(doing, limits);
+  within<T>(doing: string, limits: Limits, work: (signal: AbortSignal) => Promise<T>, topic = ""): Promise<T> {
+    const done = this.defer<T>(doing, limits, topic);
     const ended = new AbortController();
     done.onEnd(() => ended.abort());
     work(ended.signal).then(

@@ -4,6 +4,7 @@ import type { Client } from "../client.js";
 import { Refused } from "../errors.js";
 import type { Backend } from "../messaging/backend.js";
 import { Deferred } from "../transport/async.js";
+import { hasReason, SUBSCRIPTION_DELETED } from "../transport/reasons.js";
 import { type Duration, millis } from "../values/duration.js";
 import { isWorker, type Worker } from "../worker.js";
 import { update } from "./dispatcher.js";
@@ -17,11 +18,16 @@ export class Working implements AsyncDisposable {
   /** @internal Why this process must not run workers, if that is so. */
   static refusal = "";
   readonly #ended = new Deferred<undefined>();
-  /** Resolves when the workers have stopped. Rejects if the broker has refused one of them, which stops all. */
+  /**
+   * Resolves when the workers have stopped. Rejects if the broker has refused one of them, which stops all. A worker
+   * whose subscription is deleted ends alone, unless it is the last.
+   */
   readonly ended: Promise<void> = this.#ended.promise;
   readonly #backend: Backend;
   readonly #workers: Worker[];
   readonly #runners: Runner[];
+  /** The runners that have ended before the others, each with its shutdown. */
+  readonly #retired = new Map<Runner, Promise<void>>();
   readonly #graceMs: number;
   readonly #executor: Executor | undefined;
   #closing: Promise<void> | undefined;
@@ -38,9 +44,10 @@ export class Working implements AsyncDisposable {
     this.#graceMs = millis(grace);
     this.#executor = executor;
     executor?.onIdle((count) => update().setIdleChildren(count));
-    this.#runners = this.#workers.map(
-      (worker) => new Runner(client, backend, worker, (error) => this.#fail(worker, error), executor),
-    );
+    this.#runners = this.#workers.map((worker) => {
+      const runner: Runner = new Runner(client, backend, worker, (error) => this.#fail(runner, error), executor);
+      return runner;
+    });
     // The error is logged, so the application need not await `ended`.
     this.ended.catch(() => undefined);
     backend.consumers.add(this);
@@ -51,7 +58,7 @@ export class Working implements AsyncDisposable {
     if (this.#isClosing()) return this.ended;
     await Promise.all(this.#runners.map((runner) => runner.start()));
     if (this.#isClosing()) return this.ended;
-    for (const { worker, concurrency } of this.#runners) {
+    for (const { worker, concurrency } of this.#runners.filter((runner) => !this.#retired.has(runner))) {
       this.#backend.transport.logger.info(
         `worker ${worker.name} started on ${worker.topic}, concurrency ${concurrency}`,
       );
@@ -96,7 +103,7 @@ export class Working implements AsyncDisposable {
   async #close(): Promise<void> {
     this.#backend.transport.logger.info(`shutting down: running tasks have ${this.#graceMs / 1000} s to finish`);
     this.#graceEndsAt = Math.min(this.#graceEndsAt, performance.now() + this.#graceMs);
-    const closing = this.#runners.map((runner) => runner.close(this.#graceMs));
+    const closing = this.#runners.map((runner) => this.#retired.get(runner) ?? runner.close(this.#graceMs));
     this.#executor?.stop(() => this.hasGrace);
     await Promise.all(closing);
     await this.#executor?.close();
@@ -105,8 +112,14 @@ export class Working implements AsyncDisposable {
     else this.#ended.resolve(undefined);
   }
 
-  #fail(worker: Worker, error: Error): void {
-    this.#backend.transport.logger.error(`the worker on ${worker.topic} has ended: ${error.message}`);
+  #fail(runner: Runner, error: Error): void {
+    if (this.#retired.has(runner)) return;
+    this.#backend.transport.logger.error(`the worker on ${runner.worker.topic} has ended: ${error.message}`);
+    const hasOthers = this.#retired.size + 1 < this.#runners.length;
+    if (hasOthers && hasReason(error, SUBSCRIPTION_DELETED) && !this.#isClosing()) {
+      this.#retired.set(runner, runner.close(this.#graceMs));
+      return;
+    }
     this.#error ??= error;
     void this.close();
   }

@@ -264,7 +264,15 @@ export class Puller implements Feed {
     try {
       const pulled = await this.transport.once<Pulled>(
         topicPath(topic, "pull"),
-        JSON.stringify({ ...subscribing, worker, must_exist: this.#hasJoined, wait_ms, ...wanted, retries, backoff_ms }),
+        JSON.stringify({
+          ...subscribing,
+          worker,
+          must_exist: this.#hasJoined,
+          wait_ms,
+          ...wanted,
+          retries,
+          backoff_ms,
+        }),
         { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers },
       );
       if (!this.#hasJoined && (pulled.type === "exclusive" || pulled.type === "failover")) {

@@ -8,7 +8,7 @@ use crate::deps::AdminDeps;
 use danube_broker_access::push::explain_wait;
 use danube_broker_topics::topic::{SubscriptionDescription, TopicGaugeSnapshot};
 use danube_catalog::{Catalog, Pause, ProblemKind};
-use danube_core::delivery::{Depth, FailingMessage};
+use danube_core::delivery::{Depth, FailingMessage, OverdueHandler};
 use danube_core::position::Rfc3339;
 use danube_core::text::shell_flag;
 use danube_core::{Intent, SubscriptionName, TopicName, WallMs};
@@ -48,6 +48,7 @@ pub(super) async fn collect(
         }
         items.extend(held_tasks(part));
         items.extend(failing_publish(deps, part));
+        items.extend(overdue_handlers(part));
         items.extend(parked_tasks(part));
         items.extend(without_first_worker(part));
         items.extend(stalled_webhooks(deps, &view, part));
@@ -130,6 +131,23 @@ fn held_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
         part.base
     ));
     Some(Attention { next, ..attention_item("held", part, &why, count) })
+}
+
+/// Returns an attention item for each subscription that waits for a handler past its time limit.
+/// The gauges do not show that, because other subscriptions or keys may go on.
+fn overdue_handlers(part: &PartitionSnapshot<'_>) -> Vec<Attention> {
+    let Some(log) = part.log.as_ref().filter(|_| part.is_loaded) else { return Vec::new() };
+    let items = part.topic.subscriptions.iter().filter_map(|(name, record)| {
+        let (overdue, backlog) = log.read_subscription(record.id, record.start, |progress| {
+            Some((progress.tasks().overdue_handler()?, progress.backlog(part.bounds.next)))
+        })?;
+        Some(Attention {
+            subscription: Some(name.to_string()),
+            next: Some(OverdueHandler::REMEDY.to_owned()),
+            ..attention_item(OverdueHandler::CODE, part, &overdue.to_string(), backlog)
+        })
+    });
+    items.collect()
 }
 
 /// Returns an attention item if child tasks or deferred tasks cannot be published.
@@ -280,7 +298,7 @@ fn rank(code: &str) -> Option<u8> {
         "stalled" | "read_failing" => 1,
         "dead_letter_failing" | "publish_failing" | "companion_elsewhere" => 2,
         "key_blocked" | "blocked" | "webhook_paused" | "webhook_suspended" => 3,
-        "held" | "failing" | "webhook_backing_off" => 4,
+        "held" | "failing" | OverdueHandler::CODE | "webhook_backing_off" => 4,
         "no_consumer" | "no_consumer_for_key" | "no_worker" => 5,
         "awaiting_drain" | "consumers_full" | "window_full" | "delayed_full" | "deferred_full"
         | "state_limited" => 6,
@@ -356,7 +374,8 @@ async fn inspect_subscriptions(
 
 /// Returns a reason code and an explanation if the subscription needs attention.
 fn reason(subscription: &SubscriptionDescription) -> Option<(&'static str, String)> {
-    let yields = matches!(subscription.why_code, "no_consumer" | "paused");
+    // `overdue_handlers` reports the last of these.
+    let yields = matches!(subscription.why_code, "no_consumer" | "paused" | OverdueHandler::CODE);
     if rank(subscription.why_code).is_some() && !yields {
         return Some((subscription.why_code, subscription.why.clone()));
     }

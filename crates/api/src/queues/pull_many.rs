@@ -52,6 +52,32 @@ pub(super) async fn call(
     context: &CallContext,
     request: Pull,
 ) -> Result<Pulled, CallError> {
+    // A library's worker must learn of a deletion. SQS and webhooks expect `NotFound`.
+    let followed = match &request.source {
+        PullSource::Topic(name) if request.isolates_suspects => {
+            Some((name.clone(), request.subscription.clone()))
+        }
+        _ => None,
+    };
+    let pulled = route(this, context, request).await;
+    if let (Err(error), Some((name, subscription))) = (&pulled, followed)
+        && error.fault.kind == FaultKind::NotFound
+    {
+        let catalog = &this.deps.catalog;
+        catalog.catch_up().await;
+        let view = catalog.view();
+        if let Some(first) = view.partitions(&name).first() {
+            view.check_not_retired(first, &subscription)?;
+        }
+    }
+    pulled
+}
+
+async fn route(
+    this: &QueueService,
+    context: &CallContext,
+    request: Pull,
+) -> Result<Pulled, CallError> {
     if let Err(fault) = pull::check_options(&request) {
         let method = Operation::Pull.method();
         return Err(this.dispatcher.refuse(method, context, &request, &fault).await.into());

@@ -86,6 +86,7 @@ mod on_nack;
 mod on_stream;
 mod on_task;
 mod order;
+mod overdue;
 mod owners;
 mod per_key;
 mod poison;
@@ -134,6 +135,7 @@ pub use on_deadline::PAUSE_MS_MIN;
 pub use on_discard::OutcomeRecords;
 pub use on_log::NoDraft;
 pub use on_nack::REASON_LEN_MAX;
+pub use overdue::OverdueHandler;
 pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
 pub use pull::{PULLED_LEASES_MAX, PullDemand, REQUESTED_LEASES_MAX};
 pub use settlement::{

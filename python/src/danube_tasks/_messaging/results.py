@@ -90,7 +90,7 @@ class Results:
         try:
             found = await self._cluster.call_once(GET_RESULTS, 20.0, request)
         except Away as why:
-            self._cluster.trouble = why
+            self._cluster.note_trouble(why, request["topic"])
             self._retries.failed(why)
             raise
         self._retries.succeeded()

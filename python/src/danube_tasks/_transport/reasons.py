@@ -7,6 +7,7 @@ from .._errors import Refused
 JOURNAL_BEHIND = "journal_behind"
 MESSAGE_TOO_LARGE = "message_too_large"
 PARTITIONS_ADDED = "partitions_added"
+SUBSCRIPTION_DELETED = "subscription_deleted"
 TOO_MANY_ATTRIBUTES = "too_many_attributes"
 
 

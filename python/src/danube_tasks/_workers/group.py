@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NoReturn
 from .._errors import Refused
 from .._processes.pool import Pool
 from .._transport.io import io_thread, log, on_io, spawn
+from .._transport.reasons import SUBSCRIPTION_DELETED
 from .._worker import Worker
 from .executor import CLEANUP_S
 from .runner import Runner
@@ -42,14 +43,30 @@ class RunnerGroup:
         self._closing: asyncio.Task[None] | None = None
 
     async def start(self) -> list[asyncio.Future[Exception]]:
-        """Starts the workers. Returns a future for each, which resolves to the error that ends it permanently."""
+        """Starts the workers. Returns a future for each, which resolves to the error that ends it permanently.
+
+        It leaves out those whose subscription was deleted, unless no other remains.
+        """
         if self._pool:
             await self._pool.start()
-        return [await runner.start() for runner in self._runners]
+        started = []
+        for runner in self._runners:
+            try:
+                started.append(await runner.start())
+            except Refused as error:
+                if not _is_deletion(error) or (runner is self._runners[-1] and not started):
+                    raise
+                runner.report_end(error)
+        return started
 
     async def serve(self) -> NoReturn:
-        ended, _ = await asyncio.wait(await self.start(), return_when=asyncio.FIRST_COMPLETED)
-        raise ended.pop().result()
+        """Raises the error that ends a worker. After the deletion of a subscription, the other workers go on."""
+        serving = set(await self.start())
+        while True:
+            ended, serving = await asyncio.wait(serving, return_when=asyncio.FIRST_COMPLETED)
+            for error in (future.result() for future in ended):
+                if not (serving and _is_deletion(error)):
+                    raise error
 
     def end_grace(self) -> None:
         self._has_grace = False
@@ -102,6 +119,10 @@ async def running(
             raise
         if awaits_cleanup:
             await group.cleaned_up()
+
+
+def _is_deletion(error: Exception) -> bool:
+    return isinstance(error, Refused) and error.reason == SUBSCRIPTION_DELETED
 
 
 async def _wait_while(condition: Callable[[], bool], limit_s: float) -> None:

@@ -25,6 +25,7 @@ from .._producer import Purpose
 from .._queue import DefaultName
 from .._step_errors import StepRefused
 from .._transport.io import log, spawn
+from .._transport.reasons import SUBSCRIPTION_DELETED
 from .._values.codec import CONTENT_TYPE, TOO_LARGE
 from .._values.duration import millis, seconds
 from .._values.sizes import VALUE_LEN_MAX, result_len_max
@@ -117,8 +118,14 @@ class Runner:
         check_start(fields, worker.topic, partitions)
         await self._consumer.follow(worker.topic, partitions)
         log.info("worker %s started on %s, concurrency %d", worker.name, worker.topic, self._concurrency)
-        self._consumer.ended.add_done_callback(lambda ended: log.error("a worker has ended: %s", ended.result()))
+        self._consumer.ended.add_done_callback(lambda ended: self.report_end(ended.result()))
         return self._consumer.ended
+
+    def report_end(self, error: Exception) -> None:
+        """Logs why the worker has ended, and leaves its slots to the others if its subscription was deleted."""
+        log.error("a worker has ended: %s", error)
+        if isinstance(error, Refused) and error.reason == SUBSCRIPTION_DELETED:
+            dispatcher().change().stop(self._member)
 
     @property
     def runs_workflow(self) -> bool:

@@ -4,7 +4,7 @@ use super::reads::limit;
 use super::{ReliableSubscription, Turn};
 use crate::topic::describe::SubscriptionDescription;
 use crate::topic::reliable::Completion;
-use danube_core::delivery::{DeliveryStats, FAILING_LEN_MAX, WaitReason};
+use danube_core::delivery::{DeliveryStats, FAILING_LEN_MAX, OverdueHandler, WaitReason};
 use danube_core::{Offset, Tick, WallMs};
 use danube_store::{ReadBatch, ReadError};
 use danube_wire::record::Record;
@@ -88,7 +88,15 @@ impl ReliableSubscription {
                 let refusal = self.memory.refusal.as_ref();
                 (refusal.map_or_else(|| why.to_string(), |fault| fault.message.clone()), why.code())
             }
-            why => (self.explain_wait(&why), why.code()),
+            why @ (WaitReason::Paused
+            | WaitReason::Blocked { .. }
+            | WaitReason::KeyBlocked { .. }) => (why.to_string(), why.code()),
+            why => match self.engine.progress().tasks().overdue_handler() {
+                Some(overdue) => {
+                    (format!("{overdue}: {}", OverdueHandler::REMEDY), OverdueHandler::CODE)
+                }
+                None => (self.explain_wait(&why), why.code()),
+            },
         };
         SubscriptionDescription {
             name: self.name.clone(),
