@@ -108,7 +108,7 @@ fn consuming_from_a_position_creates_no_subscription() {
     assert_eq!((all.code, all.stdout.matches("\"old\"").count()), (0, 4), "{all:?}");
     let one = wait_for_exit(start(
         &node,
-        &["consume", "--topic", topic, "--from", "offset:1", "--count", "1"],
+        &["consume", "--topic", "/default/parts-part-1", "--from", "offset:1", "--count", "1"],
     ));
     assert!(one.stdout.starts_with("offset=1 "), "{one:?}");
 
