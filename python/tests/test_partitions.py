@@ -16,7 +16,8 @@ class Growth(Case):
         async with Client(self.broker.url) as late:
             for key in keys[:12]:
                 own = [task for task, other in zip(ids, keys, strict=True) if other == key]
-                partitions, _, offsets = zip(*(task.partition("@") for task in [*own, await late.submit(JOBS, key=key)]), strict=True)
+                own.append(await late.submit(JOBS, key=key))
+                partitions, _, offsets = zip(*(task.partition("@") for task in own), strict=True)
                 self.assertEqual(len(set(partitions)), 1, key)
                 self.assertEqual(list(offsets), sorted(offsets, key=int), key)
 
