@@ -1,11 +1,10 @@
 //! Decides which order a subscription keeps beyond that of its type.
 
-use crate::change::{ConfigureSubscription, SubscriptionUpdate};
 use crate::{Catalog, Companion, ObjectKey, Subscription, Topic};
 use danube_core::key_moves::PartitionHistory;
 use danube_core::{Fault, Intent, SubscriptionName, SubscriptionType, TopicName, WallMs};
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Producers create a topic's partitions one by one. Those that follow each other within this many
 /// milliseconds count as created together.
@@ -92,24 +91,6 @@ impl Catalog {
     /// Returns whether a subscription of the topic `name` has an audit log's order by default.
     pub fn orders_as_audit_log(&self, name: &TopicName) -> bool {
         self.first_partition(name).is_some_and(|topic| self.topic_order(topic).is_audit_log)
-    }
-
-    /// Returns the change that lets a subscription of the partition `name` go on with its
-    /// workflows, if it [may have had them](Subscription::may_have_workflows) before the upgrade.
-    pub fn exemption_for_workflows(
-        &self,
-        name: &TopicName,
-        subscription: &SubscriptionName,
-    ) -> Option<ConfigureSubscription> {
-        let topic = self.topic(name).filter(|topic| !self.topic_order(topic).is_ordered)?;
-        topic.subscriptions.get(subscription).filter(|record| record.may_have_workflows)?;
-        Some(ConfigureSubscription {
-            topic: name.base(),
-            subscription: subscription.clone(),
-            kind: None,
-            starts: BTreeMap::new(),
-            set: SubscriptionUpdate { unordered: Some(true), ..SubscriptionUpdate::default() },
-        })
     }
 
     /// Fails if the subscription waits for parked messages, and so cannot run workflows.

@@ -119,3 +119,23 @@ impl ConfigureSubscription {
         Ok(Outcome::DispatchConfigSet { topics })
     }
 }
+
+impl Catalog {
+    /// Returns the change that lets a subscription of the partition `name` go on with its
+    /// workflows, if it [may have had them](Subscription::may_have_workflows) before the upgrade.
+    pub fn exemption_for_workflows(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Option<ConfigureSubscription> {
+        let topic = self.topic(name).filter(|topic| !self.topic_order(topic).is_ordered)?;
+        topic.subscriptions.get(subscription).filter(|record| record.may_have_workflows)?;
+        Some(ConfigureSubscription {
+            topic: name.base(),
+            subscription: subscription.clone(),
+            kind: None,
+            starts: BTreeMap::new(),
+            set: SubscriptionUpdate { unordered: Some(true), ..SubscriptionUpdate::default() },
+        })
+    }
+}
