@@ -56,7 +56,9 @@ pub fn order(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>
         ensure!(is_in_order, "offset {offset} is delivered after {newest:?}");
         let has_order = ledger.config.kind != SubscriptionType::Shared;
         let is_waiting = |earlier: &Offset| {
-            has_order && !ledger.out.contains_key(earlier) && !ledger.is_exhausted(*earlier)
+            // A new policy does not apply to a message while its dead letter is being written.
+            let is_given_up = ledger.is_exhausted(*earlier) || env.dead_letters.contains(earlier);
+            has_order && !ledger.out.contains_key(earlier) && !is_given_up
         };
         let waiting = ledger.unfinished.range(..offset).copied().find(is_waiting);
         waiting.or(env.first_blocked().filter(|blocked| blocked < offset))
