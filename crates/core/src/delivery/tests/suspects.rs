@@ -450,7 +450,7 @@ fn the_policy_of_an_operator_overrides_the_retries_of_a_worker() {
 
 #[test]
 fn a_batch_that_is_never_split_uses_attempts_only_after_many_failures() {
-    let mut queue = Queue::with_tasks(Offset(2), 0, "dlq");
+    let mut queue = Queue::with_tasks(Offset(2), 1, "dlq");
     let kind = ConsumerKind::Buffers {
         reports_starts: true,
         isolates_suspects: true,
@@ -458,7 +458,7 @@ fn a_batch_that_is_never_split_uses_attempts_only_after_many_failures() {
     };
     let attempt = Some(AttemptId { number: 1, consumer: WORKER, epoch: 0 });
     for _ in 0..=STANDBY_DEATHS_MAX {
-        assert!(queue.dead_letters.is_empty());
+        assert_eq!(queue.engine.failing(queue.now, 9), []);
         queue.send(EngineEvent::Opened { consumer: WORKER, capacity: 8, kind });
         for offset in [Offset(0), Offset(1)] {
             let start = Settlement::Extend(Extension::Standby { is_standby: false });
@@ -466,6 +466,7 @@ fn a_batch_that_is_never_split_uses_attempts_only_after_many_failures() {
         }
         queue.kill();
     }
-    assert_eq!(queue.dead_letters.len(), 2);
-    assert!(queue.dead_letters[0].contains("process a smaller batch"));
+    let failing = queue.engine.failing(queue.now, 9);
+    assert_eq!(failing.iter().map(|message| message.attempts).collect::<Vec<_>>(), [1, 1]);
+    assert!(failing[0].reason.contains("process a smaller batch"));
 }
