@@ -58,6 +58,8 @@ pub(super) struct Blame {
     suspects: BTreeSet<Offset>,
     /// The messages in flight that a loop had in hand when one of them timed out.
     late_batch: BTreeSet<Offset>,
+    /// The messages in flight whose delivery was counted in advance as an interrupted one.
+    pub counted_ahead: BTreeSet<Offset>,
     /// When the isolation of each isolated stream lapses.
     isolations: BTreeMap<StreamId, Tick>,
 }
@@ -68,6 +70,7 @@ impl SharedDefault for Blame {
             started: BTreeSet::new(),
             suspects: BTreeSet::new(),
             late_batch: BTreeSet::new(),
+            counted_ahead: BTreeSet::new(),
             isolations: BTreeMap::new(),
         };
         &EMPTY
@@ -82,6 +85,7 @@ impl Blame {
     pub fn end_delivery(&mut self, offset: Offset) {
         self.started.remove(&offset);
         self.late_batch.remove(&offset);
+        self.counted_ahead.remove(&offset);
     }
 
     pub fn is_in_late_batch(&self, offset: Offset) -> bool {

@@ -48,7 +48,8 @@ impl DeliveryEngine {
             FailingMessage {
                 offset,
                 key,
-                attempts: attempts.count,
+                // The journal does not count a last attempt that is in progress.
+                attempts: attempts.count.max(slot.map_or(0, |slot| slot.attempts)),
                 reason: attempts.reason.clone(),
                 blocked: attempts.blocked,
                 for_ms,

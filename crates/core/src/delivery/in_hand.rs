@@ -144,7 +144,8 @@ impl DeliveryEngine {
 
     fn count_failed_batch(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
         let before = self.suspicion(offset);
-        let standby_deaths = before.standby_deaths.saturating_add(1);
+        let is_counted = self.blame.counted_ahead.contains(&offset);
+        let standby_deaths = before.standby_deaths.saturating_add(u8::from(!is_counted));
         let after = Suspicion { deaths: SUSPECT_DEATHS, standby_deaths, ..before };
         self.set_suspicion(offset, after, out);
     }

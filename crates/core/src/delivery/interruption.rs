@@ -30,6 +30,7 @@ impl DeliveryEngine {
         if offset < self.first_tail {
             let standby_deaths = before.standby_deaths + 1;
             self.set_suspicion(offset, Suspicion { standby_deaths, ..before }, out);
+            self.blame.counted_ahead.insert(offset);
         }
     }
 

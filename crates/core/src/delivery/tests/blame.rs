@@ -74,9 +74,9 @@ fn a_restart_uses_no_attempt_of_a_buffered_message() {
             join a reports         |
             publish k*2            | a<-0#1 a<-1#1
             nack 0..2              | failed:0#1 a<-0#2 failed:1#1 a<-1#2
-            claim a 0#2 start      | sent:0#2 Extended { for_ms: 30000 }
+            claim a 0#2 start      | sent:0#1 Extended { for_ms: 30000 }
             restart                |
-            join a reports         | DLQ:0#2 a<-1#2
+            join a reports         | a<-0#2 a<-1#2
         "#]],
     );
 }
@@ -232,7 +232,7 @@ fn a_loop_that_is_lost_with_several_messages_in_hand_gets_them_alone() {
             claim a 1#1 start      | Extended { for_ms: 30000 }
             kill a                 | failed:1#1(consumer gone)
             join a reports isolates | a<-1#2(alone) a<-2#1
-            claim a 1#2 start      | Extended { for_ms: 30000 }
+            claim a 1#2 start      | Suspected(Offset(1), Suspicion { deaths: 2, standby_deaths: 2, isolation: None, is_standby: false }) Extended { for_ms: 30000 }
             kill a                 | failed:1#2(consumer gone) DLQ:1#2(consumer gone)
         "#]],
     );

@@ -109,7 +109,7 @@ fn attempts_survive_a_restart() {
             nack 0                 | failed:0#4
             +500ms                 | 1.200s:a<-0#5
             nack 0                 | failed:0#5
-            +500ms                 | 1.700s:a<-0#6
+            +500ms                 | 1.700s:a<-0#6 1.700s:Suspected(Offset(0), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false })
             nack 0                 | failed:0#6 DLQ:0#6
             restart                |
             join a                 | DLQ:0#6
@@ -555,7 +555,7 @@ fn a_purge_finishes_only_earlier_messages() {
             drain a 3              | a<-5#1 a<-6#1 a<-7#1
             ack 4                  | done:4
             restart                |
-            join a                 | a<-5#1 a<-6#1 a<-7#1 a<-8#1
+            join a                 | a<-5#1 a<-6#1 a<-7#1 a<-8#1 Suspected(Offset(5), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false }) Suspected(Offset(6), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false }) Suspected(Offset(7), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false }) Suspected(Offset(8), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false })
             why                    | offset 5 is in flight to consumer `1`; its ack timeout expires in 1.0 s
         "#]],
     );
@@ -616,7 +616,7 @@ fn a_block_survives_a_restart() {
             restart                |
             stats                  | backlog=2 blocked=1
             ack 0                  | done:0
-            join a                 | a<-1#1
+            join a                 | a<-1#1 Suspected(Offset(1), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false })
             why                    | offset 1 is in flight to consumer `1`; its ack timeout expires in 30.0 s
         "#]],
     );
@@ -640,7 +640,7 @@ fn a_policy_change_after_a_restart_unblocks_unread_messages() {
             nack 0 bad             | blocked:0#1(bad)
             restart                |
             policy 1,30000,1000,60000,block |
-            join a                 | failed:0#1(bad) a<-0#2
+            join a                 | failed:0#1(bad) a<-0#2 Suspected(Offset(0), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false })
             stats                  | backlog=2 ready=1 in_flight=1 consumers=1 attached=1
         "#]],
     );

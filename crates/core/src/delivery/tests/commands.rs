@@ -68,7 +68,7 @@ fn a_blocked_message_is_dead_lettered_without_a_consumer() {
             restart                |
             dead-letter 1          | read:1..2 failed:1#1(bad) DLQ:1#1(bad)
             dead ok 1              | ended:1(DeadLettered) done:1
-            join a                 | a<-2#1
+            join a                 | a<-2#1 Suspected(Offset(2), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false })
             why                    | key `k` is blocked by offset 0 for 0.0 s at attempt 1: bad
         "#]],
     );
@@ -103,6 +103,13 @@ fn a_message_that_others_wait_for_is_skipped_only_once_its_consumer_is_gone() {
         shared 5,30000,1000,60000,block ordered
         join a; publish k*2; skip 0; kill a; skip 0; join b
         ",
-        expect![[r#""#]],
+        expect![[r#"
+            join a                 |
+            publish k*2            | a<-0#1
+            skip 0                 |
+            kill a                 | failed:0#1(consumer gone)
+            skip 0                 | ended:0(Discarded(Skipped)) done:0
+            join b                 | b<-1#1
+        "#]],
     );
 }

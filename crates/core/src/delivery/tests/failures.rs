@@ -260,7 +260,7 @@ fn a_dead_letter_moves_the_cursor_only_once_its_copy_is_durable() {
             progress               | Progress { cursor: Offset(0), finished: {}, finished_len: 0, attempts: {Offset(0): Attempts { count: 2, blocked: false, reason: "second", delay_ms: 0 }} }
             why                    | dead-letter copy of offset 0 is being written
             dead ok 0              | ended:0(DeadLettered) done:0 a<-1#1
-            progress               | Progress { cursor: Offset(1), finished: {}, finished_len: 0, attempts: {}, tasks: TaskRecords { leases: {}, lease_text_bytes: 0, lease_tokens: {}, saved: SavedTasks { entries: {}, sizes: Sizes { all: 0, with_values: 0 } }, keys: {}, end_reasons: {Offset(0): DeadLettered}, outcomes: Outcomes { scope: None, ranges: {}, originals: {} }, rejected: {}, notes: TaskNotes { by_task: {}, bytes: 0 }, started: {}, suspicions: {}, due_times: {}, logs: LogTable { by_task: {}, log_bytes: 0, spawns: {}, cancellations: {}, handovers: {}, first_logs: {}, deferrals: Deferrals { all: {}, due: {} } } } }
+            progress               | Progress { cursor: Offset(1), finished: {}, finished_len: 0, attempts: {}, tasks: TaskRecords { leases: {}, lease_text_bytes: 0, lease_tokens: {}, saved: SavedTasks { entries: {}, sizes: Sizes { all: 0, with_values: 0 } }, keys: {}, end_reasons: {Offset(0): DeadLettered}, outcomes: Outcomes { scope: None, ranges: {}, originals: {} }, rejected: {}, notes: TaskNotes { by_task: {}, bytes: 0 }, started: {}, suspicions: {}, declared_retries: {}, due_times: {}, logs: LogTable { by_task: {}, log_bytes: 0, spawns: {}, cancellations: {}, handovers: {}, first_logs: {}, deferrals: Deferrals { all: {}, due: {} } } } }
         "#]],
     );
 }
@@ -446,7 +446,7 @@ fn blocked_messages_are_listed_first_with_key_and_reason() {
             +2s                    | 2.000s:a<-0#2
             failing                | 1#2(k2: bad json) blocks for Some(2000) 0#2(k1: later) under way
             restart                |
-            failing                | 1#2(-: bad json) blocks for None 0#2(-: later) under way
+            failing                | 1#2(-: bad json) blocks for None 0#1(-: later) under way
         "#]],
     );
 }

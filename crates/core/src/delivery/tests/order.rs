@@ -23,7 +23,7 @@ fn a_failed_message_is_not_overtaken_in_an_ordered_subscription() {
             ack 0                  | done:0 a<-1#1
             kill a                 | failed:1#1(consumer gone) b<-1#2
             restart                |
-            join b                 | b<-1#3
+            join b                 | b<-1#3 Suspected(Offset(1), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false })
             ack 1                  | done:1 b<-2#1
             why                    | offset 2 is in flight to consumer `2`; its ack timeout expires in 30.0 s
         "#]],
@@ -66,8 +66,8 @@ fn an_ordered_subscription_stays_blocked_across_a_restart() {
             restart                |
             holdup                 | offset 0 holds back 2 later messages: it failed at attempt 1 (bad), and is blocked. Fix the consumer and run `danube ctl tasks retry /default/t@0 -s s`, or move it to a dead-letter topic with `danube ctl tasks dead-letter /default/t@0 -s s`. To skip it, run `danube ctl tasks skip /default/t@0 -s s`
             join a                 |
-            unblock 0              | a<-0#1
-            ack 0                  | done:0 a<-1#1
+            unblock 0              | a<-0#1 Suspected(Offset(0), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false })
+            ack 0                  | done:0 a<-1#1 Suspected(Offset(1), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false })
         "#]],
     );
 }

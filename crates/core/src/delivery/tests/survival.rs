@@ -1,7 +1,9 @@
 //! Tests of the state that survives a broker crash: attempt counts, redelivery delays and blocked
 //! messages.
 
-use super::script::check;
+use super::script::{check, engine_after};
+use crate::delivery::STANDBY_DEATHS_MAX;
+use crate::ids::Tick;
 use expect_test::expect;
 
 /// A crash of the broker counts against each delivery, except the first, which is not journaled,
@@ -12,17 +14,29 @@ fn a_crash_of_the_broker_does_not_use_up_the_last_attempt() {
         "shared 1,30000,100,1000,dlq
         join a; publish p
         restart; join a; restart; join a; restart; join a; nack 0",
-        expect![[r#""#]],
+        expect![[r#"
+            join a                 |
+            publish p              | a<-0#1
+            restart                |
+            join a                 | a<-0#1
+            restart                |
+            join a                 | a<-0#2 Suspected(Offset(0), Suspicion { deaths: 0, standby_deaths: 1, isolation: None, is_standby: false })
+            restart                |
+            join a                 | a<-0#2 Suspected(Offset(0), Suspicion { deaths: 0, standby_deaths: 2, isolation: None, is_standby: false })
+            nack 0                 | failed:0#2 DLQ:0#2
+        "#]],
     );
 }
 
 #[test]
 fn a_message_that_keeps_crashing_consumer_and_broker_is_dead_lettered() {
-    let crashes = "restart; join a; ".repeat(usize::from(crate::delivery::STANDBY_DEATHS_MAX) + 2);
-    check(
-        &format!("shared 0,30000,100,1000,dlq\njoin a; publish p; {crashes}why"),
-        expect![[r#""#]],
-    );
+    // The first delivery is not journaled, so its crash does not count.
+    let crashes_max = usize::from(STANDBY_DEATHS_MAX) + 1;
+    for (crashes, dead_letters) in [(crashes_max, 0), (crashes_max + 1, 1)] {
+        let crashes = "; restart; join a".repeat(crashes);
+        let engine = engine_after(&format!("shared 0,30000,0,0,dlq\njoin a; publish p{crashes}"));
+        assert_eq!(engine.stats(Tick(0)).dead_lettering, dead_letters);
+    }
 }
 
 #[test]
@@ -31,7 +45,18 @@ fn a_clean_stop_uses_no_attempt_and_accepts_a_late_settlement() {
         "shared 5,30000,0,0,block all
         join a; publish m*3; nack 0..3
         stopping; stopping; ack 1; nack 2; stopping; restart; join a",
-        expect![[r#""#]],
+        expect![[r#"
+            join a                 |
+            publish m*3            | a<-0#1 a<-1#1 a<-2#1
+            nack 0..3              | failed:0#1 a<-0#2 sent:0#2 failed:1#1 a<-1#2 sent:1#2 failed:2#1 a<-2#2 sent:2#2
+            stopping               | sent:0#1 sent:1#1 sent:2#1
+            stopping               |
+            ack 1                  | done:1
+            nack 2                 | failed:2#2 a<-2#3 sent:2#3
+            stopping               | sent:2#2
+            restart                |
+            join a                 | a<-0#2 a<-2#3 sent:0#2 sent:2#3
+        "#]],
     );
 }
 

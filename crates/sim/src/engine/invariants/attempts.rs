@@ -33,7 +33,7 @@ pub fn numbers(State { ledger, env, .. }: &State<'_>, observation: Observation<'
             attempt == counted || attempt == counted + 1
         }
         // A last attempt is journaled only by its failure, unless it is interrupted too often.
-        _ if ledger.holder(offset).is_some() && ledger.config.policy.is_exhausted(counted) => {
+        _ if ledger.config.policy.is_exhausted(counted) => {
             attempt == counted || attempt + 1 == counted
         }
         _ => attempt == counted,
