@@ -56,8 +56,11 @@ pub fn order(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>
         ensure!(is_in_order, "offset {offset} is delivered after {newest:?}");
         let has_order = ledger.config.kind != SubscriptionType::Shared;
         let is_waiting = |earlier: &Offset| {
-            // A new policy does not apply to a message while its dead letter is being written.
-            let is_given_up = ledger.is_exhausted(*earlier) || env.dead_letters.contains(earlier);
+            // A new policy does not apply to a message while its dead letter is being written,
+            // or its body is being read for that.
+            let is_given_up = ledger.is_exhausted(*earlier)
+                || env.dead_letters.contains(earlier)
+                || (ledger.message(*earlier).was_given_up && ledger.evicted.contains(earlier));
             has_order && !ledger.out.contains_key(earlier) && !is_given_up
         };
         let waiting = ledger.unfinished.range(..offset).copied().find(is_waiting);

@@ -93,7 +93,9 @@ impl Ledger {
         let now = self.now;
         let out = self.delivery(offset);
         *out = Delivery { stage: Stage::Started, since: now, until: now + timeout_ms, ..*out };
-        self.message_mut(offset).attempts += 1;
+        let message = self.message_mut(offset);
+        message.attempts += 1;
+        message.was_given_up = false;
     }
 
     /// Handles a client's response to the message at `offset`: the messages that it had prefetched
@@ -167,8 +169,7 @@ impl Ledger {
     /// Ends the deliveries that are still in send queues.
     pub(super) fn withdraw(&mut self) {
         self.out.retain(|_, out| out.stage != Stage::Queued);
-        let is_blocked = self.unfinished.iter().any(|offset| self.is_blocked(*offset));
-        if !is_blocked || self.config.kind == SubscriptionType::KeyShared {
+        if !self.tracks_blocked || self.config.kind == SubscriptionType::KeyShared {
             return;
         }
         // A block also takes back the tasks that wait to run alone.

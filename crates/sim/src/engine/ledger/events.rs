@@ -126,6 +126,7 @@ impl Ledger {
             }
             EngineEvent::DeadLetterRequested { offset } if self.is_blocked(offset) => {
                 self.requested_dead_letters.insert(offset);
+                self.message_mut(offset).has_missed_policy = true;
             }
             EngineEvent::Cancelled { ref root, .. } => self.cancel(root),
             EngineEvent::DeadLettered { offset } => {
@@ -134,6 +135,11 @@ impl Ledger {
             }
             EngineEvent::DeadLetterFailed { .. } => self.step.revisits_failures = true,
             EngineEvent::PolicyChanged(ref policy) => {
+                for offset in self.unfinished.clone() {
+                    if self.is_exhausted(offset) && !self.is_blocked(offset) {
+                        self.message_mut(offset).was_given_up = true;
+                    }
+                }
                 self.config.policy = policy.clone();
                 self.step.revisits_failures = true;
                 for offset in self.out.keys() {

@@ -48,6 +48,8 @@ pub(super) struct Ledger {
     pub leases: Vec<Receipt>,
     /// The blocked messages that an operator has had dead-lettered since the last restart or seek.
     pub requested_dead_letters: BTreeSet<Offset>,
+    /// Whether the engine had a blocked task in memory after the last step.
+    tracks_blocked: bool,
     pub step: Expectations,
     /// When a worker was last lost or a lease expired, since the last restart.
     last_death: Option<u64>,
@@ -71,9 +73,12 @@ pub(super) struct Message {
     pub retry_at: u64,
     /// Whether the message was delivered since the last seek or restart, or has journaled attempts.
     pub was_dispatched: bool,
-    /// Whether the failure policy has changed during the message's last delivery, and so applies
-    /// when that delivery ends.
+    /// Whether the failure policy applies at a later step: it has changed during the message's last
+    /// delivery, or a restart can undo an operator's request for a dead letter.
     has_missed_policy: bool,
+    /// Whether the message was to be dead-lettered when the failure policy changed, and has not
+    /// been attempted since.
+    pub was_given_up: bool,
     /// Whether the message may have been in flight at the last crash, so that an ack must be
     /// accepted.
     pub may_predate_crash: bool,
@@ -197,6 +202,7 @@ impl Ledger {
             newest: None,
             leases: Vec::new(),
             requested_dead_letters: BTreeSet::new(),
+            tracks_blocked: false,
             step: Expectations::default(),
             last_death: None,
             cancelled: BTreeSet::new(),
@@ -266,8 +272,11 @@ impl Ledger {
     }
 
     /// Notes which messages a KeyShared subscription of plain consumers has left in the log. As
-    /// after a restart, it no longer knows of a delivery that used no attempt.
+    /// after a restart, it no longer knows of a delivery that used no attempt. Also notes whether a
+    /// task queue has read a blocked task.
     pub fn note_left(&mut self, is_tracked: impl Fn(Offset) -> bool) {
+        self.tracks_blocked = self.has_tasks
+            && self.unfinished.iter().any(|offset| self.is_blocked(*offset) && is_tracked(*offset));
         if self.has_tasks || self.config.kind != SubscriptionType::KeyShared {
             return;
         }
@@ -282,6 +291,7 @@ impl Ledger {
     pub fn restart(&mut self, env: &Environment, lookahead_max: u32) {
         self.set_time(env.wall);
         self.last_death = None;
+        self.tracks_blocked = false;
         self.requested_dead_letters.clear();
         self.clients.clear();
         self.filters.clear();

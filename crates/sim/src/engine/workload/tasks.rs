@@ -233,9 +233,10 @@ impl TaskWorkload {
         let dead = env.first_blocked().or(dead_letter.map(|(offset, _)| *offset));
         let offset = dead.unwrap_or(near_cursor);
         // Skip a task that is about to be dead-lettered: whether it can still be unblocked depends
-        // on a log read.
+        // on a log read. The same holds after a restart has undone a requested dead letter.
         let ledger = &self.driver.ledger;
-        if ledger.is_blocked(offset) || !ledger.is_exhausted(offset) {
+        let is_recorded = env.progress.attempts(offset).is_some_and(|failed| failed.blocked);
+        if (ledger.is_blocked(offset) && is_recorded) || !ledger.is_exhausted(offset) {
             self.driver.retry(offset);
         }
     }
