@@ -384,7 +384,11 @@ fn the_runbook_keeps_every_acknowledged_message_of_a_secured_replicated_cluster(
         operator.cluster.ok(&force.replace("ID", &operator.cluster.ids[lost].to_string()));
         operator.remove(lost);
     }
-    operator.cluster.until_healthy();
+    // Any other problem is listed before this one.
+    operator.cluster.until("only the two other brokers are missing", |cluster| {
+        let first = cluster.json("cluster status")["findings"][0]["what"].take();
+        first.as_str().is_some_and(|what| what.starts_with("Only 1 of the 3 brokers"))
+    });
     operator.publish_and_check("on-the-survivor");
     operator.regain_access(SURVIVOR);
     operator.publish_and_check("with-the-file-still-there");
