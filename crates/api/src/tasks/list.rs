@@ -75,6 +75,7 @@ pub(super) async fn call(
         let mut topics = view.topics();
         topics.any(|(name, topic)| topic.owner == broker && scope.may_select(&view, name, topic))
     });
+    response.is_truncated |= !response.gaps.is_empty();
     let mut work = ScanBudget::new();
     let mut by_key = KeySearch::new(&request.key);
     let is_counted = (wants_latest(&request) || wants_held(&request))
@@ -144,6 +145,7 @@ fn add_unresponsive(
 
 /// Notes what was not searched. A partition may be searched twice, and is reported once.
 fn add_gap(response: &mut ListTasksResponse, gap: String) {
+    response.is_truncated = true;
     if !response.gaps.contains(&gap) {
         response.gaps.push(gap);
     }
@@ -373,7 +375,7 @@ impl PartitionTaskQuery<'_> {
         let scan =
             PartitionScan { deps, caller, name, topic, log: &self.log, query, memory: budget };
         let mut found = scan.first(limit(request), work).await?;
-        response.is_truncated |= found.is_truncated();
+        response.is_truncated |= found.is_truncated() || found.gap.is_some();
         if found.is_truncated() && found.tasks.len() < limit(request) {
             add_gap(response, format!("the search of `{name}` ran out of time; use a cursor"));
         }

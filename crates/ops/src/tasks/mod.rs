@@ -232,9 +232,6 @@ pub struct TaskList {
     /// Whether the command takes a cursor.
     #[serde(skip)]
     has_pages: bool,
-    /// Whether there is a gap that no further page fills.
-    #[serde(skip)]
-    is_partial: bool,
 }
 
 impl From<ListTasksResponse> for TaskList {
@@ -245,9 +242,6 @@ impl From<ListTasksResponse> for TaskList {
         let queue = queues.pop_first().filter(|_| queues.is_empty());
         let tasks = found.tasks.into_iter().map(Task::from).collect();
         let states = found.states.into_iter().collect();
-        // A listing that has reached a limit names that as a gap, unless it is a page.
-        let is_partial =
-            !found.gaps.is_empty() && (!found.is_truncated || !found.next_cursor.is_empty());
         TaskList {
             tasks,
             states,
@@ -255,10 +249,9 @@ impl From<ListTasksResponse> for TaskList {
             hold_reasons,
             queue,
             gaps: found.gaps,
-            is_truncated: found.is_truncated || is_partial,
+            is_truncated: found.is_truncated,
             next_cursor: text(found.next_cursor),
             has_pages: false,
-            is_partial,
         }
     }
 }
@@ -351,18 +344,12 @@ impl Output for TaskList {
         if self.is_truncated {
             let remedy = match &self.next_cursor {
                 Some(cursor) => format!("; continue with --cursor {cursor}"),
-                None if self.has_pages && !self.is_partial => {
-                    "; --cursor start lists all of them in pages".to_owned()
-                }
+                None if self.has_pages => "; --cursor start lists all of them in pages".to_owned(),
                 None => String::new(),
             };
             notes.push(format!("more tasks may match{remedy}"));
         }
         notes
-    }
-
-    fn partial(&self) -> Option<String> {
-        self.is_partial.then(|| format!("the listing is incomplete: {}", self.gaps.join("; ")))
     }
 }
 

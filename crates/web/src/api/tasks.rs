@@ -105,8 +105,8 @@ pub(super) async fn list(call: Call) -> Result<Response, Fault> {
         states: listed.states.into_iter().collect(),
         total: listed.total,
         topics: listed.topics,
-        is_truncated: listed.is_truncated || !listed.gaps.is_empty(),
         gaps: listed.gaps,
+        is_truncated: listed.is_truncated,
         next_cursor: Some(listed.next_cursor).filter(|cursor| !cursor.is_empty()),
     }))
 }

@@ -60,7 +60,7 @@ pub(in crate::tasks) fn page(
     }
     let mut page = ListTasksResponse {
         is_by_key: !request.key.is_empty(),
-        is_truncated: end.is_some(),
+        is_truncated: end.is_some() || !all.gaps.is_empty(),
         next_cursor: end.map(|end| end.encode(request)).unwrap_or_default(),
         gaps: all.gaps,
         knows_paging: true,
