@@ -122,7 +122,7 @@ class Tenants(unittest.TestCase):
         self.guest.call("/settle", extend=[{"receipt": message["receipt"], "checkpoint": checkpoint}])
         self.guest.call("/settle", park=[{"receipt": message["receipt"], "yes_or_no": True}])
         self.guest.call(f"/topics{own}:resume", task=task, approved=True)
-        self.guest.call("/settle", nack=[{"receipt": self.guest.pull(own)[0]["receipt"]}])
+        self.guest.call("/settle", nack=[{"receipt": self.guest.pull(own, retries=0)[0]["receipt"]}])
         wait_until(lambda: self.guest.task(task)["state"] == "dead_lettered")
         for tenant, expected in ("guest", [None, None]), ("shop", [checkpoint, True]):
             replay = self.ctl(tenant, "topics", "replay-dlq", own, "--to", inbox, "--again", "--yes")
