@@ -443,7 +443,8 @@ async fn producers_and_consumers_reopen_in_the_same_stream_after_an_unload() {
     let again = proto::Join { consumer: 5, topics: vec![TOPIC.to_owned()] };
     stream.send_frame(ClientFrame { joins: vec![again], ..Default::default() }).await;
     let delivered = stream.take(2).await;
-    assert_eq!(delivered, [(0, 2, "a".to_owned()), (1, 1, "b".to_owned())]);
+    // The unload has used no attempt.
+    assert_eq!(delivered, [(0, 1, "a".to_owned()), (1, 1, "b".to_owned())]);
     fixture.broker.stop().await.expect("stops");
 }
 
