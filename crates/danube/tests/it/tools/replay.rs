@@ -212,9 +212,6 @@ async fn a_replay_applies_its_filters_and_persists_its_progress() {
         let from_others = ["replay-dlq", DEAD_LETTERS, "--subscription", "others"];
         refused(&topics(&node, &from_others), 1, "a subscription `others`");
         topics_ok(&node, &["create-subscription", TOPIC, "-s", "others"]);
-        let of_others = ["replay-dlq", DEAD_LETTERS, "--subscription", "others"];
-        refused(&topics(&node, &of_others), 1, "a subscription `others`");
-        topics_ok(&node, &["create-subscription", TOPIC, "--subscription", "others"]);
         assert_eq!(replay(&["--subscription", "others"])["replayed"], 0);
         let to_nowhere = ["replay-dlq", DEAD_LETTERS, "--to", "/default/nowhere"];
         refused(&topics(&node, &to_nowhere), 1, "/default/nowhere");
