@@ -152,6 +152,31 @@ class OnStandalone(Redrive, Standalone):
             self.assertEqual((message["Body"], message["Attributes"]["MessageGroupId"]), (body, "g"))
             self.delete(url, message)
 
+    def test_an_interrupted_task_leaves_no_duplicate_and_a_repeated_one_copies_again(self) -> None:
+        broker = self.deployment.broker
+        for kind, partitions in ("-plain", 0), ("-partitioned", 3):
+            with self.subTest(kind):
+                source = f"/default/{self.name}-dead{kind}"
+                if partitions:
+                    broker.ctl("topics", "create", f"/default/{self.name}{kind}", "--intent", "task_queue", "-p", partitions)
+                url, dead = self.queue(kind), self.queue(f"-dead{kind}")
+                for body in "abcd":
+                    self.send(dead, body)
+                self.move_from_start(dead, source, url)
+                # Undo all that follows the publish of the copies, as if the broker had stopped there.
+                broker.ctl("topics", "replay-dlq", source, "--again", "--filter", "matches=nothing", "--yes")
+                self.send(dead, "e")
+                self.move_from_start(dead, source, url)
+                self.expect_counts(url, visible=5)
+                self.move_from_start(dead, source, url)
+                self.expect_counts(url, visible=10)
+
+    def move_from_start(self, dead: str, source: str, url: str) -> None:
+        self.deployment.broker.ctl("topics", "seek", source, "-s", "sqs", "--to", "earliest", "--yes")
+        self.start(dead, DestinationArn=arn(url))
+        self.assertEqual(self.ended(dead)["Status"], "COMPLETED")
+        self.expect_counts(dead)
+
     def test_a_task_waits_for_a_group_that_is_held_back(self) -> None:
         url, dead = self.queues(".fifo")
         for body in "abc":

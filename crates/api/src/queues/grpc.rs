@@ -37,8 +37,11 @@ macro_rules! converted {
 impl Queues for QueueService {
     grpc_method!(publish, PublishRequest => PublishResponse, |this, context, request| {
         let target = request.topic.clone();
-        let parsed = if request.is_retry && !context.is_forwarded() {
-            Err(Fault::invalid("only a broker may set `is_retry`; use `ReplayDeadLetters`"))
+        let is_of_broker = request.is_retry || !request.replays.is_empty();
+        let parsed = if is_of_broker && !context.is_forwarded() {
+            Err(Fault::invalid(
+                "only a broker may set `is_retry` or `replays`; use `ReplayDeadLetters`",
+            ))
         } else {
             wire::parse_publish(request)
         };

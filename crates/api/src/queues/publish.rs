@@ -18,10 +18,12 @@ use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::replay_audience;
 use danube_broker_topics::topic::{
-    ANONYMOUS_NAME, Candidate, ScheduleMark, TopicHandle, has_durations, resolve_durations,
+    ANONYMOUS_NAME, Candidate, ReplayedCopy, ScheduleMark, TopicHandle, has_durations,
+    resolve_durations,
 };
 use danube_core::{Delivery, Fault, FaultKind, Offset, ProducerId, TopicName, WalSyncMode};
 use danube_wire::limit::MESSAGE_LEN_MAX;
+use danube_wire::peer::ReplayOrigin;
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record;
 use danube_wire::trace_context::{TRACEPARENT, TRACESTATE};
@@ -33,10 +35,10 @@ const TRACE_HEADER_LEN_MAX: usize = 512;
 const SCHEDULES_PRODUCER: &str = "danube-schedules";
 
 /// The origin of published messages. Reserved attributes are removed only from a client's messages.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Source<'a> {
     Client,
-    Retry { by: &'a str },
+    Retry { by: &'a str, replays: &'a [ReplayOrigin] },
     Schedules,
     Children,
     Deferred,
@@ -135,7 +137,7 @@ async fn at_owner(
         }
     }
     if request.is_retry {
-        return Box::pin(store_retries(deps, &caller, &topic, messages)).await;
+        return Box::pin(store_retries(deps, &caller, &topic, messages, &request.replays)).await;
     }
     store(deps, &caller.holder(), &topic, sequence, Source::Client, &messages).await
 }
@@ -171,8 +173,10 @@ async fn store_retries(
     caller: &Caller,
     topic: &TopicHandle,
     messages: Vec<StreamMessage>,
+    replays: &[ReplayOrigin],
 ) -> Result<Published, Fault> {
     let mut admitted = Vec::new();
+    let mut origins = Vec::new();
     let mut refusals = Vec::new();
     let name = &topic.identity().name;
     for (position, mut message) in messages.into_iter().enumerate() {
@@ -190,14 +194,17 @@ async fn store_retries(
             Ok(None)
         };
         match planned {
-            Ok(_) => admitted.push(message),
+            Ok(_) => {
+                admitted.push(message);
+                origins.extend(replays.get(position));
+            }
             Err(fault) if fault.kind == FaultKind::Precondition => refusals.push((position, fault)),
             Err(fault) => return Err(fault),
         }
     }
     let by = caller.principal();
-    let mut results =
-        store(deps, &caller.holder(), topic, None, Source::Retry { by: &by }, &admitted).await?;
+    let source = Source::Retry { by: &by, replays: &origins };
+    let mut results = store(deps, &caller.holder(), topic, None, source, &admitted).await?;
     for (position, fault) in refusals {
         results.insert(position, Err(fault));
     }
@@ -228,8 +235,12 @@ async fn store(
             Box::pin(sequence.store(holder, topic, &positions, &records)).await
         }
         _ => {
-            if let Source::Retry { by } = source {
-                Box::pin(deps.topics.publish_retries(topic, holder, &records, by)).await
+            if let Source::Retry { by, replays } = source {
+                let admitted = (0..indexes.len()).filter(|at| indexes[*at].is_ok());
+                let origins = admitted.map(|at| replays.get(at).copied());
+                let copy = |(record, origin)| ReplayedCopy { record, origin };
+                let copies: Vec<_> = records.into_iter().zip(origins).map(copy).collect();
+                Box::pin(deps.topics.publish_retries(topic, holder, &copies, by)).await
             } else {
                 let first = topic.publish_anonymously(holder, &records).await;
                 let offset = |index| first.clone().map(|first| first.plus(index));

@@ -1,7 +1,7 @@
 //! A publish to a partitioned topic, at the broker that receives it.
 //!
 //! Invariant: each partition gets its messages in one call, in the order of the request. A repeat
-//! of a request with a sequence number is split in the same way by every broker.
+//! of a request with a sequence number or with replays is split in the same way by every broker.
 
 use super::{MissingTopic, Publish, Published, QueueService, publish};
 use crate::CallError;
@@ -51,6 +51,7 @@ async fn split(
         let part = Publish {
             topic: partition.clone(),
             messages: positions.iter().map(|at| std::mem::take(&mut messages[*at])).collect(),
+            replays: positions.iter().filter_map(|at| request.replays.get(*at).copied()).collect(),
             if_missing: MissingTopic::Fail,
             ..request.clone()
         };
@@ -101,7 +102,8 @@ fn partitions_of(view: &Catalog, topic: &TopicName) -> Option<Vec<TopicName>> {
 
 /// Returns the positions of the request's messages by partition and the number of partitions, or
 /// `None` if the request is not to be split.
-/// Messages without a key or a sequence number avoid the partitions of dead brokers, if they can.
+/// Messages without a key, a sequence number or a dead letter avoid the partitions of dead brokers,
+/// if they can.
 fn group(
     this: &QueueService,
     request: &Publish,
@@ -123,9 +125,10 @@ fn group(
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (position, message) in request.messages.iter().enumerate() {
         let key = key_of(message);
-        let partition = match (key, start) {
+        let replayed = request.replays.get(position).map(|origin| origin.offset as usize);
+        let partition = match (key, start.map(|start| start + position).or(replayed)) {
             (Some(key), _) => &partitions[partition_of(key, partitions.len())],
-            (None, Some(start)) => &partitions[(start + position) % partitions.len()],
+            (None, Some(number)) => &partitions[number % partitions.len()],
             (None, None) => served[this.deps.round_robin.next(first) % served.len()],
         };
         groups.entry(partition.clone()).or_default().push(position);

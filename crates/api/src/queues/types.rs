@@ -9,6 +9,7 @@ use danube_core::name::ConsumerName;
 use danube_core::{
     Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId, TopicName,
 };
+use danube_wire::peer::ReplayOrigin;
 pub use danube_wire::proto::queue::{Ack, Extend, Nack, Park};
 pub use danube_wire::proto::stream::Message;
 use danube_wire::proto::stream::{AppendRefusal, Output, Step};
@@ -34,6 +35,8 @@ pub struct Publish {
     /// Whether the messages retry dead letters, and keep the broker's attributes. Never set it at a
     /// client's request.
     pub is_retry: bool,
+    /// With `is_retry`, the dead letter of each message. A repeat stores no copy twice.
+    pub replays: Vec<ReplayOrigin>,
 }
 
 impl Publish {
@@ -49,6 +52,7 @@ impl Publish {
             sequence: None,
             compares_by_number: false,
             is_retry: false,
+            replays: Vec::new(),
         }
     }
 }

@@ -19,11 +19,12 @@ use danube_core::{
 use danube_wire::convert::{
     stream_position, stream_subscription_type, to_stream_position, to_stream_subscription_type,
 };
+use danube_wire::peer::ReplayOrigin;
 use danube_wire::proto::queue::settlement;
 use danube_wire::proto::{queue as proto, stream};
 use danube_wire::record::idempotency::KeySeed;
 use danube_wire::status::{code_of, kind_of};
-use danube_wire::unary::Outgoing;
+use danube_wire::unary::{Message as _, Outgoing};
 use std::num::NonZeroU32;
 use tonic::Response;
 
@@ -96,6 +97,8 @@ pub(super) fn parse_publish(request: proto::PublishRequest) -> Result<Publish, F
         Some(delivery) => MissingTopic::CreateAs(delivery),
         None => MissingTopic::CreateQueue,
     };
+    let replays = request.replays.iter().map(|origin| ReplayOrigin::decode(&origin[..]));
+    let replays = replays.collect::<Result<_, _>>();
     Ok(Publish {
         topic: TopicName::parse(&request.topic)?,
         messages: request.messages,
@@ -106,6 +109,7 @@ pub(super) fn parse_publish(request: proto::PublishRequest) -> Result<Publish, F
         sequence: ProducerSequence::parse(request.producer, request.sequence)?,
         compares_by_number: request.compares_by_number,
         is_retry: request.is_retry,
+        replays: replays.map_err(|error| Fault::invalid(format!("invalid `replays`: {error}")))?,
     })
 }
 
@@ -128,6 +132,7 @@ impl RoutedRequest for Publish {
             must_sync: self.must_sync,
             is_retry: self.is_retry,
             compares_by_number: self.compares_by_number,
+            replays: self.replays.iter().map(ReplayOrigin::encode_to_vec).collect(),
         })
     }
 
@@ -581,6 +586,7 @@ mod tests {
                 must_sync: true,
                 compares_by_number: true,
                 is_retry: true,
+                replays: vec![ReplayOrigin { topic: 3, offset: 17, ..ReplayOrigin::default() }],
                 sequence: ProducerSequence::parse("producer".into(), 7).unwrap(),
                 ..Publish::new(topic(), vec![message()])
             };

@@ -72,6 +72,7 @@ pub use producers::ANONYMOUS_NAME;
 pub use pull::{PullOrigin, PulledMessage};
 pub(crate) use ready_queue::ReadyQueue;
 pub use receipts::StoredOrigins;
+pub use replayed::ReplayedCopy;
 pub use schedule_marks::ScheduleMark;
 pub(crate) use schedule_marks::last_firings;
 pub use settlement::{

@@ -1,15 +1,16 @@
-//! Publishes the copy of a replayed dead letter once, however often an interrupted replay sends it.
+//! Publishes the copy of a dead letter once, however often an interrupted replay or move sends it.
 //!
 //! Invariant: a copy and its [receipt](danube_core::receipts) are in one journal frame.
 
 use super::message::{BatchFault, PublishBatch};
+use super::producers::{ANONYMOUS, ANONYMOUS_NAME};
 use super::{TopicHandle, TopicIdentity};
 use crate::serving_thread::submit_appends;
 use bytes::{BufMut, Bytes};
 use danube_broker_access::shares::{Holder, Resource};
 use danube_broker_telemetry::Clock;
 use danube_core::name::ProducerName;
-use danube_core::receipts::{Receipt, ReceiptWrite};
+use danube_core::receipts::{Receipt, ReceiptWrite, StoredEntries};
 use danube_core::{Fault, Offset, ProducerId, SubscriptionId, TopicId};
 use danube_store::{Appended, PendingAppends, PlacedProgress, RecordBatchBuilder};
 use danube_wire::peer::ReplayOrigin;
@@ -28,23 +29,43 @@ impl Drop for ReceiptClaim {
     }
 }
 
+/// The stored form of a dead letter's copy.
+pub struct ReplayedCopy {
+    pub record: Bytes,
+    /// Without it, every attempt stores the copy.
+    pub origin: Option<ReplayOrigin>,
+}
+
+impl ReplayedCopy {
+    fn receipt(&self) -> Option<Receipt> {
+        let ReplayOrigin { topic, offset, fingerprint, cursor, .. } = self.origin?;
+        Some(Receipt::of_replay(TopicId(topic), Offset(offset), fingerprint, Offset(cursor)))
+    }
+
+    /// Returns the offset at which an earlier attempt has stored this copy.
+    fn stored_at(&self, receipts: &StoredEntries) -> Option<Offset> {
+        self.origin.filter(|origin| !origin.is_forced)?;
+        self.receipt()?.replayed_as(receipts)
+    }
+}
+
 impl TopicHandle {
-    /// Like [`publish`](Self::publish) for the copy of the dead letter `origin`. If that copy is
-    /// already stored, returns its offset.
+    /// Like [`publish`](Self::publish) for copies of dead letters, but returns the offset of each.
+    /// A copy that is already stored keeps its offset.
     pub(crate) async fn publish_replayed(
         &self,
         holder: &Holder,
         producer_name: &ProducerName,
-        record: &Bytes,
-        origin: &ReplayOrigin,
-    ) -> Result<Offset, Fault> {
-        if self.must_pace(record.len()) {
-            Box::pin(self.pace_unary(record.len())).await?;
+        copies: &[ReplayedCopy],
+    ) -> Result<Vec<Offset>, Fault> {
+        let bytes = copies.iter().map(|copy| copy.record.len()).sum();
+        if self.must_pace(bytes) {
+            Box::pin(self.pace_unary(bytes)).await?;
         }
         let mut handle = self.clone();
         loop {
-            match handle.append_replayed(holder, producer_name, record, origin).await? {
-                Some(offset) => return Ok(offset),
+            match handle.append_replayed(holder, producer_name, copies).await? {
+                Some(offsets) => return Ok(offsets),
                 None => handle = handle.next_actor().await?,
             }
         }
@@ -55,48 +76,53 @@ impl TopicHandle {
         &self,
         holder: &Holder,
         producer_name: &ProducerName,
-        record: &Bytes,
-        origin: &ReplayOrigin,
-    ) -> Result<Option<Offset>, Fault> {
+        copies: &[ReplayedCopy],
+    ) -> Result<Option<Vec<Offset>>, Fault> {
         let topic = &self.0.topic;
         let log = self.0.log.as_ref().ok_or_else(|| {
             Fault::precondition(format!("topic `{}` does not store messages", topic.name))
         })?;
-        let receipt = Receipt::of_replay(
-            TopicId(origin.topic),
-            Offset(origin.offset),
-            origin.fingerprint,
-            Offset(origin.cursor),
-        );
+        let receipts: Vec<_> = copies.iter().filter_map(ReplayedCopy::receipt).collect();
         let now = Clock::wall();
         let (write, earlier) = log.read_entries(SubscriptionId::RECEIPTS, |stored| {
-            let write = topic.pending_receipts.lock().begin(stored, &[receipt], now);
-            (write, receipt.replayed_as(stored))
+            let write = topic.pending_receipts.lock().begin(stored, &receipts, now);
+            (write, Vec::from_iter(copies.iter().map(|copy| copy.stored_at(stored))))
         });
         let mut write = write.ok_or_else(|| {
             Fault::retry(format!("topic `{}` is still writing an earlier attempt", topic.name))
         })?;
         let records = std::mem::take(&mut write.records);
         let claim = ReceiptClaim { topic: Arc::clone(topic), write };
-        if let Some(copy) = earlier.filter(|_| !origin.is_forced) {
-            // The earlier attempt may have ended before its copy was durable.
-            self.append_with_progress(Vec::new(), records).await?;
-            return Ok(Some(copy));
+        let new = copies.iter().zip(&earlier).filter(|(_, stored_at)| stored_at.is_none());
+        let new: Vec<_> = new.map(|(copy, _)| copy).collect();
+        let bytes: usize = new.iter().map(|copy| copy.record.len()).sum();
+        let mut batch = RecordBatchBuilder::with_capacity(new.len(), bytes);
+        for copy in &new {
+            batch.push(|out| out.put_slice(&copy.record));
         }
-        let progress: PlacedProgress = Box::new(move |copy| {
-            records.iter().cloned().chain([receipt.replay_record(copy, now)]).collect()
+        let Some(batch) = batch.build() else {
+            // The earlier attempt may have ended before its copies were durable.
+            self.append_with_progress(Vec::new(), records).await?;
+            return Ok(Some(earlier.into_iter().flatten().collect()));
+        };
+        let new_receipts: Vec<_> = new.iter().map(|copy| copy.receipt()).collect();
+        let progress: PlacedProgress = Box::new(move |first| {
+            let placed = (first.0..).map(Offset).zip(&new_receipts);
+            let placed = placed.filter_map(|(at, each)| Some((*each)?.replay_record(at, now)));
+            records.iter().cloned().chain(placed).collect()
         });
         let shares = self.0.deps.access.shares();
-        let permit = shares.try_take(Resource::PublishBytes, holder, record.len() as u64)?;
-        let mut batch = RecordBatchBuilder::with_capacity(1, record.len());
-        batch.push(|out| out.put_slice(record));
-        let batch = batch.build().ok_or_else(|| Fault::internal("nothing to publish"))?;
+        let permit = shares.try_take(Resource::PublishBytes, holder, bytes as u64)?;
         let (reply, response) = oneshot::channel();
         let done = move |result: Result<Appended, BatchFault>| {
             drop(claim);
             drop(reply.send(result.map(|appended| appended.first).map_err(Fault::from)));
         };
-        let producer = ProducerId::derive(topic.id, producer_name.as_str());
+        let producer = if *producer_name == *ANONYMOUS_NAME {
+            ANONYMOUS
+        } else {
+            ProducerId::derive(topic.id, producer_name.as_str())
+        };
         let arrived = self.0.deps.clock.elapsed();
         let publish = PublishBatch { producer, batch, arrived, permit, done };
         let mut appends = PendingAppends::default();
@@ -104,6 +130,8 @@ impl TopicHandle {
             return Ok(None);
         }
         submit_appends(appends);
-        self.await_response(async { Ok(()) }, response).await.map(Some)
+        let first = self.await_response(async { Ok(()) }, response).await?;
+        let mut appended = (first.0..).map(Offset);
+        Ok(earlier.into_iter().map(|offset| offset.or_else(|| appended.next())).collect())
     }
 }

@@ -5,7 +5,7 @@
 //! written.
 
 use super::{CopyKind, Topics};
-use crate::topic::{Candidate, check_target};
+use crate::topic::{Candidate, ReplayedCopy, check_target};
 use bytes::Bytes;
 use danube_broker_access::shares::Holder;
 use danube_broker_node::storage::{wait_until_uploaded, wait_while_uploading};
@@ -114,7 +114,8 @@ impl Topics {
                         .await?
                 }
                 (None, Some(origin), [record]) => {
-                    handle.publish_replayed(&holder, &name, record, origin).await?
+                    let copy = ReplayedCopy { record: record.clone(), origin: Some(*origin) };
+                    handle.publish_replayed(&holder, &name, &[copy]).await?[0]
                 }
                 (None, _, records) => handle.publish(&holder, producer, name, records).await?,
             };

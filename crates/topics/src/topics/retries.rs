@@ -3,7 +3,9 @@
 
 use super::step_retries::Inheritance;
 use super::{CopyKind, Topics};
-use crate::topic::{ClientDisposition, ClientSettlement, OperatorCommand, TopicHandle};
+use crate::topic::{
+    ANONYMOUS_NAME, ClientDisposition, ClientSettlement, OperatorCommand, ReplayedCopy, TopicHandle,
+};
 use bytes::Bytes;
 use danube_broker_access::shares::Holder;
 use danube_catalog::Companion;
@@ -28,27 +30,40 @@ impl Topics {
         &self,
         topic: &TopicHandle,
         payer: &Holder,
-        records: &[Bytes],
+        copies: &[ReplayedCopy],
         by: &str,
     ) -> Vec<Result<Offset, Fault>> {
-        let of_session =
-            |stored: &Bytes| Record::parse(stored.clone()).ok().filter(Record::is_in_session);
+        let of_session = |copy: &ReplayedCopy| {
+            Record::parse(copy.record.clone()).ok().filter(Record::is_in_session)
+        };
         let runs = Vec::from_iter(
-            records.chunk_by(|a, b| of_session(a).is_none() && of_session(b).is_none()),
+            copies.chunk_by(|a, b| of_session(a).is_none() && of_session(b).is_none()),
         );
-        let mut offsets = Vec::with_capacity(records.len());
+        let mut offsets = Vec::with_capacity(copies.len());
         for run in runs {
-            let first = match of_session(&run[0]) {
+            let stored = match of_session(&run[0]) {
                 Some(copy) => {
-                    self.publish_session_copy(topic, payer, &copy, CopyKind::Retry, None).await
+                    let replay = run[0].origin.as_ref().map(|origin| (&*ANONYMOUS_NAME, origin));
+                    let stored =
+                        self.publish_session_copy(topic, payer, &copy, CopyKind::Retry, replay);
+                    stored.await.map(|offset| vec![offset])
                 }
-                None => topic.publish_anonymously(payer, run).await,
+                None => topic.publish_replayed(payer, &ANONYMOUS_NAME, run).await,
             };
-            if let Ok(first) = first {
-                self.record_retries(topic, first, run, by).await;
+            let stored = match stored {
+                Ok(stored) => stored,
+                Err(fault) => {
+                    offsets.extend(vec![Err(fault); run.len()]);
+                    continue;
+                }
+            };
+            // Copies that were already stored have offsets of their own.
+            let mut records = run.iter().map(|copy| copy.record.clone());
+            for adjacent in Vec::from_iter(stored.chunk_by(|a, b| a.plus(1) == *b)) {
+                let records: Vec<_> = records.by_ref().take(adjacent.len()).collect();
+                self.record_retries(topic, adjacent[0], &records, by).await;
             }
-            let offset = |index| first.clone().map(|first| first.plus(index));
-            offsets.extend((0..run.len() as u64).map(offset));
+            offsets.extend(stored.into_iter().map(Ok));
         }
         offsets
     }

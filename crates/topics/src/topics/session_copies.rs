@@ -6,7 +6,7 @@
 
 use super::Topics;
 use crate::topic::sessions::{SessionPermit, Start, Starter};
-use crate::topic::{TaskSelector, TopicHandle};
+use crate::topic::{ReplayedCopy, TaskSelector, TopicHandle};
 use danube_broker_access::shares::Holder;
 use danube_core::delivery::TaskPhase;
 use danube_core::name::ProducerName;
@@ -207,7 +207,8 @@ impl Topics {
                 let plain = encode_trusted(copy.producer_id(), &message);
                 return match replay {
                     Some((name, origin)) => {
-                        queue.publish_replayed(payer, name, &plain, origin).await
+                        let copy = ReplayedCopy { record: plain, origin: Some(*origin) };
+                        Ok(queue.publish_replayed(payer, name, &[copy]).await?[0])
                     }
                     None => queue.publish_anonymously(payer, &[plain]).await,
                 };

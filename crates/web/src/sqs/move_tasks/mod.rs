@@ -5,6 +5,7 @@
 
 mod mover;
 mod record;
+mod replays;
 mod start_guard;
 
 use super::address::{is_fifo, topic_of_arn, topic_of_name};

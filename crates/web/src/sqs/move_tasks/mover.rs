@@ -8,10 +8,11 @@
 //! If the broker refuses to retry a dead-lettered workflow, its message stays leased while the
 //! others move. It then becomes visible again, and the move task fails.
 //!
-//! Invariant: a message is deleted only after its copy is stored. An interruption can therefore
-//! duplicate one batch, and loses nothing.
+//! Invariant: a message is deleted only after its copy is stored, and the destination stores that
+//! copy once, however often an interrupted move sends it.
 
 use super::record::{MoveTask, Status};
+use super::replays::{origins_of, record_as_replayed};
 use super::start_guard::StartGuard;
 use super::{MOVE_RATE_MAX, already_running, tasks_of};
 use crate::backend::Backend;
@@ -32,7 +33,6 @@ use danube_broker_telemetry::Clock;
 use danube_core::delivery::REQUESTED_LEASES_MAX;
 use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT, EXPIRES_AT};
 use danube_core::{Fault, FaultKind, Offset, TopicId, TopicName, WallMs};
-use danube_wire::proto::control::ReplayDeadLettersRequest;
 use danube_wire::record::header::{ORIGINAL_TOPIC, REPLAYED_ONLY_FOR, SQS_FIFO};
 use danube_wire::record::retry;
 use std::collections::BTreeMap;
@@ -289,10 +289,10 @@ impl Mover {
         }
         outcomes.resize(leases.len(), None);
         let mut settlements = Vec::with_capacity(leases.len());
-        let mut offsets = Vec::with_capacity(leases.len());
+        let mut moved = Vec::with_capacity(leases.len());
         for (lease, outcome) in leases.iter().zip(outcomes) {
             let action = if outcome == Some(CopyOutcome::Stored) {
-                offsets.push(lease.receipt.offset.0);
+                moved.push(lease);
                 Action::Ack(Ack { may_be_late: true, ..Default::default() })
             } else {
                 Action::Extend(Extend { lease_ms: Some(0), ..Default::default() })
@@ -304,14 +304,11 @@ impl Mover {
                 settlements.push(settlement);
             }
         }
-        self.task.send_modify(|task| task.moved += offsets.len() as u64);
+        self.task.send_modify(|task| task.moved += moved.len() as u64);
         if !settlements.is_empty() {
             self.settle(Settle(settlements)).await?;
         }
-        offsets.sort_unstable();
-        for run in offsets.chunk_by(|a, b| a + 1 == *b) {
-            self.record_replay(run[0], run.len() as u32).await;
-        }
+        record_as_replayed(&self.backend, &self.credentials, moved).await;
         result
     }
 
@@ -358,6 +355,7 @@ impl Mover {
             if_missing: MissingTopic::Fail,
             must_store: true,
             is_retry: true,
+            replays: origins_of(&self.backend, &self.credentials, leases).await?,
             ..Publish::new(destination, copies)
         };
         let published = self.backend.queues.publish(&self.credentials, request).await?;
@@ -371,27 +369,6 @@ impl Mover {
             Err(fault) => Err(fault.into()),
         });
         Ok(outcomes.collect())
-    }
-
-    /// Records the `len` dead letters from `offset` on as replayed. A failure is only logged,
-    /// because the messages have moved.
-    async fn record_replay(&self, offset: u64, len: u32) {
-        let request = ReplayDeadLettersRequest {
-            name: self.source.to_string(),
-            dead_letter_topic: Some(self.source.to_string()),
-            from: Some(offset),
-            end: Some(offset + u64::from(len)),
-            limit: len,
-            discard: true,
-            ..Default::default()
-        };
-        if let Err(error) = self.backend.admin.replay_dead_letters(&self.credentials, request).await
-        {
-            tracing::warn!(
-                queue = %self.source, offset, fault = %error.fault,
-                "cannot record moved dead letters; a replay would publish them again"
-            );
-        }
     }
 }
 
