@@ -158,8 +158,8 @@ class OnStandalone(Redrive, Standalone):
             with self.subTest(kind):
                 source = f"/default/{self.name}-dead{kind}"
                 if partitions:
-                    broker.ctl("topics", "create", f"/default/{self.name}{kind}", "--intent", "task_queue", "-p", partitions)
-                url, dead = self.queue(kind), self.queue(f"-dead{kind}")
+                    broker.ctl("topics", "create", f"/default/{self.name}{kind}", "--intent", "task_queue", "--partitions", partitions)
+                url, dead = self.queues(kind)
                 for body in "abcd":
                     self.send(dead, body)
                 self.move_from_start(dead, source, url)
