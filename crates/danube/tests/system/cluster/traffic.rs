@@ -13,6 +13,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+/// The interval between two publishes to a topic in a long run.
+const FULL_PACE: Duration = Duration::from_millis(25);
+
 /// Returns whether a long run is to use little CPU, so that several can share a machine.
 fn is_light() -> bool {
     std::env::var_os("DANUBE_TEST_LIGHT").is_some()
@@ -27,7 +30,7 @@ fn pace() -> (Duration, usize) {
         return (Duration::from_millis(500), 500);
     }
     match std::env::var_os("DANUBE_TEST_ROUNDS") {
-        Some(_) => (Duration::from_millis(25), 1),
+        Some(_) => (FULL_PACE, 1),
         None => (Duration::from_millis(100), 1_500),
     }
 }
@@ -55,8 +58,11 @@ impl Traffic {
             let flag =
                 if level == "default" { String::new() } else { format!("--persistence {level}") };
             cluster.ok(&format!("topics create {topic} --intent {intent} {flag}"));
+            // A Shared subscription of an audit log gets one message at a time, which is too slow.
+            let kind =
+                if intent == "audit_log" && pace().0 == FULL_PACE { "--type failover" } else { "" };
             for subscription in ["workers", "audit"] {
-                cluster.ok(&format!("topics create-subscription {topic} -s {subscription}"));
+                cluster.ok(&format!("topics create-subscription {topic} -s {subscription} {kind}"));
             }
             let history = History { may_lag: level == "wal_shipped", ..History::default() };
             histories.send_modify(|all| drop(all.insert(topic, history)));
