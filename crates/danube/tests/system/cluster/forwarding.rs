@@ -10,12 +10,17 @@ use crate::queues::{Queues, batch};
 use crate::wire::{Wire, message};
 use danube_wire::peer::{FORWARDED, was_not_here};
 use danube_wire::proto::danube::ReceiveRequest;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-/// Publishes through the HTTP API, and returns whether that was acknowledged.
-fn publish_over_http(node: &Node, payload: &'static str, headers: &str) -> JoinHandle<bool> {
+/// A broker holds a call at least this long for an owner that restarts.
+const RESTART_WINDOW: Duration = Duration::from_secs(10);
+
+/// Publishes through the HTTP API, and returns whether that was acknowledged. On a slow machine a
+/// restart outlasts the hold, so a publish that `is_held` is sent again after a full one.
+fn publish_over_http(node: &Node, payload: &str, headers: &str, is_held: bool) -> JoinHandle<bool> {
     let host = address(&node.addresses().http).to_owned();
     let request = format!(
         "POST /v1/topics{JOBS}:publish HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\
@@ -23,13 +28,21 @@ fn publish_over_http(node: &Node, payload: &'static str, headers: &str) -> JoinH
         payload.len()
     );
     tokio::spawn(async move {
-        let mut stream = TcpStream::connect(host).await.expect("the broker listens");
-        stream.write_all(request.as_bytes()).await.expect("written");
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.expect("text");
-        let is_acknowledged = response.starts_with("HTTP/1.1 200");
-        assert!(is_acknowledged || response.starts_with("HTTP/1.1 503"), "{response}");
-        is_acknowledged
+        loop {
+            let sent = Instant::now();
+            let mut stream = TcpStream::connect(&host).await.expect("the broker listens");
+            stream.write_all(request.as_bytes()).await.expect("written");
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.expect("text");
+            if response.starts_with("HTTP/1.1 200") {
+                return true;
+            }
+            assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+            println!("refused after {:?}: {response}", sent.elapsed());
+            if !is_held || sent.elapsed() < RESTART_WINDOW {
+                return false;
+            }
+        }
     })
 }
 
@@ -65,18 +78,18 @@ async fn a_forwarded_publish_is_stored_once_if_its_owner_dies_before_it_responds
     let mut wire = Wire::connect(&cluster.nodes[1].addresses().broker).await;
     let producer = wire.create_producer(JOBS, "p").await.expect("created");
 
-    let plain = |node: &Node| publish_over_http(node, "unnumbered", "");
+    let plain = |node: &Node| publish_over_http(node, "unnumbered", "", false);
     interrupt(&mut cluster, &faults, "unnumbered", plain).await;
     let tunnelled = message(JOBS, producer, "p", b"tunnelled".to_vec());
     let compatible = |_: &Node| tokio::spawn(async move { wire.send(tunnelled).await.is_ok() });
     interrupt(&mut cluster, &faults, "tunnelled", compatible).await;
     let headers = "Danube-Producer: h\r\nDanube-Sequence: 1\r\n";
-    let sequenced = |node: &Node| publish_over_http(node, "sequenced", headers);
+    let sequenced = |node: &Node| publish_over_http(node, "sequenced", headers, true);
     assert!(interrupt(&mut cluster, &faults, "sequenced", sequenced).await, "it is repeated");
 
     // A publish that cannot have reached the owner waits for it.
     cluster.nodes[0].kill();
-    let held = publish_over_http(&cluster.nodes[1], "held", "");
+    let held = publish_over_http(&cluster.nodes[1], "held", "", true);
     cluster.nodes[0].restart();
     assert!(held.await.expect("the publish ends"));
 
