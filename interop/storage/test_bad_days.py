@@ -222,7 +222,7 @@ class BadDays(unittest.TestCase):
         offsets = []
 
         def read_on():
-            offsets.extend(offset for offset, _ in self.read(level, "-m", "workers", "--sub-type", "exclusive", "-n", "c"))
+            offsets.extend(offset for offset, _ in self.read(level, "-m", "workers", "-n", "c"))
             (workers,) = json.loads(self.broker.ctl("topics", "describe", f"/default/{level}", "-o", "json"))["subscriptions"]
             return workers["backlog"] == 0
 
