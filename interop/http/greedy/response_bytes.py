@@ -32,7 +32,8 @@ class ResponseBytes(Case):
         # Without a budget these would hold 200 MiB.
         for _ in range(100):
             greedy.send("GET", f"/topics{greedy.queue}:events?from=earliest", receive_buffer=4096)
-        wait_until(lambda: self.metric("used") > 14 * MIB, "the streams have filled their half of the share")
+        # They get 12 MiB, less the room for a page that no longer fits.
+        wait_until(lambda: self.metric("used") > (4 + 8) * MIB, "the streams have filled their half of the share")
 
         def pull() -> requests.Response:
             # Takes the rest of the share.
