@@ -158,7 +158,8 @@ class OnStandalone(Redrive, Standalone):
             with self.subTest(kind):
                 source = f"/default/{self.name}-dead{kind}"
                 if partitions:
-                    broker.ctl("topics", "create", f"/default/{self.name}{kind}", "--intent", "task_queue", "--partitions", partitions)
+                    topic = f"/default/{self.name}{kind}"
+                    broker.ctl("topics", "create", topic, "--intent", "task_queue", "--partitions", partitions)
                 url, dead = self.queues(kind)
                 for body in "abcd":
                     self.send(dead, body)
