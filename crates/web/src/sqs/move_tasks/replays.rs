@@ -49,7 +49,8 @@ pub(super) async fn record_as_replayed(
     moved: Vec<&Lease>,
 ) {
     for request in discards(moved) {
-        let (queue, offset) = (request.name.clone(), request.from);
+        let queue = request.name.clone();
+        let offset = request.from;
         if let Err(error) = backend.admin.replay_dead_letters(credentials, request).await {
             tracing::warn!(
                 queue, offset, fault = %error.fault,
