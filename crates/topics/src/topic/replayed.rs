@@ -1,4 +1,5 @@
-//! Publishes the copy of a dead letter once, however often an interrupted replay or move sends it.
+//! Publishes the copy of a dead letter once, however often an interrupted replay or SQS move task
+//! sends it.
 //!
 //! Invariant: a copy and its [receipt](danube_core::receipts) are in one journal frame.
 
